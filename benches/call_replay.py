@@ -1,6 +1,6 @@
 """Replays whole recorded runs as one batch, in virtual time, against the mock's rate limits.
 
-The node's `BatchManager` starts the jobs and its `RateScheduler` holds their calls. Processes and
+The node's `LocalStarts` starts the jobs and its `RateScheduler` holds their calls. Processes and
 HTTP are left out. As in the design's model, a reply takes a second plus 60 tokens a second, a tool
 takes 2 s, and prompts are cached for five minutes.
 
@@ -13,6 +13,7 @@ import argparse
 import gzip
 import json
 import sys
+from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing
 from functools import partial
@@ -25,7 +26,7 @@ from typing import Any, Final, NamedTuple
 from harness import REPOSITORY, emit, emit_machine, percentile
 from maxwell.config import ProcessConfig
 from maxwell.config.batches import COUNT_MAX
-from maxwell.daemon.services.batches import BatchManager
+from maxwell.daemon.services.batches.service import BatchServices
 from maxwell.daemon.storage.database import Store
 from maxwell.daemon.storage.task_store import TaskStore
 from maxwell.market.batch_totals import BatchTotals
@@ -61,16 +62,19 @@ class Table(dict[int, object]):
         return {}
 
 
-def batch_manager(crowd: Crowd, agents: list[Agent], store: Store) -> BatchManager:
-    """Returns a manager whose jobs are the crowd's agents."""
-    scheduler, processes = crowd.node(), Stub(current={}, by_name={}, capacity=1, new_pid=int)
+def batch_services(crowd: Crowd, agents: list[Agent], store: Store) -> BatchServices:
+    """Returns the batches of a node whose jobs are the crowd's agents."""
+    scheduler, processes = (
+        crowd.node(),
+        Stub(current={}, by_name={}, batch_sizes=Counter[str](), capacity=1, new_pid=int),
+    )
 
     def ignore(*_: object, **__: object) -> tuple[()]:
         return ()
 
     def add(config: ProcessConfig, *_: object) -> Stub:
         agent = agents[config.index - 1]
-        agent.batch, agent.on_end = config.batch, partial(manager.on_job_exit, config, None)
+        agent.batch, agent.on_end = config.batch, partial(batches.exits.on_job_exit, config, None)
         crowd.start([agent])
         return Stub(exit_status=None)
 
@@ -104,8 +108,10 @@ def batch_manager(crowd: Crowd, agents: list[Agent], store: Store) -> BatchManag
         **tables, tasks=tasks, save_process=ignore, clock=Stub(now_s=lambda: crowd.now_s)
     )
     sponsors: Any = Stub(release=ignore)
-    manager = BatchManager(engine, state, sponsors, publish=ignore, publish_job=ignore, kill=ignore)
-    return manager
+    batches = BatchServices(
+        engine, state, sponsors, publish=ignore, publish_job=ignore, kill=ignore
+    )
+    return batches
 
 
 def replay(runs: list[list[list[int]]], provider: str, parallel: int | None) -> Result:
@@ -127,16 +133,17 @@ def replay(runs: list[list[list[int]]], provider: str, parallel: int | None) -> 
         fleet_warnings=(),
         is_retry=False,
         carried="",
-        has_charges=False,
         tasks=None,
         task_rows=[],
         retry_submission="",
     )
     workload: Any = Stub(vm=None, warnings=())
     with TemporaryDirectory() as folder, closing(Store(Path(folder, "node.db"))) as store:
-        manager = batch_manager(crowd, agents, store)
-        manager.add(config, workload, request)
-        crowd.run_batch(partial(manager.poll, may_start=True), lambda: len(manager) > 0)
+        batches = batch_services(crowd, agents, store)
+        batches.control.add(config, workload, request)
+        crowd.run_batch(
+            partial(batches.starts.poll, may_start=True), lambda: batches.queries.active_count > 0
+        )
     assert all(agent.has_finished for agent in agents), "an agent has failed"
     read, written = (sum(step[n] for run in runs for step in run) for n in (0, 1))
     tokens = read - crowd.cached_tokens, crowd.cached_tokens, written

@@ -14,9 +14,9 @@ from maxwell.api.abridged_text import (
     listed_bytes_max,
 )
 from maxwell.api.models import Kill, Process
+from maxwell.batch.quotas import BATCHES_MAX
 from maxwell.client.aio import LINE_BYTES_MAX
 from maxwell.daemon.main_loop import PROCESSES_MAX
-from maxwell.daemon.services.batches import BATCHES_MAX
 
 NATS_BYTES_MAX = 1 << 20
 characters = pytest.mark.parametrize("character", ["x", "\x01", "\U0001f600", '"'])

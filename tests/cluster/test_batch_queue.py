@@ -10,14 +10,16 @@ import pytest
 from msgspec.structs import replace
 
 from cluster.nodes import Member, cluster, set_draining, tree
+from maxwell.batch.core.cursor import BatchCursor
+from maxwell.batch.core.template import BatchTemplate
+from maxwell.batch.quotas import BATCHES_MAX
 from maxwell.cluster.core.batch_pacing import BatchPacing
 from maxwell.cluster.core.state_schema import JobRow, VmJob
-from maxwell.cluster.http.batch_jobs import Batch
-from maxwell.cluster.http.batch_window import WINDOW_MIN, BatchWindow
+from maxwell.cluster.http.batches.jobs import Batch
+from maxwell.cluster.http.batches.window import WINDOW_MIN, BatchWindow
 from maxwell.config import ProcessConfig
 from maxwell.daemon.rpc.batch_messages import BatchJobExit, ClusterBatch, SyncBatches
-from maxwell.daemon.services.batches import BATCHES_MAX
-from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate, batch_status
+from maxwell.daemon.services.batches.status import batch_status
 from support.money_services import MoneyServices
 from support.program import await_true
 
@@ -29,17 +31,22 @@ def test_adopted_batch_counts_each_index_once(tmp_path: Path) -> None:
     template = BatchTemplate(config, tmp_path, 1.0, cluster_job="{}")
     with closing(MoneyServices(tmp_path, 1)) as node:
         batches = node.batches
-        batches.adopt(template, BatchCursor(last_index=3, active={2, 3}, succeeded=1))
-        (state,) = batches.sync(SyncBatches([])).batches
+        batches.takeover.adopt(template, BatchCursor(last_index=3, active={2, 3}, succeeded=1))
+        (state,) = batches.cluster.sync(SyncBatches([])).batches
         assert (state.home, state.template, state.active) == ("a", "{}", [2, 3])
         exits = [BatchJobExit("w", state.number, index) for index in (1, 2, 2)]
         request = SyncBatches(exits, {state.number: 9})
-        assert batches.sync(request).batches[0].active == [4, 5, 6]
-        assert batches.sync(request).batches == []
-        assert batches.sync(replace(request, is_full=True)).batches[0].active == [3, 4, 5, 6]
-        assert batches.find("w").batch.failed == 1
-        batches.drop("w")
-        assert batches.sync(request).ended == {state.number}
+        assert batches.cluster.sync(request).batches[0].active == [4, 5, 6]
+        assert batches.cluster.sync(request).batches == []
+        assert batches.cluster.sync(replace(request, is_full=True)).batches[0].active == [
+            3,
+            4,
+            5,
+            6,
+        ]
+        assert batches.queries.find("w").batch.failed == 1
+        batches.takeover.drop("w")
+        assert batches.cluster.sync(request).ended == {state.number}
 
 
 @pytest.mark.parametrize("names", [["w"], [f"w{n}" for n in range(BATCHES_MAX + 1)]])
@@ -48,11 +55,15 @@ def test_adopted_history_replaces_no_newer_result(tmp_path: Path, names: list[st
     template = BatchTemplate(config, tmp_path, 1.0, cluster_job="{}")
     older = batch_status(0, template, BatchCursor(last_index=1, succeeded=1), 0.0)
     with closing(MoneyServices(tmp_path, 1)) as node:
-        node.batches.adopt(replace(template, submitted_s=9.0), BatchCursor(last_index=1, failed=1))
+        node.batches.takeover.adopt(
+            replace(template, submitted_s=9.0), BatchCursor(last_index=1, failed=1)
+        )
         for name in names:
-            node.batches.adopt_result(replace(older, name=name, account="default@a", node="a"))
-        assert node.batches.find("w").exit_code == 1
-        assert len(node.batches.finished) == len(names)
+            node.batches.takeover.adopt_result(
+                replace(older, name=name, account="default@a", node="a")
+            )
+        assert node.batches.queries.find("w").exit_code == 1
+        assert len(node.batches.queries.finished) == len(names)
 
 
 def test_many_batches_take_turns_and_unplaceable_ones_block_no_others() -> None:

@@ -11,8 +11,8 @@ from conformance.deployment import deploy
 from conformance.steps import chat, one_cent_call, prompt
 from maxwell import connect_sync
 from maxwell.api.models import NewGrant, Submission
+from maxwell.batch.submission import retry_submission
 from maxwell.client import requests
-from maxwell.daemon.http.task_submissions import retry_submission
 from maxwell.errors import ConfigError, NodeError
 from maxwell.grants.token import Terms, narrow
 from maxwell.records.task_results import TaskList

@@ -18,7 +18,7 @@ import maxwell
 from daemon.fake_engine import Client
 from maxwell.api.models import NewGrant
 from maxwell.api.state_dir import SOCKET_FILE, read_connection_info
-from maxwell.daemon.services.batch_quotas import evicted_batches
+from maxwell.batch.quotas import evicted_batches
 from maxwell.daemon.storage.work_directories import WorkDirectories
 from maxwell.grants.token import Terms, narrow
 from support.program import CODE, HANG_S, await_true, environment
@@ -28,10 +28,11 @@ pytestmark = pytest.mark.native
 HELLO = Path(maxwell.__file__).with_name("samples").joinpath("hello.wasm").read_bytes()
 SLEEPER = {"module": "samples:sleeper.wasm", "args": ["600000"], "funds": "1 J", "parallel": 1}
 SMALL_QUOTAS = """
-from maxwell.daemon.services import batch_quotas, submissions
+from maxwell.batch import quotas
+from maxwell.daemon.services import submissions
 from maxwell.daemon.storage import uploads
 uploads.FILES_MAX, uploads.GRANT_BYTES_MAX = 5, 1 << 20
-batch_quotas.GRANT_BATCHES_MAX, batch_quotas.GRANT_TASK_BYTES_MAX = 2, 1_000
+quotas.GRANT_BATCHES_MAX, quotas.GRANT_TASK_BYTES_MAX = 2, 1_000
 submissions.BATCHES_MAX = 1
 """
 

@@ -15,13 +15,13 @@ from maxwell.daemon.services.sandbox_keeper import SandboxKeeper
 from maxwell.daemon.storage.backups import RollbackFence
 from maxwell.daemon.storage.database import Store
 from maxwell.daemon.storage.state import PersistentState
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.job import NEW_JOB, Job
 from maxwell.engine.core.prepared_workload import AdmittedVm
 from maxwell.engine.core.process_reports import process_record
 from maxwell.engine.drivers.vm.launch_setup import admitted_image
 from maxwell.gateway.shared.conversation_state import SavedConversations
 from maxwell.records.attempts import NO_ATTEMPTS
+from maxwell.records.exit_status import ExitStatus
 from maxwell.records.job_usage import JobUsage
 from maxwell.records.model_bill import ModelBill
 

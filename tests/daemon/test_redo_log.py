@@ -9,7 +9,7 @@ from maxwell.daemon.storage.database import Store
 from maxwell.daemon.storage.redo_log import RedoLog, RedoRecord
 from maxwell.market.batch_totals import TotalSpend
 
-RECORDS = [RedoRecord({}, {}, {"batch": TotalSpend(9, spent)}, []) for spent in range(5)]
+RECORDS = [RedoRecord({}, {}, {"batch": TotalSpend(spent)}, []) for spent in range(5)]
 
 
 @pytest.fixture

@@ -4,10 +4,10 @@ from signal import SIGCONT, SIGKILL, SIGTERM
 
 import pytest
 
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.spending_limits import GRACE_NS
 from maxwell.engine.drivers.process.state_machine import CommandMonitor
 from maxwell.executor.handle import SupervisorChannel
+from maxwell.records.exit_status import ExitStatus
 from support.fleets import run
 
 LOW = ExitStatus("bankrupt", "budget_exhausted", "low")

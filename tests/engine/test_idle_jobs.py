@@ -14,13 +14,13 @@ from engine.driver_harness import Harness
 from maxwell.engine import engine as engine_module
 from maxwell.engine.core import idle_jobs, job_funds, working_balance
 from maxwell.engine.core.clock import LARGE_FLEET_SETTLE_EPOCHS, LARGE_FLEET_SIZE
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.process_reports import process_record
 from maxwell.engine.core.process_state import PAUSED_STATE, ProcessEntry
 from maxwell.engine.core.receipt_hooks import Accounting
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.subsystems.receipts import ReceiptSubsystem
 from maxwell.engine.subsystems.top_up import TopUps
+from maxwell.records.exit_status import ExitStatus
 
 pytestmark = pytest.mark.native
 

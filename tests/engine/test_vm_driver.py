@@ -10,13 +10,13 @@ from msgspec.structs import replace
 
 from engine.driver_harness import Harness
 from maxwell.engine.core import job_funds
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.process_reports import process_record, process_view
 from maxwell.engine.core.restart_policy import policy_restarts
 from maxwell.engine.drivers.vm import driver as vm_driver
 from maxwell.engine.drivers.vm import overrun, suspension
 from maxwell.engine.drivers.vm.state_machine import VmMonitor
 from maxwell.engine.drivers.vm.suspension import PAUSE_DELAY_NS
+from maxwell.records.exit_status import ExitStatus
 from maxwell.vm.disk.recovery import recover
 from maxwell.vm.kept_disks import kept_disks
 from support.exit_causes import KILLED

@@ -4,7 +4,6 @@ import signal
 
 import pytest
 
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.spending_limits import out_of_funds
 from maxwell.engine.drivers.vm.state_machine import (
     COPY_NS_MAX,
@@ -13,6 +12,7 @@ from maxwell.engine.drivers.vm.state_machine import (
     VmMonitor,
 )
 from maxwell.gateway.shared.environment import gateway_key, new_key, variables
+from maxwell.records.exit_status import ExitStatus
 from support.exit_causes import KILLED
 
 RUNNING = ("vm", "running")

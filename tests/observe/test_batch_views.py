@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from maxwell.api.models import BatchProgress
+from maxwell.batch.core.verdicts import BLOCKERS
 from maxwell.cli.commands.usage_report import _all_tasks
-from maxwell.daemon.storage.task_outcomes import BLOCKERS
 from maxwell.errors import NodeError
 from maxwell.observe.batch_explanation import cut_warning, detail_lines, progress_line, retry_hint
 from maxwell.observe.batch_format import batch_lines

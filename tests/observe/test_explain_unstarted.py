@@ -6,11 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from maxwell.config import ProcessConfig
-from maxwell.engine.core.exit_status import NODE_CRASH, ExitStatus
 from maxwell.engine.core.process_reports import process_record
 from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.observe.event_log_replay import ProcessHistory
 from maxwell.observe.exit_explanation import explain_record
+from maxwell.records.exit_status import NODE_CRASH, ExitStatus
 
 
 def explain(status, *, vm, **usage):

@@ -2,8 +2,8 @@
 
 from msgspec.structs import replace
 
-from maxwell.api.batch_totals import with_batch_totals
 from maxwell.api.models import BatchProgress, Process
+from maxwell.batch.active_usage import with_active_usage
 from maxwell.observe.call_spans import Caller, call_span
 from maxwell.observe.call_table import call_cells
 from maxwell.observe.node_metrics import _rate_limit_metrics
@@ -55,7 +55,7 @@ def waiting(name, waited_ms, limit=LIMIT):
 
 
 def test_batch_stands_for_its_waiting_jobs():
-    listed = with_batch_totals([BATCH, waiting("eval-1", 2_000), waiting("eval-2", 4_000)])
+    listed = with_active_usage([BATCH, waiting("eval-1", 2_000), waiting("eval-2", 4_000)])
     (notice,) = wait_notices(listed).values()
     assert (
         notice == f"eval is waiting for {NAMED}: 3 calls queued, the oldest for 4.0 s, price 2.000"

@@ -18,12 +18,12 @@ from maxwell._native import Slot
 from maxwell.config.schema import ProcessConfig
 from maxwell.daemon.storage.audit_log import AuditLog
 from maxwell.energy import NodeReading
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.process_reports import process_record
 from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.direct.usage_counters import CommandSlot
 from maxwell.engine.drivers.process.program_digest import admitted_program
 from maxwell.market.ledger import Ledger
+from maxwell.records.exit_status import ExitStatus
 from maxwell.records.node_clock import NodeClock
 from maxwell.records.run_metrics import exit_event_fields
 from receipts.synthetic_run import signer

@@ -11,12 +11,12 @@ import pytest
 
 from daemon.fake_engine import process
 from maxwell.api.models import Process
+from maxwell.batch.core.cursor import BatchCursor
 from maxwell.cluster.http.job_request_router import with_node_down
-from maxwell.daemon.storage.batch_state import BatchCursor
-from maxwell.engine.core.exit_status import NODE_CRASH, NODE_SHUTDOWN, ExitStatus
 from maxwell.executor.exit_status import classify_exit
 from maxwell.observe.report import Report
 from maxwell.records.exit_causes import Cause
+from maxwell.records.exit_status import NODE_CRASH, NODE_SHUTDOWN, ExitStatus
 from support.exit_causes import DOCUMENTED
 
 REPOSITORY = Path(__file__).resolve().parents[2]
@@ -131,8 +131,6 @@ EXEMPT = {
     "audit/verify_run_events.py",
     # Omits a warning that repeats the bill's own text.
     "observe/explain_linux_process.py",
-    # Groups messages for display, by the constants from which they were built.
-    "daemon/storage/batch_state.py",
 }
 
 

@@ -55,6 +55,32 @@ async def test_retry_keeps_the_new_total_and_jobs_keep_their_own_limit(world):
     assert kept.process["total_spend_max"] == "1.00 USD"
 
 
+@simulated
+async def test_total_of_a_batch_with_encrypted_variables_can_be_raised(world):
+    (world.root / "key").write_text("1a" * 32)
+    (world.root / "key").chmod(0o600)
+    world.env_key_file = str(world.root / "key")
+    (a,) = await funded_cluster(world, "a")
+    batch = await world.send(define(world, a, AGENT, 3, total_spend_max="0.02 USD"))
+    await fund(batch, a, "1 USD")
+    await world.kill(batch)
+    await world.wait(batch)
+    kept = await a.client.ask(requests.retry_submission("j"))
+    assert kept.process["total_spend_max"] == "1.00 USD"
+
+
+@simulated
+async def test_new_total_binds_calls_after_a_crash(world):
+    (a,) = await funded_cluster(world, "a", is_member=False)
+    terms = {"kind": "command", "restart": "lost", "spend_max": "1 USD"}
+    script = Script((Sleep(10), *[CALL] * 20))
+    batch = await world.send(define(world, a, script, 1, total_spend_max="0.02 USD", **terms))
+    await fund(batch, a, "0.10 USD")
+    a.crash()
+    await a.start()
+    assert 2 * CENT < (await world.wait(batch)).models[0].cost_microusd <= 10 * CENT
+
+
 @pytest.mark.parametrize("why", ["can only be raised", "without one", "node's owner"])
 @simulated
 async def test_refusal_says_why(world, why):

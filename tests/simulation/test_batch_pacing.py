@@ -5,8 +5,8 @@ from collections import Counter
 
 import pytest
 
-from maxwell.cluster.http.batch_window import PACED_ROWS_PER_NODE
-from maxwell.daemon.services.batches import HELD_NOTICE_S, HELD_REASON
+from maxwell.cluster.http.batches.window import PACED_ROWS_PER_NODE
+from maxwell.daemon.services.batches.active_batch import HELD_NOTICE_S, HELD_REASON
 from simulation.machine.programs import Script, Sleep
 from simulation.nats.broker import Broker
 from simulation.scenario import simulated

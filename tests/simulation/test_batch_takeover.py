@@ -5,10 +5,10 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from maxwell.batch import quotas
+from maxwell.batch.core import cursor
 from maxwell.client import requests
 from maxwell.cluster.jobs.kept_results import KeptResults
-from maxwell.daemon.services import batch_quotas
-from maxwell.daemon.storage import batch_state
 from simulation.machine.programs import Script, Sleep, Write
 from simulation.scenario import simulated
 from simulation.steps import (
@@ -62,7 +62,7 @@ async def test_batch_is_written_back_once_its_submitter_returns(world):
 @simulated
 async def test_finished_batch_is_corrected_after_its_home_has_failed(world, fault):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(batch_state, "FAILED_INDEXES_MAX", 2)
+        patch.setattr(cursor, "FAILED_INDEXES_MAX", 2)
         patch.setattr(KeptResults, "keep", AsyncMock(return_value=("", [])))  # As in 0.3.0.
         a, b, c = await funded_cluster(world, "abc")
         await open_unaudited(a, "lab", "1 kJ")
@@ -226,7 +226,7 @@ async def test_wait_that_starts_before_the_takeover_gets_the_result(world, fault
 @simulated
 async def test_only_the_latest_finished_lists_are_replicated(world):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(batch_quotas, "REPLICATED_BATCHES_MAX", 1)
+        patch.setattr(quotas, "REPLICATED_BATCHES_MAX", 1)
         a, b = await funded_cluster(world, "ab")
         for name in ("old", "new"):
             await world.wait(await world.submit(a, name, SHORT, count=2, parallel=1))

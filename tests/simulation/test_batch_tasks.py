@@ -190,10 +190,11 @@ async def test_batch_continues_without_its_home(world, fault):
         assert_true_costs(batch, found)
 
 
+@pytest.mark.parametrize("terms", [{}, {"escalate": "m=small,large", "restart": "lost"}])
 @simulated
-async def test_takeover_reports_a_running_pinned_batch_as_lost(world):
+async def test_takeover_reports_a_running_pinned_batch_as_lost(world, terms):
     a, b = await funded_cluster(world, "ab")
-    batch = await world.submit(a, "j", IDLE, kind="command", count=3, parallel=1, funds="10 J")
+    batch = await world.send(define(world, a, IDLE, 3, kind="command", parallel=1, **terms))
     await world.until(lambda: running(world))
     await asyncio.sleep(2)
     a.crash()

@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from maxwell.client import requests
-from maxwell.cluster.http.batch_window import WINDOW_MIN
+from maxwell.cluster.http.batches.window import WINDOW_MIN
 from simulation.machine.programs import Script, Sleep, Write
 from simulation.scenario import simulated
 from simulation.steps import (

@@ -3,8 +3,8 @@
 import pytest
 
 from maxwell.client import requests
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.process_reports import process_record, process_view
+from maxwell.records.exit_status import ExitStatus
 from maxwell.records.model_bill import total
 from simulation.machine.programs import Call, Script, Sleep
 from simulation.scenario import simulated

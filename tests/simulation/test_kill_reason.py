@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from maxwell.cluster.jobs.vms.local_vms import LocalVms
-from maxwell.engine.core.exit_status import ExitStatus
+from maxwell.records.exit_status import ExitStatus
 from simulation.scenario import simulated
 from simulation.steps import IDLE, funded_cluster, status_when
 

@@ -7,7 +7,7 @@ import pytest
 
 from maxwell.client import requests
 from maxwell.cluster.core.state_schema import JobRow
-from maxwell.cluster.http.batch_jobs import BatchJob
+from maxwell.cluster.http.batches.jobs import BatchJob
 from maxwell.cluster.jobs.remote_billing import RemoteBilling
 from maxwell.cluster.jobs.remote_top_up import RemoteTopUps
 from maxwell.cluster.jobs.reservation_client import ReservationClient

@@ -3,7 +3,7 @@
 import re
 from pathlib import Path
 
-from maxwell.engine.core.exit_status import ExitStatus
+from maxwell.records.exit_status import ExitStatus
 
 KILLED = ExitStatus("killed", "kill_requested", "requested")
 

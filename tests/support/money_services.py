@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 from maxwell.config import AccountConfig, FleetConfig, NodeConfig
 from maxwell.daemon.services.accounts import AccountManager
-from maxwell.daemon.services.batches import BatchManager
+from maxwell.daemon.services.batches.service import BatchServices
 from maxwell.daemon.services.grants import GrantManager
 from maxwell.daemon.services.remote_calls import RemoteCallManager
 from maxwell.daemon.services.reservations import ReservationManager
@@ -60,7 +60,7 @@ class MoneyServices:
             self.ledger, self.grants, self.accounts, usage, calls
         )
         sponsors = SimpleNamespace(release=_ignore)
-        self.batches = BatchManager(
+        self.batches = BatchServices(
             engine, persistent, sponsors, publish=_ignore, publish_job=_ignore, kill=_ignore
         )
 

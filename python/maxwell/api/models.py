@@ -315,6 +315,8 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     """Identifies the uploaded working directory, from which results can be downloaded."""
     result_id: str | msgspec.UnsetType = msgspec.UNSET
     """Identifies the files and logs that a cluster keeps of an exited job, or is `empty`."""
+    has_conflicts: bool | msgspec.UnsetType = msgspec.UNSET
+    """Set if a task has `results_missing` because its files had to be saved under new names."""
     batch: BatchProgress | msgspec.UnsetType = msgspec.UNSET
     """Set if this record describes a batch. Its energy, credits and models total its jobs."""
     sandbox: Sandbox | msgspec.UnsetType = msgspec.UNSET

@@ -11,10 +11,10 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from maxwell.engine.core.clock import EPOCH_NS
-from maxwell.engine.core.exit_status import NODE_SHUTDOWN
 from maxwell.engine.drivers.vm.driver import HOLD_TIMEOUTS_NS
 from maxwell.engine.drivers.vm.state_machine import VM_GRACE_NS
 from maxwell.errors import InternalError, NodeError
+from maxwell.records.exit_status import NODE_SHUTDOWN
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
@@ -71,7 +71,7 @@ class DaemonLoop:
         if (calls := self.engine.model_calls) is not None:
             is_eager = self._was_idle or calls.scheduler.awaits_settlements
             calls.gateway_process.set_patient(not is_eager)
-        self._needs_poll = self.services.batches.needs_poll
+        self._needs_poll = self.services.batches.starts.needs_poll
         if self._needs_poll:
             return 0
         wait_s = IDLE_S
@@ -148,7 +148,7 @@ class DaemonLoop:
 
     def drain(self) -> None:
         """Begins or continues a graceful shutdown. Call it before each further step."""
-        if self._drain_deadline_ns is None and self.services.batches.quiesce():
+        if self._drain_deadline_ns is None and self.services.batches.gate.quiesce():
             has_vms = any(entry.vm for entry in self.engine.processes)
             timeout_ns = VM_DRAIN_TIMEOUT_NS if has_vms else DRAIN_TIMEOUT_NS
             self._drain_deadline_ns = self._clock.monotonic_ns() + timeout_ns

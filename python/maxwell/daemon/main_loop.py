@@ -245,9 +245,9 @@ class Daemon:
             services.rewards.enable_forwarding()
             if engine.model_calls is not None and (name := self._cluster.get("name")):
                 engine.model_calls.tracing.node = str(name)
-        for template in services.batches.templates if self._cancels_batches else ():
+        for template in services.batches.queries.templates if self._cancels_batches else ():
             cancellation = Cancellation("killed", "the run was interrupted", "node_lost")
-            services.batches.cancel(template.config.name, cancellation)
+            services.batches.control.cancel(template.config.name, cancellation)
         services.recovery.resume(startup.recovered.waiting, startup.recovered.previous_pids)
         startup.power_failures.begin()
         lifecycle = NodeLifecycle(engine, journal, api_process.channel, services)

@@ -16,13 +16,13 @@ from msgspec.structs import replace
 from maxwell.engine.core.clock import LARGE_FLEET_SETTLE_EPOCHS, LARGE_FLEET_SIZE
 from maxwell.engine.core.driver import driver_name
 from maxwell.engine.core.job import NEW_JOB, Job
+from maxwell.engine.core.judged_exits import apply_judge
 from maxwell.engine.core.process_reports import process_record
 from maxwell.engine.core.process_state import MOVED, ProcessEntry
 from maxwell.engine.core.spending_limits import apply_limits
 from maxwell.engine.core.start_gate import StartGate
 from maxwell.engine.core.subsystem_interface import UsageStore
 from maxwell.engine.core.usage_trend import TREND_NS
-from maxwell.engine.core.verdicts import apply_judge
 from maxwell.engine.core.working_balance import WorkingBalance, working_balance
 from maxwell.errors import GuestError
 from maxwell.records.run_metrics import exit_event_fields
@@ -38,7 +38,6 @@ if TYPE_CHECKING:
     from maxwell.engine.core.driver import Driver
     from maxwell.engine.core.economy import Economy
     from maxwell.engine.core.energy_attribution import NodeEnergy
-    from maxwell.engine.core.exit_status import ExitStatus
     from maxwell.engine.core.idle_jobs import IdleJobs
     from maxwell.engine.core.journal import Journal
     from maxwell.engine.core.prepared_workload import PreparedWorkload
@@ -47,6 +46,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.subsystem_interface import Subsystem
     from maxwell.engine.core.worker_protocol import CellEvent, Message
     from maxwell.engine.subsystems.stats import StatsSampler
+    from maxwell.records.exit_status import ExitStatus
 
 URGENT_TOP_UP_NS: Final = 300_000_000
 """Settlement interval of a large node while a balance is low. The rent runway lasts a second."""

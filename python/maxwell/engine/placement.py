@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, cast
 from maxwell.config.job_names import unqualified_name
 from maxwell.config.schema import ALL_CORES, HORIZON_DIVISOR
 from maxwell.engine.core.credit_waits import start_wait
-from maxwell.engine.core.exit_status import CELLS_LOST, ExitStatus
 from maxwell.engine.core.pending_jobs import PendingJobs
 from maxwell.engine.core.process_state import MOVED
 from maxwell.engine.core.spending_limits import energy_exhausted
@@ -16,6 +15,7 @@ from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import Revoked, Started
 from maxwell.engine.subsystems.host_limits import cell_descriptors
 from maxwell.errors import ConfigError, InsufficientEnergy, InternalError
+from maxwell.records.exit_status import CELLS_LOST, ExitStatus
 
 if TYPE_CHECKING:
     from maxwell._native import Slot

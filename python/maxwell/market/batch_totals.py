@@ -17,14 +17,15 @@ if TYPE_CHECKING:
 
 
 class TotalSpend(msgspec.Struct):
-    """A batch's limit, and the cost of its completed calls plus the reservations of the others."""
+    """The cost of a batch's completed calls, plus the reservations of the others."""
 
-    limit_microusd: int
     spent_microusd: int = 0
 
 
 class BatchTotals:
     """The totals of the unfinished batches that have one, by name. Other names are unlimited.
+
+    Only the spending is stored here. The limit is stored in the batch's template.
 
     Attributes:
         withheld_microusd: what an adopted batch leaves for calls that only its home knows of.
@@ -32,13 +33,17 @@ class BatchTotals:
 
     def __init__(self) -> None:
         self._by_batch: dict[str, TotalSpend] = {}
+        self._limits_microusd: dict[str, int] = {}
         self._reserved: Counter[str] = Counter()
         self._held_remotely: Counter[str] = Counter()
         self._changed: set[str] = set()
         self.withheld_microusd: dict[str, int] = {}
 
     def restore(self, rows: Mapping[str, TotalSpend]) -> None:
-        """Loads the state of a previous boot, whose open reservations count as spent."""
+        """Loads the spending of a previous boot, whose open reservations count as spent.
+
+        Each batch then needs `set_limit`.
+        """
         self._by_batch = dict(rows)
 
     def take_changes(self) -> dict[str, TotalSpend | None]:
@@ -48,28 +53,30 @@ class BatchTotals:
 
     def open(self, batch: str, limit_microusd: int, spent_microusd: int) -> None:
         """Starts limiting a batch. `spent_microusd` excludes this node's calls in flight."""
-        self._by_batch[batch] = TotalSpend(limit_microusd, spent_microusd + self._reserved[batch])
-        self._changed.add(batch)
+        self._by_batch[batch] = TotalSpend(spent_microusd + self._reserved[batch])
+        self.set_limit(batch, limit_microusd)
 
     def set_limit(self, batch: str, limit_microusd: int) -> None:
-        self._by_batch[batch].limit_microusd = limit_microusd
-        self._changed.add(batch)
+        """Applies a total to a batch, unless it has been closed."""
+        if batch in self._by_batch:
+            self._limits_microusd[batch] = limit_microusd
+            self._changed.add(batch)  # Its replica includes the limit.
 
     def close(self, batch: str) -> None:
         """Forgets a batch that has finished."""
+        self._limits_microusd.pop(batch, None)
         if self._by_batch.pop(batch, None) is not None:
             self._changed.add(batch)
 
     def limit_microusd(self, batch: str) -> int | None:
-        row = self._by_batch.get(batch)
-        return None if row is None else row.limit_microusd
+        return self._limits_microusd.get(batch)
 
     def remaining_microusd(self, batch: str) -> int | None:
         """Returns what calls may still reserve: None if unlimited, negative if exceeded."""
-        if (row := self._by_batch.get(batch)) is None:
+        if (limit := self._limits_microusd.get(batch)) is None:
             return None
         held = self._held_remotely[batch] + self.withheld_microusd.get(batch, 0)
-        return row.limit_microusd - row.spent_microusd - held
+        return limit - self._by_batch[batch].spent_microusd - held
 
     def spent_microusd(self, batch: str) -> int:
         """Returns the cost of a batch's calls, without those in flight."""
@@ -78,8 +85,9 @@ class BatchTotals:
 
     def describe(self, batch: str) -> str:
         """Names a batch's total, and what it has spent."""
-        spent, limit = self.spent_microusd(batch), self._by_batch[batch].limit_microusd
-        return f"its batch has spent {format_cost(spent)} of --total-spend-max {format_cost(limit)}"
+        spent = format_cost(self.spent_microusd(batch))
+        limit = format_cost(self._limits_microusd[batch])
+        return f"its batch has spent {spent} of --total-spend-max {limit}"
 
     def hold_remotely(self, batch: str, microusd: int) -> None:
         """Counts or frees what calls on other nodes hold. That is stored with their attempts."""

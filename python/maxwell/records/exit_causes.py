@@ -104,7 +104,7 @@ the cause from the statuses that it stored for newer ones.
 
 
 def cause_of_old_record(outcome: str, reason: str | None) -> Cause:
-    """Derives the cause of an exit that was recorded without one. Nothing else reads a reason.
+    """Derives the cause of an exit that was recorded without one.
 
     >>> cause_of_old_record("killed", "its node was stopped")
     'node_shutdown'
@@ -113,3 +113,9 @@ def cause_of_old_record(outcome: str, reason: str | None) -> Cause:
         if re.match(start, reason or ""):
             return cause
     return "exited"
+
+
+def is_old_stop_at_total(cancellation: Cancellation | None) -> bool:
+    """Returns whether a release up to 0.4.0 cancelled a queue because its total refused a call."""
+    old_reason = "the batch's --total-spend-max does not cover a call"
+    return cancellation == Cancellation("bankrupt", old_reason, "spend_max")

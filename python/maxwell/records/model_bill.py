@@ -62,9 +62,6 @@ def omitted_costs(cost_source: str) -> list[str]:
     return [label.removeprefix(_OMISSION) for label in labels if label.startswith(_OMISSION)]
 
 
-NO_CALLS_WARNING: Final = "no model call was counted, because none reached the gateway"
-
-
 class Loop(msgspec.Struct, frozen=True, kw_only=True):
     """Consecutive steps of a conversation that added almost no information."""
 

@@ -7,6 +7,7 @@ from typing import Final, Literal, TypeAlias
 import msgspec
 
 TaskState: TypeAlias = Literal["queued", "active", "succeeded", "failed", "cancelled"]
+Verdict: TypeAlias = Literal["solved", "unsolved", "interrupted"]
 PIDS_MAX: Final = 64
 RESULT_DAYS: Final = 7
 """How long a cluster keeps the files and logs of an attempt."""
@@ -52,7 +53,7 @@ class TaskAttempt(msgspec.Struct, frozen=True, kw_only=True):
     """The value of `{attempt}`, starting at 1."""
     step: int = 0
     """Its position in the batch's `steps`."""
-    verdict: Literal["solved", "unsolved", "interrupted"]
+    verdict: Verdict
     reason: str = ""
     pid: int = 0
     node: str = ""
@@ -102,7 +103,10 @@ class TaskResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def next_step(self) -> int:
         """The step of that attempt, if the batch escalates. Only a wrong answer moves it."""
-        return sum(last.step + (last.verdict == "unsolved") for last in self.history[-1:])
+        if not self.history:
+            return 0
+        last = self.history[-1]
+        return last.step + 1 if last.verdict == "unsolved" else last.step
 
 
 class Task(msgspec.Struct, frozen=True, kw_only=True):

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from maxwell.config import check_fleet
 from maxwell.engine.auction_engine import AuctionEngine
 from maxwell.engine.core.clock import EPOCH_NS, RunClock
-from maxwell.engine.core.exit_status import CELLS_LOST, RUN_TIMEOUT, ExitStatus
+from maxwell.records.exit_status import CELLS_LOST, RUN_TIMEOUT, ExitStatus
 from maxwell.runner.fleet_record import finish_fleet
 from maxwell.units import NS_PER_S
 from maxwell.util.clock import SYSTEM_CLOCK

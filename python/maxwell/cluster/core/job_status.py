@@ -300,7 +300,9 @@ def with_delivery(process: api.Process, row: JobRow, is_up: Callable[[str], bool
     if ended := exit_record_of(row.ending):
         process = replace(process, result_id=ended.result_id)
     if ended and ended.cause == "results_missing":
-        process = without_results(process, ended.reason or "")
+        process = without_results(
+            process, ended.reason or "", has_conflicts=bool(ended.has_conflicts)
+        )
     if row.folder_at and row.folder != row.sent and (node := _blocking_node(row, is_up)):
         problem = "cannot write to its disk" if is_up(node) else "is down"
         reason = f"results not delivered: node {node} {problem}"
@@ -315,16 +317,22 @@ def with_delivery(process: api.Process, row: JobRow, is_up: Callable[[str], bool
     return process
 
 
-def with_missing_results(ending: str, error: str) -> str:
+def with_missing_results(ending: str, error: str, *, has_conflicts: bool = False) -> str:
     """Returns an exit record that reports `error`, if there is one."""
     ended = exit_record_of(ending) if error else None
-    return ending if ended is None else _encode(without_results(ended, error)).decode()
+    if ended is None:
+        return ending
+    return _encode(without_results(ended, error, has_conflicts=has_conflicts)).decode()
 
 
-def without_results(process: api.Process, reason: str) -> api.Process:
+def without_results(
+    process: api.Process, reason: str, *, has_conflicts: bool = False
+) -> api.Process:
     """Fails a status because its results are missing."""
     if process.outcome != "finished":
         return process  # It has already failed, and its warnings mention the results.
+    if has_conflicts:
+        process = replace(process, has_conflicts=True)
     code = process.exit_code or None
     return replace(process, outcome="lost", cause="results_missing", reason=reason, exit_code=code)
 

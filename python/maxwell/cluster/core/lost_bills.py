@@ -1,7 +1,7 @@
 """Corrects the model bill of a job that has left a silent node, once that node returns.
 
 Later attempts inherit the last checkpoint, in which calls in flight have their maximum cost, and
-their limits keep counting that. A batch takes its calls and cost from `task_charges`.
+their limits keep counting that. A batch takes its calls and cost from `batch.core.charges`.
 """
 
 from __future__ import annotations

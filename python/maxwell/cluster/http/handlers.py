@@ -11,6 +11,7 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from maxwell.api import models as api
+from maxwell.batch.submission import with_total
 from maxwell.cluster.core import vm_rows
 from maxwell.cluster.core.job_status import (
     describe_funding_wait,
@@ -23,7 +24,7 @@ from maxwell.cluster.core.job_status import (
 )
 from maxwell.cluster.core.move_explanation import describe_cost, describe_history
 from maxwell.cluster.core.outdated_peers import outdated_peers_error
-from maxwell.cluster.http.batch_wait import wait_through_takeover
+from maxwell.cluster.http.batches.wait import wait_through_takeover
 from maxwell.cluster.http.fund import JobFunding
 from maxwell.cluster.http.job_logs import ClusterLogs
 from maxwell.cluster.http.job_registration import cluster_timeout_error
@@ -51,7 +52,7 @@ from maxwell.daemon.http.short_names import NAME_PREFIX
 from maxwell.daemon.http.task_logs import task_attempt_logs
 from maxwell.daemon.http.validation import read_funding, read_json_body
 from maxwell.daemon.rpc import messages
-from maxwell.daemon.rpc.batch_messages import GetRetrySubmission
+from maxwell.daemon.rpc.batch_messages import GetRetrySubmission, RetrySubmission
 from maxwell.daemon.rpc.ledger_messages import Ledgers, ListHoldings
 from maxwell.errors import ConfigError, MaxwellError, NodeError
 
@@ -62,7 +63,7 @@ if TYPE_CHECKING:
     from starlette.requests import Request
 
     from maxwell.cluster.core.state_schema import JobRow
-    from maxwell.cluster.http.batches import BatchSubmitter
+    from maxwell.cluster.http.batches.submitter import BatchSubmitter
     from maxwell.cluster.http.usage import ClusterUsage
     from maxwell.cluster.member import Member
     from maxwell.daemon.http.engine_client import EngineClient, EventQueue
@@ -173,8 +174,8 @@ class LocalHandlers(Handlers):
         if REQUEST_GRANT.get():
             return await super()._kept_submission(name)
         await self.batches.await_corrections(name)
-        kept = await self._engine.request(GetRetrySubmission(name), messages.Text)
-        text = self._member.env.decrypt_json(kept.text)
+        kept = await self._engine.request(GetRetrySubmission(name), RetrySubmission)
+        text = with_total(self._member.env.decrypt_json(kept.text), kept.total_microusd)
         submission = msgspec.json.decode(text, type=api.Submission)
         status = await self._locator.local_process(name)
         process = submission.process or {}

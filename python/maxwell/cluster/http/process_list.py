@@ -14,8 +14,8 @@ from starlette.routing import Route
 
 from maxwell.api import models as api
 from maxwell.api.abridged_text import listed_bytes_max
-from maxwell.api.batch_totals import with_batch_totals
 from maxwell.api.sandbox_label import without_token
+from maxwell.batch.active_usage import with_active_usage
 from maxwell.cluster.core.job_status import listed_row, process_of, with_delivery, with_row_details
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S
@@ -83,7 +83,7 @@ class ProcessLister:
         bytes_max = listed_bytes_max(len(found) + len(others))
         found = [p.abridged(bytes_max) for p in chain(found, map(self.status_of, others))]
         found.sort(key=lambda process: (process.outcome is None, process.submitted_at))
-        return with_batch_totals(found, remote_only=True)
+        return with_active_usage(found, remote_only=True)
 
     async def _list_local(self, wanted: messages.ListProcesses) -> _Listing:
         listed = await self._engine.request(wanted, messages.ProcessList)

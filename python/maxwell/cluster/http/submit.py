@@ -12,10 +12,11 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api.models import CarriedPaths
+from maxwell.batch.submission import retry_submission
 from maxwell.cluster.core.job_status import decode_error, failure_of, name_taken_error
 from maxwell.cluster.core.row_versions import required_schema
 from maxwell.cluster.core.state_schema import JobRow, VmJob
-from maxwell.cluster.http.batches import BatchSubmitter
+from maxwell.cluster.http.batches.submitter import BatchSubmitter
 from maxwell.cluster.http.job_registration import JobRegistration, spread_out
 from maxwell.cluster.http.process_list import ProcessLister
 from maxwell.cluster.jobs.error_boundary import encodable
@@ -43,7 +44,6 @@ from maxwell.config.job_rules import requests_vm, runs_command
 from maxwell.config.schema import URGENCY_MILLIS_DEFAULT
 from maxwell.config.tasks import split_workdir
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
-from maxwell.daemon.http.task_submissions import retry_submission
 from maxwell.daemon.http.validation import check_in_place
 from maxwell.daemon.name_generator import NameGenerator
 from maxwell.daemon.rpc.messages import ListProcesses

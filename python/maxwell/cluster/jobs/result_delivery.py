@@ -279,7 +279,7 @@ class ResultDelivery:
         add_warnings = member.files.report(row, delivery.warnings)
         is_deletable = row.folder != row.sent and (delivery.is_kept or not delivery.error)
         self._finished[row.id] = row if is_deletable else None
-        member.reconciler.amend(row.name, row.id, partial(_closed, add_warnings, delivery.error))
+        member.reconciler.amend(row.name, row.id, partial(_closed, add_warnings, delivery))
         member.wake()
 
     def _delete(self, rows: list[JobRow | None]) -> None:
@@ -304,9 +304,9 @@ class ResultDelivery:
             await request.send(self._member.relay, node)
 
 
-def _closed(add_warnings: Amendment, error: str, row: JobRow) -> JobRow:
+def _closed(add_warnings: Amendment, delivery: Delivery, row: JobRow) -> JobRow:
     """Returns a job's row with the outcome of its delivery, unless it already has one."""
     if not row.folder_at:
         return row
-    ending = with_missing_results(row.ending, error)
+    ending = with_missing_results(row.ending, delivery.error, has_conflicts=delivery.has_conflicts)
     return add_warnings(replace(row, folder_at="", awaits_space=False, ending=ending))

@@ -84,6 +84,8 @@ class Delivery(NamedTuple):
     """Why some or all results were not written."""
     is_kept: bool = False
     """Whether this node keeps the archive for the operator."""
+    has_conflicts: bool = False
+    """Whether the error is that a task's files were saved under new names."""
 
 
 def undelivered_path(digest: str) -> Path:
@@ -329,6 +331,7 @@ class JobDirectories:
             earlier: Manifest = {}
             with suppress(OSError, ValueError):  # Without a record, both versions are kept.
                 earlier = json.loads(record.read_bytes()) if is_task else {}
+            report = Report()
             reported, is_complete = extract_changes(
                 source,
                 submitted,
@@ -339,19 +342,22 @@ class JobDirectories:
                 deleted=deleted,
                 failed=failed,
                 superseded=earlier,
+                report=report,
             )
             if is_task:
                 with suppress(OSError):
                     self._delivered.mkdir(mode=0o700, parents=True, exist_ok=True)
                     record.write_text(json.dumps(earlier | files_of(source)))
             error = failed.failure("some results not written back", PROTECTED)
-            if is_task and not error and any(line.startswith(RENAMED) for line in reported):
+            has_conflicts = is_task and not error and RENAMED in report.outcomes
+            if has_conflicts:
                 error = f"{RENAMED}; use a directory for each, such as --workdir {_OWN_DIRECTORY}"
         except Exception as cause:
             error = f"results not written back: {as_job_error(cause).message}"
-            reported, is_complete = [error], False
+            reported = [error]
+            is_complete = has_conflicts = False
         kept = [] if is_complete else self._retain(source)
-        return Delivery(warnings + reported + kept, error, bool(kept))
+        return Delivery(warnings + reported + kept, error, bool(kept), has_conflicts)
 
     def keep_undelivered(self, digest: str) -> None:
         """Moves an archive to `undelivered_path`; raises `UploadError` (MX2022) if it cannot."""

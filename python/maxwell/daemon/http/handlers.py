@@ -17,6 +17,7 @@ from maxwell.api.daily_usage import read_daily_usage
 from maxwell.api.log_files import log_path
 from maxwell.api.metrics_snapshot import MetricsSnapshot
 from maxwell.api.state_dir import DATABASE_FILE
+from maxwell.batch.submission import with_total
 from maxwell.config.batches import member_name
 from maxwell.config.job_names import unqualified_name
 from maxwell.config.umask import umask_hint
@@ -57,7 +58,12 @@ from maxwell.daemon.http.validation import (
 )
 from maxwell.daemon.http.work_directories import WorkDirectoryService
 from maxwell.daemon.rpc import messages
-from maxwell.daemon.rpc.batch_messages import GetRetrySubmission, GetTasks, TaskPage
+from maxwell.daemon.rpc.batch_messages import (
+    GetRetrySubmission,
+    GetTasks,
+    RetrySubmission,
+    TaskPage,
+)
 from maxwell.daemon.storage.uploads import InsufficientStorage, UploadError
 from maxwell.errors import ConfigError, MaxwellError, NodeError
 from maxwell.file_trees.tenant_space import tenant_space
@@ -243,8 +249,9 @@ class Handlers:
         return ClosingStreamingResponse(lines(await page(0)), media_type, lambda: None)
 
     async def _kept_submission(self, name: str) -> api.Submission:
-        kept = await self._engine.request(GetRetrySubmission(name), messages.Text)
-        return msgspec.json.decode(kept.text, type=api.Submission)
+        kept = await self._engine.request(GetRetrySubmission(name), RetrySubmission)
+        text = with_total(kept.text, kept.total_microusd)
+        return msgspec.json.decode(text, type=api.Submission)
 
     async def retry_submission(self, request: Request) -> Response:
         submission = await self._kept_submission(_name(request))

@@ -10,8 +10,9 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api.daily_usage import HOSTED_PREFIX, split_usage_key
+from maxwell.batch.submission import cluster_job_of
 from maxwell.config.account_names import split_account
-from maxwell.daemon.replication.replica import encode, task_key
+from maxwell.daemon.replication.replica import ReplicatedTotal, encode, task_key
 from maxwell.daemon.replication.task_exporter import TaskExporter
 from maxwell.daemon.rpc.ledger_messages import OWN
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
@@ -25,8 +26,9 @@ if TYPE_CHECKING:
 
     from maxwell.api.daily_usage import UsageRow
     from maxwell.api.models import Process
+    from maxwell.batch.core.cursor import BatchCursor
+    from maxwell.batch.core.template import BatchTemplate
     from maxwell.daemon.rpc.ledger_messages import Rows
-    from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
     from maxwell.daemon.storage.database import Table
     from maxwell.daemon.storage.state import (
         AccountRow,
@@ -199,9 +201,12 @@ class LedgerExporter:
         return self.home_of(row.payer), f"calls/{share}", public
 
     def _total(self, batch: str, total: TotalSpend) -> _Row:
+        if (limit := self._ledger.batch_totals.limit_microusd(batch)) is None:
+            return None
+        public = ReplicatedTotal(limit, total.spent_microusd)
         key = f"batches/{batch}"
         homes = (home for home, name in self._exported[self._batches].values() if name == key)
-        return next(((home, f"totals/{batch}", total) for home in homes), None)
+        return next(((home, f"totals/{batch}", public) for home in homes), None)
 
     def _used(self, field: str, key: str, row: UsageRow) -> _Row:
         account = split_usage_key(key)[1]
@@ -217,7 +222,9 @@ class LedgerExporter:
         if not template.cluster_job:
             public = replace(public, command=config.command[:1], args=(), stdin_data=None)
         home = self.home_of(config.account)
-        return home, f"batches/{config.name}", replace(template, config=public)
+        cluster_job = cluster_job_of(template)  # Nodes of 0.4.0 read a job's limit from there.
+        template = replace(template, config=public, cluster_job=cluster_job)
+        return home, f"batches/{config.name}", template
 
     def _cursor(self, number: int, cursor: BatchCursor) -> _Row:
         home, key = self._exported[self._batches][number]

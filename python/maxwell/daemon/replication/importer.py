@@ -7,7 +7,6 @@ balances by itself.
 from __future__ import annotations
 
 from collections import defaultdict
-from copy import deepcopy
 from datetime import datetime
 from typing import TYPE_CHECKING, TypeVar
 
@@ -15,15 +14,14 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api.daily_usage import split_usage_key, usage_key
+from maxwell.batch.core.results import ProvisionalResult
 from maxwell.daemon.replication.merge import merged_total
 from maxwell.daemon.replication.replica import Replica, local_name
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
-from maxwell.daemon.storage.batch_state import batch_status
+from maxwell.daemon.services.batches.status import batch_status
 from maxwell.daemon.storage.state import AccountRow
-from maxwell.daemon.storage.task_store import ProvisionalResult
 from maxwell.grants.token import grant_of
 from maxwell.records.call_approvals import CallUsage
-from maxwell.records.exit_causes import Cancellation
 from maxwell.records.task_results import TaskResult
 
 if TYPE_CHECKING:
@@ -32,10 +30,9 @@ if TYPE_CHECKING:
     from maxwell.api.daily_usage import UsageRow
     from maxwell.api.models import Process
     from maxwell.daemon.services.accounts import AccountManager
-    from maxwell.daemon.services.batches import BatchManager
+    from maxwell.daemon.services.batches.service import BatchServices
     from maxwell.daemon.services.grants import GrantManager
     from maxwell.daemon.services.remote_calls import RemoteCallManager
-    from maxwell.daemon.storage.batch_state import BatchCursor
     from maxwell.daemon.storage.exit_history import ExitHistory
     from maxwell.daemon.storage.usage import UsageTracker
     from maxwell.engine.auction_engine import AuctionEngine
@@ -51,7 +48,7 @@ class LedgerImporter:
         engine: AuctionEngine,
         accounts: AccountManager,
         grants: GrantManager,
-        batches: BatchManager,
+        batches: BatchServices,
         usage: UsageTracker,
         *,
         exited: ExitHistory,
@@ -113,15 +110,14 @@ class LedgerImporter:
         """Continues their portable batches, and reports the pinned work of `source` as lost."""
         now = self._engine.clock.source.utc_now()
         for name, template in ours.batches.items():
-            if template.cluster_job and template.is_same_batch(base.batches.get(name)):
+            if template.is_portable and template.is_same_batch(base.batches.get(name)):
                 result = theirs.results.get(name)
                 if template.is_same_batch(theirs.batches.get(name)):
-                    cursor = theirs.cursors[name]
-                    cursor.cancellation = cursor.cancellation or ours.cursors[name].cancellation
-                elif self._batches.is_active(name) and not (
+                    theirs.cursors[name].keep_cancellation(ours.cursors[name])
+                elif self._batches.queries.is_active(name) and not (
                     result and result.submitted_at == template.submitted_at
                 ):
-                    self._batches.drop(name)
+                    self._batches.takeover.drop(name)
         results = theirs.results | {
             name: _lost(job, source, now) for name, job in _pinned(theirs, now).items()
         }
@@ -137,14 +133,16 @@ class LedgerImporter:
             is_news = is_corrected or (name, status.submitted_at) not in known
             if is_news and not self._is_superseded(status):
                 account, node = local_name(status.account, home), home or msgspec.UNSET
-                if self._batches.adopt_result(replace(status, account=account, node=node)):
+                if self._batches.takeover.adopt_result(replace(status, account=account, node=node)):
                     adopted[name] = name
         for name, template in theirs.batches.items():
-            if template.cluster_job:
+            if template.is_portable:
                 config = replace(template.config, account=local_name(template.config.account, home))
                 total = merged_total(name, base, ours, theirs)
                 cursor = theirs.cursors[name]
-                adopted[name] = self._batches.adopt(replace(template, config=config), cursor, total)
+                adopted[name] = self._batches.takeover.adopt(
+                    replace(template, config=config), cursor, total
+                )
         self._apply_tasks(home, theirs, adopted)
         old, our, their = (_by_batch(s.charges, dict[str, CallUsage]) for s in (base, ours, theirs))
         for name, local in adopted.items():
@@ -152,7 +150,7 @@ class LedgerImporter:
                 # Only the home knows what its own processes have spent meanwhile.
                 known = our[name].get(index, {}).items() - old[name].get(index, {}).items()
                 own = {pid: used for pid, used in known if pid.isdecimal() and pid in charges}
-                self._batches.set_charges(local, index, charges | own)
+                self._batches.charges.set_charges(local, index, charges | own)
 
     def _apply_tasks(self, home: str, theirs: Replica, local_names: dict[str, str]) -> None:
         """Stores the task lists and results of the batches that were just adopted."""
@@ -162,7 +160,9 @@ class LedgerImporter:
             if (record := theirs.records.get(name)) is not None:
                 rows = msgspec.json.decode(theirs.tasks[name], type=list[list[str]])
                 record = replace(record, home=home)
-                self._batches.adopt_tasks(local, record, rows, results[name], provisional[name])
+                self._batches.takeover.adopt_tasks(
+                    local, record, rows, results[name], provisional[name]
+                )
 
     def _is_superseded(self, status: Process) -> bool:
         """Returns whether an active or later process on this node has the same name."""
@@ -174,7 +174,7 @@ class LedgerImporter:
     def remove(self, home: str, ours: Replica) -> None:
         """Removes a peer's ledger, with its batches and lost jobs."""
         for name in (*ours.batches, *ours.results):
-            self._batches.drop(name)
+            self._batches.takeover.drop(name)
         self.apply(home, ours, Replica())
 
 
@@ -199,19 +199,10 @@ def _local_usage(key: str, row: UsageRow | None, home: str) -> tuple[str, UsageR
 
 def _pinned(replica: Replica, now: datetime) -> dict[str, Process]:
     return replica.pinned | {
-        name: batch_status(0, template, _abandoned(replica.cursors[name]), now.timestamp())
+        name: batch_status(0, template, replica.cursors[name].abandoned(), now.timestamp())
         for name, template in replica.batches.items()
-        if not template.cluster_job
+        if not template.is_portable
     }
-
-
-def _abandoned(cursor: BatchCursor) -> BatchCursor:
-    """Returns a copy in which the active jobs have failed and the queued ones are cancelled."""
-    cursor = deepcopy(cursor)
-    cursor.cancellation = Cancellation("lost", "", "node_lost")
-    for index in sorted(cursor.active):
-        cursor.finish(index, None, TaskResult(outcome="failed", cause="node_lost"))
-    return cursor
 
 
 def _lost(status: Process, node: str, now: datetime) -> Process:

@@ -8,13 +8,13 @@ import msgspec
 
 from maxwell.api.daily_usage import UsageRow, usage_key
 from maxwell.api.models import Process
+from maxwell.batch.core.cursor import BatchCursor
+from maxwell.batch.core.template import BatchTemplate
 from maxwell.config.account_names import join_account
-from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
 from maxwell.daemon.storage.database import decode_path, encode_path
 from maxwell.daemon.storage.state import AccountRow, GrantRow, RemoteCallsRow
 from maxwell.daemon.storage.task_store import BatchRecord
 from maxwell.grants.token import PREFIX
-from maxwell.market.batch_totals import TotalSpend
 from maxwell.market.daily_limits import DailySpend
 from maxwell.market.grant_limits import Allowance
 
@@ -36,6 +36,13 @@ class OfflineShare(msgspec.Struct, frozen=True, omit_defaults=True):
     """The account that withholds `credits` once the grant has ended."""
 
 
+class ReplicatedTotal(msgspec.Struct, frozen=True):
+    """A batch's `TotalSpend`, with the limit of its template, which nodes of 0.4.0 require."""
+
+    limit_microusd: int
+    spent_microusd: int = 0
+
+
 class Replica(msgspec.Struct):
     """A ledger. Each entry is replicated as one row with the key `FIELD/KEY`."""
 
@@ -53,7 +60,7 @@ class Replica(msgspec.Struct):
     in_flight: dict[str, tuple[str, int, int]] = {}
     """Per account, the day, number and reserved micro-dollars of those jobs' model calls."""
     calls: dict[str, RemoteCallsRow] = {}
-    totals: dict[str, TotalSpend] = {}
+    totals: dict[str, ReplicatedTotal] = {}
     batches: dict[str, BatchTemplate] = {}
     cursors: dict[str, BatchCursor] = {}
     active: dict[str, int] = {}

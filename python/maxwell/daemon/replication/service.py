@@ -15,16 +15,16 @@ from maxwell.daemon.replication.offline_shares import offline_shares, total_shar
 from maxwell.daemon.replication.replica import decode_replica, encode, local_name
 from maxwell.daemon.rpc import ledger_messages as rpc
 from maxwell.daemon.rpc.ledger_messages import OWN, Holding, Rows
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.errors import NodeError
 from maxwell.records.exit_causes import Cancellation
+from maxwell.records.exit_status import ExitStatus
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from maxwell.config import ProcessConfig
     from maxwell.daemon.rpc.messages import Lease
-    from maxwell.daemon.services.batches import BatchManager
+    from maxwell.daemon.services.batches.service import BatchServices
     from maxwell.daemon.services.remote_calls import RemoteCallManager
     from maxwell.daemon.services.submissions import Payers
     from maxwell.daemon.storage.exit_history import ExitHistory
@@ -65,7 +65,7 @@ class LedgerService:
         persistent: PersistentState,
         payers: Payers,
         *,
-        batches: BatchManager,
+        batches: BatchServices,
         remote_calls: RemoteCallManager,
         usage: UsageTracker,
         exited: ExitHistory,
@@ -247,10 +247,10 @@ class LedgerService:
         def is_paid_by_home(account: str) -> bool:
             return self._exporter.home_of(account) == home
 
-        for template in self._batches.templates:
+        for template in self._batches.queries.templates:
             if is_paid_by_home(template.config.account):
                 cancellation = Cancellation("killed", _MOVED.reason or "", _MOVED.cause)
-                self._batches.cancel(template.config.name, cancellation)
+                self._batches.control.cancel(template.config.name, cancellation)
         if self._stop_jobs(is_paid_by_home, _MOVED) or any(
             is_paid_by_home(job.account) for job in self._processes()
         ):

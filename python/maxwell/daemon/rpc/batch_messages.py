@@ -146,8 +146,6 @@ class SyncBatches(msgspec.Struct, frozen=True, tag="sync_batches"):
     corrections: list[Correction] = []
     used_nodes: dict[int, list[str]] = {}
     """The nodes that are up and have had jobs of the batches in `exits`, by batch number."""
-    has_older_peers: bool = False
-    """See `CursorStore`."""
 
 
 class ClusterBatch(msgspec.Struct, frozen=True):
@@ -219,6 +217,15 @@ class TaskPage(msgspec.Struct, frozen=True, tag="task_page"):
 
 
 class GetRetrySubmission(msgspec.Struct, frozen=True, tag="get_retry_submission"):
-    """Returns, as `Text`, the JSON of the submission that retries a finished batch."""
+    """Asks for the submission that retries a finished batch."""
 
     name: str
+
+
+class RetrySubmission(msgspec.Struct, frozen=True, tag="retry_submission"):
+    """The response to `GetRetrySubmission`."""
+
+    text: str
+    """See `BatchRecord.submission`."""
+    total_microusd: int | None
+    """The batch's total, which may have been raised after that submission."""

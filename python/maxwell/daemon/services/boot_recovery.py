@@ -9,7 +9,7 @@ from maxwell.daemon.services.accounts import log_mint_limits
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from maxwell.daemon.services.batches import BatchManager
+    from maxwell.daemon.services.batches.service import BatchServices
     from maxwell.daemon.services.fleet_resources import FleetResources
     from maxwell.daemon.services.reward_funding import SponsorManager
     from maxwell.daemon.services.submissions import SubmissionManager
@@ -28,7 +28,7 @@ class BootRecovery:
         resources: FleetResources,
         sponsors: SponsorManager,
         exited: ExitHistory,
-        batches: BatchManager,
+        batches: BatchServices,
         submissions: SubmissionManager,
     ) -> None:
         self._engine = engine
@@ -46,7 +46,7 @@ class BootRecovery:
             previous_pids: maps the number of each process that was running to its old ledger ID.
         """
         log_mint_limits(self._engine)
-        rows = (*waiting.values(), *self._batches.templates)
+        rows = (*waiting.values(), *self._batches.queries.templates)
         self._resources.restore_models([row.config for row in rows])
         self._sponsors.restore([row.config for row in rows], previous_pids)
         resumed = {row.config.name for row in waiting.values()}
@@ -55,5 +55,5 @@ class BootRecovery:
             for name, number in self._exited.recent_names.items()
             if number in previous_pids or name not in resumed
         }
-        self._batches.recover(resumed, lost)
+        self._batches.exits.recover(resumed, lost)
         self._submissions.resume(waiting, previous_pids)

@@ -26,7 +26,6 @@ from maxwell.daemon.rpc.batch_messages import GetRetrySubmission, GetTasks
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.daemon.services.tenants import check_tenant_capacity, paused_bytes, tenant_environment
 from maxwell.daemon.storage.state import GrantRow
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.errors import ConfigError, GrantError, NodeError
 from maxwell.grants.token import (
     PREFIX,
@@ -41,6 +40,7 @@ from maxwell.grants.token import (
     trusted_issuer,
 )
 from maxwell.market.grant_limits import Allowance
+from maxwell.records.exit_status import ExitStatus
 from maxwell.records.limit_pairs import UNLIMITED_UJ, mismatch_warnings
 from maxwell.units import format_cost, format_energy
 

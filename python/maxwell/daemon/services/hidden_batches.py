@@ -14,7 +14,7 @@ from maxwell.errors import (
 
 if TYPE_CHECKING:
     from maxwell.daemon.rpc.channel import RpcChannel
-    from maxwell.daemon.services.batches import BatchManager
+    from maxwell.daemon.services.batches.queries import BatchQueries
     from maxwell.daemon.services.storage_status import StorageStatus
 
 
@@ -23,7 +23,7 @@ class HiddenBatches:
 
     def __init__(
         self,
-        batches: BatchManager,
+        batches: BatchQueries,
         channel: RpcChannel[messages.RpcRequest],
         storage: StorageStatus,
     ) -> None:

@@ -12,19 +12,19 @@ from maxwell.daemon.services.job_limits import allow
 from maxwell.daemon.storage.process_status_views import (
     process_status,
 )
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.errors import (
     ConfigError,
     InsufficientEnergy,
 )
 from maxwell.records.exit_causes import Cancellation
+from maxwell.records.exit_status import ExitStatus
 from maxwell.records.limit_pairs import UNLIMITED_UJ
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
     from maxwell.api import models as api
     from maxwell.daemon.services.accounts import AccountManager
-    from maxwell.daemon.services.batches import BatchManager
+    from maxwell.daemon.services.batches.service import BatchServices
     from maxwell.daemon.services.hidden_batches import HiddenBatches
     from maxwell.daemon.services.job_queries import JobQueries
     from maxwell.daemon.services.responder import Responder
@@ -57,7 +57,7 @@ class JobControl:
         *,
         queries: JobQueries,
         accounts: AccountManager,
-        batches: BatchManager,
+        batches: BatchServices,
         hidden: HiddenBatches,
         responder: Responder,
     ) -> None:
@@ -73,9 +73,11 @@ class JobControl:
         """Kills a job, or cancels a batch."""
         name = operation.name
         self._hidden.require_visible(name)
-        if self._batches.is_active(name):
-            is_spread = self._batches.is_portable(name)
-            self._batches.cancel(name, Cancellation("killed", operation.reason, operation.cause))
+        if self._batches.queries.is_active(name):
+            is_spread = self._batches.queries.is_portable(name)
+            self._batches.control.cancel(
+                name, Cancellation("killed", operation.reason, operation.cause)
+            )
             return messages.ProcessList([self._queries.find(name)], is_cluster_batch=is_spread)
         status = ExitStatus("killed", operation.cause, operation.reason)
         entry = self._queries.require_active(name)
@@ -124,10 +126,14 @@ class JobControl:
 
     def allow(self, operation: messages.Allow) -> messages.ProcessList:
         """Raises the dollar limit of a job or a batch, or ends a job's pause in a loop."""
-        is_spread = self._batches.is_portable(operation.name)
+        is_spread = self._batches.queries.is_portable(operation.name)
         limit = operation.spend_max_microusd
-        if self._batches.is_active(operation.name) and limit is not None and not operation.resume:
-            status = self._batches.raise_total(operation.name, limit)
+        if (
+            self._batches.queries.is_active(operation.name)
+            and limit is not None
+            and not operation.resume
+        ):
+            status = self._batches.control.raise_total(operation.name, limit)
             return messages.ProcessList([status], is_cluster_batch=is_spread)
         entry = self._queries.require_job(operation.name)
         has_grant = entry.config.account in self._engine.economy.ledger.grants

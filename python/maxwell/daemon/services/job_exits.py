@@ -19,7 +19,7 @@ from maxwell.daemon.storage.usage import usage_account
 if TYPE_CHECKING:
     from maxwell.daemon.rpc import messages
     from maxwell.daemon.rpc.channel import RpcChannel
-    from maxwell.daemon.services.batches import BatchManager
+    from maxwell.daemon.services.batches.local_exits import LocalExits
     from maxwell.daemon.services.cluster_rewards import ClusterRewardService
     from maxwell.daemon.services.job_events import JobEvents
     from maxwell.daemon.services.job_restarts import JobRestarts
@@ -55,7 +55,7 @@ class JobExits:
         sandboxes: Sandboxes,
         keeper: SandboxKeeper,
         vms: VmSuspender,
-        batches: BatchManager,
+        batches: LocalExits,
         submissions: SubmissionManager,
         sponsors: SponsorManager,
         rewards: ClusterRewardService,
@@ -114,7 +114,7 @@ class JobExits:
             return
         self._exited.add(exited)
         self._events.publish("ended", entry, exited.process)
-        self._batches.on_attempt_exit(entry.config, exited.process)
+        self._batches.on_process_exit(entry.config, exited.process)
         if self._shutdown.has_begun:
             self._restarts.persist_for_next_boot(entry)
         elif not self._restarts.schedule(entry):

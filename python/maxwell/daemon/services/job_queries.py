@@ -7,7 +7,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from maxwell.api.abridged_text import listed_bytes_max
-from maxwell.api.batch_totals import with_batch_totals
+from maxwell.batch.active_usage import with_active_usage
 from maxwell.config.job_names import unqualified_name
 from maxwell.daemon.rpc import batch_messages, messages
 from maxwell.daemon.storage.process_status_views import (
@@ -24,7 +24,7 @@ from maxwell.errors import (
 
 if TYPE_CHECKING:
     from maxwell.api import models as api
-    from maxwell.daemon.services.batches import BatchManager
+    from maxwell.daemon.services.batches.service import BatchServices
     from maxwell.daemon.services.hidden_batches import HiddenBatches
     from maxwell.daemon.storage.exit_history import ExitHistory
     from maxwell.engine.auction_engine import AuctionEngine
@@ -40,7 +40,7 @@ class JobQueries:
     def __init__(
         self,
         engine: AuctionEngine,
-        batches: BatchManager,
+        batches: BatchServices,
         exited: ExitHistory,
         hidden: HiddenBatches,
     ) -> None:
@@ -55,16 +55,20 @@ class JobQueries:
         prefix = wanted.prefix
         active = [entry for entry in table.current.values() if entry.config.name.startswith(prefix)]
         exited = self._exited.statuses(prefix, table.by_name) if wanted.all else []
-        finished = list(self._batches.finished.values()) if wanted.all and wanted.batches else []
-        bytes_max = listed_bytes_max(len(finished) + len(self._batches) + len(exited) + len(active))
+        finished = (
+            list(self._batches.queries.finished.values()) if wanted.all and wanted.batches else []
+        )
+        bytes_max = listed_bytes_max(
+            len(finished) + self._batches.queries.active_count + len(exited) + len(active)
+        )
         listed = [
             *finished,
-            *(self._batches.statuses(bytes_max) if wanted.batches else ()),
+            *(self._batches.queries.statuses(bytes_max) if wanted.batches else ()),
             *exited,
             *(process_status(self._engine.refresh(entry), bytes_max) for entry in active),
         ]
         shown = (process for process in listed if process.name not in self._hidden.names)
-        return with_batch_totals([process.abridged(bytes_max) for process in shown])
+        return with_active_usage([process.abridged(bytes_max) for process in shown])
 
     def find(self, name: str, *, suggests: bool = True) -> api.Process:
         """Returns the status of an active job, a batch or an exited job, in that order."""
@@ -73,7 +77,7 @@ class JobQueries:
             return process_status(self._engine.refresh(entry))
         if (batch := self._find_batch(name)) is not None:
             return batch
-        self._batches.check_is_process(name)
+        self._batches.queries.check_is_process(name)
         if (exited := self._exited.find(name)) is not None:
             return exited.process
         return process_status(self.require_active(name, suggests=suggests))
@@ -82,11 +86,11 @@ class JobQueries:
         """Returns the process with this name, or raises an error that says why there is none."""
         entry = self._engine.processes.by_name.get(name)
         if entry is None or entry.exit_status is not None:
-            self._batches.check_is_process(name)
+            self._batches.queries.check_is_process(name)
             if name in self._exited:
                 hint = f"run `maxwell why {name}` for details"
                 raise NodeError(f"process {name!r} has exited", code="MX2002", hint=hint)
-            self._batches.check_has_started(name)
+            self._batches.queries.check_has_started(name)
             hint = self._name_hint(name) if suggests else None
             raise NodeError(f"process {name!r} not found", code="MX2002", hint=hint)
         return self._engine.refresh(entry)
@@ -106,7 +110,7 @@ class JobQueries:
         if (batch := self._find_batch(name)) is not None:
             from maxwell.observe.process_list_format import explain_batch
 
-            waiting = self._batches.waiting_job(name)
+            waiting = self._batches.starts.waiting_job(name)
             why = "" if waiting is None else explain_process(self._engine.refresh(waiting))
             return explain_batch(batch) + why
         entry = self._engine.processes.by_name.get(name)
@@ -131,15 +135,19 @@ class JobQueries:
 
     def task_page(self, request: batch_messages.GetTasks) -> batch_messages.TaskPage:
         status = self._require_batch(request.name)
-        tasks = self._batches.tasks.page(status, request.after, request.count_max)
+        tasks = self._batches.queries.tasks(status, request.after, request.count_max)
         return batch_messages.TaskPage(tasks, len(status.batch.steps) if status.batch else 0)
 
-    def retry_submission(self, name: str) -> str:
-        """Returns the stored submission from which a batch can be retried."""
-        return self._batches.tasks.retryable(self._require_batch(name)).submission
+    def retry_submission(self, name: str) -> batch_messages.RetrySubmission:
+        """Returns the submission that retries a finished batch."""
+        status = self._require_batch(name)
+        assert status.batch
+        record = self._batches.retries.retryable(status)
+        total_microusd = status.batch.total_spend_max_microusd
+        return batch_messages.RetrySubmission(record.submission, total_microusd)
 
     def _require_batch(self, name: str) -> api.Process:
-        if not (found := self._batches.find(name) or self.find(name)).batch:
+        if not (found := self._batches.queries.find(name) or self.find(name)).batch:
             raise ConfigError(
                 f"{name!r} is a single job, not a batch",
                 hint="list batches with `maxwell ps --all`",
@@ -148,10 +156,10 @@ class JobQueries:
 
     def _find_batch(self, name: str) -> api.Process | None:
         self._hidden.require_visible(name)
-        if (batch := self._batches.find(name)) is None:
+        if (batch := self._batches.queries.find(name)) is None:
             return None
         jobs = self.statuses(messages.ListProcesses(prefix=unqualified_name(name), batches=False))
-        return with_batch_totals([batch, *jobs])[0]
+        return with_active_usage([batch, *jobs])[0]
 
     def _name_hint(self, name: str) -> str:
         """Returns the hint for an unknown process name."""

@@ -13,7 +13,7 @@ from maxwell.daemon.storage.process_status_views import (
 from maxwell.records.states import RESUMABLE_POLICIES
 
 if TYPE_CHECKING:
-    from maxwell.daemon.services.batches import BatchManager
+    from maxwell.daemon.services.batches.local_exits import LocalExits
     from maxwell.daemon.services.job_events import JobEvents
     from maxwell.daemon.storage.state import PersistentState
     from maxwell.engine.auction_engine import AuctionEngine
@@ -28,7 +28,7 @@ class JobRestarts:
         self,
         engine: AuctionEngine,
         persistent: PersistentState,
-        batches: BatchManager,
+        batches: LocalExits,
         events: JobEvents,
     ) -> None:
         self._engine = engine

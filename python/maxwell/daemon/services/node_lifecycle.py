@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 from maxwell.daemon.rpc import ledger_messages, messages
 from maxwell.daemon.services.request_dispatcher import RequestDispatcher
-from maxwell.engine.core.exit_status import NODE_SHUTDOWN
 from maxwell.grants.token import PREFIX
+from maxwell.records.exit_status import NODE_SHUTDOWN
 
 if TYPE_CHECKING:
     from maxwell.daemon.rpc.channel import RpcChannel
@@ -49,7 +49,7 @@ class NodeLifecycle:
         services.control.acknowledge_stdin()
         services.exits.publish_and_reap()
         is_moving = services.ledgers.is_moving(ledger_messages.OWN)
-        services.batches.poll(may_start=not (services.storage.problem or is_moving))
+        services.batches.starts.poll(may_start=not (services.storage.problem or is_moving))
         if not services.shutdown.has_begun:  # The next boot needs the models of resumed jobs.
             services.resources.remove_unused_models(services.submissions.is_active)
 
@@ -74,7 +74,7 @@ class NodeLifecycle:
     def release_ended_grants(self) -> set[str]:
         """Drops the task lists of grants that have ended since the last call; returns their IDs."""
         if ended := self._services.grants.take_ended():
-            self._services.batches.forget_task_lists(ended)
+            self._services.batches.archive.forget_task_lists(ended)
         return {name.removeprefix(PREFIX) for name in ended}
 
     def on_api_restart(self) -> None:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.daemon.replication.service import LedgerService
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.services.accounts import AccountManager
-from maxwell.daemon.services.batches import BatchManager
+from maxwell.daemon.services.batches.service import BatchServices
 from maxwell.daemon.services.boot_recovery import BootRecovery
 from maxwell.daemon.services.cluster_attempts import ClusterAttempts
 from maxwell.daemon.services.cluster_rewards import ClusterRewardService
@@ -116,7 +116,7 @@ class NodeServices:
         self.checkpoints.unused_lease = self.call_reports.unused_lease
 
         # Batches, submissions and work that other nodes pay for or run.
-        self.batches: Final = BatchManager(
+        self.batches: Final = BatchServices(
             engine,
             persistent,
             self.sponsors,
@@ -124,15 +124,15 @@ class NodeServices:
             publish_job=events.publish,
             kill=kill,
         )
-        self.checkpoints.on_charged = self.batches.charge
+        self.checkpoints.on_charged = self.batches.charges.charge
         self.remote_calls: Final = RemoteCallManager(
             ledger,
             calls.scheduler,
             persistent,
             metrics.usage,
             charges_energy=calls.has_budget,
-            on_charged=self.batches.charge,
-            has_charges=self.batches.has_charges,
+            on_charged=self.batches.charges.charge,
+            has_charges=self.batches.charges.has_charges,
         )
         self.reservations: Final = ReservationManager(
             ledger, self.grants, self.accounts, metrics.usage, self.remote_calls
@@ -179,7 +179,7 @@ class NodeServices:
 
         # Jobs after their submission.
         self.vms: Final = VmSuspender(engine, persistent, state)
-        self.hidden: Final = HiddenBatches(self.batches, channel, self.storage)
+        self.hidden: Final = HiddenBatches(self.batches.queries, channel, self.storage)
         self.queries: Final = JobQueries(engine, self.batches, self.exited, self.hidden)
         self.control: Final = JobControl(
             engine,
@@ -197,7 +197,7 @@ class NodeServices:
             ledgers=self.ledgers,
             exited=self.exited,
         )
-        restarts = JobRestarts(engine, persistent, self.batches, events)
+        restarts = JobRestarts(engine, persistent, self.batches.exits, events)
         self.exits: Final = JobExits(
             engine,
             persistent,
@@ -211,7 +211,7 @@ class NodeServices:
             sandboxes=self.sandboxes,
             keeper=self.keeper,
             vms=self.vms,
-            batches=self.batches,
+            batches=self.batches.exits,
             submissions=self.submissions,
             sponsors=self.sponsors,
             rewards=self.rewards,
@@ -239,4 +239,4 @@ class NodeServices:
         yield from (entry.config for entry in self._engine.processes.current.values())
         yield from self.submissions.processes
         yield from self.vms.preserved
-        yield from (template.config for template in self.batches.templates)
+        yield from (template.config for template in self.batches.queries.templates)

@@ -47,8 +47,8 @@ class RemoteCallManager:
         persistent: the persistent state.
         usage: the daily usage.
         charges_energy: whether accounts pay for the energy of calls, as they do under a budget.
-        on_charged: see `BatchManager.charge`.
-        has_charges: see `BatchManager.has_charges`.
+        on_charged: see `TaskCharges.charge`.
+        has_charges: see `TaskCharges.has_charges`.
     """
 
     def __init__(

@@ -18,12 +18,12 @@ from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.daemon.services.sandbox_owners import is_over
 from maxwell.daemon.services.tenants import check_tenant_capacity, check_tenant_vm, paused_bytes
 from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR, apply_continuation, continuation_of
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.spending_limits import owner_exhausted
 from maxwell.engine.drivers.vm.launch_setup import has_manifest
 from maxwell.engine.drivers.vm.suspension import delete_checkpoint
 from maxwell.errors import MaxwellError, NodeError, VmError
 from maxwell.grants.token import PREFIX, grant_of
+from maxwell.records.exit_status import ExitStatus
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:

@@ -13,11 +13,11 @@ from msgspec.structs import replace
 
 from maxwell.daemon.services.tenants import provider_environment
 from maxwell.daemon.storage.usage import usage_account
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.spending_limits import energy_exhausted
 from maxwell.engine.drivers.process.launch_setup import command_environment
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.gateway.shared.environment import configured_providers
+from maxwell.records.exit_status import ExitStatus
 from maxwell.util.host_port import narrow_allowlist
 
 if TYPE_CHECKING:

@@ -14,8 +14,8 @@ from msgspec.structs import replace
 
 from maxwell.daemon.services.sandbox_owners import SandboxOwners
 from maxwell.daemon.services.tenants import provider_environment
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.errors import ConfigError
+from maxwell.records.exit_status import ExitStatus
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:

@@ -14,13 +14,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
+from maxwell.batch.quotas import ALL_GRANTS_BATCHES_MAX, BATCHES_MAX, check_grant_batches
 from maxwell.config.batches import batch_names, is_member_name, member_name
 from maxwell.config.job_names import unqualified_name
 from maxwell.config.node import PROCESS_NAME_LENGTH_MAX
 from maxwell.daemon.name_generator import NameGenerator
 from maxwell.daemon.rpc import messages
-from maxwell.daemon.services.batch_quotas import ALL_GRANTS_BATCHES_MAX, check_grant_batches
-from maxwell.daemon.services.batches import BATCHES_MAX
 from maxwell.daemon.services.compile_queue import CompileResult
 from maxwell.daemon.services.conversation_totals import restore_totals
 from maxwell.daemon.services.fleet_resources import LoadedResources, needs_loading, uses_own_models
@@ -28,7 +27,6 @@ from maxwell.daemon.services.reward_funding import with_unique_rewards
 from maxwell.daemon.services.tenants import check_tenant_vm, with_permitted_hosts
 from maxwell.daemon.storage.checkpoints import apply_continuation
 from maxwell.daemon.storage.state import IdempotencyRecord, RewardRow
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.host_ports import check_ports
 from maxwell.engine.core.prepared_workload import AdmittedVm
 from maxwell.engine.drivers.vm.launch_setup import admitted_image
@@ -36,6 +34,7 @@ from maxwell.engine.engine import check_memory
 from maxwell.errors import ConfigError, MaxwellError, NodeError
 from maxwell.grants.token import grant_of
 from maxwell.records.exit_causes import Cancellation
+from maxwell.records.exit_status import ExitStatus
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterator, Mapping, Sequence
@@ -44,7 +43,7 @@ if TYPE_CHECKING:
     from maxwell.api.models import What
     from maxwell.config import ProcessConfig
     from maxwell.daemon.services.accounts import AccountManager
-    from maxwell.daemon.services.batches import BatchManager
+    from maxwell.daemon.services.batches.service import BatchServices
     from maxwell.daemon.services.compile_queue import CompileQueue
     from maxwell.daemon.services.fleet_resources import FleetResources
     from maxwell.daemon.services.grants import GrantManager
@@ -119,7 +118,7 @@ class SubmissionManager:
         persistent: PersistentState,
         payers: Payers,
         *,
-        batches: BatchManager,
+        batches: BatchServices,
         catalog: ResourceCatalog,
         resources: FleetResources,
         checkpoints: Path,
@@ -175,7 +174,7 @@ class SubmissionManager:
             config = with_permitted_hosts(self._engine.config, config)
             request = messages.Submit("", (config,), folder=str(row.folder), job=row.job)
             self._admit(_PendingSubmission([], request, (config,), number))
-        for template in self._batches.templates:
+        for template in self._batches.queries.templates:
             if not template.cluster_job:
                 request = messages.Submit("", (template.config,), folder=str(template.folder))
                 self._admit(_PendingSubmission([], request, request.processes, resumes_batch=True))
@@ -213,7 +212,7 @@ class SubmissionManager:
         return (
             name in self._reserved
             or name in self._engine.processes.by_name
-            or self._batches.is_active(name)
+            or self._batches.queries.is_active(name)
         )
 
     def poll(self) -> None:
@@ -241,7 +240,7 @@ class SubmissionManager:
             name = self._choose_name(process, operation, taken, templates)
             taken.add(name)
             if operation.is_retry:
-                self._batches.check_retry(replace(process, name=name))
+                self._batches.retries.check(replace(process, name=name))
             if process.is_template:
                 templates.append(replace(process, name=name))
                 self._check_batch_room(templates, operation)
@@ -286,7 +285,7 @@ class SubmissionManager:
                 any(
                     name in used for used in (self._engine.processes.by_name, self._reserved, taken)
                 )
-                or self._batches.reserves(name, is_cluster_job=bool(request.job.epoch))
+                or self._batches.queries.reserves(name, is_cluster_job=bool(request.job.epoch))
                 or any(is_member_name(name, template) for template in templates)
             )
 
@@ -300,14 +299,16 @@ class SubmissionManager:
             name
             for name in candidates(process.name)
             if not any(
-                is_used(form) or form in self._exited_names or form in self._batches.finished
+                is_used(form)
+                or form in self._exited_names
+                or form in self._batches.queries.finished
                 for form in {name, unqualified_name(name)}
             )
         )
 
     def _check_batch_room(self, pending: list[ProcessConfig], request: messages.Submit) -> None:
         """Checks that the last of the `pending` batches fits its owner's and the node's limits."""
-        grant, stored = grant_of(pending[-1].account), self._batches.templates
+        grant, stored = grant_of(pending[-1].account), self._batches.queries.templates
         configs = (*pending, *(template.config for template in stored))
         count_max = ALL_GRANTS_BATCHES_MAX if grant else BATCHES_MAX
         if sum(bool(grant_of(config.account)) == bool(grant) for config in configs) > count_max:
@@ -331,7 +332,7 @@ class SubmissionManager:
 
     def _task_bytes(self, request: messages.Submit) -> int:
         """Returns the size of the task list that a submission adds or takes up again."""
-        retried = request.is_retry and self._batches.finished.get(request.processes[0].name)
+        retried = request.is_retry and self._batches.queries.finished.get(request.processes[0].name)
         if retried and retried.batch:
             return retried.batch.task_bytes
         return request.tasks.size_bytes if request.tasks else 0
@@ -345,7 +346,7 @@ class SubmissionManager:
                 code="MX1006",
                 hint="choose a shorter name for the batch",
             )
-        batches = (other.config.name for other in self._batches.templates)
+        batches = (other.config.name for other in self._batches.queries.templates)
         for name in (*self._engine.processes.by_name, *self._reserved, *taken, *batches):
             if is_member_name(name, template):
                 raise _name_in_use_error(name)
@@ -401,7 +402,7 @@ class SubmissionManager:
                 compiled.resources.close()
             if pending.resumes_batch:
                 reason = f"failed to resume: {error.message}"
-                self._batches.cancel(names[0], Cancellation("lost", reason, "start_failed"))
+                self._batches.control.cancel(names[0], Cancellation("lost", reason, "start_failed"))
             if pending.previous_number is not None:
                 self._drop_recovered(pending.previous_number, error)
             self._reply(pending, messages.ErrorResult(error.code, error.message, error.hint))
@@ -422,14 +423,14 @@ class SubmissionManager:
             if pending.request.attach:
                 self._open_input(entry)
             self._publish("submitted", entry)
-            self._batches.kill_if_cancelled(entry)
+            self._batches.control.kill_if_cancelled(entry)
             is_due = entry.config.start_after_ns == 0 and entry.name not in withheld
             if is_due and entry.exit_status is None:
                 self._engine.placement.place(entry)
         if self._compile_queue.has_stale_artifacts and not self._pending:
             active = self._engine.processes.current.values()
             self._compile_queue.sweep(
-                [*(entry.admitted.artifact for entry in active), *self._batches.artifacts]
+                [*(entry.admitted.artifact for entry in active), *self._batches.queries.artifacts]
             )
         self._store_result(pending.request.id, names)
         self._reply(pending, messages.SubmitResult(names))
@@ -451,12 +452,12 @@ class SubmissionManager:
             if pending.previous_number is not None or pending.resumes_batch:
                 self._catalog.check_recovered(process, self._resources.check_recovered(process))
             if pending.request.is_retry:  # The batch may have been forgotten meanwhile.
-                self._batches.check_retry(process)
+                self._batches.retries.check(process)
             check_memory(process, compiled.admitted[process.name])
             if process.is_tenant and (vm := compiled.admitted[process.name].vm):
                 check_tenant_vm(self._engine.config, process, is_emulated=vm.is_emulated)
             if pending.resumes_batch:
-                self._batches.resume(process.name, compiled.admitted[process.name])
+                self._batches.control.resume(process.name, compiled.admitted[process.name])
                 return []
         if pending.request.grant:
             self._payers.grants.check(pending.request.grant, pending.processes, compiled.admitted)
@@ -478,9 +479,9 @@ class SubmissionManager:
         entries: list[ProcessEntry] = []
         for process in processes:
             admitted = compiled.admitted[process.name]
-            self._batches.forget(process.name, keeps_tasks=pending.request.is_retry)
+            self._batches.archive.forget(process.name, keeps_tasks=pending.request.is_retry)
             if process.is_template:
-                self._batches.add(process, admitted, pending.request)
+                self._batches.control.add(process, admitted, pending.request)
             else:
                 entries.append(self._engine.add(self._with_absolute_start(process), admitted, job))
         return entries
@@ -506,7 +507,7 @@ class SubmissionManager:
             shutil.rmtree(self._checkpoints / row.continuation.checkpoint, ignore_errors=True)
         self._engine.warn(f"failed to restart {row.config.name}: {error.message}")
         if row.config.batch:
-            self._batches.on_job_exit(row.config, None)
+            self._batches.exits.on_job_exit(row.config, None)
         else:
             self._payers.sponsors.release(row.config.rewards)
 

@@ -72,7 +72,7 @@ class Checkpoints(UsageStore):
 
     Attributes:
         is_member: whether the node is in a cluster, which keeps its daily usage if it is lost.
-        on_charged: see `BatchManager.charge`.
+        on_charged: see `TaskCharges.charge`.
         unused_lease: see `PayerReports.unused_lease`.
     """
 

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.storage.checkpoints import continuation_of, give_to_cluster
-from maxwell.engine.core.exit_status import NODE_SHUTDOWN
 from maxwell.engine.drivers.vm.suspension import suspend_error
+from maxwell.records.exit_status import NODE_SHUTDOWN
 
 if TYPE_CHECKING:
     from collections.abc import Callable

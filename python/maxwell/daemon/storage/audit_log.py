@@ -15,7 +15,6 @@ import msgspec
 from maxwell._native import ENGINE_VERSION, PRICE_TABLE_VERSION
 from maxwell.config.job_names import unqualified_name
 from maxwell.daemon.storage.recovery import lost_receipt_values
-from maxwell.engine.core.exit_status import NODE_CRASH
 from maxwell.engine.core.receipt_hooks import Accounting
 from maxwell.engine.subsystems.receipts import identity_of, receipt_values
 from maxwell.receipts.cbor import encode
@@ -25,6 +24,7 @@ from maxwell.receipts.log_segment_signatures import BatchState
 from maxwell.receipts.node_writer import ChainRow, LogPosition, NodeReceiptWriter
 from maxwell.receipts.receipt import decode_receipt
 from maxwell.records.events import event_line
+from maxwell.records.exit_status import NODE_CRASH
 from maxwell.records.node_clock import NodeClock
 from maxwell.records.outbox import Outbox
 from maxwell.records.segments import (

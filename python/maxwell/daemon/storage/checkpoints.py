@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from maxwell.config import ProcessConfig
-    from maxwell.engine.core.exit_status import ExitStatus
     from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.records.exit_status import ExitStatus
     from maxwell.records.run_metrics import ProcessRecord
 
 CHECKPOINTS_DIR: Final = "checkpoints"

@@ -15,8 +15,8 @@ from maxwell.config.batches import COUNT_MAX
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from maxwell.batch.core.cursor import BatchCursor
     from maxwell.config import ProcessConfig
-    from maxwell.daemon.storage.batch_state import BatchCursor
     from maxwell.daemon.storage.state import PersistentState
 
 
@@ -30,15 +30,11 @@ def _is_wide(config: ProcessConfig) -> bool:
 
 
 class CursorStore:
-    """Stages cursors by batch number.
-
-    Attributes:
-        has_older_peers: whether a node that reads only the cursor's list could take a batch over.
-    """
+    """Stages cursors by batch number."""
 
     def __init__(self, persistent: PersistentState) -> None:
-        self._cursors, self._active = persistent.batch_cursors, persistent.batch_active
-        self.has_older_peers = False
+        self._cursors = persistent.batch_cursors
+        self._active = persistent.batch_active
 
     def load(self) -> dict[int, BatchCursor]:
         """Returns the committed cursors, with their active indexes."""
@@ -49,8 +45,7 @@ class CursorStore:
 
     def save(self, number: int, config: ProcessConfig, cursor: BatchCursor) -> None:
         """Stages a cursor. Changes to its active indexes also need `activate` or `deactivate`."""
-        is_listed = self.has_older_peers or not _is_wide(config)
-        self._cursors[number] = cursor if is_listed else replace(cursor, active=set())
+        self._cursors[number] = replace(cursor, active=set()) if _is_wide(config) else cursor
 
     def activate(self, number: int, config: ProcessConfig, indexes: Iterable[int]) -> None:
         """Records that jobs have left the queue."""

@@ -20,7 +20,6 @@ from msgspec.structs import replace
 from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR, give_to_cluster, judge_continuation
 from maxwell.daemon.storage.process_status_views import exited_process
 from maxwell.daemon.storage.state import SINGLETON_KEY, BootRecord, balance_key
-from maxwell.engine.core.exit_status import NODE_CRASH, ExitStatus
 from maxwell.engine.core.gap_billing import GapBill, bill_gap
 from maxwell.engine.core.gpu_charges import GpuCharges
 from maxwell.engine.core.process_state import ProcessEntry
@@ -44,6 +43,7 @@ from maxwell.receipts.fields import (
     PRICES,
     REPLIES,
 )
+from maxwell.records.exit_status import NODE_CRASH, ExitStatus
 from maxwell.records.job_usage import JobUsage
 from maxwell.records.ledger_types import LedgerCounters
 from maxwell.records.model_bill import total

@@ -15,9 +15,10 @@ from typing import TYPE_CHECKING, Final, cast
 import msgspec
 
 from maxwell.api.models import Process
+from maxwell.batch.core.cursor import BatchCursor
+from maxwell.batch.core.template import BatchTemplate
 from maxwell.config.schema import ProcessConfig, RewardConfig
 from maxwell.daemon.rpc.ledger_messages import Holding
-from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
 from maxwell.daemon.storage.checkpoints import (
     PausedVm,
     judge_continuation,

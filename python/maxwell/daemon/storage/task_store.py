@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.api.models import Process
+from maxwell.batch.core.cursor import BatchCursor
+from maxwell.batch.core.results import ProvisionalResult
+from maxwell.batch.core.template import BatchTemplate
 from maxwell.config.tasks import TaskTemplate
-from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
 from maxwell.records.call_approvals import CallUsage
 from maxwell.records.task_results import TaskResult
 
@@ -30,7 +31,8 @@ class BatchRecord(msgspec.Struct, frozen=True):
     Attributes:
         submitted_s: distinguishes the batch from others of its name, which may be adopted.
         submission: the JSON of its `Submission`, without tasks and secrets; empty if there is
-            nothing to retry. It is encrypted if the variables of the batch's jobs are.
+            nothing to retry. It is encrypted if the variables of the batch's jobs are. Raising the
+            total does not change it; see `with_total`.
         cursor: the final progress; None until the batch has finished.
         home: the node from which its account was adopted, or an empty string.
         is_replicated: whether the record, the list and the results are part of the home's ledger.
@@ -47,15 +49,6 @@ class BatchRecord(msgspec.Struct, frozen=True):
     is_replicated: bool = False
     template: BatchTemplate | None = None
     carried: str = ""
-
-
-class ProvisionalResult(msgspec.Struct, frozen=True):
-    """A job that was counted as failed because a node was down, and how to take that back."""
-
-    job_id: str
-    counted: Process
-    before: TaskResult | None
-    """The task's result without the job."""
 
 
 class TaskChanges(msgspec.Struct):
@@ -90,6 +83,11 @@ class TaskStore:
 
     def record(self, batch: str) -> BatchRecord | None:
         return self._records.get(batch)
+
+    def own_record(self, batch: str, submitted_s: float) -> BatchRecord | None:
+        """Returns a batch's record, unless it has none or that of an earlier namesake."""
+        record = self._records.get(batch)
+        return record if record and record.submitted_s == submitted_s else None
 
     def save(self, batch: str, record: BatchRecord) -> None:
         del self._records[batch]  # A deletion erases the variables of the old one.
@@ -183,6 +181,38 @@ class TaskStore:
                 table.delete_prefix(batch + _SEPARATOR)
             if self.replicated.pop(batch, None) is not None and self.changes is not None:
                 self.changes.lists.add(batch)
+
+
+class StoredResults:
+    """The `TaskResults` of the batch with a name and a time of submission."""
+
+    def __init__(self, store: TaskStore, batch: str, submitted_s: float) -> None:
+        self._store = store
+        self._batch = batch
+        self._submitted_s = submitted_s
+
+    def is_recorded(self) -> bool:
+        return self._store.own_record(self._batch, self._submitted_s) is not None
+
+    def get(self, index: int) -> TaskResult | None:
+        return self._store.result(self._batch, index)
+
+    def set(self, index: int, result: TaskResult) -> None:
+        self._store.set_result(self._batch, index, result)
+
+    def provisional(self, index: int) -> ProvisionalResult | None:
+        return self._store.provisional(self._batch, index)
+
+    def set_provisional(self, index: int, result: ProvisionalResult | None) -> None:
+        self._store.set_provisional(self._batch, index, result)
+
+    def all_provisional(self) -> Iterator[tuple[int, ProvisionalResult]]:
+        for batch, index, committed in self._store.all_provisional():
+            if batch == self._batch and self.provisional(index) is not None:
+                yield index, committed
+
+    def charges(self, index: int) -> dict[str, CallUsage]:
+        return self._store.charges(self._batch, index)
 
 
 def _index(key: str) -> int:

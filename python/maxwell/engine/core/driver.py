@@ -25,11 +25,11 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config import ProcessConfig
-    from maxwell.engine.core.exit_status import ExitStatus
     from maxwell.engine.core.gap_billing import CpuUsage
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.worker_protocol import Message
+    from maxwell.records.exit_status import ExitStatus
 
 REFUSALS: Final = {
     errno.EAGAIN: "the process limit (ulimit -u or pids.max)",

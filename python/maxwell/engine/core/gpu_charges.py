@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from maxwell.engine.core.exit_status import ExitStatus
+    from maxwell.records.exit_status import ExitStatus
     from maxwell.records.gpu_bill import GpuBill
     from maxwell.util.clock import Clock
 

@@ -8,9 +8,9 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.gateway.shared.conversation_state import SavedConversations
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
+from maxwell.records.exit_status import ExitStatus
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.run_metrics import ProcessRecord
 from maxwell.records.states import Role

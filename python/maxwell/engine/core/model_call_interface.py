@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
-    from maxwell.engine.core.exit_status import ExitStatus
     from maxwell.executor.confine.bubblewrap_sandbox import GatewayAddress
     from maxwell.gateway.engine.handle import Gateway
     from maxwell.records.exit_causes import Cause
+    from maxwell.records.exit_status import ExitStatus
     from maxwell.records.model_bill import CallStep, ModelBill
     from maxwell.records.rate_limits import CallWait
     from maxwell.records.run_metrics import ProcessRecord

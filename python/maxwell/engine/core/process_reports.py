@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, cast
 
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.process_state import STATES
 from maxwell.engine.core.process_waits import waiting_reason
+from maxwell.records.exit_status import ExitStatus
 from maxwell.records.job_usage import NO_SANDBOXES, NO_USAGE
 from maxwell.records.run_metrics import ProcessRecord, VmRecord
 from maxwell.records.status_snapshot import ProcessView

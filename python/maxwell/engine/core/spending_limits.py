@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.job_funds import SHUTDOWN_DIVISOR
+from maxwell.records.exit_status import ExitStatus
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:

@@ -21,12 +21,12 @@ if TYPE_CHECKING:
     from maxwell.engine.core.driver import Driver
     from maxwell.engine.core.economy import Economy
     from maxwell.engine.core.energy_attribution import NodeEnergy
-    from maxwell.engine.core.exit_status import ExitStatus
     from maxwell.engine.core.journal import Journal
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.scheduler_interface import Scheduler
     from maxwell.engine.core.start_gate import StartGate
     from maxwell.engine.core.worker_protocol import CellEvent, Message
+    from maxwell.records.exit_status import ExitStatus
 
 
 class UsageStore:

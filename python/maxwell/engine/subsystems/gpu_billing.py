@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.gpu_charges import GpuCharges
 from maxwell.engine.core.job_funds import COSTLY_SHUTDOWN_DIVISOR, LOW_BALANCE_RENT_S
 from maxwell.engine.core.spending_limits import out_of_funds
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.subsystems.gpu_usage import PJ_PER_UJ, CardUsage
 from maxwell.gpu.readings import POLL_NS
+from maxwell.records.exit_status import ExitStatus
 from maxwell.records.gpu_bill import GpuBill
 from maxwell.rent import rent_per_second
 from maxwell.units import format_energy, format_power

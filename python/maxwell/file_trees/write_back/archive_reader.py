@@ -96,13 +96,14 @@ def extract_changes(
     deleted: Iterable[str] | None = None,
     failed: SkippedPaths | None = None,
     superseded: Manifest | None = None,
+    report: Report | None = None,
 ) -> tuple[list[str], bool]:
     """Writes back the differences between a job's final archive and the one that it received.
 
     Unless `root` is the directory that was archived (`is_origin`), a file that is missing from it
     does not count as deleted. If `source` omits unchanged files, `deleted` must list the job's
     deletions. `failed` receives the paths that could not be written. Files that still match
-    `superseded` are replaced without a conflict.
+    `superseded` are replaced without a conflict. `report` receives the outcomes.
 
     Returns:
         Warnings, and whether the content of every file was written.
@@ -120,7 +121,7 @@ def extract_changes(
                 baseline.written[os.fsencode(path)] = version
     if not is_origin:
         baseline.absent = set(baseline.copied)
-    writer = WriteBack(str(root), baseline, policy, Report(), protected)
+    writer = WriteBack(str(root), baseline, policy, report or Report(), protected)
     failed = failed or SkippedPaths()
     with source.open("rb") as file, tarfile.open(None, "r:", file) as archive, open_directory(root):
         after = _manifest(archive)

@@ -32,13 +32,19 @@ class Refusal(NamedTuple):
 
 
 class Report:
-    """Collects warnings of the form `OUTCOME (REASON): PATHS`."""
+    """Collects warnings of the form `OUTCOME (REASON): PATHS`.
+
+    Attributes:
+        outcomes: the outcomes that any path has had.
+    """
 
     def __init__(self) -> None:
+        self.outcomes: Final[set[str]] = set()
         self._paths = defaultdict[str, SkippedPaths](SkippedPaths)
         self._seen: set[tuple[str, str, str]] = set()
 
     def add(self, outcome: str, reason: str, path: str) -> None:
+        self.outcomes.add(outcome)
         if (outcome, reason, path) not in self._seen:
             if len(self._seen) < _REMEMBERED_MAX:
                 self._seen.add((outcome, reason, path))

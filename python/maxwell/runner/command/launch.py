@@ -193,8 +193,8 @@ def _confinement(command: Command) -> Confinement:
 
 def _run_to_exit(engine: DirectEngine, cancelled: threading.Event | None) -> RunRecord:
     """Starts the command, polls the engine until it exits, and returns the run record."""
-    from maxwell.engine.core.exit_status import ExitStatus
     from maxwell.executor.exit_status import orphan_warning
+    from maxwell.records.exit_status import ExitStatus
     from maxwell.runner.run_record import finish_run
 
     driver, entry = engine.driver, engine.entry

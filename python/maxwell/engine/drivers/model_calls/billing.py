@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.job_funds import SHUTDOWN_DIVISOR
 from maxwell.engine.core.spending_limits import has_daily_limit, out_of_funds
 from maxwell.engine.drivers.model_calls.bids import CallBids
@@ -30,6 +29,7 @@ from maxwell.market.payer_limits import LedgerLimits, PayerLimits, RemoteLimits
 from maxwell.observe.status_text import AWAITING_REPLIES
 from maxwell.records.call_event import CallEvent
 from maxwell.records.energy_cost_pair import NOTHING, Amount
+from maxwell.records.exit_status import ExitStatus
 from maxwell.records.limit_pairs import mismatch_warnings
 from maxwell.records.model_bill import OLD_PRICES_LABEL, total, with_blocker, worst_case
 from maxwell.records.overruns import overrun_text

@@ -10,9 +10,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.subsystems.pause_reserve import default_reserve
 from maxwell.observe.loop_format import loop_text
+from maxwell.records.exit_status import ExitStatus
 from maxwell.records.model_bill import total
 from maxwell.units import format_cost
 

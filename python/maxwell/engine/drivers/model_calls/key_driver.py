@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.config.schema import HORIZON_DIVISOR
 from maxwell.engine.core.driver import Driver
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.prepared_workload import NO_MODULE, PreparedWorkload
 from maxwell.engine.core.spending_limits import GRACE_NS
 from maxwell.engine.drivers.process.state_machine import start_failure
 from maxwell.errors import MaxwellError
+from maxwell.records.exit_status import ExitStatus
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Literal, NamedTuple, TypeAlias
 
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.job_funds import SHUTDOWN_DIVISOR
 from maxwell.gateway.engine.funds.insufficient_funds_message import is_open_ended, refusal_text
+from maxwell.records.exit_status import ExitStatus
 from maxwell.records.model_bill import total
 from maxwell.units import format_cost, format_energy
 

@@ -10,7 +10,7 @@ from maxwell.gateway.engine.bypass.codex_command import codex_warnings
 from maxwell.gateway.shared.environment import is_set_up, without_keys
 from maxwell.records.energy_kind import is_local_server
 from maxwell.records.limit_pairs import mismatch_warnings
-from maxwell.records.model_bill import NO_CALLS_WARNING
+from maxwell.records.uncounted_calls import no_calls_warning
 from maxwell.util.install_hints import extra_command, has_ecologits
 
 if TYPE_CHECKING:
@@ -89,13 +89,6 @@ def exit_warnings(
         )
     if is_killed and config.batch_name:
         return warnings  # A killed batch usually has jobs that have not yet made their first call.
-    if not models and (config.limits_cost or config.model_servers):
-        text = NO_CALLS_WARNING
-        if config.confine:
-            warnings.append(text)
-        else:
-            warnings.append(
-                f"{text}. Calls bypass it if the program loads its own keys, or has a base URL in "
-                "its code (the provider then rejects the substitute key); --confine blocks them"
-            )
+    if not models and (warning := no_calls_warning(config)):
+        warnings.append(warning)
     return warnings

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from maxwell.engine.core.exit_status import RUN_TIMEOUT
 from maxwell.engine.core.spending_limits import (
     budget_used,
     out_of_funds,
@@ -18,13 +17,13 @@ from maxwell.engine.core.spending_limits import (
 from maxwell.engine.drivers.process.launch_setup import CommandDriver, prepare_launch
 from maxwell.errors import MaxwellError
 from maxwell.executor.handle import chosen_meter
+from maxwell.records.exit_status import RUN_TIMEOUT
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from maxwell.config import FleetConfig, ProcessConfig
-    from maxwell.engine.core.exit_status import ExitStatus
     from maxwell.engine.core.gpu_charges import GpuCharges
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
@@ -34,6 +33,7 @@ if TYPE_CHECKING:
     from maxwell.engine.drivers.process.launch_setup import LaunchSpec
     from maxwell.executor.confine.bubblewrap_sandbox import Confinement
     from maxwell.executor.handle import SupervisorHandle
+    from maxwell.records.exit_status import ExitStatus
 
 FINAL_READING_POLL_S: Final = 0.05
 

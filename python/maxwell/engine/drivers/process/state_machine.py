@@ -11,10 +11,10 @@ import signal
 from typing import TYPE_CHECKING, Final
 
 from maxwell.engine.core.driver import REFUSALS
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.core.spending_limits import GRACE_NS
 from maxwell.errors import GuestError, InternalError, MaxwellError, ModuleError
 from maxwell.executor.exit_status import classify_exit
+from maxwell.records.exit_status import ExitStatus
 from maxwell.units import format_bytes
 
 if TYPE_CHECKING:

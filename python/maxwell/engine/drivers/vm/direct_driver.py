@@ -25,10 +25,10 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config import ProcessConfig
-    from maxwell.engine.core.exit_status import ExitStatus
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.drivers.process.launch_setup import LaunchSpec
+    from maxwell.records.exit_status import ExitStatus
     from maxwell.vm.launch import PreparedVm
 
 

@@ -15,7 +15,6 @@ from msgspec.structs import replace
 
 from maxwell.config.schema import ALL_CORES
 from maxwell.engine.core.background_pool import BackgroundPool
-from maxwell.engine.core.exit_status import JOB_TIMEOUT, NODE_SHUTDOWN, ExitStatus
 from maxwell.engine.core.process_state import STATES
 from maxwell.engine.core.result_queue import ResultQueue
 from maxwell.engine.drivers.process.driver import ProcessDriver
@@ -49,6 +48,7 @@ from maxwell.engine.drivers.vm.suspension import (
     suspend_error,
 )
 from maxwell.errors import InternalError, MaxwellError, NodeError, VmError
+from maxwell.records.exit_status import JOB_TIMEOUT, NODE_SHUTDOWN, ExitStatus
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:

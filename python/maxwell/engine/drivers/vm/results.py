@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.config.schema import tenant_disk_bytes
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.drivers.vm.state_machine import RESCHEDULED
+from maxwell.records.exit_status import ExitStatus
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -5,9 +5,9 @@ from __future__ import annotations
 import signal
 from typing import TYPE_CHECKING, Final, Literal
 
-from maxwell.engine.core.exit_status import ExitStatus
 from maxwell.engine.drivers.process.state_machine import CommandMonitor
 from maxwell.errors import VmError
+from maxwell.records.exit_status import ExitStatus
 from maxwell.units import NS_PER_S, format_bytes, format_energy
 
 if TYPE_CHECKING:

@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config import FleetConfig, ProcessConfig
-    from maxwell.engine.core.exit_status import ExitStatus
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
@@ -25,6 +24,7 @@ if TYPE_CHECKING:
     from maxwell.engine.drivers.wasm.module_compiler import ModuleCompiler
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
     from maxwell.engine.subsystems.stdin import StdinSubsystem
+    from maxwell.records.exit_status import ExitStatus
 
 
 class WasmDriver(Driver):

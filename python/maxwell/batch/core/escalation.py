@@ -1,25 +1,31 @@
 """Chooses the next attempt of a batch that escalates.
 
-The tasks' stored results say who waits for which step. The queues here are an index of those, which
-a restart or a retry rebuilds.
+Every task gets the first step before any gets the second. After that, the next attempt is on the
+step with the lowest expected cost per solved task that the total covers, and within a step, for the
+task whose last wrong answer was cheapest.
+
+A task's stored result says which step it waits for. The queues here are an index of those results,
+which a restart or a retry rebuilds.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from heapq import heappop, heappush
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from maxwell.daemon.services.batch_limits import ASSUMED_COST_MICROUSD, RUNNING_FACTOR, first_jobs
+from maxwell.batch.core.total import ASSUMED_COST_MICROUSD, RUNNING_FACTOR, first_jobs
 from maxwell.records.model_bill import total
+from maxwell.units import format_cost
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from maxwell.batch.core.cursor import BatchCursor
+    from maxwell.batch.core.total import Spending
     from maxwell.config import ProcessConfig
-    from maxwell.daemon.storage.batch_state import BatchCursor
     from maxwell.records.task_results import TaskResult
 
 _NODE_CAUSES: Final = frozenset({"node_lost", "node_shutdown", "supervisor_lost"})
@@ -33,19 +39,30 @@ _STEP_FACTOR_MAX: Final = 40
 
 def requeued(result: TaskResult, step_count: int, *, blames_node: bool = False) -> TaskResult:
     """Marks a failed task as queued if it has another step, or if its node interrupted it."""
-    if blames_node and step_count:
+    if blames_node:
         last = replace(result.history[-1], verdict="interrupted")
         result = replace(result, history=(*result.history[:-1], last))
     if result.outcome != "failed" or result.next_step >= step_count:
         return result
     verdicts = [attempt.verdict for attempt in result.history[-_INTERRUPTIONS_MAX:]]
-    blames_node |= result.cause in _NODE_CAUSES
-    repeats = blames_node and verdicts.count("interrupted") < _INTERRUPTIONS_MAX
-    return replace(result, outcome="queued") if repeats or verdicts[-1] == "unsolved" else result
+    if verdicts[-1] == "unsolved":
+        return replace(result, outcome="queued")
+    is_node_fault = blames_node or result.cause in _NODE_CAUSES
+    if is_node_fault and verdicts.count("interrupted") < _INTERRUPTIONS_MAX:
+        return replace(result, outcome="queued")
+    return result
+
+
+class _Waiting(NamedTuple):
+    """A queued task, ordered by the cost and then the energy of its last wrong answer."""
+
+    cost_microusd: int
+    energy_uj: int
+    task: int
 
 
 class StepQueues:
-    """The waiting and the running attempts of each step.
+    """The `TaskQueue` of an escalation: the waiting and the running attempts of each step.
 
     Args:
         cursor: the batch's progress, which its owner keeps up to date.
@@ -54,8 +71,8 @@ class StepQueues:
 
     def __init__(self, cursor: BatchCursor, results: Iterable[tuple[int, TaskResult]]) -> None:
         self._cursor = cursor
-        self._waiting: list[list[tuple[int, int, int]]] = [[] for _ in cursor.steps]
-        """Heaps of the cost and the energy of a task's last wrong answer, and its index."""
+        self._waiting: list[list[_Waiting]] = [[] for _ in cursor.steps]
+        """A heap for each step. The tasks after the cursor's `last_index` are not in the first."""
         self._running = Counter[int]()
         for index, result in results:
             if index in cursor.active:
@@ -64,36 +81,47 @@ class StepQueues:
                 self._push(index, result)
 
     def _push(self, index: int, result: TaskResult) -> None:
-        wrong = [(a.cost_microusd, a.energy_uj) for a in result.history if a.verdict == "unsolved"]
-        cost_microusd, energy_uj = wrong[-1] if wrong else (0, 0)
-        heappush(self._waiting[result.next_step], (cost_microusd, energy_uj, index))
+        waiting = _Waiting(0, 0, index)
+        for attempt in result.history:
+            if attempt.verdict == "unsolved":
+                waiting = _Waiting(attempt.cost_microusd, attempt.energy_uj, index)
+        heappush(self._waiting[result.next_step], waiting)
 
-    def take(self, step: int) -> int:
-        """Makes the next task of a step active, and returns its index."""
+    def has_room(self, config: ProcessConfig, spending: Spending) -> bool:
+        return self._next_step(config, spending) is not None
+
+    def take(self, config: ProcessConfig, spending: Spending) -> int:
+        step = self._next_step(config, spending)
+        assert step is not None, "BUG: the total was not checked"
         cursor = self._cursor
         if self._waiting[step]:
-            index, cursor.requeued = heappop(self._waiting[step])[-1], cursor.requeued - 1
+            index = heappop(self._waiting[step]).task
+            cursor.requeued -= 1
         else:
-            index = cursor.last_index = cursor.last_index + 1
+            cursor.last_index += 1
+            index = cursor.last_index
         cursor.active.add(index)
         self._running[step] += 1
         return index
 
     def finish(self, index: int, result: TaskResult) -> None:
-        """Records the end of a task's latest attempt."""
         self._running[result.history[-1].step] -= 1
         if result.outcome == "queued":
             self._push(index, result)
 
-    def next_step(
-        self, config: ProcessConfig, spent_microusd: int, withheld_microusd: int = 0
-    ) -> int | None:
+    def describe_cost(self, config: ProcessConfig, spending: Spending) -> str:
+        del spending
+        costs = self._costs_microusd(0)
+        cheapest = min(costs[step] for step in self._ranked(config.count))
+        return f"the next attempt costs about {format_cost(cheapest)}"
+
+    def _next_step(self, config: ProcessConfig, spending: Spending) -> int | None:
         """Returns the step to start an attempt of, or None if the total has no room for it."""
         ranked = self._ranked(config.count)
         if (limit := config.total_spend_max_microusd) is None:
             return ranked[0]
-        left = limit - spent_microusd - withheld_microusd
-        costs = self._costs_microusd(spent_microusd)
+        left = spending.left_microusd(limit)
+        costs = self._costs_microusd(spending.spent_microusd)
         step = next((step for step in ranked if self._fits(step, costs[step], left)), None)
         reserve = RUNNING_FACTOR * sum(costs[n] * count for n, count in self._running.items())
         if step is None or costs[step] + reserve > left:
@@ -110,11 +138,6 @@ class StepQueues:
             cost_microusd *= _STEP_FACTOR_MAX * (1 + self._running[step])
         return max(1, cost_microusd) <= left_microusd
 
-    def least_cost_microusd(self, count: int) -> int:
-        """Estimates the cost of the cheapest attempt that could be next."""
-        costs = self._costs_microusd(0)
-        return min(costs[step] for step in self._ranked(count))
-
     def _ranked(self, count: int) -> list[int]:
         """Returns the steps that may be next, by falling expected results per cost."""
         if self._cursor.last_index < count or self._waiting[0]:
@@ -127,7 +150,8 @@ class StepQueues:
         A task that was expensive on the previous step tends to be so again, by about half as much.
         A step without results is assumed to solve half of its tasks.
         """
-        before, own = (one.result for one in self._cursor.steps[step - 1 : step + 1])
+        before = self._cursor.steps[step - 1].result
+        own = self._cursor.steps[step].result
         last_microusd, last_uj, _ = self._waiting[step][0]
         if not (judged := own.solved + own.unsolved):
             factor = 2 * _STEP_FACTOR * (1 + self._running[step])  # One attempt finds out.
@@ -151,7 +175,8 @@ class StepQueues:
 
         The first attempts to end are the cheap ones, so what the others have spent counts as well.
         """
-        steps, means = self._cursor.steps, list[int]()
+        steps = self._cursor.steps
+        means: list[int] = []
         for step in steps:
             is_known = step.result.solved or step.result.unsolved or not means
             mean = step.paid_microusd // max(1, step.paying_attempts)

@@ -1,9 +1,9 @@
-"""Reads the task list of a submission, and derives the submission that retries a batch."""
+"""Reads the task list of a submission, and derives the submissions that a batch stores."""
 
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -14,9 +14,11 @@ from maxwell.config.tasks import TaskTemplate, check_tasks, split_folder, task_t
 from maxwell.errors import ConfigError
 from maxwell.gateway.shared.environment import is_provider_variable
 from maxwell.gateway.shared.providers import server_variables
+from maxwell.units import format_cost, parse_cost_microusd
 
 if TYPE_CHECKING:
     from maxwell.api.models import Submission
+    from maxwell.batch.core.template import BatchTemplate
 
 _SECRET_NAME: Final = re.compile(
     r"(?i)(?:(?:^|_)(?:keys?|(?:ssh)?pass|auth|grant|cookie|pat|headers|dsn|webhook)"
@@ -41,9 +43,11 @@ def read_tasks(body: Submission) -> tuple[Submission, TaskTemplate | None]:
         return body, None
     if body.process is None:
         raise _conflict("tasks: cannot be used with a fleet file")
-    process, count = dict(body.process), len(body.tasks.rows)
-    template, below = task_template(body.tasks.columns, process.get("escalate")), ""
+    process = dict(body.process)
+    count = len(body.tasks.rows)
+    template = task_template(body.tasks.columns, process.get("escalate"))
     template = replace(template, variables=body.tasks.variables)
+    below = ""
     if isinstance(folder := process.get("folder"), str):
         base, below = split_folder(template, folder)
         process["folder"] = base or "."
@@ -83,6 +87,35 @@ def retry_submission(body: Submission, tasks: TaskTemplate | None) -> str:
         process["env"] = {name: env[name] for name in env.keys() - withheld}
     kept = replace(body, id="", process=process, tasks=None, is_retry=True, withheld_env=withheld)
     return msgspec.json.encode(kept).decode()
+
+
+def has_job_limit(template: BatchTemplate, submission: str) -> bool:
+    """Returns whether a batch was given a `spend_max`, which may equal its total by chance."""
+    if template.config.own_spend_max_microusd is not None:
+        return True
+    if template.is_portable:  # Its submission may be encrypted.
+        submission = msgspec.json.decode(template.cluster_job)["work"]
+    return bool(submission) and "spend_max" in msgspec.json.decode(submission)["process"]
+
+
+def with_total(submission: str, microusd: int | None) -> str:
+    """Returns the JSON of a batch's submission with its total, which may have been raised since."""
+    if microusd is None:
+        return submission
+    work: dict[str, Any] = msgspec.json.decode(submission)
+    if parse_cost_microusd(work["process"]["total_spend_max"], what="total_spend_max") == microusd:
+        return submission
+    work["process"]["total_spend_max"] = format_cost(microusd, exact=True)
+    return msgspec.json.encode(work).decode()
+
+
+def cluster_job_of(template: BatchTemplate) -> str:
+    """Returns the JSON of the row from which the cluster derives a portable batch's jobs."""
+    if not template.is_portable or template.config.total_spend_max_microusd is None:
+        return template.cluster_job
+    row: dict[str, Any] = msgspec.json.decode(template.cluster_job)
+    row["work"] = with_total(row["work"], template.config.total_spend_max_microusd)
+    return msgspec.json.encode(row).decode()
 
 
 def _is_secret(

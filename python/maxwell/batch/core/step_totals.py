@@ -34,7 +34,8 @@ class StepTotals(msgspec.Struct, frozen=True):
 
     def after(self, attempt: TaskAttempt, unconfirmed_microusd: int, sign: int = 1) -> StepTotals:
         """Returns these totals with an attempt added, or subtracted."""
-        before, paid = self.result, attempt.cost_microusd - unconfirmed_microusd
+        before = self.result
+        paid = attempt.cost_microusd - unconfirmed_microusd
         result = replace(
             before,
             attempts=before.attempts + sign,

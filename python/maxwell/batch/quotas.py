@@ -14,6 +14,10 @@ if TYPE_CHECKING:
 
     from maxwell.api.models import Process
 
+BATCHES_MAX: Final = 1_000
+"""Maximum number of the operator's unfinished batches, and of finished batches to retain."""
+RETAINED_BYTES_MAX: Final = 512 << 20
+"""Maximum size of the finished batches' task lists and results; see `evicted_batches`."""
 GRANT_BATCHES_MAX: Final = 100
 """Maximum number of one grant's unfinished batches."""
 GRANT_TASK_BYTES_MAX: Final = 128 << 20
@@ -35,7 +39,8 @@ def check_grant_batches(grant: str, stored_bytes: Sequence[int], new_bytes: int)
         stored_bytes: the size of the task list of each of its unfinished batches.
         new_bytes: the size of the new task list.
     """
-    count, used_bytes = len(stored_bytes), sum(stored_bytes)
+    count = len(stored_bytes)
+    used_bytes = sum(stored_bytes)
     if count >= GRANT_BATCHES_MAX or used_bytes + new_bytes > GRANT_TASK_BYTES_MAX:
         raise ConfigError(
             f"batch quota exceeded: grant {grant.removeprefix(PREFIX)} has {count:,} unfinished "
@@ -88,7 +93,8 @@ def _excess(sizes: list[tuple[Process, int]], total_max: int) -> Iterator[str]:
     """Yields the oldest batch of the owner that stores the most, until the rest fit."""
     if sum(size for _, size in sizes) <= total_max:
         return
-    used, queues = Counter[str](), dict[str, deque[tuple[str, int]]]()
+    used = Counter[str]()
+    queues: dict[str, deque[tuple[str, int]]] = {}
     for status, size in sizes:
         used[grant_of(status.account)] += size
         queues.setdefault(grant_of(status.account), deque()).append((status.name, size))

@@ -38,7 +38,8 @@ def count_job(tallies: dict[str, NodeTally], node: str, *, failed: bool, is_earl
     """Adds a job's result to the tally of its node."""
     for other in tallies.values():
         other.ended_since += 1
-    own, is_early = tallies.get(node, NodeTally()), failed and is_early
+    own = tallies.get(node, NodeTally())
+    is_early = failed and is_early
     tallies[node] = NodeTally(
         own.ended + 1,
         own.failed + failed,
@@ -56,11 +57,13 @@ def avoided_nodes(tallies: dict[str, NodeTally]) -> dict[str, int]:
     early = sum(tally.early for tally in working.values())
 
     def is_avoided(tally: NodeTally, own: NodeTally) -> bool:
-        jobs, failures, run = ended - own.ended, failed - own.failed, tally.failed_in_row
-        return tally.ended_since >> run < _PROBE_JOBS and (
-            _is_unlikely(tally.early_in_row, early - own.early, jobs, 1)
-            or (failures < jobs and _is_unlikely(run, failures, jobs, _ODDS_MIN))
-        )
+        if tally.ended_since >> tally.failed_in_row >= _PROBE_JOBS:
+            return False
+        jobs = ended - own.ended
+        if _is_unlikely(tally.early_in_row, early - own.early, jobs, 1):
+            return True
+        failures = failed - own.failed
+        return failures < jobs and _is_unlikely(tally.failed_in_row, failures, jobs, _ODDS_MIN)
 
     return {
         node: tally.failed_in_row
@@ -78,5 +81,6 @@ def may_be_to_blame(tallies: dict[str, NodeTally], node: str, used: list[str]) -
 
 def _is_unlikely(run: int, failures: int, jobs: int, odds_min: int) -> bool:
     """Tests a run of failures against `failures` in other `jobs`, by the rule of succession."""
-    run, odds = min(run, _RUN_MAX), max(odds_min, (jobs + 2) ** 2)
+    run = min(run, _RUN_MAX)
+    odds = max(odds_min, (jobs + 2) ** 2)
     return run >= _RUN_MIN and perm(failures + run, run) * odds <= perm(jobs + 1 + run, run)

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from maxwell.daemon.storage.node_tallies import avoided_nodes, count_job
+from maxwell.batch.core.node_tallies import avoided_nodes, count_job
 
 
 def run(seed, *, is_early, broken="", tasks=300):

@@ -2,17 +2,16 @@
 
 import random
 from contextlib import suppress
-from types import SimpleNamespace
 
 import pytest
 
+from batch.driver import SOLVED, WRONG, billed, new_batch
+from maxwell.batch.core.escalation import requeued
+from maxwell.batch.core.step_totals import CURVE_POINTS_MAX
+from maxwell.batch.core.total import Spending
 from maxwell.config.escalation import parse_escalation
-from maxwell.daemon.services.batch_escalation import StepQueues, requeued
-from maxwell.daemon.storage.batch_state import BatchCursor
-from maxwell.daemon.storage.step_totals import CURVE_POINTS_MAX, StepTotals
 from maxwell.errors import ConfigError
-from maxwell.records.model_bill import ModelBill
-from maxwell.records.task_results import StepResult, TaskAttempt, TaskResult
+from maxwell.records.task_results import TaskAttempt, TaskResult
 
 
 def simulate(tasks, total=None, parallel=1_024, seed=0):
@@ -20,34 +19,29 @@ def simulate(tasks, total=None, parallel=1_024, seed=0):
 
     Returns the cursor, and the step and index of each start. Attempts that were cut stay active.
     """
-    config = SimpleNamespace(
-        total_spend_max_microusd=total, spend_max_microusd=total, count=len(tasks)
-    )
-    cursor = BatchCursor(steps=(StepTotals(StepResult()),) * len(tasks[0]))
-    queues, rng, running, starts, spent = StepQueues(cursor, ()), random.Random(seed), {}, [], 0
+    escalate = "m=" + ",".join("abc"[: len(tasks[0])])
+    batch = new_batch(len(tasks), total=total, parallel=parallel, escalate=escalate)
+    rng = random.Random(seed)
+    running = {}
+    starts = []
+    spent = 0
     while True:
-        while cursor.unstarted(len(tasks)) and len(running) < parallel:
-            if (step := queues.next_step(config, spent)) is None:
-                break
-            running[index := queues.take(step)] = (step, 1)
+        while batch.has_next and batch.total_has_room(Spending(spent)):
+            index = batch.start_attempt(Spending(spent))
+            step = batch.result(index).next_step
+            running[index] = (step, 1)
             starts.append((step, index))
         if not running:
-            return cursor, starts
+            return batch.cursor, starts
         step, call = running.pop(index := rng.choice(list(running)))
         is_solved, cost = tasks[index - 1][step]
         spent += cost * call // 4 - cost * (call - 1) // 4
         if total is not None and spent > total:
-            return cursor, starts
+            return batch.cursor, starts
         if call < 4:
             running[index] = (step, call + 1)
             continue
-        outcome, verdict = ("succeeded", "solved") if is_solved else ("failed", "unsolved")
-        attempt = TaskAttempt(number=step + 1, step=step, verdict=verdict, cost_microusd=cost)
-        result = requeued(TaskResult(outcome=outcome, history=(attempt,)), len(tasks[0]))
-        bill = ModelBill(provider="", model="", cost_microusd=cost)
-        cursor.finish(index, SimpleNamespace(models=[bill], used_uj=0, outcome="finished"), result)
-        cursor.add_curve_point(step)
-        queues.finish(index, result)
+        batch.end_attempt(index, billed(SOLVED if is_solved else WRONG, cost))
 
 
 def test_first_attempts_come_first_and_then_the_cheapest_failures():

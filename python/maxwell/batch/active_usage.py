@@ -33,7 +33,7 @@ def _with_jobs(batch: Process, jobs: Iterable[Process]) -> Process:
     )
 
 
-def with_batch_totals(processes: Sequence[Process], *, remote_only: bool = False) -> list[Process]:
+def with_active_usage(processes: Sequence[Process], *, remote_only: bool = False) -> list[Process]:
     """Adds the usage of the active jobs in a list to their batches in that list.
 
     With `remote_only`, skips the jobs on a batch's own node, which has already added them.

@@ -17,14 +17,14 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.cluster.core.row_versions import decode_bare_job
-from maxwell.cluster.http.batch_corrections import (
+from maxwell.cluster.http.batches.corrections import (
     BatchCorrections,
     counted_status,
     is_provisional,
     is_settled,
 )
-from maxwell.cluster.http.batch_jobs import Batch, BatchJob
-from maxwell.cluster.http.batch_window import BatchWindow
+from maxwell.cluster.http.batches.jobs import Batch, BatchJob
+from maxwell.cluster.http.batches.window import BatchWindow
 from maxwell.cluster.http.job_registration import cluster_timeout_error
 from maxwell.cluster.http.row_updates import local_only_text
 from maxwell.cluster.jobs.error_boundary import as_job_error, log
@@ -112,7 +112,6 @@ class BatchSubmitter:
     async def submit(self, request: messages.Submit, template: JobRow) -> list[str]:
         """Stores a batch in the engine and returns its name."""
         request = replace(request, cluster_job=msgspec.json.encode(template).decode())
-        request = replace(request, has_charges=True)
         if template.folder_at:
             exclude = msgspec.json.decode(template.work)["process"].get("exclude", [])
             work = msgspec.json.encode({"process": {"exclude": exclude}}).decode()

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Hashable, Iterable
 
     from maxwell.cluster.core.batch_pacing import BatchPacing
-    from maxwell.cluster.http.batch_jobs import Batch
+    from maxwell.cluster.http.batches.jobs import Batch
 
 WINDOW_MIN: Final = 16
 WINDOW_MAX: Final = 512

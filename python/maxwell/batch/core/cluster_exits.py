@@ -1,0 +1,120 @@
+"""Counts the jobs that a cluster has run, whose nodes may be broken or down.
+
+A job whose node is down counts as failed, so that the batch can go on and finish. That result is
+*provisional*, and `correct` replaces it once the node has returned or was removed.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.batch.core.node_tallies import count_job, may_be_to_blame
+from maxwell.batch.core.results import NOT_RUN, ProvisionalResult, has_succeeded
+from maxwell.batch.core.verdicts import ANSWERS, blocker_of, failure_of, is_clean_exit
+from maxwell.records.model_bill import total
+
+if TYPE_CHECKING:
+    from maxwell.api.models import Process
+    from maxwell.batch.core.batch import Batch
+    from maxwell.config import ProcessConfig
+
+_KEY_CAUSES: Final = frozenset({"provider_key", "provider_credit"})
+_NODE_TESTS: Final = ANSWERS | {"start_failed", "judge_failed", "vm_failed"}
+"""The causes that say anything about the node that ran a job."""
+_EARLY_MS: Final = 10_000
+
+
+def count_exit(
+    batch: Batch, index: int, exited: Process, used_nodes: list[str], provisional_id: str = ""
+) -> None:
+    """Ends the attempt of an active task.
+
+    Args:
+        batch: the task's batch.
+        index: the task.
+        exited: the status of its job, over all restarts.
+        used_nodes: the nodes that are up and have had jobs of the batch.
+        provisional_id: the job's ID, if a node's return can change its status.
+    """
+    if provisional_id and batch.results.is_recorded():
+        _mark_provisional(batch, index, provisional_id, exited)
+    else:  # The warnings of a provisional result would not remain true.
+        batch.cursor.add_warnings(exited, batch.template)
+    batch.add_process(index, exited)
+    blames_node = _count_on_node(batch, exited, used_nodes)
+    batch.end_attempt(index, exited, blames_node=blames_node)
+
+
+def _mark_provisional(batch: Batch, index: int, job_id: str, exited: Process) -> None:
+    counted = replace(exited, what="", quoted="", warnings=())
+    before = batch.results.get(index)
+    batch.results.set_provisional(index, ProvisionalResult(job_id, counted, before))
+    batch.cursor.provisional += 1
+    if exited.cause == "node_lost":
+        batch.cursor.silent[index] = str(exited.node)
+
+
+def _count_on_node(batch: Batch, exited: Process, used_nodes: list[str]) -> bool:
+    """Adds a job to its node's tally, and returns whether that node may have made it fail."""
+    if not exited.node:
+        return False
+    tallies = batch.cursor.nodes
+    failure = failure_of(batch.template, exited)
+    if failure is not None and failure.cause in _KEY_CAUSES:  # Each node has its own key.
+        count_job(tallies, exited.node, failed=True, is_early=True)
+        failing = {node for node, tally in tallies.items() if tally.early_in_row}
+        return not failing.issuperset(used_nodes)
+    if exited.cause not in _NODE_TESTS or blocker_of(exited):
+        return False
+    is_early = _is_early(batch.config, exited)
+    count_job(tallies, exited.node, failed=not is_clean_exit(exited), is_early=is_early)
+    return may_be_to_blame(tallies, exited.node, used_nodes)
+
+
+def _is_early(config: ProcessConfig, exited: Process) -> bool:
+    """Returns whether a job ended before a model answered it; if it may need none, in seconds."""
+    bill = total(exited.models)
+    if bill.calls > bill.failed:
+        return False
+    return config.limits_cost or exited.age_ms < _EARLY_MS
+
+
+def awaits_correction(batch: Batch, index: int, job_id: str) -> bool:
+    """Returns whether a task's result is the provisional one of this job."""
+    provisional = batch.results.provisional(index)
+    if provisional is None or provisional.job_id != job_id:
+        return False
+    return batch.results.get(index) is not None
+
+
+def correct(batch: Batch, index: int, exited: Process | None) -> None:
+    """Replaces a result that `awaits_correction`. Without `exited`, the counted status stands.
+
+    The job is not among the latest, so it neither extends nor ends a run of failures.
+    """
+    cursor = batch.cursor
+    provisional = batch.results.provisional(index)
+    assert provisional is not None, "BUG: the result is final"
+    cursor.reopen(index, provisional.counted, batch.result(index))
+    batch.results.set(index, provisional.before or NOT_RUN)
+    batch.results.set_provisional(index, None)
+
+    exited = exited or provisional.counted
+    batch.add_process(index, exited)
+    cursor.add_warnings(exited, batch.template)
+    result = batch.record_attempt(index, exited)
+    if result.outcome == "queued":
+        batch.reload_queue()
+    if index > cursor.last_index and result.outcome == "failed":  # The retry can still run it.
+        cursor.remove_failure(index, exited, result)
+        cursor.skipped -= 1
+    if cursor.curve:
+        cursor.add_curve_point(result.history[-1].step)
+    if not cursor.provisional:
+        cursor.refill_failed_indexes(
+            earlier
+            for earlier in range(1, cursor.last_index + 1)
+            if earlier not in cursor.active and not has_succeeded(batch.results, earlier)
+        )

@@ -1,0 +1,311 @@
+"""The counts and totals of a batch, whose size does not depend on the number of queued tasks."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.batch.core.node_tallies import NodeTally
+from maxwell.batch.core.step_totals import StepTotals, extended_curve
+from maxwell.config.batches import member_name
+from maxwell.file_trees.write_back.report import RENAMED
+from maxwell.records.exit_causes import Cancellation, is_old_stop_at_total
+from maxwell.records.model_bill import Bill, ModelBill, total
+from maxwell.records.task_results import CurvePoint, StepResult, TaskResult
+from maxwell.records.uncounted_calls import no_calls_warning
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from maxwell.api.models import Process
+    from maxwell.batch.core.template import BatchTemplate
+    from maxwell.records.task_results import TaskAttempt
+
+FAILED_INDEXES_MAX: Final = 1_000
+"""Number of failed jobs whose indexes are recorded. The cursor is rewritten after every job."""
+FAILURE_GROUPS_MAX: Final = 20
+OTHER_FAILURES: Final = "other reasons"
+WARNINGS_MAX: Final = 10
+"""Number of job warnings that a batch reports; the rest are counted."""
+_PREMATURE_CAUSES: Final = frozenset({"start_failed", "kill_requested", "grant_ended"})
+"""The causes after which a bill without calls is no sign that they bypass the gateway."""
+
+
+class BatchCursor(msgspec.Struct):
+    """The progress of a batch. It is committed together with each job start and exit."""
+
+    last_index: int = 0
+    """The index of the last job that left the queue."""
+    active: set[int] = set()
+    succeeded: int = 0
+    failed: int = 0
+    failed_indexes: list[int] = []
+    energy_uj: int = 0
+    used_uj: int = 0
+    paid_credits: int = 0
+    earned_credits: int = 0
+    cancellation: Cancellation | None = None
+    warnings: list[str] = []
+    omitted_warnings: int = 0
+    models: tuple[ModelBill, ...] = ()
+    """The model calls of the jobs that will not restart."""
+    skipped: int = 0
+    """The tasks after `last_index` that a retry leaves out: successes and `provisional` ones."""
+    earlier_successes: int = 0
+    failures_in_row: int = 0
+    failures: dict[str, int] = {}
+    """The number of failed jobs by reason."""
+    delays_ns: dict[str, int] = {}
+    paying_tasks: int = 0
+    """The jobs that have ended, other than for a blocked call, and whose calls cost anything."""
+    bits_q32: int = 0
+    total_spent_microusd: int = 0
+    """What counted against the total when the batch finished."""
+    provisional: int = 0
+    """The failed jobs that may yet turn out to have succeeded, when a node returns."""
+    earlier_truncated: int = 0
+    """The cut replies in `models` that precede the latest retry."""
+    steps: tuple[StepTotals, ...] = ()
+    """Empty unless the batch escalates."""
+    requeued: int = 0
+    """The tasks up to `last_index` that wait for another attempt."""
+    curve: tuple[CurvePoint, ...] = ()
+    nodes: dict[str, NodeTally] = {}
+    silent: dict[int, str] = {}
+    """The node of each `provisional` job that may still be running, by index."""
+    has_charges: bool = False
+    """Whether `TaskResults.charges` has every attempt: the batch is portable, from 0.4.0 on."""
+    no_calls_warning: str = ""
+    """That of a failed job. It applies only if the batch ends without any model call."""
+    is_stopped_by_total: bool | None = None
+    """Whether `cancellation` is for a call that the total refused. 0.4.0 did not record it."""
+
+    def __post_init__(self) -> None:
+        if self.is_stopped_by_total is None:
+            self.is_stopped_by_total = is_old_stop_at_total(self.cancellation)
+
+    @classmethod
+    def for_steps(cls, values: Iterable[str]) -> BatchCursor:
+        """Returns the cursor of a new batch, given the values of its `--escalate`, if any."""
+        return cls(steps=tuple(StepTotals(StepResult(value=value)) for value in values))
+
+    @property
+    def position(self) -> int:
+        """A number that grows whenever a job leaves the queue."""
+        if not self.steps:
+            return self.last_index
+        return sum(step.result.attempts for step in self.steps) + len(self.active)
+
+    def describe_silent(self, batch: str) -> str:
+        """Names the jobs that may still be running, and their nodes."""
+        jobs = ", ".join(member_name(batch, index) for index in sorted(self.silent))
+        nodes = " or ".join(sorted({*self.silent.values()}))
+        return f"node {nodes} is down, but may still be running {jobs}"
+
+    def unstarted(self, count: int) -> int:
+        """Returns the number of tasks that are queued or cancelled."""
+        return count - self.last_index - self.skipped + self.requeued
+
+    def queued(self, count: int) -> int:
+        """Returns the number of tasks that wait for an attempt."""
+        return 0 if self.cancellation else self.unstarted(count)
+
+    def current(self, index: int, stored: TaskResult) -> TaskResult:
+        """Replaces the outcome of a task that is active, or has not been tried again yet."""
+        undecided = replace(stored, cause="", reason="", exit_code=None)
+        if index in self.active:
+            return replace(undecided, outcome="active")
+        if stored.outcome == "succeeded":
+            return stored
+        is_counted = index <= self.last_index or index in self.silent
+        if is_counted and stored.outcome != "queued":
+            return stored
+        if self.cancellation is None:
+            return replace(undecided, outcome="queued")
+        cause = self.cancellation.cause or ""
+        return replace(undecided, outcome="cancelled", cause=cause, reason=self.cancellation.reason)
+
+    def for_retry(self) -> BatchCursor:
+        """Returns the progress from which a retry starts: the usage and the successes."""
+        nodes = self.nodes if self.succeeded else {}  # Without a success, no node stands out.
+        return replace(
+            self,
+            last_index=0,
+            active=set(),
+            skipped=self.succeeded,
+            earlier_successes=self.succeeded,
+            earlier_truncated=total(self.models).truncated,
+            failed=0,
+            failed_indexes=[],
+            failures={},
+            failures_in_row=0,
+            cancellation=None,
+            is_stopped_by_total=False,
+            warnings=[],
+            omitted_warnings=0,
+            nodes={node: replace(tally, ended_since=0) for node, tally in nodes.items()},
+        )
+
+    def abandoned(self) -> BatchCursor:
+        """Returns a copy in which the active jobs are lost and the queued ones are cancelled."""
+        cursor = deepcopy(self)
+        cursor.cancel(Cancellation("lost", "", "node_lost"))
+        cursor.active.clear()
+        for index in sorted(self.active):
+            cursor.add_failure(index, None, TaskResult(outcome="failed", cause="node_lost"))
+        return cursor
+
+    def cancel(self, cancellation: Cancellation, *, is_total: bool = False) -> None:
+        """Cancels the queued tasks. With `is_total`, a higher total would restore them."""
+        self.cancellation = cancellation
+        self.is_stopped_by_total = is_total
+
+    def restore_queue(self) -> None:
+        """Reverses `cancel`."""
+        self.cancellation = None
+        self.is_stopped_by_total = False
+
+    def keep_cancellation(self, other: BatchCursor) -> None:
+        """Takes over the cancellation of another node's copy, unless this one has its own."""
+        if self.cancellation is None and other.cancellation is not None:
+            self.cancel(other.cancellation, is_total=bool(other.is_stopped_by_total))
+
+    def close(self, count: int) -> None:
+        """Passes the tasks that a retry has left out, so that no correction can queue one."""
+        if not self.unstarted(count):
+            self.last_index = count
+            self.skipped = 0
+
+    def add_warnings(self, exited: Process, template: BatchTemplate) -> None:
+        """Records a job's warnings, except for those that the batch already reports."""
+        reported = {*template.warnings, *self.warnings}
+        if exited.exit_code:  # It may have failed before its first call, so the batch decides.
+            no_calls = no_calls_warning(template.config)
+            reported.add(no_calls)
+            if not exited.models and exited.cause not in _PREMATURE_CAUSES:
+                self.no_calls_warning = no_calls
+        for warning in exited.warnings:
+            if warning in reported:
+                continue
+            reported.add(warning)
+            if len(self.warnings) < WARNINGS_MAX:
+                self.warnings.append(warning)
+            else:
+                self.omitted_warnings += 1
+
+    def add_process(self, exited: Process, sign: int = 1) -> None:
+        """Adds the usage of one process to the batch's totals, or subtracts it."""
+        self.energy_uj += sign * exited.energy_uj
+        self.paid_credits += sign * exited.paid_credits
+        self.earned_credits += sign * exited.earned_credits
+        self.bits_q32 += sign * exited.bits_q32
+
+    def _add_job(self, exited: Process | None, result: TaskResult, sign: int) -> None:
+        """Adds the usage that a job's status sums over its restarts, or subtracts it."""
+        if exited is not None:
+            self.used_uj += sign * exited.used_uj
+        if exited is None or not exited.models:
+            self.add_to_step(result.history[-1], 0, sign)
+            return
+        models = exited.models if sign > 0 else [model.negated() for model in exited.models]
+        self.models = tuple(Bill((*self.models, *models)).models())
+        bill = total(exited.models)
+        self.add_to_step(result.history[-1], bill.unconfirmed_microusd, sign)
+        was_cut_short = bill.blocker or _is_overruled(result)
+        if bill.cost_microusd > 0 and not was_cut_short:
+            self.paying_tasks += sign
+        for model in exited.models:
+            if model.delay_ns:
+                kind = model.delayed_by or "funds"
+                self.delays_ns[kind] = self.delays_ns.get(kind, 0) + sign * model.delay_ns
+
+    def add_to_step(self, attempt: TaskAttempt, unconfirmed_microusd: int, sign: int = 1) -> None:
+        """Adds an attempt to the totals of its step, if the batch escalates, or subtracts it."""
+        if self.steps:
+            steps = list(self.steps)
+            steps[attempt.step] = steps[attempt.step].after(attempt, unconfirmed_microusd, sign)
+            self.steps = tuple(steps)
+
+    def reopen(self, index: int, exited: Process, result: TaskResult) -> None:
+        """Reverses `add_process` and `finish` for a job whose failure was provisional."""
+        self.active.add(index)
+        self.add_process(exited, -1)
+        self._add_job(exited, result, -1)
+        self.provisional -= 1
+        self.silent.pop(index, None)
+        self.remove_failure(index, exited, result)
+
+    def remove_failure(self, index: int, exited: Process, result: TaskResult) -> None:
+        """Reverses `add_failure`."""
+        self.failed -= 1
+        group = _failure_group(exited, result)
+        group = group if group in self.failures else OTHER_FAILURES
+        if (count := self.failures.pop(group, 0)) > 1:
+            self.failures[group] = count - 1
+        if index in self.failed_indexes:
+            self.failed_indexes.remove(index)
+
+    def finish(self, index: int, exited: Process | None, result: TaskResult) -> None:
+        """Frees the slot of a job that will not restart. A job without a status has failed."""
+        self.active.remove(index)
+        self._add_job(exited, result, 1)
+        if result.outcome == "succeeded":
+            self.succeeded += 1
+        elif result.outcome == "queued":
+            self.requeued += 1
+        else:
+            self.add_failure(index, exited, result)
+
+    def count_in_row(self, result: TaskResult) -> None:
+        """Extends or ends the run of failures with the latest job."""
+        lacks_only_results = result.cause == "results_missing" and not result.exit_code
+        if result.outcome == "succeeded" or lacks_only_results:
+            self.failures_in_row = 0  # The program works.
+        elif result.cause not in ("node_lost", "node_shutdown"):
+            self.failures_in_row += 1
+
+    def add_curve_point(self, step: int) -> None:
+        """Records the totals after an attempt."""
+        cost = total(self.models).cost_microusd
+        point = CurvePoint(
+            solved=self.succeeded, cost_microusd=cost, energy_uj=self.used_uj, step=step
+        )
+        self.curve = extended_curve(self.curve, point)
+
+    def add_failure(self, index: int, exited: Process | None, result: TaskResult) -> None:
+        """Counts a task that gets no further attempt."""
+        self.failed += 1
+        group = _failure_group(exited, result)
+        if group not in self.failures and len(self.failures) >= FAILURE_GROUPS_MAX:
+            group = OTHER_FAILURES
+        self.failures[group] = self.failures.get(group, 0) + 1
+        if len(self.failed_indexes) < FAILED_INDEXES_MAX:
+            self.failed_indexes.append(index)
+
+    def refill_failed_indexes(self, failed: Iterable[int]) -> None:
+        """Lists the failed jobs for which there was no room until others were corrected."""
+        count = min(self.failed, FAILED_INDEXES_MAX)
+        if len(self.failed_indexes) < count:
+            self.failed_indexes = list(islice(failed, count))
+
+
+def _is_overruled(result: TaskResult) -> bool:
+    """Returns whether a job has failed although it exited with 0."""
+    return result.outcome == "failed" and result.exit_code == 0
+
+
+def _failure_group(exited: Process | None, result: TaskResult) -> str:
+    """Returns a failure's reason, or only its cause if the reason quotes amounts or times."""
+    if result.cause in {"exited", "wrong_answer"} or _is_overruled(result):
+        return result.reason
+    if exited is None:
+        return result.cause
+    bill = total(exited.models)
+    is_cut = exited.outcome == "finished" and bill.truncated
+    if bill.blocker or is_cut:
+        return result.reason
+    return RENAMED if exited.has_conflicts else result.cause

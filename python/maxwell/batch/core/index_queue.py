@@ -1,0 +1,117 @@
+"""Chooses the next task of a batch that does not escalate: the next in its list."""
+
+from __future__ import annotations
+
+from math import isqrt
+from typing import TYPE_CHECKING, Final
+
+from maxwell.batch.core.results import has_succeeded
+from maxwell.batch.core.total import ASSUMED_COST_MICROUSD, RUNNING_FACTOR, first_jobs, trusted_jobs
+from maxwell.records.model_bill import total
+from maxwell.units import format_cost
+
+if TYPE_CHECKING:
+    from maxwell.batch.core.cursor import BatchCursor
+    from maxwell.batch.core.results import TaskResults
+    from maxwell.batch.core.total import Spending
+    from maxwell.config import ProcessConfig
+    from maxwell.records.task_results import TaskResult
+
+_RUNNING_PER_SAMPLE: Final = 32
+"""Under an ample total, running tasks count as at least one sample for every this many.
+
+Otherwise, the first to end would be expected to cost what thousands have spent together.
+"""
+_AMPLE_COST_MICROUSD: Final = 5 * ASSUMED_COST_MICROUSD
+_JOBS_PER_SAMPLE: Final = 10
+"""Bounds the jobs that start on the strength of one task, in case the list begins cheaply."""
+_SAMPLES_MIN: Final = 4
+
+
+class IndexQueue:
+    """The `TaskQueue` that gives each task one attempt, in index order."""
+
+    def __init__(self, cursor: BatchCursor, results: TaskResults) -> None:
+        self._cursor = cursor
+        self._results = results
+        self._oldest = min(cursor.active, default=0)
+        """The lowest active index, or 0 if there is none."""
+
+    def take(self, config: ProcessConfig, spending: Spending) -> int:
+        del config, spending
+        cursor = self._cursor
+        index = cursor.last_index + 1
+        while cursor.skipped and self._is_left_out(index):
+            cursor.skipped -= 1
+            index += 1
+        cursor.last_index = index
+        cursor.active.add(index)
+        self._oldest = self._oldest or index
+        return index
+
+    def _is_left_out(self, index: int) -> bool:
+        """Returns whether a task has succeeded before a retry, or may yet turn out to have."""
+        return has_succeeded(self._results, index) or self._results.provisional(index) is not None
+
+    def finish(self, index: int, result: TaskResult) -> None:
+        del index, result
+        active = self._cursor.active
+        if not active:
+            self._oldest = 0
+            return
+        while self._oldest not in active:  # All calls together pass each index once.
+            self._oldest += 1
+
+    def describe_cost(self, config: ProcessConfig, spending: Spending) -> str:
+        del config
+        cost = format_cost(self._expected_cost_microusd(spending))
+        return f"a task costs about {cost}, including failed attempts"
+
+    def has_room(self, config: ProcessConfig, spending: Spending) -> bool:
+        if (limit := config.total_spend_max_microusd) is None:
+            return True
+        left = spending.left_microusd(limit)
+        active = len(self._cursor.active)
+        is_ample = self._is_ample(config, limit - spending.withheld_microusd)
+        samples_min = active // _RUNNING_PER_SAMPLE if is_ample else 0
+        needed = self._expected_cost_microusd(spending, samples_min) * (1 + RUNNING_FACTOR * active)
+        if max(1, needed) <= left and active < trusted_jobs(config, self._cursor, left):
+            return True
+        return self._covers_the_rest(config, spending, left)
+
+    def _expected_cost_microusd(self, spending: Spending, samples_min: int = 0) -> int:
+        """Estimates what a task costs, and so what a running one may still need.
+
+        The first tasks to end are the cheap ones, so what the others have spent counts as well.
+        Unconfirmed costs do not, because they are whole reservations.
+        """
+        samples = max(1, self._cursor.paying_tasks, samples_min)
+        confirmed = spending.spent_microusd - total(self._cursor.models).unconfirmed_microusd
+        return max(0, confirmed) // samples
+
+    def _is_ample(self, config: ProcessConfig, limit_microusd: int) -> bool:
+        """Returns whether all tasks that may run at once could finish, even if they are costly."""
+        tasks = len(self._cursor.active) + self._cursor.unstarted(config.count)
+        at_once = min(tasks, config.parallel or tasks)
+        left = limit_microusd - total(self._cursor.models).cost_microusd
+        return at_once <= first_jobs(config, left, _AMPLE_COST_MICROUSD)
+
+    def _covers_the_rest(
+        self, config: ProcessConfig, spending: Spending, left_microusd: int
+    ) -> bool:
+        """Returns whether the total is likely to cover all tasks, so that none need wait.
+
+        Only the tasks before the oldest running one count as samples, because the cheap ones end
+        first. The margin is two standard errors, for costs whose deviation equals their mean.
+        """
+        cursor = self._cursor
+        active = len(cursor.active)
+        overtakers = cursor.last_index + 1 - self._oldest - active
+        samples = cursor.paying_tasks - overtakers
+        if samples < _SAMPLES_MIN or active >= samples * _JOBS_PER_SAMPLE:
+            return False
+        ended_microusd = total(cursor.models).cost_microusd
+        running_microusd = spending.spent_microusd - ended_microusd
+        mean = max(ended_microusd // samples, running_microusd // max(1, active))
+        needed = mean * (active + cursor.unstarted(config.count))
+        return needed + 2 * needed // isqrt(samples) < left_microusd

@@ -1,0 +1,61 @@
+"""The interface through which the core reads and writes the result of each task."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, Protocol
+
+import msgspec
+
+from maxwell.api.models import Process
+from maxwell.records.task_results import TaskResult
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from maxwell.records.call_approvals import CallUsage
+
+NOT_RUN: Final = TaskResult(outcome="queued")
+"""The result of a task before its first attempt."""
+
+
+class ProvisionalResult(msgspec.Struct, frozen=True):
+    """A job that was counted as failed because a node was down, and how to take that back."""
+
+    job_id: str
+    counted: Process
+    before: TaskResult | None
+    """The task's result without the job."""
+
+
+class TaskResults(Protocol):
+    """The results of one batch by index. The driver owns them, so they need not fit in memory."""
+
+    def is_recorded(self) -> bool:
+        """Returns False if the batch has only counts, because some of its results are missing."""
+        ...
+
+    def get(self, index: int) -> TaskResult | None: ...
+
+    def set(self, index: int, result: TaskResult) -> None: ...
+
+    def provisional(self, index: int) -> ProvisionalResult | None: ...
+
+    def set_provisional(self, index: int, result: ProvisionalResult | None) -> None: ...
+
+    def all_provisional(self) -> Iterable[tuple[int, ProvisionalResult]]: ...
+
+    def charges(self, index: int) -> dict[str, CallUsage]:
+        """Returns what the account has paid for the calls of each of a task's processes."""
+        ...
+
+
+def has_succeeded(results: TaskResults, index: int) -> bool:
+    return (results.get(index) or NOT_RUN).outcome == "succeeded"
+
+
+def unsolved(results: TaskResults, last_index: int) -> Iterator[tuple[int, TaskResult]]:
+    """Yields the tasks up to `last_index` that have not succeeded, with their indexes."""
+    for index in range(1, last_index + 1):
+        result = results.get(index) or NOT_RUN
+        if result.outcome != "succeeded":
+            yield index, result

@@ -1,0 +1,30 @@
+"""The interface of the two orders in which a batch can start its tasks."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from maxwell.batch.core.total import Spending
+    from maxwell.config import ProcessConfig
+    from maxwell.records.task_results import TaskResult
+
+
+class TaskQueue(Protocol):
+    """Chooses a batch's next attempt. It stores nothing that the cursor and the results lack."""
+
+    def has_room(self, config: ProcessConfig, spending: Spending) -> bool:
+        """Returns whether the total is likely to cover another attempt after the running ones."""
+        ...
+
+    def take(self, config: ProcessConfig, spending: Spending) -> int:
+        """Makes the next task active, and returns its index. Requires `has_room`."""
+        ...
+
+    def finish(self, index: int, result: TaskResult) -> None:
+        """Records the end of a task's latest attempt."""
+        ...
+
+    def describe_cost(self, config: ProcessConfig, spending: Spending) -> str:
+        """Says what the next attempt is expected to cost."""
+        ...

@@ -1,0 +1,70 @@
+"""The rules that both queues apply to `--total-spend-max`, so that started tasks can finish.
+
+They decide only what starts. The ledger enforces the total on each model call.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from maxwell.batch.core.step_totals import FAILURES_PER_JOB
+from maxwell.units import format_cost
+
+if TYPE_CHECKING:
+    from maxwell.batch.core.cursor import BatchCursor
+    from maxwell.config import ProcessConfig
+
+ASSUMED_COST_MICROUSD: Final = 1_000_000
+"""What a task may cost before any has ended: about twice the mean of recorded SWE-bench runs."""
+RUNNING_FACTOR: Final = 3
+"""The mean costs kept for a running task. Long tasks accumulate among those that are running."""
+_FIRST_JOBS_MIN: Final = 2
+
+
+class Spending(NamedTuple):
+    """The amounts that the ledger counts against a batch's total."""
+
+    spent_microusd: int = 0
+    """The cost of all settled calls, including those of running jobs."""
+    withheld_microusd: int = 0
+    """The part that an adopted batch leaves for calls that only its home knows of."""
+
+    def left_microusd(self, limit_microusd: int) -> int:
+        return limit_microusd - self.spent_microusd - self.withheld_microusd
+
+
+def first_jobs(config: ProcessConfig, left_microusd: int, assumed_microusd: int) -> int:
+    """Returns how many jobs may run before the cost of any is known."""
+    cost = min(config.spend_max_microusd or assumed_microusd, assumed_microusd)
+    return max(_FIRST_JOBS_MIN, left_microusd // cost)
+
+
+def trusted_jobs(config: ProcessConfig, cursor: BatchCursor, left_microusd: int) -> int:
+    """Returns how many jobs may run, given that an estimate from few tasks can be far too low.
+
+    Each task that runs to its end adds a job. Failures that cost nothing say little about the rest.
+    """
+    known = max(cursor.succeeded, cursor.paying_tasks) + cursor.failed // FAILURES_PER_JOB
+    return first_jobs(config, left_microusd, ASSUMED_COST_MICROUSD) + known
+
+
+def describe_wait(config: ProcessConfig, cursor: BatchCursor, spending: Spending) -> str:
+    """Explains why the next job waits although the total is not spent."""
+    left = (config.total_spend_max_microusd or 0) - spending.spent_microusd
+    if len(cursor.active) < trusted_jobs(config, cursor, left):
+        return "leaving the rest of --total-spend-max to the jobs that are running"
+    return (
+        "starting a few jobs until their cost is known; a --spend-max for each job starts more at "
+        "once"
+    )
+
+
+def describe_shortfall(subject: str, config: ProcessConfig, spending: Spending, cost: str) -> str:
+    """Explains that the total does not cover another attempt, whose `cost` is given in words."""
+    spent = format_cost(spending.spent_microusd)
+    limit = format_cost(config.total_spend_max_microusd or 0)
+    text = f"{subject} has spent {spent} of --total-spend-max {limit}, and {cost}"
+    if spending.withheld_microusd:
+        withheld = format_cost(spending.withheld_microusd)
+        text += f"; {withheld} is withheld for its home node, which is down"
+    return text

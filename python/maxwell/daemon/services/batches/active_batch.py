@@ -1,0 +1,105 @@
+"""An unfinished batch, with the state that a node keeps only in memory."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+
+from msgspec.structs import replace
+
+from maxwell.api.abridged_text import TEXT_BYTES_MAX
+from maxwell.config.account_names import split_account
+from maxwell.daemon.services.batches.status import batch_status
+from maxwell.units import NS_PER_S
+
+if TYPE_CHECKING:
+    from maxwell.api.models import Process
+    from maxwell.batch.core.batch import Batch
+    from maxwell.engine.core.prepared_workload import PreparedWorkload
+    from maxwell.util.clock import Clock
+
+HELD_NOTICE_S: Final = 10.0
+"""How long a batch must wait for the provider before its status says so."""
+HELD_GAP_S: Final = 2.0
+"""The wait is over once no job has been held back for this long."""
+HELD_REASON: Final = (
+    "starting further jobs as the provider has room; --parallel sets a fixed number"
+)
+
+
+class Wait(NamedTuple):
+    """The funds that a batch's next job waits for."""
+
+    kind: Literal["total", "credits", "provider_credit"]
+    reason: str
+
+
+class ActiveBatch:
+    """A batch that this node holds.
+
+    Attributes:
+        number: its process number.
+        core: its tasks and their rules.
+        admitted: the workload of its local jobs; None while it is prepared again after a restart.
+        wait: why its next job cannot be paid for yet.
+        newest_index: the task that started last.
+    """
+
+    def __init__(
+        self, number: int, core: Batch, clock: Clock, admitted: PreparedWorkload | None = None
+    ) -> None:
+        self.number: Final = number
+        self.name: Final = core.config.name
+        self.core = core
+        self.admitted = admitted
+        self.wait: Wait | None = None
+        self.newest_index = core.cursor.last_index
+        self._clock = clock
+        self._starts_s = clock.monotonic_s() + _delay_left_s(core, clock)
+        self._held_from_s = 0.0
+        self._held_until_s = 0.0
+
+    @property
+    def home(self) -> str:
+        """The node from which the batch was adopted, or an empty string."""
+        if not self.core.template.is_portable:
+            return ""
+        return split_account(self.core.config.account).home
+
+    @property
+    def is_delayed(self) -> bool:
+        """Whether its start delay is still running."""
+        return self._clock.monotonic_s() < self._starts_s
+
+    def hold(self) -> None:
+        """Records that the next job waits for room at the model provider."""
+        now_s = self._clock.monotonic_s()
+        if now_s >= self._held_until_s:
+            self._held_from_s = now_s
+        self._held_until_s = now_s + HELD_GAP_S
+
+    def status(self, bytes_max: int = TEXT_BYTES_MAX) -> Process:
+        """Returns its `batch_status`, with the reason for any wait."""
+        core = self.core
+        wall_s = self._clock.wall_s()
+        status = batch_status(self.number, core.template, core.cursor, wall_s, bytes_max)
+        if status.outcome is None and (reason := self._wait_reason()):
+            return replace(status, reason=reason)
+        return status
+
+    def _wait_reason(self) -> str:
+        # A cluster job may also wait after it has left the queue.
+        if not (self.core.has_next or self.core.template.is_portable):
+            return ""
+        if self.wait is not None:
+            return self.wait.reason
+        if self._held_from_s + HELD_NOTICE_S <= self._clock.monotonic_s() < self._held_until_s:
+            return HELD_REASON
+        return ""
+
+
+def _delay_left_s(core: Batch, clock: Clock) -> float:
+    """Returns the rest of a batch's start delay. A step of the wall clock does not lengthen it."""
+    if core.cursor.last_index:
+        return 0
+    delay_s = core.config.start_after_ns / NS_PER_S
+    return min(delay_s, core.template.submitted_s + delay_s - clock.wall_s())

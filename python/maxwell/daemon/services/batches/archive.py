@@ -1,0 +1,154 @@
+"""Retains a node's finished batches, for reports, retries and late corrections."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.batch.core.batch import Batch
+from maxwell.batch.quotas import (
+    BATCHES_MAX,
+    RETAINED_BYTES_MAX,
+    evicted_batches,
+    unreplicated_batches,
+)
+from maxwell.daemon.services.batches.status import batch_status
+from maxwell.daemon.storage.task_store import StoredResults
+from maxwell.grants.token import grant_of
+from maxwell.records.model_bill import total
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection
+
+    from maxwell.api import models as api
+    from maxwell.batch.core.template import BatchTemplate
+    from maxwell.daemon.storage.state import PersistentState
+    from maxwell.market.batch_totals import BatchTotals
+
+
+class BatchArchive:
+    """The finished batches, within the limits of `maxwell.batch.quotas`.
+
+    Attributes:
+        statuses: their final statuses by name, oldest first.
+    """
+
+    def __init__(
+        self,
+        persistent: PersistentState,
+        totals: BatchTotals,
+        publish: Callable[[api.What, api.Process], None],
+    ) -> None:
+        self._table = persistent.batch_results
+        self._tasks = persistent.tasks
+        self._totals = totals
+        self._publish = publish
+        self.statuses: Final = {status.name: status for status in self._table.load().values()}
+        for name, status in self.statuses.items():  # See `limit_provisional_jobs`.
+            if status.batch and status.batch.total_spend_max_microusd is not None:
+                totals.set_limit(name, status.batch.total_spend_max_microusd)
+
+    def save_record(self, batch: Batch) -> None:
+        """Records how a batch has ended, and drops its submission if nothing is left to retry."""
+        name = batch.config.name
+        record = self._tasks.own_record(name, batch.template.submitted_s)
+        if record is None:
+            return
+        cursor = batch.cursor
+        spent_microusd = max(
+            cursor.total_spent_microusd,
+            total(cursor.models).cost_microusd,
+            self._totals.spent_microusd(name),
+        )
+        record = replace(
+            record,
+            cursor=replace(cursor, total_spent_microusd=spent_microusd),
+            submission=record.submission if cursor.succeeded < record.count else "",
+            template=_for_corrections(batch.template) if cursor.provisional else None,
+        )
+        self._tasks.save(name, record)
+
+    def retain(self, status: api.Process) -> None:
+        """Adds a final status, and evicts the batches for which there is no more room."""
+        self.update(status)
+        for name in evicted_batches(self.statuses.values(), BATCHES_MAX, RETAINED_BYTES_MAX):
+            self.forget(name)
+        self._publish("ended", status)
+
+    def update(self, status: api.Process) -> None:
+        """Stages a final status."""
+        self.statuses[status.name] = status
+        self._table[status.pid] = status
+
+    def forget(self, name: str, *, keeps_tasks: bool = False) -> None:
+        """Discards the finished batch with this name, if there is one."""
+        if (status := self.statuses.pop(name, None)) is None:
+            return
+        del self._table[status.pid]
+        self._totals.close(name)
+        if not keeps_tasks:
+            self._tasks.forget(name)
+
+    def has_task_list(self, name: str) -> bool:
+        """Returns whether a finished batch of this name was submitted with a task list."""
+        status = self.statuses.get(name)
+        return bool(status and status.batch and status.batch.columns)
+
+    def forget_task_lists(self, grants: Collection[str]) -> None:
+        """Deletes the task lists that belong to ended grants, as they cannot be retried."""
+        for name, status in self.statuses.items():
+            if self.has_task_list(name) and grant_of(status.account) in grants:
+                self._tasks.forget_rows(name)
+
+    def trim_replica(self, newest: str) -> None:
+        """Leaves older lists and results to this node alone, to make room for those of a batch."""
+        homes = self._tasks.replicated
+        if (home := homes.get(newest)) is None:
+            return
+        replicated = [status for name, status in self.statuses.items() if homes.get(name) == home]
+        for name in unreplicated_batches(replicated):
+            record = self._tasks.record(name)
+            if record is None or (record.cursor and record.cursor.provisional):
+                continue
+            self._tasks.save(name, replace(record, is_replicated=False))
+
+    # Provisional results.
+
+    def limit_provisional_jobs(self, name: str) -> None:
+        """Keeps a finished batch's total while a job that it counted as lost may still run."""
+        batch = self.correctable(name)
+        if batch is not None and (limit := batch.config.total_spend_max_microusd) is not None:
+            self._totals.open(name, limit, batch.cursor.total_spent_microusd)
+
+    def correctable(self, name: str) -> Batch | None:
+        """Returns a finished batch if it has provisional results."""
+        if (status := self.statuses.get(name)) is None:
+            return None
+        record = self._tasks.record(name)
+        if record is None or record.template is None or record.cursor is None:
+            return None
+        config = replace(record.template.config, account=status.account)  # It may be adopted.
+        template = replace(record.template, config=config)
+        results = StoredResults(self._tasks, name, template.submitted_s)
+        return Batch(template, record.cursor, results, has_finished=True)
+
+    def save_correction(self, batch: Batch, wall_s: float) -> None:
+        """Stages the changes to a batch from `correctable`."""
+        self.save_record(batch)
+        if not batch.cursor.provisional:
+            self._totals.close(batch.config.name)
+        old = self.statuses[batch.config.name]
+        new = batch_status(old.pid, batch.template, batch.cursor, wall_s)
+        self.update(
+            replace(new, what=old.what, quoted=old.quoted, age_ms=old.age_ms, node=old.node)
+        )
+
+
+def _for_corrections(template: BatchTemplate) -> BatchTemplate:
+    """Omits the arguments and variables, which a finished batch must not keep."""
+    config = template.config
+    config = replace(
+        config, command=config.command[:1], args=(), env=(), guest_env=(), stdin_data=None
+    )
+    return replace(template, config=config, cluster_job="")

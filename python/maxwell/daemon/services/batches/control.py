@@ -1,0 +1,155 @@
+"""Carries out requests for a whole batch: to submit or retry it, raise its total, or cancel it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from maxwell.batch.core.cursor import BatchCursor
+from maxwell.batch.core.template import BatchTemplate, step_values
+from maxwell.batch.submission import has_job_limit
+from maxwell.config.account_names import split_account
+from maxwell.daemon.services.batches.retries import plan_retry
+from maxwell.daemon.services.job_limits import check_raise
+from maxwell.daemon.storage.task_store import BatchRecord
+from maxwell.records.exit_status import ExitStatus
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from maxwell.api.models import Process
+    from maxwell.config import ProcessConfig
+    from maxwell.daemon.rpc.messages import Submit
+    from maxwell.daemon.services.batches.registry import BatchRegistry
+    from maxwell.daemon.storage.state import PersistentState
+    from maxwell.engine.auction_engine import AuctionEngine
+    from maxwell.engine.core.prepared_workload import PreparedWorkload
+    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.records.exit_causes import Cancellation
+
+
+class BatchControl:
+    """Changes batches on request. `kill` terminates a process and prevents its restart."""
+
+    def __init__(
+        self,
+        engine: AuctionEngine,
+        persistent: PersistentState,
+        registry: BatchRegistry,
+        kill: Callable[[ProcessEntry, ExitStatus], None],
+    ) -> None:
+        self._engine = engine
+        self._persistent = persistent
+        self._registry = registry
+        self._kill = kill
+
+    def add(self, config: ProcessConfig, admitted: PreparedWorkload, request: Submit) -> None:
+        """Queues a validated batch, or the remaining tasks of the batch that it retries."""
+        store = self._persistent.tasks
+        template = self._template(config, admitted, request)
+        if request.is_retry:
+            ended = store.record(config.name)
+            assert ended is not None, "BUG: a retry was not checked"
+            template = replace(template, tasks=ended.tasks)
+            cursor = plan_retry(store, config.name, ended).start()
+            cursor.has_charges = cursor.has_charges and template.is_portable
+        else:
+            store.forget(config.name)
+            store.add_rows(config.name, request.task_rows)
+            cursor = BatchCursor.for_steps(step_values(config))
+            cursor.has_charges = template.is_portable
+        record = BatchRecord(
+            template.submitted_s,
+            config.count,
+            template.tasks,
+            request.retry_submission,
+            home=split_account(config.account).home,
+            is_replicated=template.is_portable,
+            carried=request.carried,
+        )
+        store.save(config.name, record)
+        if (limit := config.total_spend_max_microusd) is not None:
+            totals = self._engine.economy.ledger.batch_totals
+            totals.open(config.name, limit, cursor.total_spent_microusd)
+        self._registry.insert(template, cursor, admitted)
+
+    def _template(
+        self, config: ProcessConfig, admitted: PreparedWorkload, request: Submit
+    ) -> BatchTemplate:
+        return BatchTemplate(
+            replace(config, env=()) if request.cluster_job else config,  # The row has them.
+            Path(request.folder),
+            self._engine.clock.source.wall_s(),
+            cluster_job=request.cluster_job,
+            warnings=(
+                *self._engine.driver_of(config).start_warnings(config),
+                *admitted.warnings,
+                *request.warnings,
+            ),
+            fleet_warnings=request.fleet_warnings,
+            vm_backend="" if admitted.vm is None else admitted.vm.backend,
+            tasks=request.tasks,
+        )
+
+    def resume(self, name: str, admitted: PreparedWorkload) -> None:
+        """Continues a batch from the previous boot once its workload is prepared."""
+        batch = self._registry.active.get(name)
+        if batch is not None and batch.admitted is None:
+            batch.admitted = admitted
+
+    def raise_total(self, name: str, microusd: int) -> Process:
+        """Raises an unfinished batch's total, and returns its status."""
+        batch = self._registry.active[name]
+        before = batch.core.config
+        check_raise(
+            f"--total-spend-max of batch {name!r}",
+            before.total_spend_max_microusd,
+            microusd,
+            has_grant=before.account in self._engine.economy.ledger.grants,
+        )
+        record = self._persistent.tasks.record(name)
+        has_limit = has_job_limit(batch.core.template, record.submission if record else "")
+        batch.core.raise_total(microusd, has_job_limit=has_limit)
+        self._registry.save_total(batch)
+        for entry in self._processes(name):
+            if entry.exit_status is None:
+                self._raise_job_limit(entry, batch.core.config)
+        self._registry.save(batch)
+        return batch.status()
+
+    def _raise_job_limit(self, entry: ProcessEntry, template: ProcessConfig) -> None:
+        """Gives a running job the limit that it would get if it started now, unless it has more."""
+        limit = max(entry.config.spend_max_microusd or 0, template.spend_max_microusd or 0)
+        entry.config = replace(
+            entry.config,
+            spend_max_microusd=limit,
+            total_spend_max_microusd=template.total_spend_max_microusd,
+        )
+        if entry.calls is not None:
+            entry.calls.on_limit_raised()
+        self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
+        self._engine.wake(entry)
+
+    def cancel(self, name: str, cancellation: Cancellation) -> None:
+        """Cancels a batch's queued jobs. The outcome `killed` also kills its active jobs."""
+        if (batch := self._registry.active.get(name)) is None:
+            return
+        batch.core.cursor.cancel(cancellation)
+        for entry in self._processes(name):
+            self.kill_if_cancelled(entry)
+        self._registry.save(batch)
+
+    def kill_if_cancelled(self, entry: ProcessEntry) -> None:
+        """Kills a process if it belongs to a batch that was killed."""
+        if (batch := self._registry.active.get(entry.config.batch)) is None:
+            return
+        cancellation = batch.core.cursor.cancellation
+        if cancellation is not None and cancellation.outcome == "killed":
+            cause = cancellation.cause or "kill_requested"
+            self._kill(entry, ExitStatus("killed", cause, cancellation.reason))
+
+    def _processes(self, name: str) -> list[ProcessEntry]:
+        current = self._engine.processes.current.values()
+        return [entry for entry in current if entry.config.batch == name]

@@ -1,0 +1,175 @@
+"""Starts the jobs of the batches that run on this node alone."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.config.batches import member_config, member_name
+from maxwell.daemon.services.batches.active_batch import Wait
+from maxwell.engine.core.credit_waits import start_wait
+from maxwell.engine.core.job import Job
+from maxwell.errors import ConfigError
+from maxwell.records.exit_causes import Cancellation
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from maxwell.api import models as api
+    from maxwell.config import ProcessConfig
+    from maxwell.daemon.services.batches.active_batch import ActiveBatch
+    from maxwell.daemon.services.batches.archive import BatchArchive
+    from maxwell.daemon.services.batches.pacing import ProviderPacing
+    from maxwell.daemon.services.batches.registry import BatchRegistry
+    from maxwell.daemon.services.batches.start_gate import StartGate
+    from maxwell.daemon.storage.state import PersistentState
+    from maxwell.engine.auction_engine import AuctionEngine
+    from maxwell.engine.core.prepared_workload import PreparedWorkload
+    from maxwell.engine.core.process_state import ProcessEntry
+
+STARTS_PER_POLL_MAX: Final = 16
+"""Maximum number of jobs started per event-loop iteration, to keep the daemon responsive."""
+_REFUSED: Final = Wait(
+    "provider_credit", "starting no job while the provider's credit or quota may be exhausted"
+)
+
+
+class LocalStarts:
+    """Fills free slots with processes. `publish_job` announces each to the API process.
+
+    Attributes:
+        needs_poll: whether `poll` can make more progress without waiting for I/O.
+    """
+
+    def __init__(
+        self,
+        engine: AuctionEngine,
+        persistent: PersistentState,
+        *,
+        registry: BatchRegistry,
+        archive: BatchArchive,
+        gate: StartGate,
+        pacing: ProviderPacing,
+        publish_job: Callable[[api.What, ProcessEntry], None],
+    ) -> None:
+        self._engine = engine
+        self._persistent = persistent
+        self._registry = registry
+        self._archive = archive
+        self._gate = gate
+        self._pacing = pacing
+        self._publish_job = publish_job
+        self.needs_poll = False
+
+    def waiting_job(self, name: str) -> ProcessEntry | None:
+        """Returns a batch's newest job if it is waiting for credits, GPUs or a host limit."""
+        if (batch := self._registry.active.get(name)) is None:
+            return None
+        entry = self._engine.processes.by_name.get(member_name(name, batch.newest_index))
+        if entry is None or entry.exit_status is not None:
+            return None
+        awaits_credits = entry.waits.for_credits and not entry.placed
+        return entry if entry.waits.for_resources or awaits_credits else None
+
+    def poll(self, *, may_start: bool) -> None:
+        """Starts the jobs that are due, unless the node cannot start jobs now."""
+        self.needs_poll = False
+        batches = self._registry.active
+        are_all_portable = len(self._registry.changes.known) == len(batches)
+        if are_all_portable or not may_start:
+            return
+        starts = 0
+        for batch in list(batches.values()):
+            if batch.core.template.is_portable:
+                continue
+            self._gate.cancel_if_grant_ended(batch)
+            while self._gate.is_due(batch) and self._try_start(batch):
+                starts += 1
+                if starts == STARTS_PER_POLL_MAX:
+                    self._move_to_back(batch)
+                    self.needs_poll = True
+                    return
+
+    def _move_to_back(self, batch: ActiveBatch) -> None:
+        """Keeps a batch from starving the others."""
+        if self._registry.active.pop(batch.name, None) is not None:
+            self._registry.active[batch.name] = batch
+
+    def _try_start(self, batch: ActiveBatch) -> bool:
+        """Starts a batch's next job, or records why it has to wait and returns False."""
+        if batch.admitted is None or not self._host_has_room(batch):
+            return False
+        config = batch.core.config
+        active = len(batch.core.cursor.active)
+        is_held = False
+        if self._pacing.is_paced(config):  # Its window must also grow while the total binds.
+            is_held = not self._pacing.request_start(batch.name, active)
+        if batch.name in self._pacing.refused_batches():
+            batch.wait = _REFUSED
+            return False
+        if not self._gate.total_has_room(batch):
+            self._gate.wait_or_stop_at_total(batch)
+            return False
+        if is_held:
+            batch.wait = None
+            batch.hold()
+            return False
+        credits = self._engine.start_credits(config, batch.admitted)
+        if active and not self._try_cover(batch, credits):
+            if batch.wait is None or batch.wait.kind != "credits":
+                batch.wait = Wait("credits", start_wait(self._engine.economy, config, credits))
+            return False  # Active jobs refund their balances when they exit.
+        batch.wait = None
+        self._start(batch, batch.admitted)
+        return True
+
+    def _host_has_room(self, batch: ActiveBatch) -> bool:
+        processes = self._engine.processes
+        if len(processes.current) >= processes.capacity:
+            return False
+        newest = self.waiting_job(batch.name)
+        return newest is None or not newest.waits.for_resources
+
+    def _try_cover(self, batch: ActiveBatch, credits: int) -> bool:
+        """Tops up a dollar-only account; returns whether each unfunded job can get `credits`."""
+        payers = self._engine.economy.ledger.dollar_payers
+        balance = payers.cover(batch.core.config.account, credits)
+        funded = self._engine.processes.batch_sizes[batch.name]
+        waiting = max(0, len(batch.core.cursor.active) - funded)
+        return balance >= (waiting + 1) * credits
+
+    def _start(self, batch: ActiveBatch, admitted: PreparedWorkload) -> None:
+        index = self._registry.start_attempt(batch)
+        try:
+            config = self._prepare_job(batch, index)
+        except ConfigError as error:
+            batch.core.end_attempt(index, None, error.message)
+            self._registry.save_exit(batch, index)
+            return
+        # A task list's results are worth more than the job's name.
+        if not self._archive.has_task_list(config.name):
+            self._archive.forget(config.name)
+        job = Job(folder=batch.core.template.folder)
+        entry = self._engine.add(replace(config, start_after_ns=0), admitted, job)
+        self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
+        self._publish_job("submitted", entry)
+        self._engine.placement.place(entry)
+        if (status := entry.exit_status) is None:
+            return
+        self.needs_poll = True
+        if status.outcome == "bankrupt":
+            reason = f"{entry.name}: {status.reason}"
+            batch.core.cursor.cancel(Cancellation("bankrupt", reason, status.cause))
+            self._registry.save(batch)
+
+    def _prepare_job(self, batch: ActiveBatch, index: int) -> ProcessConfig:
+        """Returns a job's configuration and creates its directory, or raises `ConfigError`."""
+        config = member_config(batch.core.config, index)
+        if (tasks := batch.core.template.tasks) is None:
+            return config
+        if (row := self._persistent.tasks.row(batch.name, index)) is None:
+            raise ConfigError("its task list is on another node", code="MX2002")
+        result = batch.core.result(index)
+        tasks = tasks.for_attempt(config.escalate, result.next_attempt, result.next_step)
+        return tasks.apply(config, row)

@@ -1,0 +1,47 @@
+"""Asks the call scheduler whether the model provider has room for more of a batch's jobs."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from maxwell.daemon.rpc.batch_messages import BatchRoom
+
+if TYPE_CHECKING:
+    from maxwell.config import ProcessConfig
+    from maxwell.daemon.rpc.batch_messages import GetBatchRoom
+    from maxwell.engine.auction_engine import AuctionEngine
+
+ROOM_MAX: Final = 32
+"""Maximum number of a paced batch's jobs that the cluster may start before it asks again."""
+
+
+class ProviderPacing:
+    """Paces the batches that have a dollar limit and no fixed `parallel`."""
+
+    def __init__(self, engine: AuctionEngine) -> None:
+        self._engine = engine
+
+    def is_paced(self, config: ProcessConfig) -> bool:
+        """Returns whether the call scheduler decides when a batch's jobs start."""
+        if not (config.has_default_parallel and config.command):
+            return False
+        ledger = self._engine.economy.ledger
+        return config.spend_max_microusd is not None or ledger.limits_dollars(config.account)
+
+    def request_start(self, name: str, active: int) -> bool:
+        """Asks for one more job, which lets the batch's window grow; returns whether it fits."""
+        calls = self._engine.model_calls
+        return calls is None or calls.may_start(name, active)
+
+    def refused_batches(self) -> list[str]:
+        """Returns the batches, paced or not, whose credit at the provider may be exhausted."""
+        calls = self._engine.model_calls
+        return [] if calls is None else calls.refused_batches()
+
+    def request_room(self, request: GetBatchRoom) -> BatchRoom:
+        """Returns how many jobs of each paced batch this node may claim from the cluster."""
+        starts = dict.fromkeys(request.active, 0)
+        for name, active in request.active.items():
+            while starts[name] < ROOM_MAX and self.request_start(name, active + starts[name]):
+                starts[name] += 1
+        return BatchRoom(starts, self.refused_batches())

@@ -1,0 +1,161 @@
+"""Answers questions about a node's batches and their tasks, and changes nothing."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from maxwell.batch.core.results import NOT_RUN
+from maxwell.config.batches import is_member_name, member_name, split_member_name
+from maxwell.errors import ConfigError, NodeError
+from maxwell.records.task_results import Task
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+    from pathlib import Path
+
+    from maxwell.api.models import Process
+    from maxwell.batch.core.template import BatchTemplate
+    from maxwell.daemon.services.batches.active_batch import ActiveBatch
+    from maxwell.daemon.storage.task_store import TaskStore
+
+_PAGE_BYTES: Final = 4 << 20
+"""A page ends early once its values are this large, so that the engine stays responsive."""
+
+
+class BatchQueries:
+    """A view of the unfinished and the finished batches.
+
+    Attributes:
+        finished: the final status of recent batches by name, oldest first.
+    """
+
+    def __init__(
+        self, active: Mapping[str, ActiveBatch], finished: Mapping[str, Process], tasks: TaskStore
+    ) -> None:
+        self._active = active
+        self._tasks = tasks
+        self.finished: Final = finished
+
+    @property
+    def active_count(self) -> int:
+        return len(self._active)
+
+    @property
+    def templates(self) -> list[BatchTemplate]:
+        """The templates of the unfinished batches that were submitted to this node."""
+        return [batch.core.template for batch in self._active.values() if not batch.home]
+
+    @property
+    def artifacts(self) -> Iterator[Path]:
+        """Yields the compiled code that queued jobs need."""
+        for batch in self._active.values():
+            if batch.admitted is not None:
+                yield batch.admitted.artifact
+
+    def is_active(self, name: str) -> bool:
+        """Returns whether an unfinished batch has this name."""
+        return name in self._active
+
+    def is_portable(self, name: str) -> bool:
+        """Returns whether an unfinished batch, which may be adopted, has cluster jobs."""
+        return name in self._active and self._active[name].core.template.is_portable
+
+    def reserves(self, name: str, *, is_cluster_job: bool = False) -> bool:
+        """Returns whether an unfinished batch needs a name for itself or for one of its jobs."""
+        if name in self._active:
+            return True
+        owner, _ = split_member_name(name)
+        if (batch := self._active.get(owner)) is None:
+            return False
+        if is_cluster_job and batch.core.template.is_portable:
+            return False  # It is that batch's job.
+        return is_member_name(name, batch.core.config)
+
+    def statuses(self, bytes_max: int) -> list[Process]:
+        """Returns the status of each unfinished batch; see `batch_status`."""
+        return [batch.status(bytes_max) for batch in self._active.values()]
+
+    def find(self, name: str) -> Process | None:
+        """Returns the status of an unfinished or retained batch."""
+        batch = self._active.get(name)
+        return self.finished.get(name) if batch is None else batch.status()
+
+    def tasks(self, batch: Process, after: int, count_max: int) -> list[Task]:
+        """Returns the tasks that follow an index.
+
+        Raises:
+            NodeError: see `missing_tasks`.
+        """
+        if (record := self._tasks.record(batch.name)) is None:
+            raise missing_tasks(batch)
+        active = self._active.get(batch.name)
+        cursor = record.cursor if active is None else active.core.cursor
+        if cursor is None:
+            raise missing_tasks(batch)
+        page: list[Task] = []
+        size_bytes = 0
+        for index in range(after + 1, min(record.count, after + count_max) + 1):
+            values: dict[str, str] = {}
+            if record.tasks is not None:
+                row = self._tasks.row(batch.name, index) or ()
+                values = dict(zip(record.tasks.columns, row, strict=False))
+            result = cursor.current(index, self._tasks.result(batch.name, index) or NOT_RUN)
+            name = member_name(batch.name, index)
+            page.append(Task(index=index, name=name, values=values, result=result))
+            size_bytes += sum(map(len, values.values()))
+            if size_bytes > _PAGE_BYTES:
+                break
+        return page
+
+    def check_is_process(self, name: str) -> None:
+        """Raises a `MaxwellError` if `name` refers to a batch or a queued job."""
+        if name in self._active:
+            raise ConfigError(
+                f"{name!r} is a batch, but this request requires a single job",
+                hint="select one of its jobs from `maxwell ps`",
+            )
+        if name in self.finished:
+            raise NodeError(
+                f"batch {name!r} has finished",
+                code="MX2002",
+                hint=f"run `maxwell why {name}` for details",
+            )
+        owner, index = split_member_name(name)
+        batch = self._active.get(owner)
+        if batch is not None and batch.core.cursor.last_index < index <= batch.core.config.count:
+            raise NodeError(
+                f"job {name!r} is still queued",
+                code="MX2002",
+                hint=f"try again once it has started, or use the name of its batch, {owner}",
+            )
+
+    def check_has_started(self, name: str) -> None:
+        """Raises MX2002 if `name` is a job that its finished batch has cancelled."""
+        owner, index = split_member_name(name)
+        if (status := self.finished.get(owner)) is None:
+            return
+        record = self._tasks.record(owner)
+        if record is None or record.cursor is None:
+            return
+        for task in self.tasks(status, index - 1, 1):
+            if task.result.outcome == "cancelled":
+                raise NodeError(
+                    f"job {name!r} was cancelled before it started: {task.result.reason}",
+                    code="MX2002",
+                    hint=f"run `maxwell why {owner}` for details",
+                )
+
+
+def missing_tasks(batch: Process) -> NodeError:
+    """Returns the error for a batch of which this node has only the status."""
+    if batch.node and batch.cause == "node_lost":
+        return NodeError(
+            f"the tasks of {batch.name!r} are on node {batch.node}, which is down",
+            code="MX2031",
+            hint="start that node; if it is gone, submit the batch again, with --carry",
+        )
+    return NodeError(
+        f"this node does not have the results of each task of {batch.name!r}",
+        code="MX2002",
+        hint="an earlier version of Maxwell ran the batch, or only the node that ran it keeps them",
+    )

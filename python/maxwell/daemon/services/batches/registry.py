@@ -1,0 +1,143 @@
+"""Holds a node's unfinished batches, and stages their changes for the next commit."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from maxwell.batch.core.batch import Batch
+from maxwell.batch.core.total import Spending
+from maxwell.daemon.services.batches.active_batch import ActiveBatch
+from maxwell.daemon.services.batches.change_log import ChangeLog
+from maxwell.daemon.storage.cursor_store import CursorStore
+from maxwell.daemon.storage.task_store import StoredResults
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from maxwell.api import models as api
+    from maxwell.batch.core.cursor import BatchCursor
+    from maxwell.batch.core.template import BatchTemplate
+    from maxwell.daemon.services.batches.archive import BatchArchive
+    from maxwell.daemon.services.reward_funding import SponsorManager
+    from maxwell.daemon.storage.state import PersistentState
+    from maxwell.engine.auction_engine import AuctionEngine
+    from maxwell.engine.core.prepared_workload import PreparedWorkload
+
+
+class BatchRegistry:
+    """The unfinished batches. Each change to one must be followed by `save`.
+
+    Args:
+        engine: the node's engine.
+        persistent: the persistent state.
+        archive: receives the batches that finish.
+        sponsors: keeps a batch's rewards open until then.
+        publish: sends a batch's lifecycle event to the API process.
+
+    Attributes:
+        active: the batches by name.
+        changes: the portable ones that the cluster has yet to hear about.
+    """
+
+    def __init__(
+        self,
+        engine: AuctionEngine,
+        persistent: PersistentState,
+        archive: BatchArchive,
+        sponsors: SponsorManager,
+        publish: Callable[[api.What, api.Process], None],
+    ) -> None:
+        self._clock = engine.clock.source
+        self._processes = engine.processes
+        self._totals = engine.economy.ledger.batch_totals
+        self._persistent = persistent
+        self._cursors = CursorStore(persistent)
+        self._archive = archive
+        self._sponsors = sponsors
+        self._publish = publish
+        self.active: Final[dict[str, ActiveBatch]] = {}
+        self.changes: Final = ChangeLog()
+        cursors = self._cursors.load()
+        for number, template in persistent.batches.load().items():
+            batch = ActiveBatch(number, self._core(template, cursors[number]), self._clock)
+            self.active[batch.name] = batch
+            self._enforce_total(batch)
+
+    def _core(self, template: BatchTemplate, cursor: BatchCursor) -> Batch:
+        results = StoredResults(self._persistent.tasks, template.config.name, template.submitted_s)
+        return Batch(template, cursor, results)
+
+    def _enforce_total(self, batch: ActiveBatch) -> None:
+        if (limit := batch.core.config.total_spend_max_microusd) is not None:
+            self._totals.set_limit(batch.name, limit)
+
+    def spending(self, batch: ActiveBatch) -> Spending:
+        """Returns what the ledger counts against a batch's total."""
+        withheld_microusd = self._totals.withheld_microusd.get(batch.name, 0)
+        return Spending(self._totals.spent_microusd(batch.name), withheld_microusd)
+
+    def insert(
+        self, template: BatchTemplate, cursor: BatchCursor, admitted: PreparedWorkload | None = None
+    ) -> None:
+        """Adds a batch that was submitted or adopted."""
+        core = self._core(template, cursor)
+        batch = ActiveBatch(self._processes.new_pid(), core, self._clock, admitted)
+        self.active[batch.name] = batch
+        self._persistent.batches[batch.number] = template
+        self._cursors.activate(batch.number, core.config, cursor.active)
+        self.save(batch)
+        self._publish("submitted", batch.status())
+
+    def replace_cursor(self, batch: ActiveBatch, cursor: BatchCursor) -> None:
+        """Gives a batch another node's progress. It keeps its number, which clients follow."""
+        self._cursors.deactivate(batch.number, batch.core.config, batch.core.cursor.active)
+        self._cursors.activate(batch.number, batch.core.config, cursor.active)
+        batch.core = self._core(batch.core.template, cursor)
+        self.changes.resend(batch)
+
+    def save_total(self, batch: ActiveBatch) -> None:
+        """Stages the template of a batch whose total was raised, and applies that total."""
+        self._persistent.batches[batch.number] = batch.core.template
+        self._enforce_total(batch)
+        self.changes.resend(batch)
+
+    def start_attempt(self, batch: ActiveBatch) -> int:
+        """Takes a batch's next task from its queue, saves that, and returns the task's index."""
+        index = batch.core.start_attempt(self.spending(batch))
+        batch.newest_index = index
+        self._cursors.activate(batch.number, batch.core.config, [index])
+        self.save(batch)
+        return index
+
+    def save_exit(self, batch: ActiveBatch, index: int) -> None:
+        """Saves a batch after the attempt of a task has ended."""
+        self._cursors.deactivate(batch.number, batch.core.config, [index])
+        self.save(batch)
+
+    def save(self, batch: ActiveBatch) -> None:
+        """Stages a batch's cursor, or finishes the batch if no jobs remain."""
+        core = batch.core
+        if core.has_work:
+            self._cursors.save(batch.number, core.config, core.cursor)
+            self.changes.mark(batch)
+            return
+        core.cursor.close(core.config.count)
+        self._archive.save_record(core)
+        self.finish(batch, batch.status())
+
+    def finish(self, batch: ActiveBatch, status: api.Process) -> None:
+        """Moves a batch to the archive."""
+        self.remove(batch)
+        if not batch.home:
+            self._sponsors.release(batch.core.config.rewards)
+        self._archive.retain(status)
+        self._archive.limit_provisional_jobs(batch.name)
+        self._archive.trim_replica(batch.name)
+
+    def remove(self, batch: ActiveBatch) -> None:
+        """Deletes a batch, except for its task list and results."""
+        del self.active[batch.name]
+        del self._persistent.batches[batch.number]
+        self._cursors.delete(batch.number, batch.core.config, batch.core.cursor)
+        self._totals.close(batch.name)
+        self.changes.remove(batch)

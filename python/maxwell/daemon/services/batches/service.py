@@ -1,0 +1,98 @@
+"""Builds the parts that run a node's batches."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from maxwell.api import models as api
+from maxwell.daemon.rpc.messages import ProcessChanged
+from maxwell.daemon.services.batches.archive import BatchArchive
+from maxwell.daemon.services.batches.charges import TaskCharges
+from maxwell.daemon.services.batches.cluster_sync import ClusterSync
+from maxwell.daemon.services.batches.control import BatchControl
+from maxwell.daemon.services.batches.local_exits import LocalExits
+from maxwell.daemon.services.batches.local_starts import LocalStarts
+from maxwell.daemon.services.batches.pacing import ProviderPacing
+from maxwell.daemon.services.batches.queries import BatchQueries
+from maxwell.daemon.services.batches.registry import BatchRegistry
+from maxwell.daemon.services.batches.retries import RetryChecks
+from maxwell.daemon.services.batches.start_gate import StartGate
+from maxwell.daemon.services.batches.takeover import BatchTakeover
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from maxwell.daemon.services.reward_funding import SponsorManager
+    from maxwell.daemon.storage.state import PersistentState
+    from maxwell.engine.auction_engine import AuctionEngine
+    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.records.exit_status import ExitStatus
+
+
+class BatchServices:
+    """The parts, which share one `BatchRegistry`.
+
+    Args:
+        engine: the node's engine.
+        persistent: the persistent state.
+        sponsors: keeps a batch's rewards open until the batch finishes.
+        publish: sends a batch's lifecycle event to the API process.
+        publish_job: does the same for one of its jobs.
+        kill: terminates a process and prevents its restart.
+
+    Attributes:
+        archive: retains finished batches.
+        queries: finds batches, their names and their tasks.
+        retries: checks a retry.
+        control: adds and cancels batches, and raises their totals.
+        gate: decides whether a batch's next job is due.
+        pacing: asks the call scheduler for room.
+        starts: starts the jobs that run on this node alone.
+        exits: counts them.
+        cluster: does both for the cluster's jobs.
+        charges: takes the cost of those from the ledger.
+        takeover: moves batches between nodes.
+    """
+
+    def __init__(
+        self,
+        engine: AuctionEngine,
+        persistent: PersistentState,
+        sponsors: SponsorManager,
+        *,
+        publish: Callable[[ProcessChanged], object],
+        publish_job: Callable[[api.What, ProcessEntry], None],
+        kill: Callable[[ProcessEntry, ExitStatus], None],
+    ) -> None:
+        def publish_batch(change: api.What, status: api.Process) -> None:
+            publish(ProcessChanged(api.Change(change=change, process=status)))
+
+        tasks = persistent.tasks
+        archive = BatchArchive(persistent, engine.economy.ledger.batch_totals, publish_batch)
+        registry = BatchRegistry(engine, persistent, archive, sponsors, publish_batch)
+        self.archive: Final = archive
+        self.queries: Final = BatchQueries(registry.active, archive.statuses, tasks)
+        self.retries: Final = RetryChecks(archive.statuses, tasks)
+        self.control: Final = BatchControl(engine, persistent, registry, kill)
+        self.gate: Final = StartGate(engine, persistent, registry)
+        self.pacing: Final = ProviderPacing(engine)
+        self.starts: Final = LocalStarts(
+            engine,
+            persistent,
+            registry=registry,
+            archive=archive,
+            gate=self.gate,
+            pacing=self.pacing,
+            publish_job=publish_job,
+        )
+        self.exits: Final = LocalExits(registry)
+        self.cluster: Final = ClusterSync(engine, tasks, registry, archive, self.gate)
+        self.charges: Final = TaskCharges(tasks, registry, archive)
+        self.takeover: Final = BatchTakeover(
+            engine,
+            tasks,
+            registry=registry,
+            archive=archive,
+            control=self.control,
+            publish=publish_batch,
+        )

@@ -1,0 +1,69 @@
+"""The conditions for a batch's next job, whether this node or the cluster will run it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from maxwell.batch.core.total import describe_wait
+from maxwell.daemon.services.batches.active_batch import Wait
+from maxwell.records.exit_causes import Cancellation
+
+if TYPE_CHECKING:
+    from maxwell.daemon.services.batches.active_batch import ActiveBatch
+    from maxwell.daemon.services.batches.registry import BatchRegistry
+    from maxwell.daemon.storage.state import PersistentState
+    from maxwell.engine.auction_engine import AuctionEngine
+
+QUIESCE_TIMEOUT_S: Final = 2.0
+"""How long shutdown waits for active jobs, so that a restart does not interrupt short ones."""
+
+
+class StartGate:
+    """Applies the node's shutdown, and a batch's start delay, grant and total."""
+
+    def __init__(
+        self, engine: AuctionEngine, persistent: PersistentState, registry: BatchRegistry
+    ) -> None:
+        self._engine = engine
+        self._persistent = persistent
+        self._registry = registry
+        self._quiesce_deadline_s: float | None = None
+
+    def quiesce(self) -> bool:
+        """Stops starting jobs, and returns whether shutdown may proceed."""
+        now_s = self._engine.clock.source.monotonic_s()
+        if self._quiesce_deadline_s is None:
+            self._quiesce_deadline_s = now_s + QUIESCE_TIMEOUT_S
+        return not self._engine.processes.batch_sizes or now_s >= self._quiesce_deadline_s
+
+    def _has_next(self, batch: ActiveBatch) -> bool:
+        return batch.core.has_next and self._quiesce_deadline_s is None
+
+    def is_due(self, batch: ActiveBatch) -> bool:
+        """Returns whether a batch's next job may start, if it can be paid for."""
+        return self._has_next(batch) and not batch.is_delayed
+
+    def total_has_room(self, batch: ActiveBatch) -> bool:
+        """Returns whether the total covers the next job of a batch that `is_due`."""
+        return batch.core.total_has_room(self._registry.spending(batch))
+
+    def wait_or_stop_at_total(self, batch: ActiveBatch) -> None:
+        """Has a batch whose total has no room wait for its active jobs, or ends it without any."""
+        core = batch.core
+        spending = self._registry.spending(batch)
+        if core.cursor.active:
+            batch.wait = Wait("total", describe_wait(core.config, core.cursor, spending))
+        else:
+            core.stop_at_total(spending)
+            self._registry.save(batch)
+
+    def cancel_if_grant_ended(self, batch: ActiveBatch) -> None:
+        """Cancels the queued jobs of a batch whose grant has expired or was revoked."""
+        account = batch.core.config.account
+        grants = self._engine.economy.ledger.grants
+        if account not in grants or not self._has_next(batch):
+            return
+        if why := grants.invalid_reason(account, self._persistent.clock.now_s()):
+            # GrantManager kills the active jobs. A second kill would end their grace period.
+            batch.core.cursor.cancel(Cancellation("killed", f"its grant {why}", "grant_ended"))
+            self._registry.save(batch)

@@ -1,0 +1,110 @@
+"""Presents a batch to clients, which address it like a process."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.api.abridged_text import TEXT_BYTES_MAX
+from maxwell.api.models import BatchProgress, Process
+from maxwell.batch.core.node_tallies import avoided_nodes
+from maxwell.daemon.storage.process_status_views import command_line
+
+if TYPE_CHECKING:
+    from maxwell.batch.core.cursor import BatchCursor
+    from maxwell.batch.core.template import BatchTemplate
+
+
+def batch_status(
+    number: int,
+    template: BatchTemplate,
+    cursor: BatchCursor,
+    wall_s: float,
+    bytes_max: int = TEXT_BYTES_MAX,
+) -> Process:
+    """Returns a batch's status as an API model, with a command line of at most `bytes_max`."""
+    config = template.config
+    has_finished = not (cursor.queued(config.count) or cursor.active)
+    state = "running" if cursor.last_index else "pending"
+    outcome = reason = cause = exit_code = None
+    if has_finished:
+        state = "dead"
+        outcome, reason, cause = cursor.cancellation or ("finished", None, "exited")
+    if outcome == "finished":
+        exit_code = 1 if cursor.failed or cursor.unstarted(config.count) else 0
+    what, quoted = command_line(config, bytes_max)
+    return Process(
+        name=config.name,
+        pid=number,
+        account=config.account,
+        state=state,
+        kind="command" if config.command else "module",
+        what=what,
+        quoted=quoted,
+        submitted_at=template.submitted_at,
+        age_ms=max(0, int((wall_s - template.submitted_s) * 1_000)),
+        balance_credits=0,
+        paid_credits=cursor.paid_credits,
+        earned_credits=cursor.earned_credits,
+        energy_uj=cursor.energy_uj,
+        used_uj=cursor.used_uj,
+        models=cursor.models,
+        spend_max_microusd=config.own_spend_max_microusd,
+        bits_q32=cursor.bits_q32,
+        results=cursor.succeeded if config.judge or template.tasks else 0,
+        power_mw=0,
+        bid_ppm=0,
+        price_ppm=0,
+        memory_bytes=0,
+        outcome=outcome,
+        cause=cause,
+        reason=reason,
+        exit_code=exit_code,
+        warnings=_warnings(template, cursor, has_finished=has_finished),
+        fleet_warnings=template.fleet_warnings,
+        image=(config.image or "default") if config.vm else "",
+        vm_backend=template.vm_backend,
+        directory_id=config.directory_id,
+        batch=_progress(template, cursor, has_finished=has_finished),
+    )
+
+
+def _warnings(
+    template: BatchTemplate, cursor: BatchCursor, *, has_finished: bool
+) -> tuple[str, ...]:
+    warnings = (*template.warnings, *cursor.warnings)
+    has_made_no_call = has_finished and not cursor.models
+    if has_made_no_call and cursor.no_calls_warning and cursor.no_calls_warning not in warnings:
+        warnings += (cursor.no_calls_warning,)
+    if cursor.omitted_warnings:
+        warnings += (f"job warnings not shown: {cursor.omitted_warnings:,}",)
+    if cursor.silent:
+        warnings += (f"{cursor.describe_silent(template.config.name)}, which a retry leaves out",)
+    return warnings
+
+
+def _progress(template: BatchTemplate, cursor: BatchCursor, *, has_finished: bool) -> BatchProgress:
+    config = template.config
+    queued = cursor.queued(config.count)
+    has_failed_everywhere = has_finished and not cursor.succeeded
+    return BatchProgress(
+        count=config.count,
+        parallel=config.parallel or config.count,
+        queued=queued,
+        active=len(cursor.active),
+        succeeded=cursor.succeeded,
+        failed=cursor.failed,
+        cancelled=cursor.unstarted(config.count) - queued,
+        failed_indexes=tuple(sorted(cursor.failed_indexes)),
+        earlier_successes=cursor.earlier_successes,
+        earlier_truncated=cursor.earlier_truncated,
+        failures=dict(cursor.failures),
+        delays_ns=dict(cursor.delays_ns),
+        total_spend_max_microusd=config.total_spend_max_microusd,
+        columns=() if template.tasks is None else tuple(template.tasks.columns),
+        task_bytes=0 if template.tasks is None else template.tasks.size_bytes,
+        escalate=config.escalate.partition("=")[0],
+        steps=tuple(step.result for step in cursor.steps),
+        curve=cursor.curve,
+        avoided_nodes={} if has_failed_everywhere else avoided_nodes(cursor.nodes),
+        silent_nodes=tuple(sorted({*cursor.silent.values()})),
+    )

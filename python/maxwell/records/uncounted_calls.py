@@ -1,0 +1,21 @@
+"""The warning for a job or batch whose model calls may have bypassed the gateway."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from maxwell.config import ProcessConfig
+
+
+def no_calls_warning(config: ProcessConfig) -> str:
+    """Returns the warning for a bill without calls; empty if the job's options expect none."""
+    if not (config.limits_cost or config.model_servers):
+        return ""
+    text = "no model call was counted, because none reached the gateway"
+    if config.confine:
+        return text
+    return (
+        f"{text}. Calls bypass it if the program loads its own keys, or has a base URL in its "
+        "code (the provider then rejects the substitute key); --confine blocks them"
+    )
