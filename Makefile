@@ -225,12 +225,14 @@ boot: $(EXTRAS_STAMP) build node-image-tools ## Builds the node image and boots 
 # recipes clear MAKEFLAGS, which names a job server that Cargo cannot reach.
 CARGO_CHECKS := --release --config .cargo/test.toml --locked --quiet
 
-.PHONY: lint lint-python lint-types lint-rust
-lint: lint-python lint-types lint-rust ## Checks formatting, lints and types; warnings are errors.
+.PHONY: lint lint-ruff lint-python lint-types lint-stubs lint-rust
+lint: lint-python lint-types lint-stubs lint-rust ## Checks formatting, lints and types; warnings are errors.
 
-lint-python: $(LINT_STAMP)
+lint-ruff: $(DEV_STAMP)
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
+
+lint-python: lint-ruff $(LINT_STAMP)
 	$(PY) tools/generate_sync_client.py --check
 	PYTHONPATH=python $(BIN)/lint-imports --no-cache --no-logo
 
@@ -238,8 +240,10 @@ lint-python: $(LINT_STAMP)
 client-generate: $(LINT_STAMP) ## Generates client/sync.py from client/aio.py.
 	@$(PY) tools/generate_sync_client.py
 
-lint-types: $(LINT_STAMP) $(NATIVE_STAMP)
+lint-types: $(LINT_STAMP)
 	$(BIN)/pyright --warnings --pythonpath $(PY)
+
+lint-stubs: $(LINT_STAMP) $(NATIVE_STAMP)
 	$(BIN)/python -m mypy.stubtest maxwell._native --mypy-config-file pyproject.toml --ignore-disjoint-bases
 
 lint-rust: $(NATIVE_STAMP)
@@ -249,7 +253,7 @@ lint-rust: $(NATIVE_STAMP)
 
 .PHONY: test test-rust test-python test-parallel test-alone test-slow test-system
 # The Rust tests use the time that the Python tests spend waiting for subprocesses and timers.
-test: build ## Runs the Rust tests and the default Python tests.
+test: lint-ruff build ## Runs Ruff, the Rust tests and the default Python tests.
 	@$(MAKE) --no-print-directory --jobs 2 test-rust test-parallel
 	@$(MAKE) --no-print-directory test-alone
 
