@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import socket
+import ssl
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -32,6 +33,8 @@ from support.virtual_crowd import Agent
 from .provider import Provider, serving
 
 KILOJOULE = 1_000_000_000
+NO_AUTHORITIES = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+"""For clients of plain HTTP. Loading the system's certificates takes longer than most tests."""
 
 
 class _Thread:
@@ -97,16 +100,20 @@ class GatewayHarness:
 
     def openai(self, **options: Any) -> openai.OpenAI:
         address, key = self.variables["OPENAI_BASE_URL"], self.variables["OPENAI_API_KEY"]
+        options["http_client"] = openai.DefaultHttpxClient(verify=NO_AUTHORITIES)
         return self._track_client(openai.OpenAI(base_url=address, api_key=key, **options))
 
     def anthropic(self, **options: Any) -> anthropic.Anthropic:
         address, key = self.variables["ANTHROPIC_BASE_URL"], self.variables["ANTHROPIC_API_KEY"]
+        options["http_client"] = anthropic.DefaultHttpxClient(verify=NO_AUTHORITIES)
         return self._track_client(anthropic.Anthropic(base_url=address, api_key=key, **options))
 
     def http(self) -> httpx2.Client:
         address = f"http://127.0.0.1:{self.gateway.port}"
         headers = {"Authorization": f"Bearer {self.gateway.key}"}
-        return self._track_client(httpx2.Client(base_url=address, headers=headers, timeout=HANG_S))
+        return self._track_client(
+            httpx2.Client(base_url=address, headers=headers, timeout=HANG_S, verify=NO_AUTHORITIES)
+        )
 
     def _track_client(self, client: Any) -> Any:
         self._clients.append(client)
