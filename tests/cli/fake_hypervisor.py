@@ -35,6 +35,8 @@ class FakeHypervisor(ModuleType):
         super().__init__("maxwell.runner.fleet")
         self.conservation_ok = True
         self.interrupted = False
+        self.logs_events = False
+        """Whether the run has events. The CLI draws a chart of them, which is slow."""
         self.exit_code = 0
         self.epoch_s = 0.0
         self.stdout = b""
@@ -70,7 +72,7 @@ class FakeHypervisor(ModuleType):
             seed=config.node.seed,
         )
         log = None if out is None else EventLog(out / "events.jsonl")
-        for view in run.views(log):
+        for view in run.views(log if self.logs_events else None):
             on_view(view)
             time.sleep(self.epoch_s)
         if log is not None:

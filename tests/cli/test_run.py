@@ -37,6 +37,7 @@ def fleet(here: Path) -> str:
 
 def test_a_fleet_run(maxwell: Maxwell, hypervisor: FakeHypervisor, here: Path, fleet: str) -> None:
     hypervisor.stdout = b"found it\n"
+    hypervisor.logs_events = True
     result = maxwell("run", fleet)
     assert result.code == 0
     lines = result.out.splitlines()

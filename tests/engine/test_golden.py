@@ -167,7 +167,7 @@ def test_deterministic_output_matches_golden_hashes(
     for module in ("runner.run_record", "engine.subsystems.receipts"):
         monkeypatch.setattr(f"maxwell.{module}.__version__", RECORDED_VERSION)
     out = tmp_path / "run"
-    run(**fleet(tmp_path), out=out)
+    run(**fleet(tmp_path), out=out, plots=True)
     found = {name: sha256((out / name).read_bytes()).hexdigest() for name in FILES}
     golden = json.loads(GOLDEN.read_text()) if GOLDEN.exists() else {}
     if os.environ.get("MAXWELL_RECORD"):

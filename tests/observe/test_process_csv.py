@@ -22,7 +22,7 @@ def read(path: Path) -> list[dict[str, str]]:
 @pytest.mark.native
 def test_run_writes_processes_csv(tmp_path: Path) -> None:
     programs = [process(n, f"samples:{n}.wasm", funds="1 J") for n in ("hello", "hog", "leech")]
-    finished = run(programs, out=tmp_path, budget="3 J", duration="3 s")
+    finished = run(programs, out=tmp_path, plots=True, budget="3 J", duration="3 s")
     rows = read(tmp_path / "processes.csv")
     assert [row["name"] for row in rows] == ["hello", "hog", "leech"]
     for row, record in zip(rows, finished.report.record.processes, strict=True):

@@ -37,6 +37,7 @@ def exported(tmp_path: Path, count: int, *, deterministic: bool) -> tuple[Run, d
     finished = run(
         programs,
         out=tmp_path / "run",
+        plots=True,
         on_view=file.on_view,
         deterministic=deterministic,
         budget=f"{count} J",

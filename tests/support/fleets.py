@@ -61,6 +61,7 @@ def run(
     *,
     base: Path | None = None,
     out: Path | None = None,
+    plots: bool = False,
     on_view: Callable[[NodeView], None] | None = None,
     until: Callable[[NodeView], bool] | None = None,
     accounts: Sequence[Table] = (),
@@ -75,7 +76,8 @@ def run(
 
     Table arguments mirror the fleet file, with paths relative to `base`. `node` overrides the
     defaults: deterministic, one cell, seed 1. `on_view` and `until` are called each epoch; the run
-    stops when `until` returns True.
+    stops when `until` returns True. `out` gets the chart and the CSV file only with `plots`,
+    because drawing takes longer than most runs.
     """
     keys: dict[str, object] = {"deterministic": True, "cells": 1, "seed": 1, **node}
     data: dict[str, object] = {"node": keys, "process": list(processes)}
@@ -109,7 +111,10 @@ def run(
     fleet = parse_fleet(data, base or Path.cwd(), cpus=CELLS_MAX)
     report = run_fleet(fleet, out=out, on_view=keep_view, on_output=keep_output, until=until)
     if out is not None:
-        report.save(out)
+        if plots:
+            report.save(out)
+        else:
+            report._save_json(out)
         audit = audit_folder(out, key=node_signer().public_key)
         assert audit.violation is None, audit.violation
     check_sums(report)

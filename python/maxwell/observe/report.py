@@ -137,6 +137,13 @@ class Report:
             ConfigError: `report.json` cannot be written; MX1020 if a file that Maxwell did not
                 create would be overwritten.
         """
+        self._save_json(run_dir)
+        directory = RunDirectory(run_dir)
+        self._save_csv(directory)
+        self._save_plot(directory)
+
+    def _save_json(self, run_dir: Path) -> None:
+        """Checks that no user's file is in the way, writes `report.json` and signs the summary."""
         from maxwell.records.generated_file_detection import check_files
 
         directory = RunDirectory(run_dir)
@@ -155,8 +162,6 @@ class Report:
         if self._seal is not None and self._run_dir == run_dir:
             warning = self._seal(text)
             self._extra_warnings += (warning,) if warning is not None else ()
-        self._save_csv(directory)
-        self._save_plot(directory)
 
     def _save_csv(self, directory: RunDirectory) -> None:
         """Writes `processes.csv`, or warns that it could not."""
