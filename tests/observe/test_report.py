@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -83,6 +84,7 @@ def test_generated_reports_match_schema(record: RunRecord) -> None:
     validator().validate(json.loads(report_text(record)))
 
 
+@cache
 def validator() -> Any:
     schema = json.loads(SCHEMA_FILE.read_text())
     jsonschema.Draft202012Validator.check_schema(schema)
