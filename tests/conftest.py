@@ -42,6 +42,8 @@ if os.environ.get("MAXWELL_VM_MONITOR") != "firecracker":
     os.environ["MAXWELL_VM_MONITOR"] = "emulation"
 # Make joules independent of the processor that runs the tests.
 os.environ["MAXWELL_CORE_POWER"] = "5 W"
+# NumPy's idle threads spin, on cores that other tests need.
+os.environ["OPENBLAS_NUM_THREADS"] = "1"
 # Use only cached models. `make test-model-setup` downloads them.
 os.environ["HF_HUB_OFFLINE"] = "1"
 os.environ["HF_HUB_DISABLE_TELEMETRY"] = "1"
@@ -69,13 +71,17 @@ LONG_WAITS = (
 """Modules that wait for leases to expire. Started last, they would leave the cores idle."""
 
 
+GC_THRESHOLD = 50_000
+"""New objects between collections. Most objects of a test are freed before that many exist."""
+
 FORK_SERVER = ForkServer()
 FORKING_TESTS = tuple(
     f"tests/{name}"
     for name in (
         "audit/", "cli/", "client/", "cluster/", "conformance/", "daemon/", "engine/",
-        "faults/test_bad_input", "gateway/", "grants/", "heat/", "inference/", "lab/", "observe/",
-        "outbound/", "proofs/", "race/", "runner/", "security/",
+        "energy/", "executor/", "faults/test_bad_input", "faults/test_missing", "file_trees/",
+        "gateway/", "grants/", "guests/", "heat/", "inference/", "lab/", "observe/", "outbound/",
+        "proofs/", "race/", "records/", "released/", "runner/", "security/",
     )
 )  # fmt: skip
 """Tests that fork Maxwell's processes. The others cover the start of a new interpreter."""
@@ -115,4 +121,5 @@ def pytest_collection() -> Generator[None, object, object]:
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(GC_THRESHOLD)
         gc.enable()

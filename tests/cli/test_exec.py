@@ -57,8 +57,7 @@ def job(daemon: DaemonProcess) -> SyncProcess:
 def cli(
     daemon: DaemonProcess, options: str, script: str, **streams: Any
 ) -> Generator[subprocess.Popen[bytes]]:
-    code = f"import signal; signal.signal(2, signal.default_int_handler); {CODE}"
-    argv = [sys.executable, "-c", code, "exec", *options.split(), "--", "sh", "-c", script]
+    argv = [sys.executable, "-c", CODE, "exec", *options.split(), "--", "sh", "-c", script]
     env = environment({"MAXWELL_NODE": str(daemon.state), "C": "c"})
     streams = {"stdin": PIPE, "stdout": PIPE, "stderr": PIPE} | streams
     with subprocess.Popen(argv, env=env, **streams) as child:

@@ -11,6 +11,8 @@ import pytest
 
 from support.program import HANG_S
 
+pytestmark = pytest.mark.no_fork_server
+
 PLANTED = "open({}, 'w').close(); raise ImportError('planted')"
 RUNS = {
     "a module, compiled": ("samples:hello.wasm",),

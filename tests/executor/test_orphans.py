@@ -60,7 +60,7 @@ def wait_for_tree(child: subprocess.Popen[bytes], directory: Path) -> tuple[list
     await_true(
         "the tree has started", lambda: len(recorded_pids(directory)) == SIZE, while_runs=child
     )
-    (watchdog,) = (pid for pid in children_of(child.pid) if pid not in recorded_pids(directory))
+    (watchdog,) = children_of(child.pid, b"maxwell-supervisor")
     (supervisor,) = children_of(watchdog)
     return recorded_pids(directory), watchdog, supervisor
 

@@ -73,6 +73,7 @@ def started(engine, count):
     return jobs, connections
 
 
+@pytest.mark.no_fork_server
 def test_two_workers_carry_separate_jobs_and_a_crash_ends_only_its_calls(provider, reports):
     with running(GatewayProcess(reports), provider) as engine:
         pool = engine.process.workers

@@ -32,21 +32,26 @@ from typing import NoReturn
 
 CLI_CODE = "import sys; from maxwell.cli import main; sys.exit(main())"
 PACKAGE_ROOT = os.fsencode(Path(__file__).resolve().parents[2] / "python")
+GATEWAY = "maxwell.gateway.main"
 PROGRAMS = (
     "maxwell",
     "maxwell.cli.api_server_main",
     "maxwell.cli.local_node_main",
     "maxwell.engine.drivers.wasm.compile_main",
-    "maxwell.gateway.main",
+    GATEWAY,
 )
 """The modules whose `python -m` is forked."""
-LAUNCHERS = {"run", "up", "race", "maxwell.cli.local_node_main"}
+LAUNCHERS = {"run", "up", "race", "demo", "maxwell.cli.local_node_main"}
 """Subcommands and programs that start other `PROGRAMS`, and therefore get a server of their own."""
 PRELOADED_PACKAGES = (
     "api", "audit", "cli", "client", "cluster", "config", "daemon", "energy", "engine", "executor",
-    "file_trees", "gateway", "grants", "market", "race", "receipts", "records", "runner", "util",
+    "file_trees", "gateway", "grants", "heat", "inference", "market", "observe", "outbound", "race",
+    "receipts", "records", "runner", "util",
 )  # fmt: skip
-PRELOADED_LIBRARIES = ("rich.console", "rich.table", "genai_prices.data", "ecologits.tracers.utils")
+PRELOADED_LIBRARIES = (
+    "anyio._backends._asyncio", "ecologits.tracers.utils", "genai_prices.data",
+    "matplotlib.backends.backend_svg", "matplotlib.figure", "rich.console", "rich.table",
+)  # fmt: skip
 
 _STARTUP_PREFIXES = (b"PYTHON", b"LANG", b"LC_", b"LD_", b"SSL_", b"MALLOC_", b"GLIBC_")
 """Variables that take effect when the interpreter starts or imports a library."""
@@ -131,6 +136,9 @@ class ForkServer:
             return _fork_exec(*arguments)
         if variables is None:
             variables = [b"=".join(item) for item in os.environb.items()]
+        if _program(argv)[0] == GATEWAY:
+            # Its workers need only the same hash seed as each other, which all forks have.
+            variables = [one for one in variables if not one.startswith(b"PYTHONHASHSEED=")]
         streams = {n: n if fd == -1 else fd for n, fd in enumerate((stdin, stdout, stderr))}
         descriptors = streams | {fd: fd for fd in kept if fd > 2 and fd != error_pipe}
         if (
@@ -333,11 +341,9 @@ def _show_in_proc(argv: list[str], variables: list[bytes]) -> None:
 
 def _preload() -> None:
     gc.disable()
-    # NumPy starts threads, and few processes need it. Modules that import it are skipped.
-    sys.modules["numpy"] = None
+    os.environ["OPENBLAS_NUM_THREADS"] = "1"  # A fork would lose NumPy's threads.
     for package in PRELOADED_PACKAGES:
         _import_tree(f"maxwell.{package}")
-    del sys.modules["numpy"]
     for name in PRELOADED_LIBRARIES:
         with suppress(ImportError):  # The node image lacks the extras.
             import_module(name)

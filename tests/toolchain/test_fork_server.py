@@ -9,6 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from gateway.engine import running
+from gateway.provider import serving
+from maxwell.gateway.engine.supervision.gateway_process import GatewayProcess
 from support.fork_server import ForkServer
 from support.node_process import NodeProcess
 from support.program import children_of, environment, maxwell, read_cmdline
@@ -65,6 +68,12 @@ def test_node_and_its_api_process_are_real_children(server, tmp_path):
     finally:
         status = node.stop(signal.SIGKILL)
     assert status == -signal.SIGKILL
+
+
+def test_gateway_is_forked_despite_its_own_hash_seed(server):
+    with server.installed(), serving() as provider, running(GatewayProcess(), provider) as engine:
+        assert engine.call(engine.job(), engine.connect()) == 200
+        assert is_forked(engine.process.workers.serving[0].pid)
 
 
 def test_interpreter_settings_cause_an_ordinary_start(server, tmp_path):
