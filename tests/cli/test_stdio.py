@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from support.guests import REPOSITORY
-from support.program import CODE, HANG_S, assert_no_traceback, await_true, environment
+from support.program import CODE, HANG_S, assert_no_traceback, await_true, environment, maxwell
 
 pytestmark = pytest.mark.native
 
@@ -159,7 +159,7 @@ def test_logs_do_not_split_multibyte_characters(tmp_path: Path) -> None:
     (tmp_path / "fleet.toml").write_text(
         f'[[process]]\nname = "p"\nmodule = "{STREAMER}"\nargs = ["sorted"]\nstdin = "in"\n'
     )
-    assert shell(tmp_path, ("run", "fleet.toml", "--out", "run"), "").returncode == 0
+    assert maxwell("run", "fleet.toml", "--out", "run", cwd=tmp_path).code == 0
     assert on_a_terminal(tmp_path, "logs", "p", "--run", "run") == (0, text.encode())
 
 

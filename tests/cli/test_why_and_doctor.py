@@ -18,7 +18,6 @@ from maxwell.cli.doctor_checks import (
     check_kvm,
     check_rapl,
     check_shared_memory,
-    run_checks,
 )
 from maxwell.energy import HostPaths
 
@@ -175,6 +174,8 @@ def test_doctor(maxwell: Maxwell) -> None:
     data = json.loads(maxwell("doctor", "--json").out)
     assert data["schema"] == "maxwell.doctor/1"
     assert {check["status"] for check in data["checks"]} <= {"ok", "note", "warning", "failed"}
+    names = [check["name"] for check in data["checks"]]
+    assert len(names) == len(set(names))
     failed = any(check["status"] == "failed" for check in data["checks"])
     assert result.code == (125 if failed else 0)
 
@@ -232,8 +233,3 @@ def test_doctor_reports_missing_devices(tmp_path: Path) -> None:
     assert "accessible but untested" in check_kvm(tmp_path / "kvm").detail
     assert check_shared_memory(tmp_path / "shm").status == "failed"
     assert check_shared_memory(tmp_path).status in {"ok", "warning"}
-
-
-def test_check_names_are_unique() -> None:
-    names = [check.name for check in run_checks()]
-    assert len(names) == len(set(names))

@@ -15,7 +15,7 @@ from maxwell.errors import NodeError
 from maxwell.records.task_results import TaskList
 
 
-@pytest.fixture(params=["node", "cluster"])
+@pytest.fixture(params=["node", pytest.param("cluster", marks=pytest.mark.extended)])
 def deployment(request, shared_deployment):
     return shared_deployment(request.param)
 

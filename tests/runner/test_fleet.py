@@ -19,9 +19,14 @@ from support.program import HANG_S, environment, maxwell, report_of
 pytestmark = pytest.mark.native
 
 FUNDS = "1 J"
+CORE_POWERS = (
+    pytest.param("2 W", marks=pytest.mark.extended),
+    "5 W",
+    pytest.param("8 W", marks=pytest.mark.extended),
+)
 
 
-@pytest.fixture(scope="module", params=["2 W", "5 W", "8 W"])
+@pytest.fixture(scope="module", params=CORE_POWERS)
 def fleet(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Run:
     """Runs the sample fleet once for each modelled core power."""
     out = tmp_path_factory.mktemp("fleet") / "run"
@@ -59,7 +64,6 @@ def fleet(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
     )
 
 
-@pytest.mark.extended
 def test_unproductive_processes_go_bankrupt(fleet: Run) -> None:
     assert fleet.outcomes == {
         "loop": "bankrupt",
@@ -70,7 +74,6 @@ def test_unproductive_processes_go_bankrupt(fleet: Run) -> None:
     }
 
 
-@pytest.mark.extended
 def test_bankrupt_processes_spent_their_funds(fleet: Run) -> None:
     for name in ("loop", "leech", "hog"):
         record = fleet[name]

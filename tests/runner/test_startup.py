@@ -57,7 +57,7 @@ def spawned_entry_points(trace):
     return [word for command in trace["started"] for word in command if "maxwell.engine." in word]
 
 
-def test_warm_start_spawns_only_a_cell(traced_cli):
+def test_warm_start_spawns_only_a_cell_and_reuses_the_calibration(traced_cli, tmp_path):
     first, _ = traced_cli("run", "samples:hello.wasm")
     assert "maxwell.engine.drivers.wasm.compile_main" in spawned_entry_points(first)
     second, result = traced_cli("run", "samples:hello.wasm", "--", "Ada")
@@ -72,9 +72,7 @@ def test_warm_start_spawns_only_a_cell(traced_cli):
     assert "maxwell: used " in lines[1]
     assert lines[2].endswith("conservation ok")
 
-
-def test_new_module_reuses_cached_calibration(traced_cli, tmp_path):
-    traced_cli("run", "samples:hello.wasm")
+    # Another module is compiled, but the machine is not measured again.
     (record,) = (tmp_path / "cache").glob("measured/*/calibration/*.json")
     before = record.read_bytes()
     other, _ = traced_cli("run", "samples:scientist.wasm", "--", "10", "20")

@@ -143,6 +143,8 @@ async def test_job_that_ends_during_a_call_does_not_wait_for_the_epoch(world):
         (entry,) = (one for one in engine.processes if one.name == job.name)
         gateway = entry.calls.gateway
         await world.kill(job)
+        await asyncio.sleep(59)  # Polling every millisecond of the call would be slow.
+        assert gateway.in_flight
         await world.until(lambda gateway=gateway: not gateway.in_flight, interval_s=0.001)
         await asyncio.sleep(0.02)
         assert entry.exit_status is not None
