@@ -314,10 +314,11 @@ test-parallel: guests block-programs
 	$(DEFAULT_PYTEST) -m "not (slow or extended or alone)" $(PARALLEL)
 
 test-alone: guests block-programs
-	$(DEFAULT_PYTEST) -m "alone and not slow" $(ALONE_FILES)
+	$(DEFAULT_PYTEST) -m "alone and not (slow or extended)" $(ALONE_FILES)
 
 .PHONY: test-extended test-end-to-end
 test-extended: test-end-to-end test-proofs ## Runs the expensive tests that CI adds to `make test`.
+	$(PY) -m pytest -m "alone and extended and not slow" $(ALONE_FILES)
 
 test-end-to-end: $(DEV_STAMP) build guests fleet test-vm-setup test-scheduler-setup test-model-setup verifier
 	@.ci/system-packages ip chromium

@@ -216,6 +216,7 @@ def test_asyncio_client(daemon: DaemonProcess, job: SyncProcess) -> None:
     asyncio.run(use())
 
 
+@pytest.mark.extended
 def test_http_routes_and_limits(daemon: DaemonProcess, job: SyncProcess) -> None:
     other = submit(daemon, "other")
     with ExitStack() as stack:

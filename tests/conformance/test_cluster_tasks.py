@@ -47,6 +47,7 @@ def cluster(tmp_path_factory):
         yield deployment
 
 
+@pytest.mark.extended
 def test_rejected_key_stops_a_batch_that_continues_after_a_crash(cluster, tmp_path):
     def call(**behavior):
         return {"CALL": json.dumps(one_cent_call(**behavior)[-1])}

@@ -42,10 +42,8 @@ def race(mode, mode_name, tmp_path):
     return run
 
 
-@pytest.mark.parametrize(
-    "mode_name",
-    ["command", *(pytest.param(name, marks=pytest.mark.extended) for name in RACE_MODES[1:])],
-)
+@pytest.mark.extended
+@only(*RACE_MODES)
 def test_learner_wins_and_looper_is_starved(race, mode, mode_name, tmp_path):
     vary = ("--vary", "kind=looper,crasher,learner")
     done, result = race("--budget", "300J", *vary, "--", "sh", "trial.sh", "{kind}")

@@ -101,6 +101,7 @@ def test_grant_lists_only_its_own_calls(shared_deployment, provider, tmp_path):
                 list(holder.chunks(f"/v1/processes/{name}/logs?stream=calls&task=1&pid={pid}"))
 
 
+@pytest.mark.extended
 def test_wait_reports_progress_without_a_terminal(shared_deployment, tmp_path):
     home = shared_deployment("node").home
     with connect_sync(home.state) as node:

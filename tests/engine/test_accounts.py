@@ -58,6 +58,7 @@ def test_many_processes_of_one_account_bid_as_one(count: int) -> None:
     assert max(many) - min(many) <= 0.05 * max(many)
 
 
+@pytest.mark.extended
 def test_higher_urgency_gets_more_energy() -> None:
     result = run(
         [

@@ -160,6 +160,7 @@ WAKER = """(module
             (br 0))))"""
 
 
+@pytest.mark.extended
 @pytest.mark.alone
 def test_frequent_wakeups_shorten_slices(tmp_path: Path) -> None:
     """Context switches evict CPU caches, so slices grow unless a guest wakes often."""

@@ -90,6 +90,7 @@ def test_node_bills_memory_that_a_job_allocates_after_a_sleep(tmp_path: Path) ->
         job.kill()
 
 
+@pytest.mark.extended
 @pytest.mark.native
 @pytest.mark.skipif(not MEMORY_METERS, reason="the supervisor must enforce limits itself")
 def test_node_bills_the_memory_of_a_burst_in_an_almost_idle_job() -> None:

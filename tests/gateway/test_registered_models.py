@@ -102,6 +102,7 @@ def client(models):
         yield run.client
 
 
+@pytest.mark.extended
 def test_a_conversation_that_repeats_itself_is_a_loop(models):
     steps = []
     gateway = ServingGateway(Purse(KILOJOULE), on_step=steps.append)
@@ -540,6 +541,7 @@ def test_invalid_model_options_are_rejected():
         describe_transformers({}, {"MAXWELL_GATEWAY_SKIP": "openai"}, threads=1)
 
 
+@pytest.mark.extended
 def test_a_refused_proof_states_the_provable_length(tmp_path):
     shape = {"max_position_embeddings": 2_048, "num_hidden_layers": 64}
     source = write_checkpoint(tmp_path / "deep", "llama", **shape)

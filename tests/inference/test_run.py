@@ -84,6 +84,7 @@ def test_honest_guest_is_paid_shape_derived_price(tmp_path: Path, tier: str) -> 
     assert charged >= metered, "the charge must cover the metered energy"
 
 
+@pytest.mark.extended
 def test_hiding_model_uses_shared_counter_and_auto_refreshes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -158,6 +158,7 @@ class ProverPauser:
             os.kill(self.stopped, signal.SIGCONT)
 
 
+@pytest.mark.extended
 @pytest.mark.alone
 @pytest.mark.parametrize("tier", ["T0", "T1"])
 def test_timely_delivery_is_paid_despite_slow_verification(

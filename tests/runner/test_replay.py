@@ -254,6 +254,7 @@ def test_memory_of_python_does_not_depend_on_the_slice(quantum_fuel: int, tmp_pa
     assert states[0][0] is not None
 
 
+@pytest.mark.extended
 def test_guest_clock_is_independent_of_other_guests(tmp_path: Path) -> None:
     """A guest reads the same clock values whether it runs alone or beside other guests."""
     module = str(REPOSITORY / "build/guests/clockreader.wasm")

@@ -188,6 +188,7 @@ def test_host_calls_reject_out_of_bounds_pointers(tmp_path: Path) -> None:
     assert run([process("p", module)], duration="1 s")["p"].exit_code == 0
 
 
+@pytest.mark.extended
 def test_transfer_cannot_steal_credits(tmp_path: Path) -> None:
     """Only call 6, a transfer to a nonexistent PID, may be accepted, and it is refunded."""
     module = write(tmp_path, "thief", hostile("transfer_theft"))

@@ -62,6 +62,7 @@ async def test_account_with_credits_to_spare_fills_balances(world):
         assert (await world.running(job)).slot.funded == joules * J
 
 
+@pytest.mark.extended
 @simulated
 async def test_default_node_sustains_full_memory_and_busy_cores(world):
     node = await standalone(world)

@@ -48,6 +48,7 @@ async def fast_forward(duration_s, step_s):
     await asyncio.sleep(step_s)
 
 
+@pytest.mark.extended
 @simulated
 async def test_busy_loop_goes_bankrupt(world):
     job = await world.submit(await standalone(world), "job", SPIN, kind="command")

@@ -15,7 +15,7 @@ from simulation.world import ViolationError, World
 
 TESTS = Path(__file__).resolve().parents[1]
 SOURCE = TESTS.parent / "python"
-CI_SEEDS = ("1-2", "3-8", "9-12", "13-17")
+CI_SEEDS = ("1", "2-8", "9-12", "13-17")
 PLANTED_FAULTS = {
     "billing": ("remote_calls.py", "-row.in_flight, -cost, -cost", "-row.in_flight, 0, -cost"),
     "recovery": ("recovery.py", "for_restart(prior,", "for_restart(row.prior,"),
