@@ -227,7 +227,7 @@ def test_backup_restores(user):
 
 
 @pytest.mark.extended
-def test_cluster_is_upgraded_one_node_at_a_time(user):
+def test_cluster_is_upgraded_with_all_nodes_stopped(user):
     """The store has job rows of versions 1, 2 and 3, and the row of a removed node."""
 
     def node(name):

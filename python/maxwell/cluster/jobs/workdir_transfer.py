@@ -36,7 +36,7 @@ from maxwell.file_trees.write_back.archive_reader import (
     extract_changes,
     extract_merged,
     files_of,
-    has_same_entries,
+    has_new_contents,
 )
 from maxwell.file_trees.write_back.baseline import is_bytecode_cache
 from maxwell.file_trees.write_back.policy import Policy
@@ -316,7 +316,7 @@ class JobDirectories:
             submitted = self._uploads.link_as(baseline, "")
             deleted = deleted_paths(source)
             if not os.path.lexists(directory):
-                if deleted is None and has_same_entries(source, submitted):
+                if not deleted and not has_new_contents(source, submitted):
                     return Delivery([])
                 directory.mkdir(mode=0o700)
                 warnings.append(f"{directory} no longer existed and was recreated for the results")

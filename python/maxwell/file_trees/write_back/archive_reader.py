@@ -171,9 +171,13 @@ def _is_extracted_from(manifest: Manifest, root: Path, path: str) -> bool:
     return False
 
 
-def has_same_entries(first: Path, second: Path) -> bool:
-    """Returns whether two archives have the same paths with the same contents."""
-    return _contents(first) == _contents(second)
+def has_new_contents(source: Path, baseline: Path) -> bool:
+    """Returns whether an archive has a path or content that `baseline` lacks.
+
+    Times and modes do not count, because copying a node's state directory can change them.
+    """
+    known = _contents(baseline)
+    return any(known.get(path) != content for path, content in _contents(source).items())
 
 
 def _contents(source: Path) -> dict[str, tuple[object, ...]]:
