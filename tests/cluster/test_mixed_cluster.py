@@ -127,12 +127,13 @@ def test_each_bill_is_paid_and_reported_once(nodes, agents, url, options, home, 
     names = ("delivered", "stored", "adopted")
     with placing_on(worker, [home, worker]):
         for name in names:
-            agents.submit(home, name, "lab", funds=f"{funds_j} J", top_up=False)
+            agents.submit(home, name, "lab", is_service=True, funds=f"{funds_j} J", top_up=False)
             await_start(agents, name)
 
     def finish_without_home(name):
+        agents.advance(name, 1)  # The home approves the call.
         home.stop()
-        agents.advance(name, 1)
+        worker.client.process(name).kill()
         await_true("the bill is stored", lambda: has_stored_bill(url, name))
 
     def restart_home():
@@ -141,6 +142,7 @@ def test_each_bill_is_paid_and_reported_once(nodes, agents, url, options, home, 
         await_true("it has its accounts", lambda: not worker.nodes()[home.name].accounts_on)
 
     agents.advance("delivered", 1)
+    worker.client.process("delivered").kill()
     agents.await_reported(worker)
     finish_without_home("stored")
     restart_home()
