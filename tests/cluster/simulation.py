@@ -4,8 +4,7 @@ It serves the tests that `tests/simulation` cannot run: VM moves, the GPU queue,
 memory, heat and price. Test everything else there.
 
 Only the store's compare-and-set is reliable. Requests and replies are lost or delayed, nodes pause,
-crash and restart, and clocks drift. With every third seed, the nodes behave as in a cluster that is
-still being upgraded: they watch all rows and have no queue.
+crash and restart, and clocks drift.
 """
 
 from __future__ import annotations

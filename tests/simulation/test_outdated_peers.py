@@ -101,6 +101,21 @@ async def test_members_refuse_and_work_around_an_old_peer_that_starts_later(worl
         assert states(world)["b"] == "up"
 
 
+@simulated
+async def test_job_on_an_old_peer_cannot_be_changed(world):
+    a, b = await funded_cluster(world, "ab")
+    await drain(a)
+    await world.running(await world.submit(a, "j", SPIN, kind="carried", spend_max="1 USD"))
+    await asyncio.sleep(1)
+    b.crash()
+    row = json.loads(world.nats.last(STREAM, f"{SUBJECTS}node.b").popitem()[1])
+    await store(world, "node.b", row | {"schema_max": 6})
+    await asyncio.sleep(1)
+    for request in (requests.fund("j", "1 J"), requests.fund("j", None, spend_max="2 USD")):
+        with refused("MX2030", ADVICE):
+            await a.client.ask(request)
+
+
 @pytest.mark.parametrize("state", ["left", "fenced"])
 @simulated
 async def test_old_member_that_is_down_blocks_no_option_queue_or_takeover(world, state):

@@ -13,7 +13,6 @@ if TYPE_CHECKING:
 
 LABEL: Final = "e2b"
 HIDDEN_TOKEN: Final = "hidden"  # noqa: S105 - a placeholder
-"""Not empty, because a node of release 0.3.0 would then omit the sandbox from its lists."""
 _TOKEN: Final = re.compile(r'(?<=,"token":")\w+')
 
 

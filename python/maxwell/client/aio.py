@@ -11,8 +11,6 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
-import msgspec
-
 from maxwell.api.models import (
     Account,
     Change,
@@ -42,7 +40,7 @@ from maxwell.client.transport_aio import (
     sleep,
     writing_input,
 )
-from maxwell.errors import ConfigError, NodeError
+from maxwell.errors import NodeError
 
 if TYPE_CHECKING:
     import os
@@ -160,17 +158,7 @@ class AsyncNode:
                 record_uploads(work.files)
             for digest, content in files.items():
                 await self._upload(digest, content)
-        try:
-            names = (await self.ask(requests.submit(work))).processes
-        except ConfigError as error:
-            if work.is_retry or not work.carried or "field `carried`" not in error.message:
-                raise
-            plain = msgspec.structs.replace(work, carried=None)
-            names = (await self.ask(requests.submit(plain))).processes
-            self.on_warning(
-                "until every node is upgraded, --carry neither activates a virtual environment "
-                "nor redirects absolute paths"
-            )
+        names = (await self.ask(requests.submit(work))).processes
         return [AsyncProcess(self, name) for name in names]
 
     def process(self, name: str) -> AsyncProcess:

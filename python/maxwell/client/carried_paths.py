@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def carried_paths(process: Mapping[str, object], tasks: TaskList | None) -> CarriedPaths | None:
-    """Returns None if a plain copy of the working directory serves, which older nodes can run."""
+    """Returns None if a plain copy of the working directory serves."""
     root, below = split_workdir(process, tasks and tasks.columns)
     base, here, judge = Path(os.path.realpath(root)), Path.cwd(), str(process.get("judge", ""))
     shown = os.environ.get("PWD", "")

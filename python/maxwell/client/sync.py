@@ -8,8 +8,6 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
-import msgspec
-
 from maxwell.api.models import (
     Account,
     Change,
@@ -38,7 +36,7 @@ from maxwell.client.transport_sync import (
     sleep,
     writing_input,
 )
-from maxwell.errors import ConfigError, NodeError
+from maxwell.errors import NodeError
 
 if TYPE_CHECKING:
     import os
@@ -153,17 +151,7 @@ class SyncNode:
                 record_uploads(work.files)
             for digest, content in files.items():
                 self._upload(digest, content)
-        try:
-            names = (self.ask(requests.submit(work))).processes
-        except ConfigError as error:
-            if work.is_retry or not work.carried or "field `carried`" not in error.message:
-                raise
-            plain = msgspec.structs.replace(work, carried=None)
-            names = (self.ask(requests.submit(plain))).processes
-            self.on_warning(
-                "until every node is upgraded, --carry neither activates a virtual environment "
-                "nor redirects absolute paths"
-            )
+        names = (self.ask(requests.submit(work))).processes
         return [SyncProcess(self, name) for name in names]
 
     def process(self, name: str) -> SyncProcess:

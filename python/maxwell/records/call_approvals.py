@@ -62,7 +62,7 @@ class CallAsk(msgspec.Struct, frozen=True, array_like=True):
     most: Amount
     least: Amount
     enough: Amount | None
-    """Only 0.3.0 sets or reads it: its payer grants any share above this, which cuts replies."""
+    """Unused. It keeps the positions of the later fields, which nodes of 0.4.0 rely on."""
     may_wait: bool
     trial: Amount | None = None
     """The amount that the payer may approve instead, to make the call a trial."""
@@ -116,7 +116,7 @@ class CallAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
     """By `Blocker`."""
     warning: str = ""
     lease: Amount | None = None
-    """The funds leased beyond the report's `used`. If None, as from 0.3.0, each call must ask."""
+    """The funds leased beyond the report's `used`. If None, each call must ask."""
     total_microusd: int | None = None
     """The `total_spend_max` of the attempt's batch."""
 

@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api import models as api
+from maxwell.cluster.core.outdated_peers import check_not_outdated
 from maxwell.cluster.core.state_schema import TopUp
 from maxwell.cluster.http.job_registration import cluster_timeout_error
 from maxwell.daemon.http.responses import encode
@@ -46,7 +47,10 @@ class JobFunding:
                 unreachable.
             InsufficientEnergy: MX1301 if the account balance is too low.
         """
-        if (holder := self._member.reconciler.holder_of(row.home)) != self._member.name:
+        holder = self._member.reconciler.holder_of(row.home)
+        for node in (holder, row.node):
+            check_not_outdated(self._member.reconciler.membership.ring, node)
+        if holder != self._member.name:
             return await self._post_to_peer(holder, f"{row.name}/fund", TopUp("", credits))
         row = await self.require_running(row)
         if row.node == row.home == holder:

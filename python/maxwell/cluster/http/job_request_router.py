@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 from starlette.responses import Response
 
+from maxwell.cluster.core.outdated_peers import check_not_outdated
 from maxwell.cluster.core.row_versions import decode_bare_job
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S, PeerProcesses
 from maxwell.daemon.http.responses import ClosingStreamingResponse, encode
@@ -153,6 +154,8 @@ class JobLocator:
 
     async def forward(self, node: str, request: Request, body: bytes | None = None) -> Response:
         """Forwards a request to a peer. Pass `body` if the request's has already been read."""
+        if request.method != "GET":
+            check_not_outdated(self._member.reconciler.membership.ring, node)
         body = await request.body() if body is None else body
         path = f"{request.url.path}?{request.url.query}"
         response = await self._member.relay.request(node, request.method, path, body)
