@@ -15,7 +15,7 @@ from maxwell.batch.core.template import BatchTemplate
 from maxwell.batch.quotas import BATCHES_MAX
 from maxwell.cluster.core.batch_pacing import BatchPacing
 from maxwell.cluster.core.state_schema import JobRow, VmJob
-from maxwell.cluster.http.batches.jobs import Batch
+from maxwell.cluster.http.batches.jobs import PortableBatch
 from maxwell.cluster.http.batches.window import WINDOW_MIN, BatchWindow
 from maxwell.config import ProcessConfig
 from maxwell.daemon.rpc.batch_messages import BatchJobExit, ClusterBatch, SyncBatches
@@ -70,7 +70,7 @@ def test_many_batches_take_turns_and_unplaceable_ones_block_no_others() -> None:
     row = JobRow(name="w", id="w", home="a", work="{}")
     state = ClusterBatch("w", 0, "", "", [], 0, 9, startable=True, cancellation=None)
     batches = [
-        Batch(replace(state, number=n), replace(row, cores=99 if n < 100 else 1))
+        PortableBatch(replace(state, number=n), replace(row, cores=99 if n < 100 else 1))
         for n in range(260)
     ]
     window, claimed = BatchWindow(BatchPacing(list)), []
@@ -98,7 +98,7 @@ def test_paced_vms_that_start_at_home_get_rows_as_it_has_room(starts: int, wante
     pacing.on_claim(row)  # The answer does not include this one.
     pacing.on_answer({"w": starts + 1})
     window = BatchWindow(pacing)
-    window.resize(2, 8, [Batch(state, row)])
+    window.resize(2, 8, [PortableBatch(state, row)])
     assert window.take_turns() == wanted
 
 

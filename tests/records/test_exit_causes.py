@@ -107,6 +107,14 @@ def test_stated_cause_is_kept_even_if_it_is_unknown():
         assert status.cause == cause
 
 
+def test_conflict_that_release_0_4_recorded_only_in_words_is_recognised():
+    missing = {"outcome": "lost", "cause": "results_missing"}
+    reason = "conflicting results saved under new names; use a directory for each"
+    assert decode_status(**missing, reason=reason).has_conflicts is True
+    assert decode_status(**missing, reason=reason, has_conflicts=False).has_conflicts is False
+    assert decode_status(**missing, reason="results not delivered").has_conflicts is False
+
+
 def test_released_report_gets_causes():
     records = Report.load(REPOSITORY / "tests/released/5a25aae/run").record.processes
     assert all(record.outcome in DOCUMENTED[record.cause] for record in records)

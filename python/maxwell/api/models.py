@@ -19,7 +19,7 @@ from maxwell.api.abridged_text import (
     surely_fits,
 )
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
-from maxwell.records.exit_causes import Cause, cause_of_old_record
+from maxwell.records.exit_causes import Cause, cause_of_old_record, is_old_conflict
 from maxwell.records.gateway_load import GatewayLoad
 from maxwell.records.gpu_bill import GpuBill
 from maxwell.records.heat_view import HeatView
@@ -316,7 +316,7 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     result_id: str | msgspec.UnsetType = msgspec.UNSET
     """Identifies the files and logs that a cluster keeps of an exited job, or is `empty`."""
     has_conflicts: bool | msgspec.UnsetType = msgspec.UNSET
-    """Set if a task has `results_missing` because its files had to be saved under new names."""
+    """With `results_missing`, whether a task's files had to be saved under new names."""
     batch: BatchProgress | msgspec.UnsetType = msgspec.UNSET
     """Set if this record describes a batch. Its energy, credits and models total its jobs."""
     sandbox: Sandbox | msgspec.UnsetType = msgspec.UNSET
@@ -324,6 +324,8 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     def __post_init__(self) -> None:
         if self.outcome is not None and self.cause is None:
             force_setattr(self, "cause", cause_of_old_record(self.outcome, self.reason))
+        if self.cause == "results_missing" and self.has_conflicts is msgspec.UNSET:
+            force_setattr(self, "has_conflicts", is_old_conflict(self.reason))
         # This also bounds the records that earlier releases have stored or send.
         for field, value in self._abridged_fields(TEXT_BYTES_MAX).items():
             force_setattr(self, field, value)

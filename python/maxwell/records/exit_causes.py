@@ -115,6 +115,11 @@ def cause_of_old_record(outcome: str, reason: str | None) -> Cause:
     return "exited"
 
 
+def is_old_conflict(reason: str | None) -> bool:
+    """Returns whether a release up to 0.4.0 reported missing results because of a conflict."""
+    return (reason or "").startswith("conflicting results saved under new names")
+
+
 def is_old_stop_at_total(cancellation: Cancellation | None) -> bool:
     """Returns whether a release up to 0.4.0 cancelled a queue because its total refused a call."""
     old_reason = "the batch's --total-spend-max does not cover a call"

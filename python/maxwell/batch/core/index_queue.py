@@ -60,6 +60,7 @@ class IndexQueue:
             self._oldest = 0
             return
         while self._oldest not in active:  # All calls together pass each index once.
+            assert self._oldest < self._cursor.last_index, "BUG: an active task was passed"
             self._oldest += 1
 
     def describe_cost(self, config: ProcessConfig, spending: Spending) -> str:

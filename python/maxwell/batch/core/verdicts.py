@@ -2,6 +2,9 @@
 
 An attempt is *solved* if its job succeeded, *unsolved* if the job failed after a full chance, and
 *interrupted* if something else was to blame, such as the provider, the node or a shared limit.
+
+In an escalation, `escalation.requeued` later changes the verdict to interrupted if the tallies of a
+cluster show that the job's node may be broken.
 """
 
 from __future__ import annotations

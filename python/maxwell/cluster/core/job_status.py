@@ -331,10 +331,14 @@ def without_results(
     """Fails a status because its results are missing."""
     if process.outcome != "finished":
         return process  # It has already failed, and its warnings mention the results.
-    if has_conflicts:
-        process = replace(process, has_conflicts=True)
-    code = process.exit_code or None
-    return replace(process, outcome="lost", cause="results_missing", reason=reason, exit_code=code)
+    return replace(
+        process,
+        outcome="lost",
+        cause="results_missing",
+        reason=reason,
+        exit_code=process.exit_code or None,
+        has_conflicts=has_conflicts,
+    )
 
 
 def with_job_cost(process: api.Process, row: JobRow) -> api.Process:

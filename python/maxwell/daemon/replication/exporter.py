@@ -219,7 +219,7 @@ class LedgerExporter:
     def _template(self, _number: int, template: BatchTemplate) -> _Row:
         config = template.config
         public = replace(config, account=split_account(config.account).name, env=(), guest_env=())
-        if not template.cluster_job:
+        if not template.is_portable:
             public = replace(public, command=config.command[:1], args=(), stdin_data=None)
         home = self.home_of(config.account)
         cluster_job = cluster_job_of(template)  # Nodes of 0.4.0 read a job's limit from there.

@@ -47,7 +47,7 @@ class Floor(msgspec.Struct, frozen=True, array_like=True):
 def offline_shares(replica: Replica) -> dict[str, OfflineShare]:
     """Returns the home's share of each account, grant and sub-grant of which it has one."""
     used = [job.account for job in replica.pinned.values()]
-    used += [batch.config.account for batch in replica.batches.values() if not batch.cluster_job]
+    used += [batch.config.account for batch in replica.batches.values() if not batch.is_portable]
     roots = {grant_of(account) or account for account in used}
     # The jobs of a dollar-only payer spend the credits of its funding account.
     roots |= {
@@ -75,7 +75,7 @@ def total_shares(replica: Replica) -> dict[str, int]:
     return {
         name: max(0, total.limit_microusd - total.spent_microusd) * IDLE_PERCENT // 100
         for name, total in replica.totals.items()
-        if name in replica.batches and replica.batches[name].cluster_job
+        if name in replica.batches and replica.batches[name].is_portable
     }
 
 

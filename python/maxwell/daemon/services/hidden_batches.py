@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from msgspec.structs import replace
-
 from maxwell.api import models as api
 from maxwell.daemon.rpc import messages
+from maxwell.daemon.services.batches.status import taken_over
 from maxwell.errors import (
     NodeError,
 )
@@ -45,15 +44,12 @@ class HiddenBatches:
         self.names = set()
         if on:
             templates = self._batches.templates
-            self.names = {template.config.name for template in templates if template.cluster_job}
+            self.names = {template.config.name for template in templates if template.is_portable}
         for name in sorted(before ^ self.names):
             if not self._batches.is_active(name) or (status := self._batches.find(name)) is None:
                 continue
             if on:
-                reason = "another node has taken it over"
-                status = replace(
-                    status, state="dead", outcome="lost", cause="node_lost", reason=reason
-                )
+                status = taken_over(status)
             change = api.Change(change="ended" if on else "submitted", process=status)
             self._channel.put(
                 messages.ProcessChanged(change), force=self._storage.error is not None

@@ -175,7 +175,7 @@ class SubmissionManager:
             request = messages.Submit("", (config,), folder=str(row.folder), job=row.job)
             self._admit(_PendingSubmission([], request, (config,), number))
         for template in self._batches.queries.templates:
-            if not template.cluster_job:
+            if not template.is_portable:
                 request = messages.Submit("", (template.config,), folder=str(template.folder))
                 self._admit(_PendingSubmission([], request, request.processes, resumes_batch=True))
 

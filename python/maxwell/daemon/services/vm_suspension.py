@@ -80,9 +80,8 @@ class VmSuspender:
         if entry.placed:
             _log.warning("writing the VM %s to disk, so that it can continue later", entry.name)
             self._driver.preserve(entry)
-        elif (
-            entry.job.epoch and entry.vm.checkpoint is not None
-        ):  # A moved VM is waiting for funds.
+        elif entry.job.epoch and entry.vm.checkpoint is not None:
+            # A moved VM is waiting for funds.
             entry.vm.is_preserved = True
             self._engine.placement.kill(entry.name, NODE_SHUTDOWN)
         else:

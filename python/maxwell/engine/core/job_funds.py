@@ -159,9 +159,8 @@ class JobFunds:
         budget_uj = self._entry.config.funding.budget_uj
         if room is None and budget_uj is not None:
             room = budget_uj - self.budget_used_uj - ledger.statement(self._entry.pid).balance
-            room += (
-                self._entry.bill.gpu_owed_uj
-            )  # The budget covers this debt, but has not paid it yet.
+            # The budget covers this debt, but has not paid it yet.
+            room += self._entry.bill.gpu_owed_uj
         return None if room is None else max(0, room)
 
     def within_reservation(self, credits: int) -> int:

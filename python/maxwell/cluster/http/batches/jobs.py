@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from maxwell.api import models as api
 from maxwell.cluster.core.job_status import funding_wait
 from maxwell.cluster.jobs.spec import SPEC_BYTES_MAX
+from maxwell.config.account_names import split_account
 from maxwell.config.batches import INDEX_VARIABLE, member_name
 from maxwell.errors import ConfigError
 
@@ -30,7 +31,7 @@ _BATCH_KEYS: Final = ("count", "parallel", "start_after", "failures_max", "total
 
 
 @dataclass(eq=False)
-class Batch:
+class PortableBatch:
     """An unfinished batch, with its state in the engine as of the last sync."""
 
     state: ClusterBatch
@@ -101,10 +102,13 @@ class BatchJob:
         task: creates its row or kills it.
     """
 
-    def __init__(self, batch: Batch, index: int, attempt: int = 0, *, may_exist: bool) -> None:
+    def __init__(
+        self, batch: PortableBatch, index: int, attempt: int = 0, *, may_exist: bool
+    ) -> None:
         self.batch: Final = batch
         self.index: Final = index
-        self.name: Final = member_name(batch.state.name.partition("@")[0], index)
+        # An adopted batch whose name was taken is called `NAME@HOME`, like its account.
+        self.name: Final = member_name(split_account(batch.state.name).name, index)
         self.attempt: Final = attempt
         key = f"{batch.template.id}\n{index}" + (f"\n{attempt}" if attempt else "")
         self.id: Final = hashlib.sha256(key.encode()).hexdigest()[:32]

@@ -23,7 +23,7 @@ from maxwell.cluster.http.batches.corrections import (
     is_provisional,
     is_settled,
 )
-from maxwell.cluster.http.batches.jobs import Batch, BatchJob
+from maxwell.cluster.http.batches.jobs import BatchJob, PortableBatch
 from maxwell.cluster.http.batches.window import BatchWindow
 from maxwell.cluster.http.job_registration import cluster_timeout_error
 from maxwell.cluster.http.row_updates import local_only_text
@@ -88,7 +88,7 @@ class BatchSubmitter:
         self._killer = killer
         self._homes: set[str] = set()
         """The homes whose batches are loaded; empty if the last sync failed."""
-        self._batches: dict[int, Batch] = {}
+        self._batches: dict[int, PortableBatch] = {}
         self._jobs: dict[str, BatchJob] = {}
         self._exits: dict[BatchJob, BatchJobExit] = {}
         self._corrections = BatchCorrections(member, locator.is_up)
@@ -247,7 +247,7 @@ class BatchSubmitter:
         for batch in ended:
             await member.billing.shares.release_range(batch.template)
 
-    def _used_nodes(self, batch: Batch) -> list[str]:
+    def _used_nodes(self, batch: PortableBatch) -> list[str]:
         nodes = self._member.reconciler.nodes
         return sorted(name for name in batch.nodes & nodes.keys() if nodes[name].state == "up")
 
@@ -266,7 +266,7 @@ class BatchSubmitter:
         cores = [node.cells for node in self._member.reconciler.nodes.values() if node.is_up]
         self._window.resize(len(cores), sum(cores), self._batches.values())
 
-    def _is_held(self, batch: Batch) -> bool:
+    def _is_held(self, batch: PortableBatch) -> bool:
         """Returns whether a batch has a further job, for which this node's provider has no room."""
         if not (batch.template.is_paced and (batch.waiting or batch.state.startable)):
             return False
@@ -283,7 +283,7 @@ class BatchSubmitter:
     def _update(self, state: ClusterBatch) -> None:
         batch = self._batches.get(state.number)
         if batch is None:
-            batch = Batch(state, decode_bare_job(state.template), state.tasks)
+            batch = PortableBatch(state, decode_bare_job(state.template), state.tasks)
             self._batches[state.number] = batch
         elif state.template:  # Its total may have been raised.
             batch.template = decode_bare_job(state.template)
@@ -318,7 +318,7 @@ class BatchSubmitter:
         if self._jobs.get(job.id) is job:  # A batch that is adopted again has a new number.
             del self._jobs[job.id]
 
-    def _drop(self, batch: Batch) -> None:
+    def _drop(self, batch: PortableBatch) -> None:
         for job in list(batch.jobs.values()):
             self._forget(job)
         del self._batches[batch.state.number]

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Hashable, Iterable
 
     from maxwell.cluster.core.batch_pacing import BatchPacing
-    from maxwell.cluster.http.batches.jobs import Batch
+    from maxwell.cluster.http.batches.jobs import PortableBatch
 
 WINDOW_MIN: Final = 16
 WINDOW_MAX: Final = 512
@@ -30,12 +30,12 @@ class BatchWindow:
         self._pacing = pacing
         self._total = self._each = WINDOW_MIN
         self._nodes = 1
-        self._next: defaultdict[Hashable, dict[Batch, None]] = defaultdict(dict)
+        self._next: defaultdict[Hashable, dict[PortableBatch, None]] = defaultdict(dict)
         """The batches that have room for rows, in order of their turns, by requirements."""
-        self._fed: dict[Hashable, set[Batch]] = {}
+        self._fed: dict[Hashable, set[PortableBatch]] = {}
         """The batches that have had a turn and may still have waiting rows."""
 
-    def resize(self, nodes: int, cores: int, batches: Iterable[Batch]) -> None:
+    def resize(self, nodes: int, cores: int, batches: Iterable[PortableBatch]) -> None:
         """Adapts to the size of the cluster and the number of batches."""
         queues, before = [batch for batch in batches if batch.state.startable], self._each
         self._nodes = max(1, nodes)
@@ -46,7 +46,7 @@ class BatchWindow:
             if self._each > before or batch.template.is_paced:
                 self.request(batch)
 
-    def _rows_max(self, batch: Batch) -> int:
+    def _rows_max(self, batch: PortableBatch) -> int:
         row = batch.template
         if not row.is_paced:
             return self._each
@@ -55,7 +55,7 @@ class BatchWindow:
             return min(rows_max, self._pacing.starts(batch.state.name))
         return rows_max
 
-    def request(self, batch: Batch) -> None:
+    def request(self, batch: PortableBatch) -> None:
         """Gives a batch a turn once half of its rows are gone, so that indexes come in groups."""
         rows_max = self._rows_max(batch)
         if batch.state.queued and rows_max and 2 * len(batch.waiting) <= rows_max:
@@ -76,6 +76,6 @@ class BatchWindow:
         return wanted
 
 
-def _requirements(batch: Batch) -> Hashable:
+def _requirements(batch: PortableBatch) -> Hashable:
     row = batch.template
     return row.home, row.account, row.funds, row.cores, row.gpus, row.memory_bytes, row.providers

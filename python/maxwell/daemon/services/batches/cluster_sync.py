@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.batches.active_batch import ActiveBatch
     from maxwell.daemon.services.batches.archive import BatchArchive
     from maxwell.daemon.services.batches.registry import BatchRegistry
-    from maxwell.daemon.services.batches.start_gate import StartGate
+    from maxwell.daemon.services.batches.start_gate import BatchGate
     from maxwell.daemon.storage.task_store import TaskStore
     from maxwell.engine.auction_engine import AuctionEngine
 
@@ -32,7 +32,7 @@ class ClusterSync:
         tasks: TaskStore,
         registry: BatchRegistry,
         archive: BatchArchive,
-        gate: StartGate,
+        gate: BatchGate,
     ) -> None:
         self._engine = engine
         self._tasks = tasks

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.batches.archive import BatchArchive
     from maxwell.daemon.services.batches.pacing import ProviderPacing
     from maxwell.daemon.services.batches.registry import BatchRegistry
-    from maxwell.daemon.services.batches.start_gate import StartGate
+    from maxwell.daemon.services.batches.start_gate import BatchGate
     from maxwell.daemon.storage.state import PersistentState
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.prepared_workload import PreparedWorkload
@@ -49,7 +49,7 @@ class LocalStarts:
         *,
         registry: BatchRegistry,
         archive: BatchArchive,
-        gate: StartGate,
+        gate: BatchGate,
         pacing: ProviderPacing,
         publish_job: Callable[[api.What, ProcessEntry], None],
     ) -> None:

@@ -16,7 +16,7 @@ from maxwell.daemon.services.batches.pacing import ProviderPacing
 from maxwell.daemon.services.batches.queries import BatchQueries
 from maxwell.daemon.services.batches.registry import BatchRegistry
 from maxwell.daemon.services.batches.retries import RetryChecks
-from maxwell.daemon.services.batches.start_gate import StartGate
+from maxwell.daemon.services.batches.start_gate import BatchGate
 from maxwell.daemon.services.batches.takeover import BatchTakeover
 
 if TYPE_CHECKING:
@@ -74,7 +74,7 @@ class BatchServices:
         self.queries: Final = BatchQueries(registry.active, archive.statuses, tasks)
         self.retries: Final = RetryChecks(archive.statuses, tasks)
         self.control: Final = BatchControl(engine, persistent, registry, kill)
-        self.gate: Final = StartGate(engine, persistent, registry)
+        self.gate: Final = BatchGate(engine, persistent, registry)
         self.pacing: Final = ProviderPacing(engine)
         self.starts: Final = LocalStarts(
             engine,

@@ -18,7 +18,7 @@ QUIESCE_TIMEOUT_S: Final = 2.0
 """How long shutdown waits for active jobs, so that a restart does not interrupt short ones."""
 
 
-class StartGate:
+class BatchGate:
     """Applies the node's shutdown, and a batch's start delay, grant and total."""
 
     def __init__(

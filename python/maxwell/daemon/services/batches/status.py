@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from maxwell.api.abridged_text import TEXT_BYTES_MAX
 from maxwell.api.models import BatchProgress, Process
 from maxwell.batch.core.node_tallies import avoided_nodes
@@ -66,6 +68,12 @@ def batch_status(
         directory_id=config.directory_id,
         batch=_progress(template, cursor, has_finished=has_finished),
     )
+
+
+def taken_over(status: Process) -> Process:
+    """Returns the last status that a node reports for a batch that another node now holds."""
+    reason = "another node has taken it over"
+    return replace(status, state="dead", outcome="lost", cause="node_lost", reason=reason)
 
 
 def _warnings(

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from maxwell.config.account_names import join_account, split_account
+from maxwell.daemon.services.batches.status import taken_over
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -115,14 +116,7 @@ class BatchTakeover:
             return
         self._registry.remove(batch)
         self._tasks.forget(name)
-        status = replace(
-            batch.status(),
-            state="dead",
-            outcome="lost",
-            cause="node_lost",
-            reason="another node has taken it over",
-        )
-        self._publish("ended", status)
+        self._publish("ended", taken_over(batch.status()))
 
 
 def _describes(status: api.Process, template: BatchTemplate) -> bool:

@@ -381,9 +381,8 @@ class ModelCalls(PurseOwner):
             process = msgspec.structs.replace(process, conversations=conversations)
         shows_grant = process.spend_max_microusd is None and self._purse.overrun == NOTHING
         if shows_grant and (ceiling := self.dollars.grant_ceiling) is not None:
-            ceiling += total(
-                self._entry.job.prior.models
-            ).cost_microusd  # The bill spans all attempts.
+            # The bill spans all attempts.
+            ceiling += total(self._entry.job.prior.models).cost_microusd
             process = msgspec.structs.replace(process, spend_max_microusd=ceiling)
         if self._monitor.loop is not None:
             return msgspec.structs.replace(process, loop=self._monitor.loop)
