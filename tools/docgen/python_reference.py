@@ -10,8 +10,9 @@ import ast
 import inspect
 import pkgutil
 import subprocess
-import sys
 from typing import TYPE_CHECKING, Final
+
+from ruff import find_ruff_bin
 
 from docgen import REPOSITORY
 
@@ -59,7 +60,7 @@ def _public_members(definition: ast.ClassDef) -> Iterator[ast.stmt]:
 def _format(definition: ast.stmt) -> list[str]:
     """Returns the source lines of a definition, wrapped by ruff."""
     return subprocess.run(
-        [sys.executable, "-m", "ruff", "format", "--stdin-filename", "stub.pyi"],
+        [find_ruff_bin(), "format", "--stdin-filename", "stub.pyi"],
         input=ast.unparse(definition),
         cwd=REPOSITORY,
         stdout=subprocess.PIPE,
