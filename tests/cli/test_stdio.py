@@ -87,6 +87,7 @@ def test_non_utf8_path_is_printed_verbatim(tmp_path: Path) -> None:
     assert result.stdout == os.fsencode(package / "maxwell/docs") + b"\n", result.stderr
 
 
+@pytest.mark.extended
 def test_report_precedes_hints_in_merged_output(tmp_path: Path) -> None:
     (tmp_path / "fleet.toml").write_text('[[process]]\nname = "p"\nmodule = "samples:hello.wasm"\n')
     result = shell(tmp_path, ("run", "fleet.toml"), "2>&1", PYTHONUNBUFFERED="")

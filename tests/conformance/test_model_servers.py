@@ -59,6 +59,7 @@ def test_calls_are_billed_for_server_cpu_time(mode, server):
     mode.audit(result.run)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "mode_name",
     ["command", *(pytest.param(m, marks=pytest.mark.slow) for m in ("fleet", "node", "cluster"))],

@@ -95,6 +95,7 @@ def node(tmp_path_factory):
         yield started
 
 
+@pytest.mark.extended
 def test_full_grant_refuses_only_itself_and_stays_full_after_a_restart(tmp_path):
     with running(tmp_path) as node:
         full = [node.issue() for _ in range(2)]

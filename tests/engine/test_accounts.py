@@ -227,6 +227,7 @@ def test_income_refills_only_processes_with_top_up() -> None:
     assert topped.died_ns > plain.died_ns
 
 
+@pytest.mark.extended
 def test_power_cap_mints_energy_above_idle() -> None:
     """A deterministic run mints exactly (cap − idle power) × time × claimed shares."""
     result = run(

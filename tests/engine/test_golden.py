@@ -152,10 +152,17 @@ def files(tmp_path: Path) -> dict[str, Any]:
     }
 
 
-FLEETS = (market, income, information, inferences, heat, files)
+FLEETS = (
+    market,
+    income,
+    information,
+    inferences,
+    pytest.param(heat, marks=pytest.mark.extended),
+    files,
+)
 
 
-@pytest.mark.parametrize("fleet", FLEETS, ids=[fleet.__name__ for fleet in FLEETS])
+@pytest.mark.parametrize("fleet", FLEETS)
 def test_deterministic_output_matches_golden_hashes(
     fleet: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -217,6 +217,7 @@ def test_stopped_cell_resumes_correctly(tmp_path: Path) -> None:
     assert result.output["a", "stdout"] == result.output["b", "stdout"] != b""
 
 
+@pytest.mark.extended
 def test_timer_creation_failure_traps_guest_with_hint(tmp_path: Path) -> None:
     """Timers count toward `RLIMIT_SIGPENDING`, which also applies to root."""
     (tmp_path / "fleet.toml").write_text(

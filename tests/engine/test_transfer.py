@@ -226,6 +226,7 @@ def test_bid_and_urgency_host_calls_change_shares(tmp_path: Path) -> None:
     assert calm.last_bid_ppm == 1_000_000
 
 
+@pytest.mark.extended
 def test_zero_bid_restores_automatic_bidding(tmp_path: Path) -> None:
     """A bid of zero cancels an explicit bid and restores automatic bidding."""
     code = f"""(drop (call $bid (i64.const 9000000))) (drop (call $sleep (i64.const 1000000)))

@@ -33,6 +33,7 @@ def test_lowered_urgency_yields_contested_slices(tmp_path: Path) -> None:
     assert found["calm"] < found["usual"] / 20
 
 
+@pytest.mark.extended
 def test_lowered_urgency_still_gets_idle_slices(tmp_path: Path) -> None:
     alone = energy_by_process(tmp_path, "calm")["calm"]
     assert alone == pytest.approx(energy_by_process(tmp_path, "usual")["usual"], rel=0.01)

@@ -38,6 +38,7 @@ def maxwell(*arguments: str, cwd: Path, encoding: str = "latin-1") -> tuple[int,
     return result.returncode, result.stdout, errors
 
 
+@pytest.mark.extended
 @pytest.mark.native
 def test_report_prints_on_latin1_terminal(tmp_path: Path) -> None:
     (tmp_path / "f.toml").write_text(FLEET)

@@ -30,6 +30,7 @@ pytestmark = pytest.mark.native
 FLEET = '[node]\ncells = 64\n[[process]]\nname = "p"\nmodule = "samples:hello.wasm"\n'
 
 
+@pytest.mark.extended
 def test_fleet_cell_count_is_capped_at_available_processors(tmp_path: Path) -> None:
     (tmp_path / "fleet.toml").write_text(FLEET)
     code = f"import os; os.sched_setaffinity(0, {{{min(os.sched_getaffinity(0))}}}); {CODE}"
@@ -107,6 +108,7 @@ def test_stdin_read_error_is_distinguished_from_eof(tmp_path: Path) -> None:
     assert text in result.stderr
 
 
+@pytest.mark.extended
 def test_deleted_run_directory_is_reported(tmp_path: Path) -> None:
     module = write(tmp_path, "sleeper", program(SLEEP_FOREVER))
     with started("run", module, "--out", "run", "--duration", "3s", cwd=tmp_path) as child:

@@ -210,6 +210,7 @@ def test_loops_and_low_quality_yield(worse):
     assert calls(better) > 4 * calls(worse) > 0
 
 
+@pytest.mark.extended
 def test_client_with_a_short_timeout_keeps_its_place():
     crowd = Crowd(Limiter("openai", requests=12, window_s=6))
     crowd.start(endless(80))

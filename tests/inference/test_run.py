@@ -137,6 +137,7 @@ def test_replay_and_model_substitution_are_rejected_and_logged(tmp_path: Path) -
     assert {code for _, code, _ in rejections} == {"MX1712"}
 
 
+@pytest.mark.extended
 def test_runs_with_inferences_replay_byte_by_byte(tmp_path: Path) -> None:
     directories = [tmp_path / "a", tmp_path / "b"]
     for directory in directories:

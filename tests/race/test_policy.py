@@ -201,6 +201,7 @@ def test_no_trial_stops_before_its_minimum_of_reports(may_pause):
     assert [trial.reports for trial in trials] == [15, 15, 15, 40, 15]
 
 
+@pytest.mark.extended
 def test_decisions_score_only_resident_trials(monkeypatch):
     calls, score = [], Standings.score
     monkeypatch.setattr(Standings, "score", lambda *args: calls.append(1) or score(*args))

@@ -87,6 +87,7 @@ async def test_batch_that_fails_everywhere_ends(world, broken, terms):
     assert (bool(status.batch.cancelled), status.batch.avoided_nodes) == (bool(terms), {})
 
 
+@pytest.mark.extended
 @simulated
 async def test_avoided_node_is_used_once_no_other_is_left(world, broken):
     a, _ = await funded_cluster(world, "ab")

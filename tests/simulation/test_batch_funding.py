@@ -32,6 +32,7 @@ async def test_running_and_queued_tasks_get_the_new_total(world, names, kind):
     assert (status.batch.succeeded, status.models[0].cost_microusd) == (4, 12 * CENT)
 
 
+@pytest.mark.extended
 @simulated
 async def test_new_total_survives_the_loss_of_the_home(world):
     a, b, _ = await world.cluster("a", "b", "c")

@@ -64,6 +64,7 @@ async def test_hundred_jobs_get_no_more_cpu_time_than_two(world, kind, supply):
     assert all(attempt.is_running for jobs in groups for job in jobs for attempt in job.attempts)
 
 
+@pytest.mark.extended
 @PAYERS
 @simulated
 async def test_payer_without_competitors_uses_every_core(world, kind):
@@ -89,6 +90,7 @@ async def test_half_of_a_budget_remains_even_after_a_restart(world, kind):
     assert await balance(a, "default") >= 100 * J
 
 
+@pytest.mark.extended
 @simulated
 async def test_funding_account_keeps_a_share_of_a_small_income(world):
     (a,) = await world.cluster("a", is_member=False, power="8 W")

@@ -193,6 +193,7 @@ async def restore_older_backup(world, older):
     return newer
 
 
+@pytest.mark.extended
 @simulated
 async def test_nodes_soon_notice_a_backup_with_higher_revisions(world):
     nodes = await funded_cluster(world, "ab")

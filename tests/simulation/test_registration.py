@@ -88,6 +88,7 @@ async def test_withdrawn_job_never_runs(world):
     job.is_over = True
 
 
+@pytest.mark.extended
 @simulated
 async def test_withdrawal_spares_the_job_if_another_node_accepts_it_later(world):
     a, b = await funded_cluster(world, "ab")

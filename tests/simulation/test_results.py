@@ -186,6 +186,7 @@ async def test_job_succeeds_only_once_a_peer_has_its_files(world):
     assert await download(world, b, "j") == ["out"]
 
 
+@pytest.mark.extended
 @simulated
 async def test_full_store_refuses_new_work_and_loses_none(world):
     a, b = await funded_cluster(world, "ab")

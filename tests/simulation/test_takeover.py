@@ -127,6 +127,7 @@ async def test_old_state_does_not_bring_back_spent_credits(world, how):
     assert await total_given(a, "lab") == 1_001 * J
 
 
+@pytest.mark.extended
 @simulated
 async def test_home_and_adopter_together_spend_no_more_than_the_balance(world):
     a, b = await funded_cluster(world, "ab")

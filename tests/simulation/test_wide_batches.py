@@ -98,6 +98,7 @@ def lines_for_four_jobs(running_count):
     return lines
 
 
+@pytest.mark.extended
 def test_running_jobs_add_no_work_to_a_start_or_an_exit(monkeypatch):
     # These two searches for lost updates have a bounded rate, which few jobs do not reach.
     monkeypatch.setattr("maxwell.cluster.core.job_watch.REREAD_MS_MIN", 60_000)

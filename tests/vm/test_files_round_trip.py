@@ -167,6 +167,7 @@ def test_oversized_file_fails_without_losing_other_files(work, start):
     assert guest.transfer.missing() == (["sparse"], True)
 
 
+@pytest.mark.extended
 def test_interrupted_change_set_names_its_missing_files_and_is_recovered(tmp_path, start):
     for length in range(0, 560, 13):
         files = dict.fromkeys(["edited", "both", "deleted", "type"], "old")
