@@ -25,6 +25,8 @@ RUN_ARGS ?=
 # Clones share Cargo's target directory. Maxwell's own caches are inside the clone.
 export CARGO_TARGET_DIR ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/maxwell/target
 export MAXWELL_CACHE_DIR ?= $(CURDIR)/.cache/maxwell
+# Ruff would otherwise leave a cache in each package that has its own settings.
+export RUFF_CACHE_DIR := $(CURDIR)/.ruff_cache
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PIP_NO_INPUT := 1
 # tools/build_backend.py calls maturin.
