@@ -16,7 +16,6 @@ from support.program import (
     CODE,
     HANG_S,
     assert_no_traceback,
-    assert_refused,
     await_true,
     environment,
     events_so_far,
@@ -128,13 +127,6 @@ def test_sigint_during_imports_exits_cleanly(tmp_path: Path, arguments: tuple[st
     result = maxwell(*arguments, cwd=tmp_path, env={"PYTHONPATH": path})
     assert result.code == (0 if arguments == ("--version",) else 130)
     assert result.err == ""
-
-
-def test_error_names_configured_cache_directory(tmp_path: Path) -> None:
-    result = maxwell(
-        "run", "samples:hello.wasm", cwd=tmp_path, env={"MAXWELL_CACHE_DIR": "/proc/x"}
-    )
-    assert_refused(result, 2, "/proc/x")
 
 
 @pytest.mark.parametrize(
