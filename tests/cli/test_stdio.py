@@ -38,7 +38,7 @@ def shell(
     )
 
 
-@pytest.mark.parametrize("unbuffered", ["", "1"])
+@pytest.mark.parametrize("unbuffered", ["", pytest.param("1", marks=pytest.mark.extended)])
 @pytest.mark.parametrize(
     ("redirection", "printed"),
     [
@@ -57,7 +57,7 @@ def test_run_tolerates_closed_stdio_and_full_stderr(
     assert_no_traceback(result.stderr.decode())
 
 
-@pytest.mark.parametrize("unbuffered", ["", "1"])
+@pytest.mark.parametrize("unbuffered", ["", pytest.param("1", marks=pytest.mark.extended)])
 @pytest.mark.parametrize("arguments", [("--version",), ("docs", "fleet-file"), (*HELLO, "--json")])
 def test_stdout_write_failure_is_reported(
     tmp_path: Path, arguments: tuple[str, ...], unbuffered: str
@@ -153,6 +153,7 @@ def on_a_terminal(directory: Path, *arguments: str) -> tuple[int, bytes]:
     return child.wait(HANG_S), b"".join(shown)
 
 
+@pytest.mark.extended
 def test_logs_do_not_split_multibyte_characters(tmp_path: Path) -> None:
     """Multibyte characters survive when the log file is read in chunks."""
     text = "a" + "é" * 600_000

@@ -210,7 +210,15 @@ def test_implausible_psys_causes_no_gap(machine: FakeMachine) -> None:
     assert seen == [5 * J] * 3
 
 
-@pytest.mark.parametrize("watts", [1, 100, 400, 999])
+@pytest.mark.parametrize(
+    "watts",
+    [
+        1,
+        pytest.param(100, marks=pytest.mark.extended),
+        pytest.param(400, marks=pytest.mark.extended),
+        999,
+    ],
+)
 @pytest.mark.parametrize("every_us", [50, 300, 999, 1_700])
 def test_reads_between_counter_updates_lose_no_energy(
     machine: FakeMachine, watts: int, every_us: int

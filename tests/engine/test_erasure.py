@@ -227,6 +227,7 @@ def constants(at: int, pages: int) -> str:
     return f'(data (i32.const {at}) "{"x" * (pages * 4096)}")'
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("data", "code", "pages"),
     [

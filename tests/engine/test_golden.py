@@ -154,11 +154,11 @@ def files(tmp_path: Path) -> dict[str, Any]:
 
 FLEETS = (
     market,
-    income,
-    information,
-    inferences,
+    pytest.param(income, marks=pytest.mark.extended),
+    pytest.param(information, marks=pytest.mark.extended),
+    pytest.param(inferences, marks=pytest.mark.extended),
     pytest.param(heat, marks=pytest.mark.extended),
-    files,
+    pytest.param(files, marks=pytest.mark.extended),
 )
 
 

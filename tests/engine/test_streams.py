@@ -253,6 +253,7 @@ def test_deterministic_run_is_independent_of_input_timing(tmp_path: Path) -> Non
     assert reports[0] == reports[1]
 
 
+@pytest.mark.extended
 def test_sigint_stops_deterministic_guest_blocked_on_input(tmp_path: Path) -> None:
     with running("first", cwd=tmp_path, options=("--deterministic", "--out", "run")) as child:
         events = tmp_path / "run/events.jsonl"

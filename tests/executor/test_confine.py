@@ -168,7 +168,16 @@ for directory, _, names in os.walk('/etc'):
         assert unconfined.stdout
 
 
-@pytest.mark.parametrize("directory", ["/", "~", "/usr", "/tmp", "/etc/ssl"])
+@pytest.mark.parametrize(
+    "directory",
+    [
+        pytest.param("/", marks=pytest.mark.extended),
+        "~",
+        pytest.param("/usr", marks=pytest.mark.extended),
+        pytest.param("/tmp", marks=pytest.mark.extended),
+        pytest.param("/etc/ssl", marks=pytest.mark.extended),
+    ],
+)
 def test_unsafe_working_directory_is_rejected(directory: str, workspace: Workspace) -> None:
     here = Workspace(workspace.home, Path(directory.replace("~", str(workspace.home))))
     result = here.maxwell("run", "--confine", "--", "true")

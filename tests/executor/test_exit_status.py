@@ -140,6 +140,7 @@ def test_command_runs_under_a_low_power_cap(power: str) -> None:
     assert result.bill.cpu_ns > 0
 
 
+@pytest.mark.extended
 def test_unaffordable_rent_kills_command() -> None:
     result = run(f"data = bytearray(300 << 20)\n{BURN}", budget=None, power="20 mW")
     assert (result.returncode, result.bill.outcome) == (120, "bankrupt")

@@ -33,7 +33,12 @@ print(os.pread(int(sys.argv[1]), 100, 0))
 """
 
 
-@pytest.fixture(params=AVAILABLE_METERS)
+@pytest.fixture(
+    params=[
+        AVAILABLE_METERS[0],
+        *(pytest.param(meter, marks=pytest.mark.extended) for meter in AVAILABLE_METERS[1:]),
+    ]
+)
 def variables(request: pytest.FixtureRequest) -> dict[str, str]:
     return environment({"MAXWELL_METER": request.param, "EMPTY": "", "WORDS": "a b\nc = ü"})
 

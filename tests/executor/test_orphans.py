@@ -70,11 +70,11 @@ def wait_for_tree(child: subprocess.Popen[bytes], directory: Path) -> tuple[list
     "victims",
     [
         "maxwell",
-        "watchdog",
+        pytest.param("watchdog", marks=pytest.mark.extended),
         "supervisor",
-        "maxwell supervisor",
-        "maxwell watchdog",
-        "supervisor watchdog",
+        pytest.param("maxwell supervisor", marks=pytest.mark.extended),
+        pytest.param("maxwell watchdog", marks=pytest.mark.extended),
+        pytest.param("supervisor watchdog", marks=pytest.mark.extended),
     ],
 )
 def test_tree_dies_with_any_supervising_process(victims: str, meter: str, tmp_path: Path) -> None:
@@ -129,6 +129,7 @@ os._exit(7)
 """
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("meter", AVAILABLE_METERS)
 def test_nested_run_dies_with_parent(meter: str, tmp_path: Path) -> None:
     tree = [sys.executable, "-S", "-c", PROCESS_TREE, str(tmp_path / "pids")]

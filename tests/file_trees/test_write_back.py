@@ -381,6 +381,7 @@ def test_kill_during_a_write_keeps_the_old_file(start):
     assert found in (TREE, TREE | {"z": "old"})
 
 
+@pytest.mark.extended
 def test_truncated_results_are_reported_and_delete_nothing(start):
     if start.row is Module:
         return  # Its results are not sent anywhere.

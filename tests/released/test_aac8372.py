@@ -83,6 +83,7 @@ def test_stored_proof_verifies_without_its_model(user, file):
     assert_same_output(user, {PROOFS[file]: EXPECTED["proofs"][PROOFS[file]]})
 
 
+@pytest.mark.extended
 def test_stored_hiding_model_proves(user):
     options = ("--prompt", "Hi", "--max-tokens", "3", "-o", "new.proof")
     assert_subset(EXPECTED["prove"], user.json("prove", DIGESTS["zk"], *options))

@@ -112,7 +112,8 @@ def assert_honest_prices(result: Run) -> None:
 @pytest.mark.parametrize(
     "attack",
     [
-        *REAL_TIME_ATTACKS,
+        REAL_TIME_ATTACKS[0],
+        *(pytest.param(name, marks=pytest.mark.extended) for name in REAL_TIME_ATTACKS[1:]),
         *(pytest.param(name, marks=pytest.mark.slow) for name in SLOW_REAL_TIME_ATTACKS),
     ],
 )
