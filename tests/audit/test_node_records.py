@@ -65,7 +65,9 @@ def test_parallel_audit_does_not_run_the_calling_script_again(tmp_path: Path) ->
     assert subprocess.check_output(argv, env=environment(), timeout=HANG_S) == b"None\n"
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 6))]
+)
 def test_crash_loses_no_committed_records(seed: int, tmp_path: Path) -> None:
     rng = random.Random(seed)
     node = SimulatedNode(tmp_path)

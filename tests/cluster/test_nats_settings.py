@@ -40,6 +40,7 @@ def test_server_with_too_small_a_limit_is_refused(tmp_path: Path, settings: str)
         asyncio.run(connect(server.url, "a"))
 
 
+@pytest.mark.extended
 def test_relay_follows_the_limit_of_each_new_connection(tmp_path: Path) -> None:
     async def check(server: LocalServer) -> None:
         log: list[str] = []
@@ -101,8 +102,10 @@ no_auth_user: u"""
 @pytest.mark.parametrize(
     "options",
     [
-        {"store": "limits { max_ack_pending: 100 }"},
-        {"settings": LIMITED.format("max_ack_pending: 100")},
+        pytest.param({"store": "limits { max_ack_pending: 100 }"}, marks=pytest.mark.extended),
+        pytest.param(
+            {"settings": LIMITED.format("max_ack_pending: 100")}, marks=pytest.mark.extended
+        ),
         {"settings": LIMITED.format("max_bytes_required: true")},
     ],
 )

@@ -20,6 +20,16 @@ def only(*modes):
     return pytest.mark.parametrize("mode_name", modes)
 
 
+def extended_in(*modes):
+    """Marks a scenario `extended` in `modes`, as every scenario is in a cluster."""
+
+    def decorate(scenario):
+        scenario.extended_in = modes  # Read by `pytest_collection_modifyitems`.
+        return scenario
+
+    return decorate
+
+
 def also_in_vm(*extended_modes):
     """Also runs a scenario in a VM. That variant is `slow`, except in `extended_modes`."""
     return _in_vm(extended_modes, pytest.param(False, id=pytest.HIDDEN_PARAM))
@@ -32,7 +42,7 @@ def only_in_vm(*extended_modes):
 
 def _in_vm(extended_modes, *other_values):
     def decorate(scenario):
-        scenario.extended_modes = extended_modes  # Read by `pytest_collection_modifyitems`.
+        scenario.vm_extended_in = extended_modes  # Read by `pytest_collection_modifyitems`.
         values = [*other_values, pytest.param(True, id="vm")]
         return pytest.mark.parametrize("is_vm", values)(scenario)
 

@@ -9,7 +9,7 @@ import signal
 import pytest
 
 from cluster.nodes import cluster
-from conformance import only, steps
+from conformance import extended_in, only, steps
 from conformance.deployment import cli, output_of
 from conformance.job import Job
 from conformance.modes import DAEMON_MODES, Mode
@@ -34,6 +34,7 @@ def calls(mode, run, *flags):
     return [json.loads(line) for line in done.out.splitlines()]
 
 
+@extended_in("command", "fleet")
 def test_calls_match_the_invoice(mode, mode_name):
     result = mode.run(Job([one_cent_call()] * 4, spend_max="0.025USD"))
     run, where = result.run, source(mode, result.run)

@@ -119,6 +119,7 @@ def test_carried_vm_gets_its_values(cluster, tmp_path):
     assert (tmp_path / "out").read_text() == "a {text} a {text}\n"
 
 
+@pytest.mark.extended
 def test_confined_batch_keeps_its_key_and_total_through_a_crash(cluster, tmp_path):
     script = AGENT + "while sys.argv[1] == '1' and not os.path.exists('go'): time.sleep(0.1)"
     tasks = TaskList(["n"], [[str(n)] for n in range(3)])

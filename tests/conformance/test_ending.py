@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from conformance import only
+from conformance import extended_in, only
 from conformance.deployment import cli
 from conformance.job import Job
 from conformance.modes import DAEMON_MODES
@@ -23,6 +23,7 @@ def check_ending(text, name, dollars):
     assert re.fullmatch(ENERGY, energy)
 
 
+@extended_in("command")
 @only("command", *DAEMON_MODES)
 def test_job_ends_with_three_lines(mode, mode_name):
     result = mode.run(Job([one_cent_call(), one_cent_call(omit_usage=True)], spend_max="1USD"))
@@ -37,6 +38,7 @@ def test_job_ends_with_three_lines(mode, mode_name):
             assert details.count(text) == 1
 
 
+@pytest.mark.extended
 @only("fleet")
 def test_fleet_table_has_dollars_and_no_empty_column(mode):
     result = mode.run(Job([one_cent_call()], spend_max="1USD"))

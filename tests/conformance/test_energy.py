@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from conformance import also_in_vm, only
+from conformance import also_in_vm, extended_in, only
 from conformance.deployment import cli
 from conformance.job import Job, millionths, toml_table
 from conformance.modes import DAEMON_MODES
@@ -33,6 +33,7 @@ def test_bankrupt_job_that_exits_zero_on_sigterm_is_bankrupt(mode):
     assert result.drawn_uj <= millionths(mode.joules(3)) + result.slice_uj
 
 
+@extended_in("command", "fleet")
 @also_in_vm()
 def test_energy_max_covers_calls_and_cpu_together(mode):
     job = Job(

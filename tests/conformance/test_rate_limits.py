@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from conformance import also_in_vm, only, steps
+from conformance import also_in_vm, extended_in, only, steps
 from conformance.deployment import output_of
 from conformance.job import Job
 from conformance.modes import DAEMON_MODES
@@ -40,6 +40,7 @@ def check_agents_finish(mode, provider, *, confine):
     assert sum(call["retries"] for call in calls) == result.billed("retries") == refusals
 
 
+@extended_in("command", "fleet")
 @also_in_vm()
 def test_agents_finish_under_a_small_limit(mode, provider):
     check_agents_finish(mode, provider, confine=False)
@@ -63,6 +64,7 @@ def test_failed_job_is_reported_with_the_providers_error(mode, provider):
         assert "error: 429 insufficient_quota" in " ".join(text.split())
 
 
+@extended_in("command")
 @only("command", "node")
 def test_error_that_quotes_the_prompt_is_not_stored(mode, monkeypatch):
     def quote(request):

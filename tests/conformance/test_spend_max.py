@@ -5,12 +5,13 @@ from dataclasses import replace
 
 import pytest
 
-from conformance import also_in_vm, only, steps
+from conformance import also_in_vm, extended_in, only, steps
 from conformance.job import Job, millionths
 from conformance.modes import DAEMON_MODES
 from conformance.steps import chat, message, one_cent_call, parallel, prompt, response
 
 
+@extended_in("fleet")
 @also_in_vm()
 def test_one_cent_calls_spend_at_least_90_percent_of_the_limit(mode):
     """Uses the output maxima that frameworks send by default: none, or the model's own."""

@@ -221,6 +221,7 @@ def test_why_explains_bid_below_reserve(node: SyncNode) -> None:
     process.kill()
 
 
+@pytest.mark.extended
 def test_attached_client_receives_all_output(node: SyncNode) -> None:
     size = 20_000_000
     writer = node.submit(["head", "-c", str(size), "/dev/zero"], stdin=subprocess.PIPE)

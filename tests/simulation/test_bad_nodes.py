@@ -78,6 +78,7 @@ async def test_broken_node_is_avoided_before_the_first_success_and_by_a_retry(wo
         assert all((one.node in broken) == (one.verdict != "solved") for one in result.history)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("terms", [{}, {"failures_max": 3}])
 @simulated
 async def test_batch_that_fails_everywhere_ends(world, broken, terms):

@@ -20,7 +20,10 @@ async def fund(batch, via, total, grant=""):
     return status.batch.total_spend_max_microusd
 
 
-@pytest.mark.parametrize(("names", "kind"), [("a", "command"), ("a", "carried"), ("ab", "carried")])
+@pytest.mark.parametrize(
+    ("names", "kind"),
+    [("a", "command"), ("a", "carried"), pytest.param("ab", "carried", marks=pytest.mark.extended)],
+)
 @simulated
 async def test_running_and_queued_tasks_get_the_new_total(world, names, kind):
     nodes = await funded_cluster(world, names, is_member=kind == "carried")

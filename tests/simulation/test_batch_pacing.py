@@ -58,9 +58,12 @@ async def test_batch_follows_the_window_and_says_so(world, limit):
     "terms",
     [
         {"kind": "command"},
-        {"kind": "carried"},
+        pytest.param({"kind": "carried"}, marks=pytest.mark.extended),
         {"kind": "command", "spend_max": "1 USD", "has_default_parallel": False},
-        {"kind": "carried", "spend_max": "1 USD", "has_default_parallel": False},
+        pytest.param(
+            {"kind": "carried", "spend_max": "1 USD", "has_default_parallel": False},
+            marks=pytest.mark.extended,
+        ),
         {"kind": "module", "account": "lab"},
     ],
     ids=str,

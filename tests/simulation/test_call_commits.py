@@ -161,7 +161,11 @@ async def test_bill_and_daily_spending_agree_after_a_crash_without_a_limit(world
 
 @pytest.mark.parametrize(
     ("fault", "wait_s", "file_bytes"),
-    [("crash", 0, 1 << 20), ("lose_power", 0.11, 1 << 20), ("crash", 0, 16 << 10)],
+    [
+        pytest.param("crash", 0, 1 << 20, marks=pytest.mark.extended),
+        ("lose_power", 0.11, 1 << 20),
+        pytest.param("crash", 0, 16 << 10, marks=pytest.mark.extended),
+    ],
 )
 @simulated
 async def test_calls_between_commits_are_recovered_once(

@@ -118,7 +118,9 @@ async def test_job_stored_with_default_funds_is_refilled(world):
     assert (await world.wait(job)).outcome == "finished"
 
 
-@pytest.mark.parametrize("script", [SHORT, LARGE, Script((Compute(10),))])
+@pytest.mark.parametrize(
+    "script", [SHORT, pytest.param(LARGE, marks=pytest.mark.extended), Script((Compute(10),))]
+)
 @simulated
 async def test_home_account_refills_only_a_long_job(world, monkeypatch, script):
     sent, request = [], RemoteTopUps._request
@@ -132,7 +134,7 @@ async def test_home_account_refills_only_a_long_job(world, monkeypatch, script):
     assert await balance(a, "lab") == 1_000 * J - ended.paid_credits
 
 
-@pytest.mark.parametrize("names", ["a", "ab"])
+@pytest.mark.parametrize("names", ["a", pytest.param("ab", marks=pytest.mark.extended)])
 @simulated
 async def test_remaining_dollars_include_the_total_of_the_batch(world, names):
     nodes = await funded_cluster(world, names)

@@ -102,6 +102,7 @@ async def test_funding_account_keeps_a_share_of_a_small_income(world):
     assert all(job.attempts[0].is_running for job in jobs)
 
 
+@pytest.mark.extended
 @PAYERS
 @simulated
 async def test_model_energy_is_not_charged_after_a_crash_or_a_takeover(world, kind):

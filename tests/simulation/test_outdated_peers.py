@@ -67,7 +67,7 @@ async def membership_of(node):
     return await node.client.ask(node_api_models.membership())
 
 
-@pytest.mark.parametrize("schema", [3, 6])
+@pytest.mark.parametrize("schema", [pytest.param(3, marks=pytest.mark.extended), 6])
 @simulated
 async def test_node_joins_only_after_the_old_peer_has_crashed(world, schema):
     (a,) = await funded_cluster(world, "a")
@@ -116,7 +116,7 @@ async def test_job_on_an_old_peer_cannot_be_changed(world):
             await a.client.ask(request)
 
 
-@pytest.mark.parametrize("state", ["left", "fenced"])
+@pytest.mark.parametrize("state", [pytest.param("left", marks=pytest.mark.extended), "fenced"])
 @simulated
 async def test_old_member_that_is_down_blocks_no_option_queue_or_takeover(world, state):
     (a,) = await funded_cluster(world, "a")
@@ -132,7 +132,10 @@ async def test_old_member_that_is_down_blocks_no_option_queue_or_takeover(world,
     assert (await world.status(batch, c)).outcome is None
 
 
-@pytest.mark.parametrize("schema", [1, 5, 6])
+@pytest.mark.parametrize(
+    "schema",
+    [pytest.param(1, marks=pytest.mark.extended), pytest.param(5, marks=pytest.mark.extended), 6],
+)
 @simulated
 async def test_running_and_waiting_jobs_continue_from_old_rows(world, schema):
     nodes = a, _ = await funded_cluster(world, "ab")

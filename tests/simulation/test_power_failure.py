@@ -33,7 +33,15 @@ def delivered(world):
     return {path.name: bool(path.read_text()) for path in world.root.glob("work/*")}
 
 
-@pytest.mark.parametrize("event", ["reboot", "crash", "upgrade", "reboot on a full disk"])
+@pytest.mark.parametrize(
+    "event",
+    [
+        pytest.param("reboot", marks=pytest.mark.extended),
+        "crash",
+        "upgrade",
+        pytest.param("reboot on a full disk", marks=pytest.mark.extended),
+    ],
+)
 @simulated
 async def test_intact_results_are_delivered(world, event):
     node, job, _ = await finish_unreported(world)

@@ -37,6 +37,7 @@ async def time_out(world, job, fault):
         await world.send(job)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("name", ["job", ""])
 @pytest.mark.parametrize("late", ["outbound_s", "inbound_s"])
 @simulated

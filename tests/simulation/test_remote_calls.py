@@ -65,6 +65,7 @@ async def test_remote_call_counts_towards_the_daily_total_of_its_payer(world):
     assert await reported(a) == (30_000, 0)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("funds", ["1 J", "15 J"])
 @simulated
 async def test_balance_stops_an_agent_at_the_same_call_wherever_it_runs(world, funds):

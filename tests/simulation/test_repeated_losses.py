@@ -42,6 +42,7 @@ async def test_backoff_is_explained_and_ends_after_a_stable_run(world):
     assert not (await world.status(job)).warnings
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("exit_code", [0, 1])
 @simulated
 async def test_service_that_exits_at_once_backs_off(world, exit_code):

@@ -52,7 +52,7 @@ async def test_batch_leaves_only_its_input_on_each_node(world):
     await world.until(lambda: len(stored(a, b)) == 1, timeout_s=60, interval_s=1)
 
 
-@pytest.mark.parametrize("then", ["returns", "removed"])
+@pytest.mark.parametrize("then", ["returns", pytest.param("removed", marks=pytest.mark.extended)])
 @simulated
 async def test_results_wait_on_two_nodes_for_the_submitted_directory(world, then):
     a, b, c = await funded_cluster(world, "abc")
@@ -233,7 +233,15 @@ async def test_finished_job_is_explained_without_its_machine(world):
         assert (await node.client.ask(requests.why("j"))).startswith("j finished")
 
 
-@pytest.mark.parametrize("then", ["returns", "removed", "stop", "crash"])
+@pytest.mark.parametrize(
+    "then",
+    [
+        pytest.param("returns", marks=pytest.mark.extended),
+        pytest.param("removed", marks=pytest.mark.extended),
+        pytest.param("stop", marks=pytest.mark.extended),
+        "crash",
+    ],
+)
 @simulated
 async def test_task_waits_for_its_second_copy_while_the_only_peer_is_down(world, then):
     a, b = await funded_cluster(world, "ab")

@@ -53,7 +53,7 @@ def granted(*jobs):
     return [amount for job in members for attempt in job.attempts for amount in attempt.granted]
 
 
-@pytest.mark.parametrize("is_member", [False, True])
+@pytest.mark.parametrize("is_member", [False, pytest.param(True, marks=pytest.mark.extended)])
 @pytest.mark.parametrize("limit", ["grant", "daily", "energy"])
 @simulated
 async def test_batch_makes_its_calls_at_once(world, limit, is_member):
@@ -169,6 +169,7 @@ async def test_overtaking_calls_delay_a_call_once_and_do_not_block_what_fits_bes
     assert granted(large) == [Amount(0, 700_000)]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("large_jobs", [1, 2])
 @simulated
 async def test_calls_that_take_the_whole_limit_leave_others_half_of_the_time(world, large_jobs):
@@ -193,6 +194,7 @@ async def test_exhausted_grant_does_not_delay_its_account(world):
     await world.revoke(node, grant)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("event", ["kill", "pause", "raise"])
 @simulated
 async def test_queue_moves_on_without_a_settlement(world, event):
@@ -220,6 +222,7 @@ async def test_queue_moves_on_without_a_settlement(world, event):
     assert granted(second)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("is_overtaking", [False, True])
 @simulated
 async def test_work_for_a_call_does_not_grow_with_waiting_jobs(world, monkeypatch, is_overtaking):
