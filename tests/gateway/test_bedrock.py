@@ -69,7 +69,13 @@ def invoke(client, model, body, *, stream=False):
 
 
 @pytest.mark.parametrize(
-    ("has_token", "is_confined"), [(False, False), (False, True), (True, False), (True, True)]
+    ("has_token", "is_confined"),
+    [
+        pytest.param(False, False, marks=pytest.mark.extended),
+        (False, True),
+        pytest.param(True, False, marks=pytest.mark.extended),
+        pytest.param(True, True, marks=pytest.mark.extended),
+    ],
 )
 def test_every_operation_is_billed_as_invoiced(start, bedrock, has_token, is_confined):
     arn = f"arn:aws:bedrock:us-east-1:123456789012:inference-profile/{SONNET}"

@@ -180,7 +180,16 @@ def test_spending_refusals_and_numbers_outlive_a_worker(monkeypatch):
     assert all(20_000 < spent[number] <= LIMIT_MICROUSD for number in (1, 2, 3))
 
 
-@pytest.mark.parametrize("api", ["chat", "responses", "messages", "gemini", "ollama"])
+@pytest.mark.parametrize(
+    "api",
+    [
+        "chat",
+        pytest.param("responses", marks=pytest.mark.extended),
+        pytest.param("messages", marks=pytest.mark.extended),
+        pytest.param("gemini", marks=pytest.mark.extended),
+        pytest.param("ollama", marks=pytest.mark.extended),
+    ],
+)
 def test_streamed_texts_that_differ_only_at_their_end_separate_rollouts(api, monkeypatch):
     key = {"responses": "input", "gemini": "contents"}.get(api, "messages")
 

@@ -44,7 +44,9 @@ def is_held(s):
 
 
 @pytest.mark.parametrize("stream", [False, True])
-@pytest.mark.parametrize("api", APIS)
+@pytest.mark.parametrize(
+    "api", [APIS[0], *(pytest.param(api, marks=pytest.mark.extended) for api in APIS[1:])]
+)
 def test_overload_is_retried_without_holding_funds(api, stream):
     with session(wait_max_s=LONG_S) as s, ThreadPoolExecutor() as pool:
         s.provider.traffic.fail("overload")
@@ -69,7 +71,9 @@ def test_overload_in_the_first_event_is_not_relayed(api):
     assert s.billed_microusd == s.invoice.total_microusd > 0
 
 
-@pytest.mark.parametrize("api", APIS)
+@pytest.mark.parametrize(
+    "api", [APIS[0], *(pytest.param(api, marks=pytest.mark.extended) for api in APIS[1:])]
+)
 def test_rate_limit_is_learned(api):
     style = {"messages": "anthropic", "gemini": "gemini"}.get(api, "openai")
     with session(wait_max_s=LONG_S) as s, ThreadPoolExecutor(6) as pool:
@@ -80,7 +84,14 @@ def test_rate_limit_is_learned(api):
 
 
 @pytest.mark.parametrize("kind", ["quota", "credit", "spend", "error"])
-@pytest.mark.parametrize("api", ["chat", "messages", "gemini"])
+@pytest.mark.parametrize(
+    "api",
+    [
+        "chat",
+        pytest.param("messages", marks=pytest.mark.extended),
+        pytest.param("gemini", marks=pytest.mark.extended),
+    ],
+)
 def test_permanent_error_is_passed_on_and_recorded(api, kind):
     with session(wait_max_s=LONG_S) as s:
         assert s.call(api, maximum=300).status_code == 200
@@ -94,7 +105,15 @@ def test_permanent_error_is_passed_on_and_recorded(api, kind):
     assert re.fullmatch(rf"{status} \w+", billed.error)
 
 
-@pytest.mark.parametrize("style", ["openai", "anthropic", "gemini", "azure"])
+@pytest.mark.parametrize(
+    "style",
+    [
+        "openai",
+        pytest.param("anthropic", marks=pytest.mark.extended),
+        pytest.param("gemini", marks=pytest.mark.extended),
+        pytest.param("azure", marks=pytest.mark.extended),
+    ],
+)
 @pytest.mark.parametrize("words", [11_000, 20_000])
 def test_request_that_can_never_fit_fails_at_once_and_delays_no_other(style, words):
     api = {"openai": "chat", "anthropic": "messages"}.get(style, style)

@@ -56,7 +56,14 @@ def test_refusal_that_ends_in_time_fails_no_call(kind, for_s):
 
 
 @pytest.mark.parametrize("kind", ["allocation", "no-figures"])
-@pytest.mark.parametrize("algorithm", ["bucket", "fixed", "sliding"])
+@pytest.mark.parametrize(
+    "algorithm",
+    [
+        "bucket",
+        pytest.param("fixed", marks=pytest.mark.extended),
+        pytest.param("sliding", marks=pytest.mark.extended),
+    ],
+)
 @pytest.mark.parametrize("tokens_per_s", [60, 1])
 def test_saturated_limit_is_waited_out_whatever_its_words(kind, algorithm, tokens_per_s):
     limiter = Terse(kind, tokens=50_000, algorithm=algorithm)

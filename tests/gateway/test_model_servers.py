@@ -258,6 +258,7 @@ def test_server_killed_during_a_stream_bills_the_time_so_far(server):
     assert 0 < bill.energy_uj < 15_000 * CORE_POWER_MW
 
 
+@pytest.mark.extended
 def test_gpu_energy_is_billed_labelled_and_limited(server, nvml):
     unrelated, card = nvml.cards
     card.set(pids=[server.process.pid, 1])

@@ -73,7 +73,9 @@ def random_object(rng: random.Random, words: list[str], depth: int = 0) -> dict:
     return {key: value() for key in ["type", *rng.sample(words, 12 >> depth)]}
 
 
-@pytest.mark.parametrize("api", APIS)
+@pytest.mark.parametrize(
+    "api", [APIS[0], *(pytest.param(api, marks=pytest.mark.extended) for api in APIS[1:])]
+)
 def test_adapters_accept_or_refuse_arbitrary_json(api) -> None:
     """Builds requests and events from the string literals in the adapter's source."""
     source = "".join(Path(inspect.getfile(kind)).read_text() for kind in type(api).__mro__[:2])

@@ -35,7 +35,15 @@ def test_overload_before_any_output_is_free(api, stream):
     assert (record.used, record.failed, record.counted) == (NOTHING, True, True)
 
 
-@APIS
+@pytest.mark.parametrize(
+    "api",
+    [
+        "chat",
+        pytest.param("responses", marks=pytest.mark.extended),
+        pytest.param("messages", marks=pytest.mark.extended),
+        pytest.param("gemini", marks=pytest.mark.extended),
+    ],
+)
 @STREAMS
 @pytest.mark.parametrize("fault", ["drop", "disconnect"])
 def test_broken_call_costs_its_counted_input_and_its_output(api, stream, fault):
@@ -126,7 +134,9 @@ def test_call_that_times_out_after_its_client_has_left_is_charged_in_full(provid
     assert bill.unconfirmed_microusd > 100_000
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 4))]
+)
 def test_invoice_stays_within_the_limit_under_faults(seed):
     random = Random(seed)
     calls = [

@@ -43,7 +43,15 @@ def spend_in_cents(api, limit, input_percent, maximum):
     return s.billed_microusd / limit
 
 
-@pytest.mark.parametrize("api", ["chat", "responses", "messages", "gemini"])
+@pytest.mark.parametrize(
+    "api",
+    [
+        "chat",
+        pytest.param("responses", marks=pytest.mark.extended),
+        pytest.param("messages", marks=pytest.mark.extended),
+        pytest.param("gemini", marks=pytest.mark.extended),
+    ],
+)
 @pytest.mark.parametrize(("input_percent", "maximum"), [(1, None), (95, 16_000)])
 def test_one_cent_calls_spend_most_of_a_small_limit(api, input_percent, maximum):
     assert spend_in_cents(api, 150_000, input_percent, maximum) >= 0.9
@@ -53,7 +61,10 @@ def test_one_cent_calls_spend_most_of_the_limit_without_token_counts(no_token_co
     assert spend_in_cents("azure", 500_000, 95, None) >= 0.9
 
 
-@pytest.mark.parametrize("api", RATES)
+@pytest.mark.parametrize(
+    "api",
+    ["chat", *(pytest.param(api, marks=pytest.mark.extended) for api in RATES if api != "chat")],
+)
 @pytest.mark.parametrize("stream", [False, True])
 def test_only_responses_limited_by_gateway_are_marked_truncated(api, stream):
     with session(30_000, output_tokens=15_000) as s:
@@ -111,7 +122,10 @@ def test_cache_warming_keeps_its_maximum_of_zero():
     assert s.billed_microusd == s.invoice.total_microusd
 
 
-@pytest.mark.parametrize("api", RATES)
+@pytest.mark.parametrize(
+    "api",
+    ["chat", *(pytest.param(api, marks=pytest.mark.extended) for api in RATES if api != "chat")],
+)
 def test_refusal_names_the_smallest_limit_that_works(api):
     def attempt(limit):
         with session(limit) as s:

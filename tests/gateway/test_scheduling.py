@@ -122,6 +122,7 @@ def test_server_errors_are_passed_on_once_they_prove_permanent():
     assert not crowd.running
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("style", "headers"), [("openai", True), ("gemini", False)])
 def test_two_nodes_and_another_program_share_a_key(style, headers):
     crowd = Crowd(Limiter(style, requests=240, headers=headers))
@@ -168,7 +169,7 @@ def test_more_jobs_or_larger_calls_win_no_larger_share(few, many, tokens):
     assert calls(few) * 2_000 == pytest.approx(calls(many) * tokens, rel=0.15)
 
 
-@pytest.mark.parametrize("payers", [(), ("lab", "lab")])
+@pytest.mark.parametrize("payers", [(), pytest.param(("lab", "lab"), marks=pytest.mark.extended)])
 def test_high_bidder_goes_first_and_pays_only_other_bidders_price(payers):
     crowd = Crowd(Limiter("openai", requests=24, window_s=6))
     others = crowd.start(endless(100, payers=payers))
@@ -232,7 +233,7 @@ def test_expiring_caches_go_first(monkeypatch):
     assert with_preference < recomputed_tokens() / 4
 
 
-@pytest.mark.parametrize("models", [1, 3])
+@pytest.mark.parametrize("models", [1, pytest.param(3, marks=pytest.mark.extended)])
 def test_power_stays_at_the_cap(models):
     crowd = Crowd(Limiter("openai"))
     crowd.node(power_mw=2_000_000)

@@ -47,15 +47,34 @@ def short_backoff(monkeypatch):
 @pytest.mark.parametrize(
     ("api", "events"),
     [
-        ("responses", [CREATED, failed(None), {"type": "error", "error": BUSY}]),
-        ("responses", [CREATED, failed({"code": "rate_limit_exceeded"})]),
-        ("responses", [CREATED, failed(BUSY, dict.fromkeys(USAGE, 0))]),
+        pytest.param(
+            "responses",
+            [CREATED, failed(None), {"type": "error", "error": BUSY}],
+            marks=pytest.mark.extended,
+        ),
+        pytest.param(
+            "responses",
+            [CREATED, failed({"code": "rate_limit_exceeded"})],
+            marks=pytest.mark.extended,
+        ),
+        pytest.param(
+            "responses",
+            [CREATED, failed(BUSY, dict.fromkeys(USAGE, 0))],
+            marks=pytest.mark.extended,
+        ),
         ("messages", [START, {"type": "ping"}, OVERLOAD]),
-        ("chat", [{"choices": [], "prompt_filter_results": [{}]}, ROLE, {"error": BUSY}]),
-        ("chat", [ROLE, {"error": {"code": "insufficient_quota"}}]),
-        (
+        pytest.param(
+            "chat",
+            [{"choices": [], "prompt_filter_results": [{}]}, ROLE, {"error": BUSY}],
+            marks=pytest.mark.extended,
+        ),
+        pytest.param(
+            "chat", [ROLE, {"error": {"code": "insufficient_quota"}}], marks=pytest.mark.extended
+        ),
+        pytest.param(
             "gemini",
             [{"id": "refused", "usageMetadata": {"promptTokenCount": 9}}, {"error": {"code": 503}}],
+            marks=pytest.mark.extended,
         ),
     ],
 )

@@ -123,7 +123,9 @@ class PausingOwner(PurseOwner):
         return self.random.random() < 0.3
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 4))]
+)
 def test_invoice_stays_within_the_limit(seed):
     """Mixes pauses, cancellations, hidden reasoning and a provider that keeps billing."""
     random = Random(seed)

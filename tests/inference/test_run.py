@@ -377,6 +377,7 @@ def test_nothing_is_paid_twice_after_a_cell_was_killed(
     assert len(nullifiers) == len(set(nullifiers)) == 4, "each order is paid exactly once"
 
 
+@pytest.mark.extended
 def test_killed_prover_is_restarted(tmp_path: Path) -> None:
     stubborn = guest(
         "(loop $on (local.set $n (call $order (i32.const 0) (i32.const 4096) (i32.const 8192)))"

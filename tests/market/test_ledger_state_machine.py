@@ -18,6 +18,8 @@ from market.slots import FakeSlot
 from maxwell.errors import InsufficientEnergy
 from maxwell.market.ledger import Ledger
 
+pytestmark = pytest.mark.extended
+
 ACCOUNTS = ("a", "b", "c")
 AMOUNTS = st.integers(0, 200) | st.integers(0, 2**64)
 

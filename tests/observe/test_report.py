@@ -95,6 +95,7 @@ def test_synthetic_report_matches_schema(report: Report) -> None:
     validator().validate(report.to_json())
 
 
+@pytest.mark.extended
 def test_schema_rejects_unknown_and_missing_keys(report: Report) -> None:
     """The schema lists exactly the keys that the serializer writes."""
     data: dict[str, Any] = dict(report.to_json())

@@ -145,7 +145,9 @@ def test_race_without_a_target_finds_the_best_for_less(may_pause):
 
 
 @pytest.mark.parametrize("may_pause", [True, False])
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 10))]
+)
 def test_restarts_reach_any_target_that_some_trial_reaches(seed, may_pause):
     rng = random.Random(seed)
     values = [*range(9), math.nan, math.inf]

@@ -82,6 +82,7 @@ def test_real_progress_bar_on_stdout_is_read(race):
     assert race([sys.executable, "-c", program]).best.value == 1
 
 
+@pytest.mark.extended
 def test_judged_leader_is_scored_again_when_the_race_ends(race, tmp_path):
     (tmp_path / "score").write_text("loss=1")
     result = race(
@@ -197,6 +198,7 @@ def test_node_with_a_power_cap_funds_the_race_from_its_income():
     assert (result.ending, result.best.value) == ("finished", 1)
 
 
+@pytest.mark.extended
 def test_out_replaces_a_race_but_not_other_files(state, tmp_path):
     arguments = ("race", "--budget", "9J", "--minimize", LOSS, "--node", state, "--out", tmp_path)
     output_of(*arguments, "--", "echo", "loss=1")

@@ -252,6 +252,7 @@ def test_command_killed_during_a_stream_is_charged_its_usage(
     assert done.report.conservation_ok
 
 
+@pytest.mark.extended
 def test_run_killed_during_call_records_the_reservation(provider: Provider, tmp_path: Path) -> None:
     agent = OPENAI + "ask('2+2?'); ask('hold')"
     program = (
