@@ -55,8 +55,6 @@ def run_request_guest(
     module: bytes,
     url: str,
     rule: Mapping[str, object] | None = None,
-    *,
-    granted: bool = True,
 ) -> Run:
     rule_config = {
         "name": "api",
@@ -72,7 +70,7 @@ def run_request_guest(
                 write(tmp_path, "agent", module),
                 funds="20 J",
                 memory_max="1 MiB",
-                requests=["api"] if granted else [],
+                requests=["api"],
             )
         ],
         requests=[rule_config],
@@ -155,20 +153,30 @@ def test_refused_connection_is_not_billed(tmp_path: Path, server: Server) -> Non
     assert result["agent"].request_credits == 0
 
 
-@pytest.mark.parametrize(
-    ("module", "granted", "errno"),
-    [
-        (request_guest(b"GET http://x.example/"), False, EACCES),
-        (request_guest(b"nonsense"), True, EINVAL),
-        (request_guest(b"", length=65_537), True, EMSGSIZE),
-        (request_guest(b"", length=-1), True, EMSGSIZE),
-        (request_guest(b"GET", at=131_070, length=3), True, EFAULT),
-        (request_guest(b"GET http://x.example/", room=-1), True, EFAULT),
-    ],
-)
-def test_bad_calls(tmp_path: Path, module: bytes, granted: bool, errno: int) -> None:
-    result = run_request_guest(tmp_path, module, "http://127.0.0.1:9", granted=granted)
-    assert result["agent"].exit_code == errno
+def test_bad_calls(tmp_path: Path, server: Server) -> None:
+    request = f"GET {server.url}/v1/chat".encode()
+    cases = {
+        "ungranted": (request_guest(request), EACCES),
+        "malformed": (request_guest(b"nonsense"), EINVAL),
+        "too-long": (request_guest(b"", length=65_537), EMSGSIZE),
+        "negative-length": (request_guest(b"", length=-1), EMSGSIZE),
+        "out-of-bounds": (request_guest(b"GET", at=131_070, length=3), EFAULT),
+        "negative-room": (request_guest(request, room=-1), EFAULT),
+    }
+    processes = [
+        process(
+            name,
+            write(tmp_path, name, module),
+            funds="20 J",
+            memory_max="1 MiB",
+            requests=[] if name == "ungranted" else ["api"],
+        )
+        for name, (module, _) in cases.items()
+    ]
+    rule = {"name": "api", "url": server.url + "/v1/", "local": True, "price": "1 mJ"}
+    result = run(processes, requests=[rule], deterministic=False, duration="200 s")
+    for name, (_, errno) in cases.items():
+        assert result[name].exit_code == errno, name
 
 
 def test_request_is_not_sent_without_funds_for_maximum_cost(tmp_path: Path, server: Server) -> None:
