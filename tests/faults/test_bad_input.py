@@ -402,7 +402,7 @@ def test_rejected_run_leaves_nothing_behind(tmp_path: Path) -> None:
     """A rejected run leaves no threads or files behind."""
     (tmp_path / "x.wasm").write_bytes(b"nothing")
     before = set(tmp_path.iterdir())
-    threads = threading.active_count()
+    threads = set(threading.enumerate())
     assert_refused(maxwell("run", "x.wasm", cwd=tmp_path), 126)
     assert set(tmp_path.iterdir()) == before
-    assert threading.active_count() == threads
+    assert set(threading.enumerate()) <= threads

@@ -6,7 +6,6 @@ import os
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -21,6 +20,7 @@ from maxwell.records.run_directory import (
     latest_run_directory,
     next_run_directory,
 )
+from support.descriptors import descriptors_in
 
 
 @given(name=st.text(min_size=1, max_size=40))
@@ -175,15 +175,6 @@ def test_full_disk_drops_output_without_raising(tmp_path: Path) -> None:
     outputs.write("a", "stdout", b"12345")
     outputs.close()
     assert outputs.lost() == {("a", "stdout"): 5}
-
-
-def descriptors_in(directory: Path) -> int:
-    """Counts this process's open files in `directory`; other descriptors may close meanwhile."""
-    found = 0
-    for descriptor in os.listdir("/proc/self/fd"):
-        with suppress(OSError):
-            found += os.readlink(f"/proc/self/fd/{descriptor}").startswith(str(directory))
-    return found
 
 
 def test_open_file_count_is_bounded(tmp_path: Path) -> None:

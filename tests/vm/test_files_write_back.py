@@ -23,6 +23,7 @@ from maxwell.vm.files.shares import plan_shares
 from maxwell.vm.files.stream import HEADER, INCOMPLETE, Kind, Record
 from maxwell.vm.files.transfer import FileTransfer
 from maxwell.vm.spec import Share
+from support.descriptors import descriptors_in
 from support.vm_files import (
     change_set,
     deleted,
@@ -321,7 +322,6 @@ def test_fuzzed_streams_stay_inside_the_directory(work, outside, monkeypatch):
     generator = random.Random(31)
     write_tree(work, {".git/config": "old"})
     shares = plan_shares(work, (), {})
-    descriptors = len(os.listdir("/proc/self/fd"))
 
     def record() -> bytes:
         names = generator.choices(["a", "b", "d", "a.vm", ".git"], k=generator.choice([1, 1, 2]))
@@ -348,4 +348,4 @@ def test_fuzzed_streams_stay_inside_the_directory(work, outside, monkeypatch):
                 remove_tree(path)
     assert read_tree(work / ".git") == {"config": "old"}
     assert not list(work.rglob(".maxwell-*"))
-    assert len(os.listdir("/proc/self/fd")) == descriptors
+    assert descriptors_in(work.parent) == 0
