@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from maxwell.api.models import Process
 from maxwell.batch.core.batch import Batch
 from maxwell.batch.core.cursor import BatchCursor
-from maxwell.batch.core.retry import Retry
+from maxwell.batch.core.next_run import NextRun, RunRequest
 from maxwell.batch.core.template import BatchTemplate, step_values
 from maxwell.batch.core.total import Spending
 from maxwell.config import ProcessConfig
@@ -52,6 +52,9 @@ class MemoryResults:
 
     def set(self, index, result):
         self.results[index] = result
+
+    def name(self, index):
+        return f"t{index}"
 
     def provisional(self, index):
         return self.provisional_results.get(index)
@@ -102,9 +105,17 @@ def run(batch, *exits):
     return indexes
 
 
-def retried(batch):
+def planned(batch, command="retry", **request):
     assert not batch.has_work
-    return Batch(batch.template, Retry(batch.cursor, batch.results).start(), batch.results)
+    return NextRun(batch.config, batch.cursor, batch.results, RunRequest(command, **request))
+
+
+def retried(batch, **request):
+    return Batch(batch.template, planned(batch, **request).start(), batch.results)
+
+
+def resumed(batch, **request):
+    return retried(batch, command="resume", **request)
 
 
 def outcomes(batch):

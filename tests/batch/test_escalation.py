@@ -5,13 +5,11 @@ from contextlib import suppress
 
 import pytest
 
-from batch.driver import SOLVED, WRONG, billed, new_batch
-from maxwell.batch.core.escalation import requeued
+from batch.driver import LOST, SOLVED, WRONG, billed, new_batch, outcomes, run
 from maxwell.batch.core.step_totals import CURVE_POINTS_MAX
 from maxwell.batch.core.total import Spending
 from maxwell.config.escalation import parse_escalation
 from maxwell.errors import ConfigError
-from maxwell.records.task_results import TaskAttempt, TaskResult
 
 
 def simulate(tasks, total=None, parallel=1_024, seed=0):
@@ -70,9 +68,11 @@ def test_untried_step_leaves_a_small_total_to_the_first_attempts():
 
 
 def test_task_that_keeps_losing_its_node_waits_for_a_retry():
-    lost = TaskAttempt(number=1, verdict="interrupted")
-    results = (TaskResult(outcome="failed", cause="node_lost", history=(lost,) * n) for n in (2, 3))
-    assert [requeued(result, 2).outcome for result in results] == ["queued", "failed"]
+    batch = new_batch(1, escalate="m=a,b")
+    run(batch, LOST, LOST)
+    assert outcomes(batch) == ["queued"]
+    run(batch, LOST)
+    assert outcomes(batch) == ["failed"]
 
 
 def test_any_text_parses_to_usable_values_or_is_refused():

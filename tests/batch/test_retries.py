@@ -5,7 +5,6 @@ from collections import Counter
 
 import msgspec
 import pytest
-from msgspec.structs import replace
 
 from batch.driver import (
     CENT,
@@ -16,6 +15,7 @@ from batch.driver import (
     history,
     new_batch,
     outcomes,
+    planned,
     retried,
     run,
     spending,
@@ -24,7 +24,6 @@ from maxwell.batch.core.batch import Batch
 from maxwell.batch.core.charges import apply_charges
 from maxwell.batch.core.cluster_exits import awaits_correction, correct, count_exit
 from maxwell.batch.core.cursor import BatchCursor
-from maxwell.batch.core.retry import Retry
 from maxwell.records.call_approvals import CallUsage
 
 OUTAGE = billed(WRONG, last_error="503")
@@ -58,9 +57,11 @@ def test_retry_needs_a_total_that_covers_an_attempt(escalate):
     run(batch, billed(SOLVED), billed(SOLVED))
     assert not batch.total_has_room(spending(batch))
     batch.stop_at_total(spending(batch))
-    retry = Retry(replace(batch.cursor, total_spent_microusd=2 * CENT), batch.results)
-    assert "'b' has spent 0.02 USD" in retry.shortfall(batch.config)
-    assert retry.shortfall(replace(batch.config, total_spend_max_microusd=3 * CENT)) is None
+    batch.cursor.total_spent_microusd = 2 * CENT
+    assert "'b' has spent 0.02 USD" in planned(batch).shortfall()
+    batch.raise_total(3 * CENT, has_job_limit=False)
+    batch.stop_at_total(spending(batch))
+    assert planned(batch).shortfall() is None
 
 
 @pytest.mark.parametrize("escalate", ["", "m=a,b"])

@@ -23,10 +23,11 @@ from maxwell.records.exit_causes import Cause, cause_of_old_record, is_old_confl
 from maxwell.records.gateway_load import GatewayLoad
 from maxwell.records.gpu_bill import GpuBill
 from maxwell.records.heat_view import HeatView
+from maxwell.records.judging import Judging
 from maxwell.records.model_bill import ModelBill
 from maxwell.records.rate_limits import CallWait, RateLimit
 from maxwell.records.states import Outcome, ProcessState
-from maxwell.records.task_results import CurvePoint, StepResult, TaskList
+from maxwell.records.task_results import CurvePoint, Scores, StepResult, TaskList
 
 API: Final = "/v1"
 """Path prefix of the API."""
@@ -206,10 +207,22 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
     """The nodes that get its jobs only if no other can, with their failures in a row."""
     silent_nodes: tuple[str, ...] = ()
     """The nodes that are down, and may still be running jobs that count as failed."""
+    scores: Scores | None = None
+    """None if a node of a release up to 0.4.0 reports the batch."""
+    earlier_failures: int = 0
+    """The part of `failed` that the latest `retry` or `resume` left as it was."""
+    tasks_max: int | None = None
+    """Set if only this many tasks run, as a pilot."""
+    omitted: int = 0
+    """The part of `cancelled` that `tasks_max` or a retry of chosen tasks left out."""
+    judge_error: str = ""
+    """The text with which the judge keeps failing, while no task is solved."""
 
     @property
     def retryable(self) -> int:
         """The unsuccessful tasks, except for those that have failed an escalation's last step."""
+        if self.steps and self.scores is not None:
+            return self.count - self.succeeded - self.scores.unsolved.count
         return self.count - self.succeeded - sum(last.unsolved for last in self.steps[-1:])
 
 
@@ -317,6 +330,8 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     """Identifies the files and logs that a cluster keeps of an exited job, or is `empty`."""
     has_conflicts: bool | msgspec.UnsetType = msgspec.UNSET
     """With `results_missing`, whether a task's files had to be saved under new names."""
+    judging: Judging | msgspec.UnsetType = msgspec.UNSET
+    """Set if an exited job's command finished and went to its judge, whatever became of that."""
     batch: BatchProgress | msgspec.UnsetType = msgspec.UNSET
     """Set if this record describes a batch. Its energy, credits and models total its jobs."""
     sandbox: Sandbox | msgspec.UnsetType = msgspec.UNSET

@@ -46,6 +46,11 @@ class TaskTemplate(msgspec.Struct, frozen=True):
     size_bytes: int = 0
     provided: dict[str, str] = {}
 
+    @property
+    def id_position(self) -> int | None:
+        """The position of the column that names the tasks: `id`, in any case."""
+        return next((n for n, name in enumerate(self.columns) if name.lower() == "id"), None)
+
     def for_attempt(self, escalate: str, number: int, step: int = 0) -> TaskTemplate:
         """Returns the template of an attempt. An earlier release's batch provides no values."""
         provided = {ATTEMPT: str(number)}

@@ -6,8 +6,10 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
+from maxwell.records.judging import AttemptWork, Verdict
+
 TaskState: TypeAlias = Literal["queued", "active", "succeeded", "failed", "cancelled"]
-Verdict: TypeAlias = Literal["solved", "unsolved", "interrupted"]
+Score: TypeAlias = Literal["solved", "unsolved", "unscored"]
 PIDS_MAX: Final = 64
 RESULT_DAYS: Final = 7
 """How long a cluster keeps the files and logs of an attempt."""
@@ -63,6 +65,24 @@ class TaskAttempt(msgspec.Struct, frozen=True, kw_only=True):
     energy_uj: int = 0
     result_id: str = ""
     """See `Process.result_id`."""
+    cause: str = ""
+    """The `Cause` for `reason`. Releases up to 0.4.0 did not record it."""
+    exit_code: int | None = None
+    work: AttemptWork | None = None
+    """None if its command left nothing to judge."""
+    is_discarded: bool = False
+    """Whether its command failed unscored after a model had answered, so that a repeat is extra."""
+
+    @property
+    def awaits_judge(self) -> bool:
+        return self.work is not None and self.work.awaits_judge
+
+    @property
+    def is_try(self) -> bool:
+        """Whether it has used up the one chance that a task has on each step."""
+        if self.verdict != "interrupted" or self.is_discarded:
+            return True
+        return self.work is not None and self.work.awaits_judge and self.work.hindrance is None
 
 
 class TaskResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -93,7 +113,15 @@ class TaskResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     pids: tuple[int, ...] = ()
     """The process numbers of its latest 64 attempts, oldest first."""
     history: tuple[TaskAttempt, ...] = ()
-    """Its latest 64 jobs, oldest first."""
+    """Its latest 64 attempts, oldest first."""
+    restarted_at: int = 0
+    """The number of the latest attempt with which a retry began again from the first step."""
+    first_extra: int = 0
+    """The number of the earliest such attempt. It and all later ones are extra tries."""
+    repeats: int = 0
+    """How often in a row its command or its judge was repeated because it was not scored."""
+    follow_ups: int = 0
+    """Counts such repeats and the jobs that ran only its judge, which need IDs of their own."""
 
     @property
     def next_attempt(self) -> int:
@@ -102,11 +130,70 @@ class TaskResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def next_step(self) -> int:
-        """The step of that attempt, if the batch escalates. Only a wrong answer moves it."""
-        if not self.history:
+        """The step of that attempt, which the batch may lack. Only a wrong answer moves it."""
+        if not self.history or self.restarted_at == self.next_attempt:
             return 0
         last = self.history[-1]
         return last.step + 1 if last.verdict == "unsolved" else last.step
+
+    @property
+    def judged_next(self) -> TaskAttempt | None:
+        """The attempt that the task's job judges now or next, instead of running its command."""
+        return next((attempt for attempt in self.history if attempt.awaits_judge), None)
+
+    @property
+    def solution(self) -> TaskAttempt | None:
+        """Its first accepted attempt, which is the one that counts."""
+        return next((attempt for attempt in self.history if attempt.verdict == "solved"), None)
+
+    @property
+    def extra_tries(self) -> list[TaskAttempt]:
+        """The attempts that it would not have had with one chance on each step."""
+        extra: list[TaskAttempt] = []
+        tried_steps: set[int] = set()
+        for attempt in self.history:
+            if not attempt.is_try:
+                continue
+            if attempt.step in tried_steps or 0 < self.first_extra <= attempt.number:
+                extra.append(attempt)
+            tried_steps.add(attempt.step)
+        return extra
+
+    @property
+    def is_solved_by_extra_try(self) -> bool:
+        return self.outcome == "succeeded" and self.solution in self.extra_tries
+
+    @property
+    def score(self) -> Score:
+        """`unscored` until it has succeeded, or failed its last attempt after a full chance."""
+        if self.outcome == "succeeded":
+            return "solved"
+        if self.outcome != "failed" or self.judged_next is not None:
+            return "unscored"
+        if not self.history:  # A release before 0.4.0 ran it.
+            return "unsolved" if self.cause in {"exited", "trap", "timeout"} else "unscored"
+        return "unsolved" if self.history[-1].verdict == "unsolved" else "unscored"
+
+
+class TaskGroup(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Some of a batch's tasks."""
+
+    count: int = 0
+    names: dict[int, str] = {}
+    """Up to 10 of them by index, each with its `id`, or else the name of its job."""
+
+
+class Scores(msgspec.Struct, frozen=True, kw_only=True):
+    """Tells apart a batch's failed tasks, and its successes. Cancelled tasks are also unscored."""
+
+    unsolved: TaskGroup = TaskGroup()
+    """The failed tasks that had a full chance on every step."""
+    unscored: TaskGroup = TaskGroup()
+    """The other failed tasks, which `resume` continues."""
+    not_judged_again: TaskGroup = TaskGroup()
+    """The tasks with an attempt that has a `loss`."""
+    extra_tries: int = 0
+    solved_by_extra_tries: int = 0
 
 
 class Task(msgspec.Struct, frozen=True, kw_only=True):

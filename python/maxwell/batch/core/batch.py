@@ -6,24 +6,29 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.batch.core.agenda import Agenda
+from maxwell.batch.core.attempts import after_job, given_up, with_attempt
 from maxwell.batch.core.charges import apply_charges
-from maxwell.batch.core.escalation import StepQueues, requeued
-from maxwell.batch.core.index_queue import IndexQueue
-from maxwell.batch.core.results import NOT_RUN, unsolved
+from maxwell.batch.core.follow_ups import after_verdict, followed_up
+from maxwell.batch.core.results import NOT_RUN, stored
+from maxwell.batch.core.scores import changed, recounted
+from maxwell.batch.core.step_totals import rebuilt_curve
 from maxwell.batch.core.stop_rules import after_failure
 from maxwell.batch.core.total import describe_shortfall
-from maxwell.batch.core.verdicts import blocker_of, task_result
+from maxwell.batch.core.verdicts import blocker_of
 from maxwell.records.exit_causes import Cancellation
 
 if TYPE_CHECKING:
     from maxwell.api.models import Process
     from maxwell.batch.core.cursor import BatchCursor
     from maxwell.batch.core.results import TaskResults
-    from maxwell.batch.core.task_queue import TaskQueue
     from maxwell.batch.core.template import BatchTemplate
     from maxwell.batch.core.total import Spending
     from maxwell.config import ProcessConfig
-    from maxwell.records.task_results import TaskResult
+    from maxwell.records.states import Role
+    from maxwell.records.task_results import TaskAttempt, TaskResult
+
+_PAUSED: Final = Cancellation("finished", "paused on request", "run_ended")
 
 
 class Batch:
@@ -48,16 +53,20 @@ class Batch:
         self.cursor: Final = cursor
         self.results: Final = results
         self.has_finished: Final = has_finished
-        self._queue = self._build_queue()
+        self._agenda = self._load()
 
-    def _build_queue(self) -> TaskQueue:
-        if self.cursor.steps and not self.has_finished:
-            return StepQueues(self.cursor, unsolved(self.results, self.cursor.last_index))
-        return IndexQueue(self.cursor, self.results)
+    def _load(self) -> Agenda:
+        cursor = self.cursor
+        if cursor.scores is None and self.results.is_recorded():
+            cursor.scores = recounted(self.results, cursor, self.config.count)
+        indexes = sorted(cursor.active)
+        if cursor.requeued and not self.has_finished:
+            indexes = range(1, cursor.last_index + 1)
+        return Agenda(cursor, self.results, ((index, self.result(index)) for index in indexes))
 
     def reload_queue(self) -> None:
         """Takes up results that were changed other than by `end_attempt`."""
-        self._queue = self._build_queue()
+        self._agenda = self._load()
 
     @property
     def config(self) -> ProcessConfig:
@@ -70,8 +79,23 @@ class Batch:
 
     @property
     def has_next(self) -> bool:
-        """Whether a task is queued, and `parallel` leaves a slot for it."""
-        return self.queued > 0 and len(self.cursor.active) < (self.config.parallel or 0)
+        """Whether a job is ready to start, and `parallel` leaves a slot for it."""
+        has_slot = len(self.cursor.active) < (self.config.parallel or 0)
+        return has_slot and self.queued > 0 and self._has_ready_job()
+
+    def _has_ready_job(self) -> bool:
+        if self._agenda.has_judge:
+            return True
+        if self.cursor.new_judge_check is not None:
+            return False
+        check = self.cursor.first_step_check
+        is_suspect = check is not None and check.rejections > 0
+        return self._agenda.has_attempt(self.config.count, first_step_only=is_suspect)
+
+    @property
+    def has_delayed(self) -> bool:
+        """Whether a repeat waits for `advance`."""
+        return self.queued > 0 and self._agenda.has_delayed
 
     @property
     def has_work(self) -> bool:
@@ -82,15 +106,43 @@ class Batch:
         """Returns a task's result without its active attempt, whose number and step it has."""
         return self.results.get(index) or NOT_RUN
 
+    def job_number(self, index: int) -> int:
+        """Returns a number that tells an active task's job from its earlier ones in this run."""
+        result = self.result(index)
+        return result.follow_ups + (result.next_attempt if self.cursor.steps else 0)
+
+    def advance(self, now_s: float) -> bool:
+        """Ends the waits that are over by a monotonic clock; returns whether to store the batch."""
+        self._agenda.advance(now_s)
+        return self._conclude_judge_checks()
+
+    # Pauses.
+
+    def pause(self, author: Role) -> None:
+        """Starts no more jobs, so that the batch finishes once the active ones have."""
+        cursor = self.cursor
+        if (
+            cursor.cancellation is None
+            or cursor.is_stopped_by_total
+            or cursor.paused_by == "holder"
+        ):
+            cursor.cancel(_PAUSED)
+            cursor.paused_by = author
+
+    def unpause(self) -> None:
+        """Reverses `pause` before the batch has finished."""
+        if self.cursor.paused_by is not None:
+            self.cursor.restore_queue()
+
     # The total.
 
     def total_has_room(self, spending: Spending) -> bool:
         """Returns whether the total is likely to cover another attempt. Requires `has_next`."""
-        return self._queue.has_room(self.config, spending)
+        return self._agenda.has_room(self.config, spending)
 
     def stop_at_total(self, spending: Spending) -> None:
         """Cancels the queued tasks, because the total has no room although none is active."""
-        cost = self._queue.describe_cost(self.config, spending)
+        cost = self._agenda.describe_cost(self.config, spending)
         reason = describe_shortfall("it", self.config, spending, cost)
         self.cursor.cancel(Cancellation("bankrupt", reason, "spend_max"))
 
@@ -109,8 +161,29 @@ class Batch:
     # Attempts.
 
     def start_attempt(self, spending: Spending) -> int:
-        """Makes the next task active, and returns its index. Requires `total_has_room`."""
-        return self._queue.take(self.config, spending)
+        """Makes the next task active, and returns its index. Requires `total_has_room`.
+
+        If the task's result has a `judged_next`, its job must run only the judge of that attempt.
+        """
+        return self._agenda.take(self.config, spending)
+
+    def put_back(self, index: int) -> None:
+        """Reverses `start_attempt` for a job that has not run, and never will."""
+        before = self.result(index)
+        result = replace(before, outcome="queued", follow_ups=before.follow_ups + 1)
+        self._record(index, None, before, result)
+        self._agenda.finish(index, result)
+
+    def give_up_judging(self, index: int, loss: str) -> None:
+        """Ends a job before its start, because the work that it was to judge is gone for good."""
+        before = self.result(index)
+        assert before.judged_next is not None, "BUG: the job is an attempt"
+        result = replace(before, repeats=0, follow_ups=before.follow_ups + 1)
+        result = with_attempt(result, given_up(before.judged_next, loss))
+        result = after_verdict(self.config, result)
+        self._record(index, None, before, result)
+        self._agenda.finish(index, result)
+        self._conclude_judge_checks()
 
     def add_process(self, index: int, exited: Process) -> None:
         """Adds the credits and bits of a process. Unlike costs, a job's status omits restarts'."""
@@ -131,33 +204,53 @@ class Batch:
             blames_node: whether its node may have made it fail, so that the failure says nothing
                 about the task or the batch.
         """
+        judged = self.result(index).judged_next
         result = self.record_attempt(index, exited, problem, blames_node=blames_node)
+        self._agenda.finish(index, result)
+        attempt = result.history[-1]
+        if judged is not None:
+            attempt = next(one for one in result.history if one.number == judged.number)
         if self.template.tasks is not None:
-            self.cursor.add_curve_point(result.history[-1].step)
-        self._queue.finish(index, result)
-        if blames_node:
-            return
-        self.cursor.count_in_row(result)
-        if result.outcome != "succeeded" and self.queued > 0:
-            self._apply_stop_rules(exited, result)
+            self.cursor.add_curve_point(attempt.step)
+        self._check_judge(attempt, exited)
+        if judged is not None and not attempt.awaits_judge:
+            self.cursor.failures_in_row = 0  # The judge works, and no command has run.
+        elif not (blames_node or result.repeats):
+            self.cursor.count_in_row(result)
+            if result.outcome != "succeeded" and self.queued > 0:
+                self._apply_stop_rules(exited, result)
+        self._conclude_judge_checks()
 
     def record_attempt(
         self, index: int, exited: Process | None, problem: str = "", *, blames_node: bool = False
     ) -> TaskResult:
         """The part of `end_attempt` that a correction repeats: stores and counts the result."""
-        result = task_result(self.template, self.result(index), exited, problem)
-        if self._may_requeue(index):
-            result = requeued(result, len(self.cursor.steps), blames_node=blames_node)
-        if self.results.is_recorded():
-            self.results.set(index, result)
-        self.cursor.finish(index, exited, result)
-        apply_charges(self.results, self.cursor, index)
+        before = self.result(index)
+        result = after_job(self.template, before, exited, problem)
+        queued = followed_up(self.config, before, result, exited, blames_node=blames_node)
+        if queued.outcome != "queued" or self._may_requeue(index):
+            result = queued
+        self._record(index, exited, before, result)
         return result
 
     def _may_requeue(self, index: int) -> bool:
-        if self.has_finished or not self.cursor.steps:
+        if self.has_finished or not self.results.is_recorded():
             return False
         return self.results.provisional(index) is None  # Otherwise, its job may still be running.
+
+    def _record(
+        self, index: int, exited: Process | None, before: TaskResult, result: TaskResult
+    ) -> None:
+        self.replace_result(index, replace(before, outcome="active"), result)
+        self.cursor.finish(index, exited, before, result)
+        apply_charges(self.results, self.cursor, index)
+
+    def replace_result(self, index: int, old: TaskResult, new: TaskResult) -> None:
+        """Stores a task's result, and updates the scores."""
+        if self.results.is_recorded():
+            self.results.set(index, new)
+        if self.cursor.scores is not None:
+            self.cursor.scores = changed(self.cursor.scores, self.results, index, old, new)
 
     def _apply_stop_rules(self, exited: Process | None, result: TaskResult) -> None:
         blocker = blocker_of(exited) if self.template.heeds_blockers else ""
@@ -165,3 +258,44 @@ class Batch:
         if cancellation is not None:
             is_total = blocker == "total" and cancellation.cause == "spend_max"
             self.cursor.cancel(cancellation, is_total=is_total)
+
+    # Checks of the judge.
+
+    def _check_judge(self, attempt: TaskAttempt, exited: Process | None) -> None:
+        cursor = self.cursor
+        if cursor.new_judge_check is not None:
+            cursor.new_judge_check = cursor.new_judge_check.after(attempt)
+        if attempt.verdict == "solved":
+            cursor.first_step_check = None
+        if exited is None or not exited.judging:
+            return
+        cursor.judge_error = cursor.judge_error.after(exited.judging)
+        if cursor.first_step_check is not None and exited.judging.has_verdict and not attempt.step:
+            cursor.first_step_check = cursor.first_step_check.after(exited.judging)
+
+    def _conclude_judge_checks(self) -> bool:
+        """Ends each check whose jobs have all ended. Returns whether there was one."""
+        cursor = self.cursor
+        has_concluded = False
+        if cursor.new_judge_check is not None and self._is_idle():
+            self._stop_for_judge(cursor.new_judge_check.cancellation())
+            cursor.new_judge_check = None
+            if cursor.curve:
+                results = stored(self.results, cursor.last_index)
+                cursor.curve = rebuilt_curve(result for _, result in results)
+            has_concluded = True
+        if cursor.first_step_check is not None and self.queued and self._is_idle():
+            self._stop_for_judge(cursor.first_step_check.cancellation())
+            cursor.first_step_check = None
+            has_concluded = True
+        return has_concluded
+
+    def _is_idle(self) -> bool:
+        if self.cursor.active or self.cursor.cancellation or self._agenda.has_delayed:
+            return False
+        return not self._has_ready_job()
+
+    def _stop_for_judge(self, cancellation: Cancellation | None) -> None:
+        if cancellation is not None and self.queued:
+            self.cursor.cancel(cancellation)
+            self.cursor.is_judge_suspect = True

@@ -41,10 +41,10 @@ def apply_charges(results: TaskResults, cursor: BatchCursor, index: int) -> bool
     history = list(old.history)
     position = _misbilled_attempt(old.history)
     history[position] = _changed_attempt(history[position], change)
-    results.set(index, replace(new, history=tuple(history)))
+    new = replace(new, history=tuple(history))
+    results.set(index, new)
 
-    cursor.add_to_step(old.history[position], 0, sign=-1)
-    cursor.add_to_step(history[position], change["unconfirmed_microusd"])
+    cursor.change_steps(old, new, change["unconfirmed_microusd"])
     old_models = cursor.models
     cursor.models = _changed_models(old_models, change)
     cursor.used_uj += change["energy_uj"]

@@ -10,15 +10,22 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.batch.core.next_run import continued
 from maxwell.batch.core.node_tallies import count_job, may_be_to_blame
 from maxwell.batch.core.results import NOT_RUN, ProvisionalResult, has_succeeded
-from maxwell.batch.core.verdicts import ANSWERS, blocker_of, failure_of, is_clean_exit
-from maxwell.records.model_bill import total
+from maxwell.batch.core.verdicts import (
+    ANSWERS,
+    blocker_of,
+    failure_of,
+    is_clean_exit,
+    was_answered,
+)
 
 if TYPE_CHECKING:
     from maxwell.api.models import Process
     from maxwell.batch.core.batch import Batch
     from maxwell.config import ProcessConfig
+    from maxwell.records.task_results import TaskResult
 
 _KEY_CAUSES: Final = frozenset({"provider_key", "provider_credit"})
 _NODE_TESTS: Final = ANSWERS | {"start_failed", "judge_failed", "vm_failed"}
@@ -43,7 +50,8 @@ def count_exit(
     else:  # The warnings of a provisional result would not remain true.
         batch.cursor.add_warnings(exited, batch.template)
     batch.add_process(index, exited)
-    blames_node = _count_on_node(batch, exited, used_nodes)
+    is_attempt = batch.result(index).judged_next is None
+    blames_node = is_attempt and _count_on_node(batch, exited, used_nodes)
     batch.end_attempt(index, exited, blames_node=blames_node)
 
 
@@ -75,8 +83,7 @@ def _count_on_node(batch: Batch, exited: Process, used_nodes: list[str]) -> bool
 
 def _is_early(config: ProcessConfig, exited: Process) -> bool:
     """Returns whether a job ended before a model answered it; if it may need none, in seconds."""
-    bill = total(exited.models)
-    if bill.calls > bill.failed:
+    if was_answered(exited):
         return False
     return config.limits_cost or exited.age_ms < _EARLY_MS
 
@@ -97,19 +104,27 @@ def correct(batch: Batch, index: int, exited: Process | None) -> None:
     cursor = batch.cursor
     provisional = batch.results.provisional(index)
     assert provisional is not None, "BUG: the result is final"
-    cursor.reopen(index, provisional.counted, batch.result(index))
-    batch.results.set(index, provisional.before or NOT_RUN)
+    before = replace(provisional.before or NOT_RUN, outcome="queued")
+    cursor.reopen(index, provisional.counted, before, batch.result(index))
+    batch.replace_result(index, batch.result(index), before)
     batch.results.set_provisional(index, None)
 
     exited = exited or provisional.counted
     batch.add_process(index, exited)
     cursor.add_warnings(exited, batch.template)
-    result = batch.record_attempt(index, exited)
-    if result.outcome == "queued":
-        batch.reload_queue()
-    if index > cursor.last_index and result.outcome == "failed":  # The retry can still run it.
+    batch.record_attempt(index, exited)
+    result = batch.result(index)
+    if result.outcome == "failed" and provisional.continued_by and not batch.has_finished:
         cursor.remove_failure(index, exited, result)
-        cursor.skipped -= 1
+        batch.replace_result(
+            index, result, continued(batch.config, result, provisional.continued_by)
+        )
+        result = batch.result(index)
+        cursor.count(index, exited, result)
+    if index > cursor.last_index and result.outcome != "succeeded":
+        _unskip(batch, index, exited, result)
+    elif result.outcome == "queued":
+        batch.reload_queue()
     if cursor.curve:
         cursor.add_curve_point(result.history[-1].step)
     if not cursor.provisional:
@@ -118,3 +133,13 @@ def correct(batch: Batch, index: int, exited: Process | None) -> None:
             for earlier in range(1, cursor.last_index + 1)
             if earlier not in cursor.active and not has_succeeded(batch.results, earlier)
         )
+
+
+def _unskip(batch: Batch, index: int, exited: Process, result: TaskResult) -> None:
+    """Returns a task to a retry that counts it in `BatchCursor.skipped`."""
+    if result.outcome == "queued":
+        batch.cursor.requeued -= 1
+    else:
+        batch.cursor.remove_failure(index, exited, result)
+    batch.cursor.skipped -= 1
+    batch.replace_result(index, result, replace(result, outcome="queued"))

@@ -9,13 +9,16 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
+from maxwell.batch.core.judge_checks import FirstStepCheck, NewJudgeCheck, RepeatedError
 from maxwell.batch.core.node_tallies import NodeTally
-from maxwell.batch.core.step_totals import StepTotals, extended_curve
+from maxwell.batch.core.step_totals import StepTotals, counted_attempts, extended_curve
 from maxwell.config.batches import member_name
 from maxwell.file_trees.write_back.report import RENAMED
 from maxwell.records.exit_causes import Cancellation, is_old_stop_at_total
+from maxwell.records.judging import NOT_SCORED
 from maxwell.records.model_bill import Bill, ModelBill, total
-from maxwell.records.task_results import CurvePoint, StepResult, TaskResult
+from maxwell.records.states import Role
+from maxwell.records.task_results import CurvePoint, Scores, StepResult, TaskResult
 from maxwell.records.uncounted_calls import no_calls_warning
 
 if TYPE_CHECKING:
@@ -23,12 +26,12 @@ if TYPE_CHECKING:
 
     from maxwell.api.models import Process
     from maxwell.batch.core.template import BatchTemplate
-    from maxwell.records.task_results import TaskAttempt
 
 FAILED_INDEXES_MAX: Final = 1_000
 """Number of failed jobs whose indexes are recorded. The cursor is rewritten after every job."""
 FAILURE_GROUPS_MAX: Final = 20
 OTHER_FAILURES: Final = "other reasons"
+OMITTED: Final = Cancellation("finished", "left for `maxwell resume`", "run_ended")
 WARNINGS_MAX: Final = 10
 """Number of job warnings that a batch reports; the rest are counted."""
 _PREMATURE_CAUSES: Final = frozenset({"start_failed", "kill_requested", "grant_ended"})
@@ -54,7 +57,7 @@ class BatchCursor(msgspec.Struct):
     models: tuple[ModelBill, ...] = ()
     """The model calls of the jobs that will not restart."""
     skipped: int = 0
-    """The tasks after `last_index` that a retry leaves out: successes and `provisional` ones."""
+    """The tasks after `last_index` that a retry begun by a release up to 0.4.0 leaves out."""
     earlier_successes: int = 0
     failures_in_row: int = 0
     failures: dict[str, int] = {}
@@ -72,7 +75,7 @@ class BatchCursor(msgspec.Struct):
     steps: tuple[StepTotals, ...] = ()
     """Empty unless the batch escalates."""
     requeued: int = 0
-    """The tasks up to `last_index` that wait for another attempt."""
+    """The tasks up to `last_index` that wait for another job."""
     curve: tuple[CurvePoint, ...] = ()
     nodes: dict[str, NodeTally] = {}
     silent: dict[int, str] = {}
@@ -83,6 +86,25 @@ class BatchCursor(msgspec.Struct):
     """That of a failed job. It applies only if the batch ends without any model call."""
     is_stopped_by_total: bool | None = None
     """Whether `cancellation` is for a call that the total refused. 0.4.0 did not record it."""
+    position: int = 0
+    """Grows whenever a job leaves the queue."""
+    scores: Scores | None = None
+    """None if a release up to 0.4.0 wrote the cursor."""
+    earlier_failures: int = 0
+    tasks_max: int | None = None
+    omitted: int = 0
+    """The unfinished tasks that this run leaves out: after `index_max`, or stored as cancelled."""
+    index_max: int = 0
+    """The last task that this run may start, or 0 for the last of the list."""
+    paused_by: Role | None = None
+    """The author of the `maxwell pause` that `cancellation` is for, if it is."""
+    judge_error: RepeatedError = RepeatedError()
+    first_step_check: FirstStepCheck | None = None
+    """Until it is over, no task moves to the second step."""
+    new_judge_check: NewJudgeCheck | None = None
+    """Until it is over, only judges run."""
+    is_judge_suspect: bool = False
+    """Whether one of these checks has stopped the batch."""
 
     def __post_init__(self) -> None:
         if self.is_stopped_by_total is None:
@@ -91,14 +113,21 @@ class BatchCursor(msgspec.Struct):
     @classmethod
     def for_steps(cls, values: Iterable[str]) -> BatchCursor:
         """Returns the cursor of a new batch, given the values of its `--escalate`, if any."""
-        return cls(steps=tuple(StepTotals(StepResult(value=value)) for value in values))
+        steps = tuple(StepTotals(StepResult(value=value)) for value in values)
+        cursor = cls(steps=steps, scores=Scores())
+        cursor.reset_judge_checks()
+        return cursor
 
-    @property
-    def position(self) -> int:
-        """A number that grows whenever a job leaves the queue."""
-        if not self.steps:
-            return self.last_index
-        return sum(step.result.attempts for step in self.steps) + len(self.active)
+    def reset_judge_checks(self) -> None:
+        """Forgets what any earlier judge has shown."""
+        self.judge_error = RepeatedError()
+        self.first_step_check = FirstStepCheck() if len(self.steps) > 1 else None
+
+    def limit_to_pilot(self, tasks_max: int | None, count: int) -> None:
+        """Leaves out the tasks after the first `tasks_max`, which must not have started."""
+        if tasks_max is not None and tasks_max < count:
+            self.tasks_max = self.index_max = tasks_max
+            self.omitted += count - tasks_max
 
     def describe_silent(self, batch: str) -> str:
         """Names the jobs that may still be running, and their nodes."""
@@ -107,8 +136,12 @@ class BatchCursor(msgspec.Struct):
         return f"node {nodes} is down, but may still be running {jobs}"
 
     def unstarted(self, count: int) -> int:
-        """Returns the number of tasks that are queued or cancelled."""
-        return count - self.last_index - self.skipped + self.requeued
+        """Returns the number of this run's tasks that are queued or cancelled."""
+        return self.untouched(count) + self.requeued
+
+    def untouched(self, count: int) -> int:
+        """Returns the number of this run's tasks after `last_index`."""
+        return (self.index_max or count) - self.last_index - self.skipped
 
     def queued(self, count: int) -> int:
         """Returns the number of tasks that wait for an attempt."""
@@ -124,20 +157,28 @@ class BatchCursor(msgspec.Struct):
         is_counted = index <= self.last_index or index in self.silent
         if is_counted and stored.outcome != "queued":
             return stored
-        if self.cancellation is None:
+        cancellation = OMITTED if 0 < self.index_max < index else self.cancellation
+        if cancellation is None:
             return replace(undecided, outcome="queued")
-        cause = self.cancellation.cause or ""
-        return replace(undecided, outcome="cancelled", cause=cause, reason=self.cancellation.reason)
+        return cancelled(stored, cancellation)
 
-    def for_retry(self) -> BatchCursor:
-        """Returns the progress from which a retry starts: the usage and the successes."""
+    def for_next_run(self) -> BatchCursor:
+        """Returns a copy that has the batch's usage, and counts no task yet."""
         nodes = self.nodes if self.succeeded else {}  # Without a success, no node stands out.
         return replace(
             self,
             last_index=0,
             active=set(),
-            skipped=self.succeeded,
-            earlier_successes=self.succeeded,
+            position=0,
+            succeeded=0,
+            skipped=0,
+            requeued=0,
+            scores=Scores(),
+            tasks_max=None,
+            index_max=0,
+            omitted=0,
+            paused_by=None,
+            is_judge_suspect=False,
             earlier_truncated=total(self.models).truncated,
             failed=0,
             failed_indexes=[],
@@ -163,22 +204,28 @@ class BatchCursor(msgspec.Struct):
         """Cancels the queued tasks. With `is_total`, a higher total would restore them."""
         self.cancellation = cancellation
         self.is_stopped_by_total = is_total
+        self.paused_by = None
 
     def restore_queue(self) -> None:
         """Reverses `cancel`."""
         self.cancellation = None
         self.is_stopped_by_total = False
+        self.paused_by = None
 
     def keep_cancellation(self, other: BatchCursor) -> None:
         """Takes over the cancellation of another node's copy, unless this one has its own."""
         if self.cancellation is None and other.cancellation is not None:
             self.cancel(other.cancellation, is_total=bool(other.is_stopped_by_total))
+            self.paused_by = other.paused_by
 
     def close(self, count: int) -> None:
         """Passes the tasks that a retry has left out, so that no correction can queue one."""
-        if not self.unstarted(count):
-            self.last_index = count
-            self.skipped = 0
+        if self.unstarted(count):
+            return
+        self.last_index = self.index_max or count
+        self.skipped = 0
+        if self.paused_by is not None:  # It has held nothing back.
+            self.restore_queue()
 
     def add_warnings(self, exited: Process, template: BatchTemplate) -> None:
         """Records a job's warnings, except for those that the batch already reports."""
@@ -204,40 +251,55 @@ class BatchCursor(msgspec.Struct):
         self.earned_credits += sign * exited.earned_credits
         self.bits_q32 += sign * exited.bits_q32
 
-    def _add_job(self, exited: Process | None, result: TaskResult, sign: int) -> None:
+    def _add_job(
+        self, exited: Process | None, before: TaskResult, result: TaskResult, sign: int
+    ) -> None:
         """Adds the usage that a job's status sums over its restarts, or subtracts it."""
         if exited is not None:
             self.used_uj += sign * exited.used_uj
         if exited is None or not exited.models:
-            self.add_to_step(result.history[-1], 0, sign)
+            self.change_steps(before, result, 0, sign)
             return
         models = exited.models if sign > 0 else [model.negated() for model in exited.models]
         self.models = tuple(Bill((*self.models, *models)).models())
         bill = total(exited.models)
-        self.add_to_step(result.history[-1], bill.unconfirmed_microusd, sign)
+        self.change_steps(before, result, bill.unconfirmed_microusd, sign)
         was_cut_short = bill.blocker or _is_overruled(result)
-        if bill.cost_microusd > 0 and not was_cut_short:
+        if bill.cost_microusd > 0 and not was_cut_short and before.judged_next is None:
             self.paying_tasks += sign
         for model in exited.models:
             if model.delay_ns:
                 kind = model.delayed_by or "funds"
                 self.delays_ns[kind] = self.delays_ns.get(kind, 0) + sign * model.delay_ns
 
-    def add_to_step(self, attempt: TaskAttempt, unconfirmed_microusd: int, sign: int = 1) -> None:
-        """Adds an attempt to the totals of its step, if the batch escalates, or subtracts it."""
-        if self.steps:
-            steps = list(self.steps)
+    def change_steps(
+        self, old: TaskResult, new: TaskResult, unconfirmed_microusd: int = 0, sign: int = 1
+    ) -> None:
+        """Applies a change of a task's attempts to the totals of their steps, or reverses that."""
+        if not self.steps:
+            return
+        steps = list(self.steps)
+        earlier = {attempt.number: attempt for attempt in counted_attempts(old)}
+        for attempt in counted_attempts(new):
+            if (before := earlier.get(attempt.number)) == attempt:
+                continue
+            if before is not None:
+                steps[before.step] = steps[before.step].after(before, 0, -sign)
             steps[attempt.step] = steps[attempt.step].after(attempt, unconfirmed_microusd, sign)
-            self.steps = tuple(steps)
+            unconfirmed_microusd = 0  # Any further attempt has changed only its verdict.
+        self.steps = tuple(steps)
 
-    def reopen(self, index: int, exited: Process, result: TaskResult) -> None:
+    def reopen(self, index: int, exited: Process, before: TaskResult, result: TaskResult) -> None:
         """Reverses `add_process` and `finish` for a job whose failure was provisional."""
         self.active.add(index)
         self.add_process(exited, -1)
-        self._add_job(exited, result, -1)
+        self._add_job(exited, before, result, -1)
         self.provisional -= 1
         self.silent.pop(index, None)
-        self.remove_failure(index, exited, result)
+        if result.outcome == "succeeded":  # The job was to judge a later attempt.
+            self.succeeded -= 1
+        else:
+            self.remove_failure(index, exited, result)
 
     def remove_failure(self, index: int, exited: Process, result: TaskResult) -> None:
         """Reverses `add_failure`."""
@@ -249,14 +311,22 @@ class BatchCursor(msgspec.Struct):
         if index in self.failed_indexes:
             self.failed_indexes.remove(index)
 
-    def finish(self, index: int, exited: Process | None, result: TaskResult) -> None:
+    def finish(
+        self, index: int, exited: Process | None, before: TaskResult, result: TaskResult
+    ) -> None:
         """Frees the slot of a job that will not restart. A job without a status has failed."""
         self.active.remove(index)
-        self._add_job(exited, result, 1)
+        self._add_job(exited, before, result, 1)
+        self.count(index, exited, result)
+
+    def count(self, index: int, exited: Process | None, result: TaskResult) -> None:
+        """Counts a task up to `last_index` that is not active, by its outcome."""
         if result.outcome == "succeeded":
             self.succeeded += 1
         elif result.outcome == "queued":
             self.requeued += 1
+        elif result.outcome == "cancelled":
+            self.omitted += 1
         else:
             self.add_failure(index, exited, result)
 
@@ -293,6 +363,12 @@ class BatchCursor(msgspec.Struct):
             self.failed_indexes = list(islice(failed, count))
 
 
+def cancelled(result: TaskResult, cancellation: Cancellation) -> TaskResult:
+    """Returns the result of a task whose next job does not run."""
+    cause, reason = cancellation.cause or "", cancellation.reason
+    return replace(result, outcome="cancelled", cause=cause, reason=reason, exit_code=None)
+
+
 def _is_overruled(result: TaskResult) -> bool:
     """Returns whether a job has failed although it exited with 0."""
     return result.outcome == "failed" and result.exit_code == 0
@@ -301,6 +377,8 @@ def _is_overruled(result: TaskResult) -> bool:
 def _failure_group(exited: Process | None, result: TaskResult) -> str:
     """Returns a failure's reason, or only its cause if the reason quotes amounts or times."""
     if result.cause in {"exited", "wrong_answer"} or _is_overruled(result):
+        return result.reason
+    if result.cause == "judge_failed" and result.exit_code == NOT_SCORED:
         return result.reason
     if exited is None:
         return result.cause

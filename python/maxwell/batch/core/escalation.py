@@ -5,7 +5,7 @@ step with the lowest expected cost per solved task that the total covers, and wi
 task whose last wrong answer was cheapest.
 
 A task's stored result says which step it waits for. The queues here are an index of those results,
-which a restart or a retry rebuilds.
+which `agenda` rebuilds.
 """
 
 from __future__ import annotations
@@ -14,43 +14,20 @@ from collections import Counter
 from heapq import heappop, heappush
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from msgspec.structs import replace
-
 from maxwell.batch.core.total import ASSUMED_COST_MICROUSD, RUNNING_FACTOR, first_jobs
 from maxwell.records.model_bill import total
 from maxwell.units import format_cost
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from maxwell.batch.core.cursor import BatchCursor
     from maxwell.batch.core.total import Spending
     from maxwell.config import ProcessConfig
     from maxwell.records.task_results import TaskResult
 
-_NODE_CAUSES: Final = frozenset({"node_lost", "node_shutdown", "supervisor_lost"})
-_INTERRUPTIONS_MAX: Final = 3
-"""After this many in a row, a task waits for a retry, because it may be what crashes the node."""
 _STEP_FACTOR: Final = 8
 """How much more than its predecessor an untried step is assumed to cost. It errs high."""
 _STEP_FACTOR_MAX: Final = 40
 """How much more than the first step a later one has cost in recorded runs."""
-
-
-def requeued(result: TaskResult, step_count: int, *, blames_node: bool = False) -> TaskResult:
-    """Marks a failed task as queued if it has another step, or if its node interrupted it."""
-    if blames_node:
-        last = replace(result.history[-1], verdict="interrupted")
-        result = replace(result, history=(*result.history[:-1], last))
-    if result.outcome != "failed" or result.next_step >= step_count:
-        return result
-    verdicts = [attempt.verdict for attempt in result.history[-_INTERRUPTIONS_MAX:]]
-    if verdicts[-1] == "unsolved":
-        return replace(result, outcome="queued")
-    is_node_fault = blames_node or result.cause in _NODE_CAUSES
-    if is_node_fault and verdicts.count("interrupted") < _INTERRUPTIONS_MAX:
-        return replace(result, outcome="queued")
-    return result
 
 
 class _Waiting(NamedTuple):
@@ -62,25 +39,26 @@ class _Waiting(NamedTuple):
 
 
 class StepQueues:
-    """The `TaskQueue` of an escalation: the waiting and the running attempts of each step.
+    """The `TaskQueue` of an escalation: the waiting and the running attempts of each step."""
 
-    Args:
-        cursor: the batch's progress, which its owner keeps up to date.
-        results: the tasks up to the cursor's `last_index`, with their indexes.
-    """
-
-    def __init__(self, cursor: BatchCursor, results: Iterable[tuple[int, TaskResult]]) -> None:
+    def __init__(self, cursor: BatchCursor) -> None:
         self._cursor = cursor
         self._waiting: list[list[_Waiting]] = [[] for _ in cursor.steps]
         """A heap for each step. The tasks after the cursor's `last_index` are not in the first."""
         self._running = Counter[int]()
-        for index, result in results:
-            if index in cursor.active:
-                self._running[result.next_step] += 1
-            elif result.outcome == "queued":
-                self._push(index, result)
+        self._running_steps: dict[int, int] = {}
 
-    def _push(self, index: int, result: TaskResult) -> None:
+    def add_running(self, index: int, result: TaskResult) -> None:
+        self._start(index, result.next_step)
+
+    def _start(self, index: int, step: int) -> None:
+        self._running_steps[index] = step
+        self._running[step] += 1
+
+    def has_waiting(self, *, first_step_only: bool) -> bool:
+        return bool(self._waiting[0]) if first_step_only else any(self._waiting)
+
+    def add_waiting(self, index: int, result: TaskResult) -> None:
         waiting = _Waiting(0, 0, index)
         for attempt in result.history:
             if attempt.verdict == "unsolved":
@@ -101,13 +79,11 @@ class StepQueues:
             cursor.last_index += 1
             index = cursor.last_index
         cursor.active.add(index)
-        self._running[step] += 1
+        self._start(index, step)
         return index
 
-    def finish(self, index: int, result: TaskResult) -> None:
-        self._running[result.history[-1].step] -= 1
-        if result.outcome == "queued":
-            self._push(index, result)
+    def finish(self, index: int) -> None:
+        self._running[self._running_steps.pop(index)] -= 1
 
     def describe_cost(self, config: ProcessConfig, spending: Spending) -> str:
         del spending
@@ -140,7 +116,7 @@ class StepQueues:
 
     def _ranked(self, count: int) -> list[int]:
         """Returns the steps that may be next, by falling expected results per cost."""
-        if self._cursor.last_index < count or self._waiting[0]:
+        if self._cursor.untouched(count) or self._waiting[0]:
             return [0]
         return sorted((n for n, queue in enumerate(self._waiting) if queue), key=self._price)
 

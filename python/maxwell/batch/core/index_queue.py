@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
+from heapq import heappop, heappush
 from math import isqrt
 from typing import TYPE_CHECKING, Final
 
@@ -34,34 +36,48 @@ class IndexQueue:
     def __init__(self, cursor: BatchCursor, results: TaskResults) -> None:
         self._cursor = cursor
         self._results = results
-        self._oldest = min(cursor.active, default=0)
-        """The lowest active index, or 0 if there is none."""
+        self._waiting: list[int] = []
+        self._starts = cursor.last_index
+        self._running = OrderedDict[int, int]()
+        """The position of each running task among the starts, oldest first."""
+
+    def add_waiting(self, index: int, result: TaskResult) -> None:
+        del result
+        heappush(self._waiting, index)
+
+    def add_running(self, index: int, result: TaskResult) -> None:
+        del result
+        self._running[index] = index
+
+    def has_waiting(self, *, first_step_only: bool) -> bool:
+        del first_step_only
+        return bool(self._waiting)
 
     def take(self, config: ProcessConfig, spending: Spending) -> int:
         del config, spending
-        cursor = self._cursor
-        index = cursor.last_index + 1
-        while cursor.skipped and self._is_left_out(index):
-            cursor.skipped -= 1
-            index += 1
-        cursor.last_index = index
-        cursor.active.add(index)
-        self._oldest = self._oldest or index
+        if self._waiting:
+            index = heappop(self._waiting)
+            self._cursor.requeued -= 1
+        else:
+            index = self._take_untouched()
+        self._cursor.active.add(index)
+        self._starts += 1
+        self._running[index] = self._starts
         return index
 
-    def _is_left_out(self, index: int) -> bool:
-        """Returns whether a task has succeeded before a retry, or may yet turn out to have."""
+    def _take_untouched(self) -> int:
+        cursor = self._cursor
+        cursor.last_index += 1
+        while cursor.skipped and self._is_skipped(cursor.last_index):
+            cursor.skipped -= 1
+            cursor.last_index += 1
+        return cursor.last_index
+
+    def _is_skipped(self, index: int) -> bool:
         return has_succeeded(self._results, index) or self._results.provisional(index) is not None
 
-    def finish(self, index: int, result: TaskResult) -> None:
-        del index, result
-        active = self._cursor.active
-        if not active:
-            self._oldest = 0
-            return
-        while self._oldest not in active:  # All calls together pass each index once.
-            assert self._oldest < self._cursor.last_index, "BUG: an active task was passed"
-            self._oldest += 1
+    def finish(self, index: int) -> None:
+        del self._running[index]
 
     def describe_cost(self, config: ProcessConfig, spending: Spending) -> str:
         del config
@@ -106,13 +122,14 @@ class IndexQueue:
         first. The margin is two standard errors, for costs whose deviation equals their mean.
         """
         cursor = self._cursor
-        active = len(cursor.active)
-        overtakers = cursor.last_index + 1 - self._oldest - active
+        if not (active := len(self._running)):
+            return False
+        overtakers = self._starts + 1 - next(iter(self._running.values())) - active
         samples = cursor.paying_tasks - overtakers
         if samples < _SAMPLES_MIN or active >= samples * _JOBS_PER_SAMPLE:
             return False
         ended_microusd = total(cursor.models).cost_microusd
         running_microusd = spending.spent_microusd - ended_microusd
-        mean = max(ended_microusd // samples, running_microusd // max(1, active))
+        mean = max(ended_microusd // samples, running_microusd // active)
         needed = mean * (active + cursor.unstarted(config.count))
         return needed + 2 * needed // isqrt(samples) < left_microusd

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, Literal, Protocol, TypeAlias
 
 import msgspec
 
@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 
     from maxwell.records.call_approvals import CallUsage
 
+Command: TypeAlias = Literal["resume", "retry"]
 NOT_RUN: Final = TaskResult(outcome="queued")
 """The result of a task before its first attempt."""
 
@@ -25,6 +26,8 @@ class ProvisionalResult(msgspec.Struct, frozen=True):
     counted: Process
     before: TaskResult | None
     """The task's result without the job."""
+    continued_by: Command | None = None
+    """The command that would have queued the task, had its failure been final."""
 
 
 class TaskResults(Protocol):
@@ -37,6 +40,10 @@ class TaskResults(Protocol):
     def get(self, index: int) -> TaskResult | None: ...
 
     def set(self, index: int, result: TaskResult) -> None: ...
+
+    def name(self, index: int) -> str:
+        """Returns a task's `id`, or else the name of its job."""
+        ...
 
     def provisional(self, index: int) -> ProvisionalResult | None: ...
 
@@ -53,9 +60,8 @@ def has_succeeded(results: TaskResults, index: int) -> bool:
     return (results.get(index) or NOT_RUN).outcome == "succeeded"
 
 
-def unsolved(results: TaskResults, last_index: int) -> Iterator[tuple[int, TaskResult]]:
-    """Yields the tasks up to `last_index` that have not succeeded, with their indexes."""
+def stored(results: TaskResults, last_index: int) -> Iterator[tuple[int, TaskResult]]:
+    """Yields the results up to `last_index`, with their indexes."""
     for index in range(1, last_index + 1):
-        result = results.get(index) or NOT_RUN
-        if result.outcome != "succeeded":
+        if (result := results.get(index)) is not None:
             yield index, result

@@ -10,7 +10,9 @@ from msgspec.structs import replace
 from maxwell.records.task_results import CurvePoint, StepResult
 
 if TYPE_CHECKING:
-    from maxwell.records.task_results import TaskAttempt
+    from collections.abc import Iterable, Iterator
+
+    from maxwell.records.task_results import TaskAttempt, TaskResult
 
 CURVE_POINTS_MAX: Final = 64
 FAILURES_PER_JOB: Final = 8
@@ -48,6 +50,30 @@ class StepTotals(msgspec.Struct, frozen=True):
         return StepTotals(
             result, self.paid_microusd + sign * paid, self.paying_attempts + sign * is_sample
         )
+
+
+def counted_attempts(result: TaskResult) -> Iterator[TaskAttempt]:
+    """Yields a task's attempts. Those after its first accepted one count with their costs alone."""
+    is_solved = False
+    for attempt in result.history:
+        yield replace(attempt, verdict="interrupted") if is_solved else attempt
+        is_solved = is_solved or attempt.verdict == "solved"
+
+
+def rebuilt_curve(results: Iterable[TaskResult]) -> tuple[CurvePoint, ...]:
+    """Returns the curve for a new judge's verdicts, as if the steps had run one after the other."""
+    attempts = [attempt for result in results for attempt in counted_attempts(result)]
+    curve: tuple[CurvePoint, ...] = ()
+    point = CurvePoint(solved=0, cost_microusd=0, energy_uj=0)
+    for attempt in sorted(attempts, key=lambda one: (one.step, one.number)):
+        point = CurvePoint(
+            solved=point.solved + (attempt.verdict == "solved"),
+            cost_microusd=point.cost_microusd + attempt.cost_microusd,
+            energy_uj=point.energy_uj + attempt.energy_uj,
+            step=attempt.step,
+        )
+        curve = extended_curve(curve, point)
+    return curve
 
 
 def extended_curve(curve: tuple[CurvePoint, ...], last: CurvePoint) -> tuple[CurvePoint, ...]:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from maxwell.batch.core.judge import SHELL_FAILURES
 from maxwell.records.exit_causes import Cancellation
+from maxwell.records.judging import NOT_SCORED
 from maxwell.records.model_bill import total
 from maxwell.units import format_count
 
@@ -49,6 +50,8 @@ def _may_cover_smaller_tasks(config: ProcessConfig, cursor: BatchCursor) -> bool
 
 
 def _is_judge_broken(cursor: BatchCursor, result: TaskResult) -> bool:
+    if result.exit_code == NOT_SCORED:
+        return False
     has_accepted_any = cursor.succeeded != cursor.earlier_successes
     if result.exit_code in SHELL_FAILURES and not has_accepted_any:
         return True

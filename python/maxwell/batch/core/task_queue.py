@@ -21,8 +21,20 @@ class TaskQueue(Protocol):
         """Makes the next task active, and returns its index. Requires `has_room`."""
         ...
 
-    def finish(self, index: int, result: TaskResult) -> None:
-        """Records the end of a task's latest attempt."""
+    def add_waiting(self, index: int, result: TaskResult) -> None:
+        """Queues a task up to the cursor's `last_index`. The later ones are queued anyway."""
+        ...
+
+    def add_running(self, index: int, result: TaskResult) -> None:
+        """Records an attempt that was active before the queue was built, in index order."""
+        ...
+
+    def finish(self, index: int) -> None:
+        """Records the end of a task's attempt."""
+        ...
+
+    def has_waiting(self, *, first_step_only: bool) -> bool:
+        """Returns whether any task from `add_waiting` is left."""
         ...
 
     def describe_cost(self, config: ProcessConfig, spending: Spending) -> str:

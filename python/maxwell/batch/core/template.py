@@ -50,3 +50,8 @@ class BatchTemplate(msgspec.Struct, frozen=True):
 def step_values(config: ProcessConfig) -> tuple[str, ...]:
     """Returns the value of each step of `--escalate`; none if the batch does not escalate."""
     return parse_escalation(config.escalate).values if config.escalate else ()
+
+
+def step_count(config: ProcessConfig) -> int:
+    """Returns the number of chances that a task has."""
+    return len(step_values(config)) or 1

@@ -1,9 +1,9 @@
-"""Decides the verdict of an attempt from its job's final status, and adds it to the task's result.
+"""Decides the verdict of an attempt from its job's final status.
 
 An attempt is *solved* if its job succeeded, *unsolved* if the job failed after a full chance, and
 *interrupted* if something else was to blame, such as the provider, the node or a shared limit.
 
-In an escalation, `escalation.requeued` later changes the verdict to interrupted if the tallies of a
+In an escalation, `follow_ups` later changes the verdict to interrupted if the tallies of a
 cluster show that the job's node may be broken.
 """
 
@@ -13,16 +13,16 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
+from maxwell.records.judging import NOT_SCORED, Judgement
 from maxwell.records.model_bill import total
-from maxwell.records.task_results import PIDS_MAX, TaskAttempt, TaskResult
 
 if TYPE_CHECKING:
     from maxwell.api.models import Process
     from maxwell.batch.core.template import BatchTemplate
     from maxwell.config import ProcessConfig
     from maxwell.records.exit_causes import Cause
+    from maxwell.records.exit_status import ExitStatus
     from maxwell.records.model_bill import ModelBill
-    from maxwell.records.task_results import Verdict
 
 
 class Failure(NamedTuple):
@@ -42,51 +42,42 @@ BLOCKERS: Final = {
 """The failure for each `Blocker`."""
 ANSWERS: Final = frozenset({"exited", "wrong_answer", "signal", "trap", "timeout"})
 """The causes of a wrong answer, unless a model call has failed first."""
+_EXITS: Final = frozenset({"exited", "judge_failed", "wrong_answer"})
 _OWN_LIMITS: Final = frozenset({"energy_max", "loop", "memory_max", "processes_max"})
 _REQUEST_ERRORS: Final = ("400", "413", "422")
 """The statuses for which the job is to blame, as when it fills the model's context."""
 _REASON_LENGTH_MAX: Final = 500
 
 
-def task_result(
-    template: BatchTemplate, before: TaskResult, exited: Process | None, problem: str = ""
-) -> TaskResult:
-    """Adds an attempt to its task's result, except for the bits, which each process adds.
-
-    `exited` is None if the job could not be started, because of `problem`.
-    """
-    step = before.next_step if template.config.escalate else 0
+def judgement_of(template: BatchTemplate, exited: Process | None, problem: str = "") -> Judgement:
+    """Returns a job's verdict. `exited` is None if it could not start, because of `problem`."""
     if exited is None:
-        failure = Failure("start_failed", problem or "it could not be started")
-        result = replace(before, exit_code=None)
-        attempt = TaskAttempt(number=before.next_attempt, step=step, verdict="interrupted")
-    else:
-        failure = failure_of(template, exited)
-        result = _with_usage(before, exited)
-        attempt = TaskAttempt(
-            number=before.next_attempt,
-            step=step,
-            verdict=_verdict(template.config, exited, failure),
-            pid=exited.pid,
-            result_id=exited.result_id or "",
-            node=exited.node or "",
-            calls=result.calls - before.calls,
-            cost_microusd=result.cost_microusd - before.cost_microusd,
-            energy_uj=exited.used_uj,
-        )
-    if failure is None:
-        result = replace(result, outcome="succeeded", cause="", reason="")
-    else:
-        reason = failure.reason[:_REASON_LENGTH_MAX]
-        result = replace(result, outcome="failed", cause=failure.cause, reason=reason)
-        attempt = replace(attempt, reason=reason)
-    return replace(result, history=(*before.history, attempt)[-PIDS_MAX:])
+        reason = problem or "it could not be started"
+        return Judgement("interrupted", "start_failed", reason[:_REASON_LENGTH_MAX])
+    if (failure := failure_of(template, exited)) is None:
+        return Judgement("solved", exit_code=exited.exit_code)
+    verdict = "unsolved" if _had_full_chance(template.config, exited) else "interrupted"
+    return Judgement(verdict, failure.cause, failure.reason[:_REASON_LENGTH_MAX], exited.exit_code)
 
 
-def _verdict(config: ProcessConfig, exited: Process, failure: Failure | None) -> Verdict:
-    if failure is None:
-        return "solved"
-    return "unsolved" if _had_full_chance(config, exited) else "interrupted"
+def hindrance_of(template: BatchTemplate, exited: Process, command: ExitStatus) -> Judgement | None:
+    """Returns `AttemptWork.hindrance`, by supposing that a judge had rejected the command."""
+    models = exited.judging.command_models if exited.judging else exited.models
+    if not models:
+        return None
+    rejected = replace(
+        exited,
+        models=models,
+        outcome=command.outcome,
+        cause=command.cause,
+        reason=command.reason,
+        exit_code=command.exit_code,
+    )
+    if is_clean_exit(rejected):
+        reason = "its judge rejected it"
+        rejected = replace(rejected, cause="wrong_answer", reason=reason, exit_code=1)
+    judgement = judgement_of(template, rejected)
+    return judgement if judgement.verdict == "interrupted" else None
 
 
 def failure_of(template: BatchTemplate, exited: Process) -> Failure | None:
@@ -100,7 +91,7 @@ def failure_of(template: BatchTemplate, exited: Process) -> Failure | None:
     if template.config.judge:  # The judge has seen the work, whatever became of the calls.
         if is_success:
             return None
-        if exited.cause == "judge_failed":
+        if exited.cause == "judge_failed" and not _is_judge_blocked(exited):
             return own
     bill = total(exited.models)
     if bill.blocker in BLOCKERS and (template.heeds_blockers or not is_success):
@@ -113,9 +104,31 @@ def failure_of(template: BatchTemplate, exited: Process) -> Failure | None:
     if is_success:
         return None
     reason = own.reason if own.cause == "wrong_answer" else f"exit code {exited.exit_code}"
+    if declines_score(template.config, exited):
+        reason = f"not scored: {reason}"
     if bill.error[:1].isdecimal():  # It starts with the provider's HTTP status.
         reason += f", after the model error {bill.error}"
     return Failure(own.cause, reason)
+
+
+def _is_judge_blocked(exited: Process) -> bool:
+    if not exited.judging or total(exited.judging.command_models).blocker:
+        return False
+    return bool(blocker_of(exited))
+
+
+def declines_score(config: ProcessConfig, exited: Process) -> bool:
+    """Returns whether a command or its judge has reported an error that is worth a repeat."""
+    if not (config.judge or config.escalate):
+        return False
+    # A 0.4.0 node reports the judge's code as a wrong answer.
+    return exited.exit_code == NOT_SCORED and exited.cause in _EXITS
+
+
+def was_answered(exited: Process) -> bool:
+    """Returns whether a model has answered any of a job's calls."""
+    bill = total(exited.models)
+    return bill.calls > bill.failed
 
 
 def is_clean_exit(exited: Process) -> bool:
@@ -148,7 +161,7 @@ def _cut_by(config: ProcessConfig, bill: ModelBill) -> tuple[Cause, str]:
 
 def _had_full_chance(config: ProcessConfig, exited: Process) -> bool:
     """Returns whether a job is to blame for its failure, which includes using up its own limits."""
-    if blocker_of(exited):
+    if blocker_of(exited) or declines_score(config, exited):
         return False
     if exited.cause in _OWN_LIMITS:
         return True
@@ -164,27 +177,3 @@ def _had_full_chance(config: ProcessConfig, exited: Process) -> bool:
             return False
     errors = (model.last_error for model in exited.models if model.last_error)
     return all(error.startswith(_REQUEST_ERRORS) for error in errors)
-
-
-def _with_usage(before: TaskResult, exited: Process) -> TaskResult:
-    bill = total(exited.models)
-    processes = exited.restarts
-    pids = before.pids
-    if exited.pid:  # A cluster job may end before any node has started it.
-        processes += 1
-        pids += (*exited.attempts.pids, exited.pid)
-    return replace(
-        before,
-        exit_code=exited.exit_code,
-        attempts=before.attempts + processes,
-        calls=before.calls + bill.calls,
-        input_tokens=before.input_tokens + bill.input_tokens,
-        cached_tokens=before.cached_tokens + bill.cached_tokens,
-        output_tokens=before.output_tokens + bill.output_tokens,
-        cost_microusd=before.cost_microusd + bill.cost_microusd,
-        unconfirmed_microusd=before.unconfirmed_microusd + bill.unconfirmed_microusd,
-        energy_uj=before.energy_uj + exited.used_uj,
-        model_uj=before.model_uj + bill.energy_uj,
-        delay_ns=before.delay_ns + bill.delay_ns,
-        pids=pids[-PIDS_MAX:],
-    )

@@ -167,7 +167,7 @@ class ClusterBatch(msgspec.Struct, frozen=True):
     """Sent with `template`. `GetTasks` has each job's values."""
     has_daily_limit: bool = False
     attempts: dict[int, int] = {}
-    """The attempt's number for each of `active`, if the batch escalates."""
+    """`Batch.job_number` for each of `active`, unless it is 0."""
     avoided_nodes: tuple[str, ...] = ()
 
 

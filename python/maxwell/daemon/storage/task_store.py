@@ -12,6 +12,8 @@ import msgspec
 from maxwell.batch.core.cursor import BatchCursor
 from maxwell.batch.core.results import ProvisionalResult
 from maxwell.batch.core.template import BatchTemplate
+from maxwell.config.batches import member_name
+from maxwell.config.job_names import split_grant_suffix
 from maxwell.config.tasks import TaskTemplate
 from maxwell.records.call_approvals import CallUsage
 from maxwell.records.task_results import TaskResult
@@ -199,6 +201,14 @@ class StoredResults:
 
     def set(self, index: int, result: TaskResult) -> None:
         self._store.set_result(self._batch, index, result)
+
+    def name(self, index: int) -> str:
+        record = self._store.own_record(self._batch, self._submitted_s)
+        position = record.tasks.id_position if record and record.tasks else None
+        row = self._store.row(self._batch, index)
+        if position is None or not row or not row[position]:
+            return member_name(split_grant_suffix(self._batch)[0], index)
+        return row[position]
 
     def provisional(self, index: int) -> ProvisionalResult | None:
         return self._store.provisional(self._batch, index)

@@ -95,7 +95,7 @@ class BatchJob:
     """One index of a batch. Every node derives the same name and ID for it.
 
     Attributes:
-        attempt: its number if the batch escalates, and otherwise 0.
+        attempt: its `Batch.job_number`.
         may_exist: whether an earlier try, process or holder may have created its row.
         is_stored: whether its row has been seen, so that it must not be created again.
         is_funded: whether it may hold credits.

@@ -87,6 +87,10 @@ class ActiveBatch:
         return status
 
     def _wait_reason(self) -> str:
+        if self.core.cursor.paused_by is not None:
+            return "paused; its running jobs are finishing"
+        if self.core.has_delayed and not self.core.cursor.active:
+            return "waiting to repeat a command or judge that was not scored"
         # A cluster job may also wait after it has left the queue.
         if not (self.core.has_next or self.core.template.is_portable):
             return ""

@@ -35,10 +35,10 @@ class ChangeLog:
         self.mark(batch)
 
     def record(self, batch: ActiveBatch, report: ClusterBatch) -> None:
-        """Notes a report. A batch that waits for its start delay or its total stays pending."""
+        """Notes a report. A batch that waits for a delay or its total stays pending."""
         self.known[batch.number] = batch
         self.reports[batch.number] = report
-        if report.startable or not batch.core.has_next:
+        if report.startable or not (batch.core.has_next or batch.core.has_delayed):
             del self.pending[batch.number]
 
     def remove(self, batch: ActiveBatch) -> None:

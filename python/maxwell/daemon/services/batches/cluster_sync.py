@@ -122,7 +122,7 @@ class ClusterSync:
 
     def _apply_limits(self, batch: ActiveBatch) -> None:
         """Cancels a batch that can pay for no further job, or updates its wait for the total."""
-        self._gate.cancel_if_grant_ended(batch)
+        self._gate.advance(batch)
         if not self._gate.is_due(batch):
             return
         if not self._gate.total_has_room(batch):
@@ -188,11 +188,9 @@ def _is_active_attempt(batch: ActiveBatch, job: BatchJobExit) -> bool:
     """Returns False for an exit that has been counted, or that belongs to an earlier namesake."""
     if batch.number != job.number or job.index not in batch.core.cursor.active:
         return False
-    return not job.attempt or job.attempt == batch.core.result(job.index).next_attempt
+    return job.attempt == batch.core.job_number(job.index)
 
 
 def _with_jobs(state: ClusterBatch, batch: ActiveBatch, indexes: list[int]) -> ClusterBatch:
-    attempts: dict[int, int] = {}
-    if batch.core.cursor.steps:
-        attempts = {index: batch.core.result(index).next_attempt for index in indexes}
+    attempts = {index: number for index in indexes if (number := batch.core.job_number(index))}
     return replace(state, active=indexes, attempts=attempts)

@@ -53,7 +53,7 @@ class BatchControl:
             ended = store.record(config.name)
             assert ended is not None, "BUG: a retry was not checked"
             template = replace(template, tasks=ended.tasks)
-            cursor = plan_retry(store, config.name, ended).start()
+            cursor = plan_retry(store, config, ended).start()
             cursor.has_charges = cursor.has_charges and template.is_portable
         else:
             store.forget(config.name)

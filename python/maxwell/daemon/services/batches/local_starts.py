@@ -83,7 +83,7 @@ class LocalStarts:
         for batch in list(batches.values()):
             if batch.core.template.is_portable:
                 continue
-            self._gate.cancel_if_grant_ended(batch)
+            self._gate.advance(batch)
             while self._gate.is_due(batch) and self._try_start(batch):
                 starts += 1
                 if starts == STARTS_PER_POLL_MAX:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.batch.core.retry import Retry
+from maxwell.batch.core.next_run import NextRun, RunRequest
 from maxwell.batch.core.template import step_values
 from maxwell.daemon.services.batches.queries import missing_tasks
 from maxwell.daemon.storage.task_store import StoredResults
@@ -74,7 +74,7 @@ class RetryChecks:
         record = self.retryable(batch)
         assert batch.batch, "BUG: not a batch"
         _check_settings(config, record, batch.batch)
-        if shortfall := plan_retry(self._tasks, batch.name, record).shortfall(config):
+        if shortfall := plan_retry(self._tasks, config, record).shortfall():
             raise ConfigError(
                 shortfall,
                 code="MX1006",
@@ -83,10 +83,11 @@ class RetryChecks:
             )
 
 
-def plan_retry(tasks: TaskStore, name: str, record: BatchRecord) -> Retry:
+def plan_retry(tasks: TaskStore, config: ProcessConfig, record: BatchRecord) -> NextRun:
     """Returns the retry of a batch whose record is `retryable`."""
     assert record.cursor is not None, "BUG: the batch has not finished"
-    return Retry(record.cursor, StoredResults(tasks, name, record.submitted_s))
+    results = StoredResults(tasks, config.name, record.submitted_s)
+    return NextRun(config, record.cursor, results, RunRequest())
 
 
 def _check_settings(config: ProcessConfig, record: BatchRecord, ended: BatchProgress) -> None:

@@ -36,6 +36,12 @@ class BatchGate:
             self._quiesce_deadline_s = now_s + QUIESCE_TIMEOUT_S
         return not self._engine.processes.batch_sizes or now_s >= self._quiesce_deadline_s
 
+    def advance(self, batch: ActiveBatch) -> None:
+        """Applies what time alone can change: a batch's delays, and the validity of its grant."""
+        if batch.core.advance(self._engine.clock.source.monotonic_s()):
+            self._registry.save(batch)
+        self._cancel_if_grant_ended(batch)
+
     def _has_next(self, batch: ActiveBatch) -> bool:
         return batch.core.has_next and self._quiesce_deadline_s is None
 
@@ -51,13 +57,13 @@ class BatchGate:
         """Has a batch whose total has no room wait for its active jobs, or ends it without any."""
         core = batch.core
         spending = self._registry.spending(batch)
-        if core.cursor.active:
+        if core.cursor.active or core.has_delayed:
             batch.wait = Wait("total", describe_wait(core.config, core.cursor, spending))
         else:
             core.stop_at_total(spending)
             self._registry.save(batch)
 
-    def cancel_if_grant_ended(self, batch: ActiveBatch) -> None:
+    def _cancel_if_grant_ended(self, batch: ActiveBatch) -> None:
         """Cancels the queued jobs of a batch whose grant has expired or was revoked."""
         account = batch.core.config.account
         grants = self._engine.economy.ledger.grants

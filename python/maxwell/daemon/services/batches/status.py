@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from maxwell.api.abridged_text import TEXT_BYTES_MAX
 from maxwell.api.models import BatchProgress, Process
+from maxwell.batch.core.judge_checks import TASKS_MIN
 from maxwell.batch.core.node_tallies import avoided_nodes
 from maxwell.daemon.storage.process_status_views import command_line
 
@@ -32,7 +33,7 @@ def batch_status(
         state = "dead"
         outcome, reason, cause = cursor.cancellation or ("finished", None, "exited")
     if outcome == "finished":
-        exit_code = 1 if cursor.failed or cursor.unstarted(config.count) else 0
+        exit_code = 0 if cursor.succeeded >= (cursor.tasks_max or config.count) else 1
     what, quoted = command_line(config, bytes_max)
     return Process(
         name=config.name,
@@ -61,6 +62,7 @@ def batch_status(
         cause=cause,
         reason=reason,
         exit_code=exit_code,
+        paused_by_user=cursor.paused_by is not None,
         warnings=_warnings(template, cursor, has_finished=has_finished),
         fleet_warnings=template.fleet_warnings,
         image=(config.image or "default") if config.vm else "",
@@ -101,7 +103,7 @@ def _progress(template: BatchTemplate, cursor: BatchCursor, *, has_finished: boo
         active=len(cursor.active),
         succeeded=cursor.succeeded,
         failed=cursor.failed,
-        cancelled=cursor.unstarted(config.count) - queued,
+        cancelled=cursor.unstarted(config.count) - queued + cursor.omitted,
         failed_indexes=tuple(sorted(cursor.failed_indexes)),
         earlier_successes=cursor.earlier_successes,
         earlier_truncated=cursor.earlier_truncated,
@@ -115,4 +117,16 @@ def _progress(template: BatchTemplate, cursor: BatchCursor, *, has_finished: boo
         curve=cursor.curve,
         avoided_nodes={} if has_failed_everywhere else avoided_nodes(cursor.nodes),
         silent_nodes=tuple(sorted({*cursor.silent.values()})),
+        scores=cursor.scores,
+        earlier_failures=cursor.earlier_failures,
+        tasks_max=cursor.tasks_max,
+        omitted=cursor.omitted,
+        judge_error=_judge_error(cursor, has_finished=has_finished),
     )
+
+
+def _judge_error(cursor: BatchCursor, *, has_finished: bool) -> str:
+    error = cursor.judge_error
+    has_failed_all = has_finished and error.count >= cursor.failed
+    is_repeated = error.count >= TASKS_MIN or has_failed_all
+    return error.text if is_repeated and not cursor.succeeded else ""

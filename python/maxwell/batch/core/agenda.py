@@ -1,0 +1,116 @@
+"""Orders a batch's queued jobs: judges of finished attempts, then attempts. Repeats are delayed."""
+
+from __future__ import annotations
+
+from collections import deque
+from heapq import heappop, heappush
+from typing import TYPE_CHECKING
+
+from maxwell.batch.core.escalation import StepQueues
+from maxwell.batch.core.follow_ups import REPEAT_DELAYS_S
+from maxwell.batch.core.index_queue import IndexQueue
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from maxwell.batch.core.cursor import BatchCursor
+    from maxwell.batch.core.results import TaskResults
+    from maxwell.batch.core.task_queue import TaskQueue
+    from maxwell.batch.core.total import Spending
+    from maxwell.config import ProcessConfig
+    from maxwell.records.task_results import TaskResult
+
+
+class Agenda:
+    """An index of the stored results, which a restart of the node rebuilds.
+
+    Args:
+        cursor: the batch's progress, which its owner keeps up to date.
+        results: its results.
+        tasks: at least its active and queued tasks up to the cursor's `last_index`, in order.
+    """
+
+    def __init__(
+        self, cursor: BatchCursor, results: TaskResults, tasks: Iterable[tuple[int, TaskResult]]
+    ) -> None:
+        self._cursor = cursor
+        self._attempts: TaskQueue = (
+            StepQueues(cursor) if cursor.steps else IndexQueue(cursor, results)
+        )
+        self._waiting_judges = deque[int]()
+        self._running_judges: set[int] = set()
+        self._new_repeats: list[tuple[int, TaskResult]] = []
+        self._delayed: list[tuple[float, int, TaskResult]] = []
+        """A heap of the repeats whose delays have begun, by their ends."""
+        for index, result in tasks:
+            if index not in cursor.active:
+                self.add(index, result)
+            elif result.judged_next is None:
+                self._attempts.add_running(index, result)
+            else:
+                self._running_judges.add(index)
+
+    def add(self, index: int, result: TaskResult) -> None:
+        """Takes up a task if its result says that it is queued."""
+        if result.outcome != "queued":
+            return
+        if result.repeats:
+            self._new_repeats.append((index, result))
+        else:
+            self._make_ready(index, result)
+
+    def _make_ready(self, index: int, result: TaskResult) -> None:
+        if result.judged_next is None:
+            self._attempts.add_waiting(index, result)
+        else:
+            self._waiting_judges.append(index)
+
+    def advance(self, now_s: float) -> None:
+        """Begins the delays of new repeats, and ends those that are over."""
+        while self._new_repeats:
+            index, result = self._new_repeats.pop()
+            heappush(self._delayed, (now_s + REPEAT_DELAYS_S[result.repeats - 1], index, result))
+        while self._delayed and self._delayed[0][0] <= now_s:
+            _, index, result = heappop(self._delayed)
+            self._make_ready(index, result)
+
+    @property
+    def has_delayed(self) -> bool:
+        return bool(self._new_repeats or self._delayed)
+
+    @property
+    def has_judge(self) -> bool:
+        """Whether the next job runs only a judge."""
+        return bool(self._waiting_judges)
+
+    def has_attempt(self, count: int, *, first_step_only: bool) -> bool:
+        """Returns whether a batch of `count` tasks has an attempt that is not delayed."""
+        if self._cursor.untouched(count):
+            return True
+        return self._attempts.has_waiting(first_step_only=first_step_only)
+
+    def has_room(self, config: ProcessConfig, spending: Spending) -> bool:
+        """Returns whether the total covers the next job. A judge starts anyway: most are free."""
+        return self.has_judge or self._attempts.has_room(config, spending)
+
+    def describe_cost(self, config: ProcessConfig, spending: Spending) -> str:
+        return self._attempts.describe_cost(config, spending)
+
+    def take(self, config: ProcessConfig, spending: Spending) -> int:
+        """Makes the next task active, and returns its index. Requires `has_room`."""
+        self._cursor.position += 1
+        if not self.has_judge:
+            return self._attempts.take(config, spending)
+        index = self._waiting_judges.popleft()
+        self._running_judges.add(index)
+        self._cursor.requeued -= 1
+        self._cursor.active.add(index)
+        return index
+
+    def finish(self, index: int, result: TaskResult) -> None:
+        """Records the end of a task's job."""
+        if index in self._running_judges:
+            self._running_judges.remove(index)
+        else:
+            self._attempts.finish(index)
+        self.add(index, result)

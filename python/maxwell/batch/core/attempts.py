@@ -1,0 +1,190 @@
+"""Writes a task's history: a new attempt, or a new verdict on the work of an earlier one."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, cast
+
+from msgspec.structs import replace
+
+from maxwell.batch.core.judge import needs_judge
+from maxwell.batch.core.old_attempts import inferred_work
+from maxwell.batch.core.verdicts import declines_score, hindrance_of, judgement_of, was_answered
+from maxwell.records.exit_status import ExitStatus
+from maxwell.records.judging import CLEAN_EXIT, AttemptWork, Judgement
+from maxwell.records.model_bill import total
+from maxwell.records.task_results import PIDS_MAX, TaskAttempt
+
+if TYPE_CHECKING:
+    from maxwell.api.models import Process
+    from maxwell.batch.core.template import BatchTemplate
+    from maxwell.records.exit_causes import Cause
+    from maxwell.records.task_results import TaskResult
+
+WORK_GONE: Final = "restore_failed"
+"""The cause of a job that was to run only a judge, but found the output or the files gone."""
+_UNDELIVERED: Final = frozenset({"results_missing", "node_lost"})
+_WITHDRAWN: Final = Judgement("interrupted", "judge_failed", "the new judge has yet to judge it")
+
+
+def after_job(
+    template: BatchTemplate, before: TaskResult, exited: Process | None, problem: str = ""
+) -> TaskResult:
+    """Adds a job to its task's result, except for the bits, which each process adds.
+
+    `exited` is None if the job could not be started, because of `problem`.
+    """
+    judgement = judgement_of(template, exited, problem)
+    if (attempt := before.judged_next) is None:
+        return _after_attempt(template, before, exited, judgement)
+    result = replace(before, follow_ups=before.follow_ups + 1)
+    if exited is not None:
+        result = replace(_with_usage(result, exited), attempts=before.attempts)
+        attempt = _judged_again(_with_cost(attempt, exited), exited, judgement)
+    else:
+        attempt = _with_judgement(attempt, judgement)
+    return with_attempt(result, attempt)
+
+
+def _after_attempt(
+    template: BatchTemplate, before: TaskResult, exited: Process | None, judgement: Judgement
+) -> TaskResult:
+    step = before.next_step if template.config.escalate else 0
+    attempt = TaskAttempt(number=before.next_attempt, step=step, verdict=judgement.verdict)
+    attempt = _with_judgement(attempt, judgement)
+    result = before
+    if exited is not None:
+        result = _with_usage(before, exited)
+        work = _work_of(template, exited, attempt)
+        has_declined = work is None and declines_score(template.config, exited)
+        attempt = replace(
+            _with_cost(attempt, exited),
+            pid=exited.pid,
+            result_id=exited.result_id or "",
+            node=exited.node or "",
+            work=work,
+            is_discarded=has_declined and was_answered(exited),
+        )
+        if attempt.awaits_judge:
+            attempt = replace(attempt, verdict="interrupted")
+    return _concluded(replace(result, history=(*before.history, attempt)[-PIDS_MAX:]))
+
+
+def _work_of(template: BatchTemplate, exited: Process, attempt: TaskAttempt) -> AttemptWork | None:
+    if exited.outcome is None or exited.cause == "results_missing":
+        return None
+    if exited.judging:
+        command = exited.judging.command
+    elif exited.cause == "exited" and declines_score(template.config, exited):
+        return None
+    elif template.config.judge:
+        return inferred_work(attempt)
+    else:  # The batch can still be given a judge.
+        cause = cast("Cause", exited.cause)
+        command = ExitStatus(exited.outcome, cause, exited.reason or "", exited.exit_code)
+        if not needs_judge(command, is_judge=False):
+            return None
+    is_clean = command.cause == "exited" and not command.exit_code
+    return AttemptWork(
+        command=CLEAN_EXIT if is_clean else command,
+        awaits_judge=bool(exited.judging) and not _has_verdict(exited),
+        hindrance=hindrance_of(template, exited, command),
+    )
+
+
+def _has_verdict(exited: Process) -> bool:
+    return bool(exited.judging and exited.judging.has_verdict) and exited.cause not in _UNDELIVERED
+
+
+def _judged_again(attempt: TaskAttempt, exited: Process, judgement: Judgement) -> TaskAttempt:
+    work = attempt.work
+    assert work is not None, "BUG: there was nothing to judge"
+    if exited.cause == WORK_GONE:
+        return given_up(attempt, judgement.reason)
+    if not _has_verdict(exited):
+        return _with_judgement(attempt, replace(judgement, verdict="interrupted"))
+    if judgement.verdict != "solved":
+        judgement = work.hindrance or replace(judgement, verdict="unsolved")
+    return replace(_with_judgement(attempt, judgement), work=replace(work, awaits_judge=False))
+
+
+def withdrawn(attempt: TaskAttempt) -> TaskAttempt:
+    """Returns an attempt that awaits a new judge, if it has work that was judged."""
+    work = attempt.work
+    if work is None or work.awaits_judge or work.is_abandoned:
+        return attempt
+    old = Judgement(attempt.verdict, attempt.cause, attempt.reason, attempt.exit_code)
+    work = replace(work, awaits_judge=True, replaced=(*work.replaced, old), loss="")
+    return replace(_with_judgement(attempt, _WITHDRAWN), work=work)
+
+
+def given_up(attempt: TaskAttempt, loss: str) -> TaskAttempt:
+    """Returns an attempt that its judge will not see, with its last verdict if it had one."""
+    work = attempt.work
+    assert work is not None, "BUG: there was nothing to judge"
+    if work.replaced:
+        attempt = _with_judgement(attempt, work.replaced[-1])
+    else:
+        work = replace(work, is_abandoned=True)
+    work = replace(work, awaits_judge=False, replaced=work.replaced[:-1], loss=loss)
+    return replace(attempt, work=work)
+
+
+def with_attempt(result: TaskResult, attempt: TaskAttempt) -> TaskResult:
+    """Replaces the attempt of the same number."""
+    history = tuple(attempt if one.number == attempt.number else one for one in result.history)
+    return _concluded(replace(result, history=history))
+
+
+def _concluded(result: TaskResult) -> TaskResult:
+    """Gives a result the outcome that its history has, should the task get no further job."""
+    attempt = result.solution or result.judged_next or result.history[-1]
+    return replace(
+        result,
+        outcome="succeeded" if attempt.verdict == "solved" else "failed",
+        cause=attempt.cause,
+        reason=attempt.reason,
+        exit_code=attempt.exit_code,
+    )
+
+
+def _with_judgement(attempt: TaskAttempt, judgement: Judgement) -> TaskAttempt:
+    return replace(
+        attempt,
+        verdict=judgement.verdict,
+        cause=judgement.cause,
+        reason=judgement.reason,
+        exit_code=judgement.exit_code,
+    )
+
+
+def _with_cost(attempt: TaskAttempt, exited: Process) -> TaskAttempt:
+    bill = total(exited.models)
+    return replace(
+        attempt,
+        calls=attempt.calls + bill.calls,
+        cost_microusd=attempt.cost_microusd + bill.cost_microusd,
+        energy_uj=attempt.energy_uj + exited.used_uj,
+    )
+
+
+def _with_usage(before: TaskResult, exited: Process) -> TaskResult:
+    bill = total(exited.models)
+    processes = exited.restarts
+    pids = before.pids
+    if exited.pid:  # A cluster job may end before any node has started it.
+        processes += 1
+        pids += (*exited.attempts.pids, exited.pid)
+    return replace(
+        before,
+        attempts=before.attempts + processes,
+        calls=before.calls + bill.calls,
+        input_tokens=before.input_tokens + bill.input_tokens,
+        cached_tokens=before.cached_tokens + bill.cached_tokens,
+        output_tokens=before.output_tokens + bill.output_tokens,
+        cost_microusd=before.cost_microusd + bill.cost_microusd,
+        unconfirmed_microusd=before.unconfirmed_microusd + bill.unconfirmed_microusd,
+        energy_uj=before.energy_uj + exited.used_uj,
+        model_uj=before.model_uj + bill.energy_uj,
+        delay_ns=before.delay_ns + bill.delay_ns,
+        pids=pids[-PIDS_MAX:],
+    )

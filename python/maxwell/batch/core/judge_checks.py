@@ -1,0 +1,93 @@
+"""Notices a broken judge before a batch pays for further attempts on its word."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.records.exit_causes import Cancellation
+from maxwell.units import format_count
+
+if TYPE_CHECKING:
+    from maxwell.records.judging import Judging
+    from maxwell.records.task_results import TaskAttempt
+
+TASKS_MIN: Final = 3
+"""The number of equal failures that make a judge suspect."""
+_WRONG_ANSWER: Final = 1
+"""The exit code with which most programs report a failed test, and not an error."""
+
+
+class RepeatedError(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The output with which the latest judges have failed."""
+
+    text: str = ""
+    digest: str = ""
+    count: int = 0
+
+    def after(self, judging: Judging) -> RepeatedError:
+        if not (judging.exit_code and judging.output):
+            return RepeatedError() if judging.has_verdict else self
+        earlier = self.count if judging.output_digest == self.digest else 0
+        return RepeatedError(judging.output, judging.output_digest, earlier + 1)
+
+
+class FirstStepCheck(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The verdicts of an escalation's first step, for as long as all look like one error."""
+
+    rejections: int = 0
+    exit_code: int = 0
+    output_digest: str = ""
+    answer_digest: str = ""
+    answers_differ: bool = False
+
+    def after(self, judging: Judging) -> FirstStepCheck | None:
+        """Adds a verdict. Returns None if it shows that the judge works."""
+        if not (judging.output and judging.exit_code) or judging.exit_code == _WRONG_ANSWER:
+            return None
+        if not self.rejections:
+            return FirstStepCheck(
+                1, judging.exit_code, judging.output_digest, judging.answer_digest
+            )
+        if judging.output_digest != self.output_digest:
+            return None
+        answers_differ = self.answers_differ or judging.answer_digest != self.answer_digest
+        return replace(self, rejections=self.rejections + 1, answers_differ=answers_differ)
+
+    def cancellation(self) -> Cancellation | None:
+        """Returns why the batch stops once the whole step has ended, if it does."""
+        if self.rejections < TASKS_MIN or not self.answers_differ:
+            return None
+        reason = (
+            f"its judge seems broken: it gave {self.rejections:,} tasks with different answers the "
+            f"same output and exit code {self.exit_code}"
+        )
+        return Cancellation("finished", reason, "judge_failed")
+
+
+class NewJudgeCheck(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The verdicts of a new judge on the attempts that its predecessor had accepted."""
+
+    accepted: int = 0
+    rejected: int = 0
+
+    def after(self, attempt: TaskAttempt) -> NewJudgeCheck:
+        """Adds an attempt for which the new judge has run."""
+        work = attempt.work
+        if work is None or work.awaits_judge or work.loss:
+            return self
+        if not work.replaced or work.replaced[-1].verdict != "solved":
+            return self
+        if attempt.verdict == "solved":
+            return replace(self, accepted=self.accepted + 1)
+        return replace(self, rejected=self.rejected + 1)
+
+    def cancellation(self) -> Cancellation | None:
+        """Returns why the batch stops once all kept attempts have been judged, if it does."""
+        if self.accepted or not self.rejected:
+            return None
+        attempts = format_count(self.rejected, "attempt")
+        reason = f"the new judge rejected all that had been accepted: {attempts}"
+        return Cancellation("finished", reason, "judge_failed")

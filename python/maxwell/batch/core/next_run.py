@@ -1,0 +1,198 @@
+"""Decides which tasks of a finished batch `resume` or `retry` continues."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.batch.core.agenda import Agenda
+from maxwell.batch.core.attempts import withdrawn
+from maxwell.batch.core.cursor import OMITTED, cancelled
+from maxwell.batch.core.judge_checks import NewJudgeCheck
+from maxwell.batch.core.old_attempts import completed
+from maxwell.batch.core.results import NOT_RUN, Command, stored
+from maxwell.batch.core.scores import changed
+from maxwell.batch.core.template import step_count
+from maxwell.batch.core.total import Spending, describe_shortfall
+from maxwell.errors import ConfigError, NodeError
+
+if TYPE_CHECKING:
+    from maxwell.batch.core.cursor import BatchCursor
+    from maxwell.batch.core.results import TaskResults
+    from maxwell.config import ProcessConfig
+    from maxwell.records.task_results import TaskAttempt, TaskResult
+
+
+class RunRequest(msgspec.Struct, frozen=True):
+    """A request to continue a batch.
+
+    Attributes:
+        command: `resume` continues what is unfinished. `retry` also gives the unsolved tasks of a
+            batch that does not escalate an extra try.
+        has_new_judge: whether a judge was given, even the same one. `resume` then judges the kept
+            attempts again, and so does `retry` if the batch stopped because its judge was suspect.
+        chosen: the only tasks that a retry runs, from the first step; empty for all.
+        tasks_max: the size of the pilot. By default, `retry` keeps it and `resume` ends it.
+    """
+
+    command: Command = "retry"
+    has_new_judge: bool = False
+    chosen: frozenset[int] = frozenset()
+    tasks_max: int | None = None
+
+
+def continued(config: ProcessConfig, result: TaskResult, command: Command) -> TaskResult:
+    """Marks a task as queued if a command continues it."""
+    if result.outcome == "succeeded":
+        return result
+    has_step = bool(result.history) and result.next_step < step_count(config)
+    if result.score == "unscored" or has_step:
+        return replace(result, outcome="queued", repeats=0)
+    if command == "retry" and not config.escalate:
+        return _restarted(result)
+    return result
+
+
+def _restarted(result: TaskResult) -> TaskResult:
+    """Queues a task for its first step, in place of any judge that it waits for."""
+    has_tried = result.score == "unsolved" or any(attempt.is_try for attempt in result.history)
+    return replace(
+        result,
+        outcome="queued",
+        repeats=0,
+        history=tuple(_abandoned(one) if one.awaits_judge else one for one in result.history),
+        restarted_at=result.next_attempt,
+        first_extra=result.first_extra or (result.next_attempt if has_tried else 0),
+    )
+
+
+def _abandoned(attempt: TaskAttempt) -> TaskAttempt:
+    assert attempt.work is not None, "BUG: there was nothing to judge"
+    work = replace(attempt.work, awaits_judge=False, is_abandoned=True)
+    return replace(attempt, work=work, is_discarded=attempt.is_try)
+
+
+class NextRun:
+    """The planned continuation of a batch, which changes nothing until `start`.
+
+    It leaves out the tasks that may still be running on a node that is down.
+
+    Args:
+        config: the batch's new settings, whose `count` includes any added rows.
+        ended: the cursor with which the batch finished.
+        results: its results.
+        request: what to continue.
+
+    Raises:
+        MaxwellError: MX1009 or MX2031 if the batch's results do not allow the request.
+    """
+
+    def __init__(
+        self, config: ProcessConfig, ended: BatchCursor, results: TaskResults, request: RunRequest
+    ) -> None:
+        self._config = config
+        self._results = results
+        self._request = request
+        self._cursor: Final = ended.for_next_run()
+        self._changed: dict[int, TaskResult] = {}
+        self._judges_again = request.has_new_judge and (
+            request.command == "resume" or (ended.is_judge_suspect and not request.chosen)
+        )
+        self._provisional = dict(results.all_provisional()) if ended.provisional else {}
+        self._plan_checks(ended)
+
+        # A retry by an earlier release began again at index 1, and may have stopped early.
+        known = dict(stored(results, config.count))
+        self._cursor.last_index = max((0, *known, *request.chosen))
+        self._plan_extent(ended)
+        for index in range(1, self._cursor.last_index + 1):
+            self._plan_task(index, known.get(index, NOT_RUN))
+        self._cursor.earlier_successes = self._cursor.succeeded
+        self._cursor.earlier_failures = self._cursor.failed
+
+    def _plan_checks(self, ended: BatchCursor) -> None:
+        cursor = self._cursor
+        if self._judges_again:
+            cursor.reset_judge_checks()
+            cursor.new_judge_check = NewJudgeCheck()
+        elif ended.is_judge_suspect:  # The user overrules it.
+            cursor.first_step_check = None
+
+    def _plan_extent(self, ended: BatchCursor) -> None:
+        cursor, request, count = self._cursor, self._request, self._config.count
+        tasks_max = request.tasks_max
+        if tasks_max is None and request.command == "retry" and ended.tasks_max is not None:
+            tasks_max = max(ended.tasks_max, cursor.last_index)
+        if tasks_max is not None and tasks_max < cursor.last_index:
+            raise ConfigError(
+                f"tasks_max: {cursor.last_index:,} tasks have already started",
+                code="MX1009",
+                hint="it counts from the start of the list, so pass at least that number",
+            )
+        cursor.limit_to_pilot(tasks_max, count)
+        if request.chosen:
+            cursor.index_max = cursor.last_index
+            cursor.omitted = count - cursor.last_index
+
+    def _plan_task(self, index: int, old: TaskResult) -> None:
+        cursor = self._cursor
+        if (provisional := self._provisional.get(index)) is None:
+            new = self._next_result(index, completed(old))
+            cursor.count(index, None, new)
+        elif self._judges_again or index in self._request.chosen:
+            raise NodeError(
+                f"the outcome of task {self._results.name(index)!r} is unknown: a node is down",
+                code="MX2031",
+                hint="start the nodes that `maxwell node ls` shows as down, or remove them with "
+                "`maxwell node rm`",
+            )
+        else:
+            new = old
+            cursor.count(index, provisional.counted, new)
+        if new != old or new.outcome == "queued":
+            self._changed[index] = new
+            cursor.change_steps(old, new)
+        assert cursor.scores is not None
+        cursor.scores = changed(cursor.scores, self._results, index, NOT_RUN, new)
+
+    def _next_result(self, index: int, result: TaskResult) -> TaskResult:
+        request = self._request
+        if index in request.chosen:
+            if result.solution is not None or result.outcome == "succeeded":
+                name = self._results.name(index)
+                hint = "to judge it again, use `maxwell resume --judge`"
+                raise ConfigError(f"task {name!r} has succeeded", code="MX1009", hint=hint)
+            return _restarted(result)
+        if request.chosen:
+            return cancelled(result, OMITTED) if result.outcome == "queued" else result
+        if self._judges_again:
+            result = replace(result, history=tuple(map(withdrawn, result.history)))
+            if result.judged_next is not None:
+                return replace(result, outcome="queued", repeats=0)
+        return continued(self._config, result, request.command)
+
+    @property
+    def has_work(self) -> bool:
+        """Whether it would start any job."""
+        return self._cursor.unstarted(self._config.count) > 0
+
+    def shortfall(self) -> str | None:
+        """Explains why the total has no room for any job, or returns None. Requires `has_work`."""
+        agenda = Agenda(self._cursor, self._results, self._changed.items())
+        spending = Spending(self._cursor.total_spent_microusd)
+        if agenda.has_room(self._config, spending):
+            return None
+        cost = agenda.describe_cost(self._config, spending)
+        return describe_shortfall(repr(self._config.name), self._config, spending, cost)
+
+    def start(self) -> BatchCursor:
+        """Queues the tasks, and returns the cursor from which the batch continues."""
+        for index, result in self._changed.items():
+            self._results.set(index, result)
+        command = None if self._request.chosen else self._request.command
+        for index in self._provisional:
+            if (provisional := self._results.provisional(index)) is not None:
+                self._results.set_provisional(index, replace(provisional, continued_by=command))
+        return self._cursor

@@ -1,0 +1,56 @@
+"""The records that keep a command's work apart from its judge's verdict."""
+
+from __future__ import annotations
+
+from typing import Final, Literal, TypeAlias
+
+import msgspec
+
+from maxwell.records.exit_status import ExitStatus
+from maxwell.records.model_bill import ModelBill
+
+Verdict: TypeAlias = Literal["solved", "unsolved", "interrupted"]
+NOT_SCORED: Final = 75
+"""The exit code, `EX_TEMPFAIL`, with which a batch's command or judge reports an error."""
+CLEAN_EXIT: Final = ExitStatus("finished", "exited", "exited", 0)
+
+
+class Judging(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """How a job's command ended, and what its judge made of that."""
+
+    command: ExitStatus
+    command_models: tuple[ModelBill, ...] = ()
+    """The job's model calls without those of the judge."""
+    answer_digest: str = ""
+    """Identifies the command's standard output."""
+    has_verdict: bool = False
+    exit_code: int | None = None
+    """That of the judge."""
+    output: str = ""
+    """The end of the output of a judge that did not accept the work."""
+    output_digest: str = ""
+    """Identifies all of that output, without the path of the job's directory."""
+
+
+class Judgement(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A verdict, and unless it is `solved`, its cause."""
+
+    verdict: Verdict
+    cause: str = ""
+    reason: str = ""
+    exit_code: int | None = None
+
+
+class AttemptWork(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The state of an attempt whose command has finished, so that a judge alone can score it."""
+
+    command: ExitStatus = CLEAN_EXIT
+    awaits_judge: bool = False
+    hindrance: Judgement | None = None
+    """Replaces a rejection, if the provider or a shared limit denied the command a full chance."""
+    replaced: tuple[Judgement, ...] = ()
+    """The verdicts of earlier judges, oldest first."""
+    loss: str = ""
+    """Why it could not be judged again, such as that its output is gone."""
+    is_abandoned: bool = False
+    """Whether the task went on without a verdict on it, so that no later judge sees it either."""
