@@ -1,0 +1,222 @@
+"""`resume`, new judges, errors that are not scored, extra tries, pauses and pilots."""
+
+import pytest
+from msgspec.structs import replace
+
+from batch.driver import (
+    CENT,
+    LOST,
+    SOLVED,
+    WRONG,
+    billed,
+    history,
+    new_batch,
+    outcomes,
+    planned,
+    resumed,
+    retried,
+    run,
+    spending,
+)
+from maxwell.batch.core.scores import recounted
+from maxwell.errors import ConfigError
+from maxwell.records.judging import CLEAN_EXIT, Judging
+from maxwell.records.task_results import TaskAttempt, TaskResult
+
+DECLINED = replace(SOLVED, exit_code=75)
+STEPS = "m=a,b,c"
+
+
+def judged(code, output="", answer=""):
+    """Returns the status of a job whose command succeeded, and whose judge exited with `code`."""
+    has_verdict = code not in (75, 127)
+    judging = Judging(
+        command=CLEAN_EXIT,
+        has_verdict=has_verdict,
+        exit_code=code,
+        output=output,
+        output_digest=output,
+        answer_digest=answer,
+    )
+    exited = replace(SOLVED, exit_code=code, judging=judging)
+    if not has_verdict:
+        return replace(exited, outcome="trapped", cause="judge_failed")
+    return replace(exited, cause="wrong_answer") if code else exited
+
+
+ACCEPTED, REJECTED = judged(0), judged(1)
+
+
+def pass_delay(batch):
+    batch.advance(0)
+    assert not batch.has_next
+    batch.advance(3_600)
+
+
+def scores(batch):
+    assert batch.cursor.scores == recounted(batch.results, batch.cursor, batch.config.count)
+    return batch.cursor.scores
+
+
+def test_resume_gives_no_second_try_and_retry_counts_it_apart():
+    batch = new_batch(3)
+    run(batch, WRONG, LOST, SOLVED)
+    assert (scores(batch).unsolved.names, scores(batch).unscored.names) == ({1: "t1"}, {2: "t2"})
+    batch = resumed(batch)
+    assert run(batch, SOLVED) == [2]
+    assert not planned(batch, "resume").has_work
+    assert scores(batch).extra_tries == 0
+    batch = retried(batch)
+    assert run(batch, SOLVED) == [1]
+    assert (batch.cursor.succeeded, scores(batch).solved_by_extra_tries) == (3, 1)
+
+
+@pytest.mark.parametrize("command", ["resume", "retry"])
+def test_attempt_without_a_verdict_needs_only_its_judge(command):
+    batch = new_batch(1, judge="j")
+    run(batch, billed(judged(127)))
+    batch = retried(batch, command=command)
+    assert batch.result(1).judged_next.number == 1
+    run(batch, billed(REJECTED))
+    assert not batch.has_work
+    assert history(batch, 1) == [(0, "unsolved")]
+    assert (batch.result(1).attempts, batch.result(1).cost_microusd) == (1, 2 * CENT)
+
+
+def test_late_rejection_after_an_outage_is_no_wrong_answer():
+    batch = new_batch(1, judge="j", escalate=STEPS)
+    exited = billed(judged(127), failed=1, last_error="503 overloaded")
+    run(batch, replace(exited, judging=replace(exited.judging, command_models=exited.models)))
+    batch = resumed(batch)
+    run(batch, REJECTED, ACCEPTED)
+    assert history(batch, 1) == [(0, "interrupted"), (0, "solved")]
+    assert scores(batch).extra_tries == 0
+
+
+def test_new_judge_sees_every_attempt_and_the_first_accepted_counts():
+    batch = new_batch(1, judge="j", escalate=STEPS)
+    run(batch, REJECTED, REJECTED, ACCEPTED)
+    batch = resumed(batch, has_new_judge=True)
+    run(batch, REJECTED, ACCEPTED, ACCEPTED)
+    assert outcomes(batch) == ["succeeded"]
+    assert [step.result.solved for step in batch.cursor.steps] == [0, 1, 0]
+    assert [point.solved for point in batch.cursor.curve] == [0, 1, 1]
+    replaced = [one.work.replaced[0].verdict for one in batch.result(1).history]
+    assert replaced == ["unsolved", "unsolved", "solved"]
+
+
+def test_new_judge_that_rejects_all_solutions_starts_no_agent_until_another_resume():
+    batch = new_batch(2, judge="j", escalate=STEPS, parallel=2)
+    run(batch, ACCEPTED, ACCEPTED)
+    batch = resumed(batch, has_new_judge=True)
+    slow = batch.start_attempt(spending(batch))
+    run(batch, REJECTED)
+    assert not batch.has_next
+    batch.end_attempt(slow, REJECTED)
+    assert outcomes(batch) == ["cancelled", "cancelled"]
+    batch = resumed(batch)
+    run(batch, ACCEPTED, ACCEPTED)
+    assert history(batch, 1) == [(0, "unsolved"), (1, "solved")]
+
+
+def test_attempt_whose_work_is_gone_keeps_its_verdict_and_is_named():
+    batch = new_batch(1, judge="j")
+    run(batch, ACCEPTED)
+    batch = resumed(batch, has_new_judge=True)
+    batch.give_up_judging(batch.start_attempt(spending(batch)), "its output is gone")
+    assert outcomes(batch) == ["succeeded"]
+    assert scores(batch).not_judged_again.names == {1: "t1"}
+
+
+@pytest.mark.parametrize("escalate", ["", STEPS])
+def test_command_and_judge_are_each_repeated_twice_after_75(escalate):
+    batch = new_batch(1, judge="j", escalate=escalate)
+    numbers = set()
+    for exited in (DECLINED, DECLINED, judged(75), judged(75)):
+        run(batch, exited)
+        pass_delay(batch)
+        numbers.add(batch.job_number(1))
+    run(batch, judged(75))
+    assert (len(numbers), scores(batch).unscored.count) == (4, 1)
+    batch = resumed(batch)
+    run(batch, ACCEPTED)
+    assert history(batch, 1) == [(0, "interrupted"), (0, "interrupted"), (0, "solved")]
+    assert scores(batch).extra_tries == 0
+
+
+def test_75_after_an_answer_makes_the_repeat_an_extra_try():
+    batch = new_batch(1, escalate=STEPS)
+    run(batch, billed(DECLINED))
+    pass_delay(batch)
+    run(batch, SOLVED)
+    assert scores(batch).solved_by_extra_tries == 1
+
+
+def test_75_is_an_ordinary_failure_without_a_judge_or_steps():
+    batch = new_batch(1)
+    run(batch, DECLINED)
+    assert scores(batch).unsolved.count == 1
+
+
+@pytest.mark.parametrize(
+    ("code", "outputs", "answers", "stops"),
+    [
+        (2, "eee", "xxy", True),
+        (1, "eee", "xyz", False),
+        (2, "eef", "xyz", False),
+        (2, "eee", "xxx", False),
+        (2, ["", "", ""], "xyz", False),
+        (2, "ee", "xy", False),
+    ],
+)
+def test_identical_errors_stop_a_batch_before_its_second_step(code, outputs, answers, stops):
+    batch = new_batch(len(outputs), judge="j", escalate=STEPS)
+    run(batch, *(judged(code, *pair) for pair in zip(outputs, answers, strict=True)))
+    assert batch.has_work != stops
+    batch = resumed(batch) if stops else batch
+    run(batch, judged(code, "e"))
+    assert history(batch, 1) == [(0, "unsolved"), (1, "unsolved")]
+
+
+def test_second_step_waits_for_the_first_while_the_judge_is_suspect():
+    batch = new_batch(3, judge="j", escalate=STEPS, parallel=3)
+    first, second, _ = (batch.start_attempt(spending(batch)) for _ in range(3))
+    batch.end_attempt(first, judged(2, "error"))
+    assert not batch.has_next
+    batch.end_attempt(second, REJECTED)
+    assert batch.has_next
+
+
+def test_retry_of_chosen_tasks_begins_at_the_first_step_and_leaves_the_others():
+    batch = new_batch(4, escalate="m=a,b")
+    run(batch, WRONG, WRONG, SOLVED)
+    batch.pause("owner")
+    with pytest.raises(ConfigError, match="'t3' has succeeded"):
+        planned(batch, chosen={3})
+    batch = retried(batch, chosen={2})
+    assert run(batch, WRONG, SOLVED) == [2, 2]
+    assert outcomes(batch) == ["cancelled", "succeeded", "succeeded", "cancelled"]
+    assert (scores(batch).extra_tries, scores(batch).solved_by_extra_tries) == (2, 1)
+    assert run(resumed(batch), SOLVED, SOLVED) == [4, 1]
+
+
+def test_retry_stays_within_a_pilot_and_resume_runs_the_rest():
+    batch = new_batch(4)
+    batch.cursor.limit_to_pilot(2, 4)
+    run(batch, SOLVED, WRONG)
+    batch = retried(batch)
+    assert run(batch, WRONG) == [2]
+    batch = resumed(batch, tasks_max=3)
+    assert run(batch, SOLVED) == [3]
+    assert run(resumed(batch), SOLVED) == [4]
+
+
+def test_attempt_that_an_earlier_release_left_without_a_verdict_is_only_judged():
+    batch = new_batch(1, judge="j")
+    run(batch, LOST)
+    reason = "its judge gave no verdict: a program was not found (exit code 127)"
+    old = TaskAttempt(number=1, verdict="interrupted", reason=reason)
+    batch.results.set(1, TaskResult(outcome="failed", cause="judge_failed", history=(old,)))
+    batch = resumed(batch)
+    run(batch, ACCEPTED)
+    assert history(batch, 1) == [(0, "solved")]
