@@ -155,16 +155,17 @@ async def test_running_and_waiting_jobs_continue_from_old_rows(world, schema):
 
 
 @simulated
-async def test_node_of_0_4_0_gets_no_work_with_a_newer_option(world, monkeypatch):
+async def test_node_gets_no_work_with_a_newer_option(world, monkeypatch):
     """Node a has a later release, in which `deadline` is new."""
     (b,) = await funded_cluster(world, "b")
+    later = row_versions.SCHEMA_VERSION + 1
     options = [
-        dataclasses.replace(option, schema=8) if option.key == "deadline" else option
+        dataclasses.replace(option, schema=later) if option.key == "deadline" else option
         for option in JOB_OPTIONS
     ]
     monkeypatch.setattr(row_versions, "JOB_OPTIONS", options)
     for module in (leases, membership, row_versions):
-        monkeypatch.setattr(module, "SCHEMA_VERSION", 8)
+        monkeypatch.setattr(module, "SCHEMA_VERSION", later)
     (a,) = await funded_cluster(world, "a")
     await drain(a)
     newer = await world.submit(a, "newer", SHORT, deadline="1h")

@@ -17,7 +17,13 @@ from msgspec.structs import replace
 
 from maxwell.api.abridged_text import BRIEF_BYTES_MAX
 from maxwell.cluster.core.job_status import abridge_ending
-from maxwell.cluster.core.state_schema import ROW_BYTES_MAX, SCHEMA_VERSION, JobRow, NodeRow
+from maxwell.cluster.core.state_schema import (
+    JUDGING_SCHEMA,
+    ROW_BYTES_MAX,
+    SCHEMA_VERSION,
+    JobRow,
+    NodeRow,
+)
 from maxwell.config.job_options import JOB_OPTIONS, SCHEMA_MIN
 
 _OVERHEAD_BYTES: Final = 1_024
@@ -44,6 +50,8 @@ def required_schema(row: JobRow) -> int:
     submission: dict[str, Any] = msgspec.json.decode(row.work or "{}")
     process: dict[str, Any] = submission.get("process") or {}
     versions = [option.schema for option in JOB_OPTIONS if option.key in process]
+    if row.judged is not None:  # An earlier release would run the command.
+        versions.append(JUDGING_SCHEMA)
     return max(versions, default=SCHEMA_MIN)
 
 

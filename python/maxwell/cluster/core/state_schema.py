@@ -10,11 +10,16 @@ from typing import Final, Literal, TypeAlias
 import msgspec
 
 from maxwell.config.job_options import JOB_OPTIONS, SCHEMA_MIN
+from maxwell.records.exit_status import ExitStatus
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.model_bill import ModelBill
 
+JUDGING_SCHEMA: Final = 8
+"""The first schema whose nodes keep an attempt's work apart from its verdict."""
 # No row holds an option that always pins its job.
-SCHEMA_VERSION: Final = max(option.schema for option in JOB_OPTIONS if option.pins != "always")
+SCHEMA_VERSION: Final = max(
+    JUDGING_SCHEMA, *(option.schema for option in JOB_OPTIONS if option.pins != "always")
+)
 """The newest row schema that this release supports; see `row_versions`."""
 ROW_BYTES_MAX: Final = 512 << 10
 """Size limit of a row, including a job's arguments and environment. NATS allows 1 MiB."""
@@ -204,6 +209,15 @@ class VmJob(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fa
     """With `bid_ppm`, the latest `maxwell bid`. At most one of them is set."""
 
 
+class JudgedWork(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+    """The finished attempt of a task whose judge a job runs, instead of its command."""
+
+    result_id: str
+    command: ExitStatus
+    other_results: tuple[str, ...] = ()
+    """Those of the task's other attempts, whose files the judge must not see."""
+
+
 class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     """The specification and scheduling state of a cluster job."""
 
@@ -318,6 +332,7 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """The fence and last `usage.models` of attempts on failed nodes."""
     overbilled: tuple[ModelBill, ...] = ()
     """By how much those proved too high when their nodes returned."""
+    judged: JudgedWork | None = None
 
     @property
     def is_placeholder(self) -> bool:
