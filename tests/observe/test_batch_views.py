@@ -7,7 +7,8 @@ from maxwell.api.models import BatchProgress
 from maxwell.batch.core.verdicts import BLOCKERS
 from maxwell.cli.commands.usage_report import _all_tasks
 from maxwell.errors import NodeError
-from maxwell.observe.batch_explanation import cut_warning, detail_lines, progress_line, retry_hint
+from maxwell.observe.batch_advice import cut_warning, ending_hint
+from maxwell.observe.batch_explanation import detail_lines, progress_line
 from maxwell.observe.batch_format import batch_lines
 from maxwell.observe.process_list_format import explain_batch
 from maxwell.observe.task_table import TaskTable
@@ -19,6 +20,7 @@ TASK = Task(index=1, name="eval-1", result=TaskResult(outcome="queued"))
 
 
 def batch(spent_microusd=0, **progress):
+    """Returns a status without scores, like those of releases up to 0.4.0."""
     counts = dict.fromkeys(("queued", "active", "succeeded", "failed", "cancelled"), 0)
     models = (ModelBill(provider="openai", model="m", cost_microusd=spent_microusd),)
     progress = BatchProgress(count=100, parallel=2, **counts | progress)
@@ -43,10 +45,10 @@ def test_hint_names_the_total_when_nothing_was_cancelled():
     status = batch(
         990_000, succeeded=99, failed=1, failures=failures, total_spend_max_microusd=10**6
     )
-    assert not retry_hint(status)
-    assert retry_hint(replace(status, outcome="finished")) == (
+    assert not ending_hint(status)
+    assert ending_hint(replace(status, outcome="finished")) == (
         "1 task did not succeed (the batch's --total-spend-max does not cover a call); "
-        "to continue, run `maxwell retry eval --total-spend-max 1.02USD`"
+        "to continue, run `maxwell resume eval --total-spend-max 1.02USD`"
     )
 
 
@@ -57,19 +59,20 @@ def test_hint_names_the_total_when_nothing_was_cancelled():
         ({"results_missing": 5}, "start any node that is down"),
     ],
 )
-def test_hint_names_the_remedy_that_comes_before_a_retry(failures, advice):
+def test_hint_names_the_remedy_that_comes_first(failures, advice):
     status = batch(10**5, failed=5, failures=failures, total_spend_max_microusd=10**7)
-    hint = retry_hint(replace(status, outcome="finished"))
+    hint = ending_hint(replace(status, outcome="finished"))
     assert advice in hint
-    assert hint.endswith("run `maxwell retry eval`")
+    assert hint.endswith("run `maxwell resume eval`")
 
 
 @pytest.mark.parametrize(("others", "job"), [({}, "eval-7"), ({"timeout": 1}, "JOB")])
 def test_hint_explains_a_loop_before_a_retry(others, job):
-    status = batch(failed=2, failures={"loop": 1} | others, failed_indexes=(7, 9))
-    assert retry_hint(replace(status, outcome="finished")).endswith(
-        f"see `maxwell why {job}` first; to continue, run `maxwell retry eval`"
-    )
+    failures = {"loop": 2 - len(others)} | others
+    status = batch(succeeded=98, failed=2, failures=failures, failed_indexes=(7, 9))
+    hint = ending_hint(replace(status, outcome="finished"))
+    assert f"see `maxwell why {job}` first; for extra tries " in hint
+    assert hint.endswith("run `maxwell retry eval`")
 
 
 def test_looping_task_is_stopped_in_every_view():
@@ -91,7 +94,7 @@ def test_batch_with_a_cut_reply_gives_its_advice_once(blocker, advice):
     status = batch(10**5, failed=1, failures={BLOCKERS[blocker][1]: 1}, total_spend_max_microusd=1)
     models = (replace(status.models[0], truncated=1),)
     text = explain_batch(replace(status, outcome="finished", models=models))
-    assert text.count("maxwell retry") == text.count(advice) == 1
+    assert text.count("maxwell resume") == text.count(advice) == 1
 
 
 def test_details_rank_failures_and_give_bits_per_joule():

@@ -6,7 +6,7 @@ import shutil
 import pytest
 
 from maxwell.client import requests
-from maxwell.observe.batch_explanation import retry_hint
+from maxwell.observe.batch_advice import ending_hint
 from maxwell.records.call_approvals import SILENCE_S
 from maxwell.records.model_bill import total
 from simulation.charges import LEASE_FACTOR
@@ -102,7 +102,7 @@ async def test_retry_leaves_out_a_task_on_a_silent_node(world, is_removed_meanwh
         await world.send(batch)
         await world.until(lambda: "j-2" in running(world))
     b.destroy()
-    assert "`maxwell node rm b`" in retry_hint(await world.wait(batch))
+    assert "`maxwell node rm b`" in ending_hint(await world.wait(batch))
     batch.scripts = {}
     retrying = asyncio.create_task(retry(batch, a))
     await world.until(lambda: "j-1" in running(world))
@@ -144,8 +144,8 @@ async def test_no_retry_is_advised_for_a_batch_that_was_pinned_to_a_lost_node(wo
     await asyncio.sleep(3)
     a.crash()
     await await_holder(b)
-    hint = retry_hint(await world.status(batch, b))
-    assert "maxwell retry" not in hint
+    hint = ending_hint(await world.status(batch, b))
+    assert "maxwell resume" not in hint
     assert "--carry" in hint
 
 

@@ -217,6 +217,11 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
     """The part of `cancelled` that `tasks_max` or a retry of chosen tasks left out."""
     judge_error: str = ""
     """The text with which the judge keeps failing, while no task is solved."""
+    has_judge: bool = False
+    is_judge_suspect: bool = False
+    """Whether it stopped because its judge's verdicts look wrong. `resume` overrules that."""
+    attempt_cost_microusd: int = 0
+    """The mean confirmed cost of a paid attempt, on the step where that is highest."""
 
     @property
     def retryable(self) -> int:

@@ -21,7 +21,7 @@ from maxwell.cli.ui.vm_progress import show_vm_preparation
 from maxwell.client.requests import returncode
 from maxwell.config.job_rules import requests_vm
 from maxwell.errors import MaxwellError, NodeError
-from maxwell.observe.batch_explanation import cut_warning
+from maxwell.observe.batch_advice import cut_warning
 from maxwell.util import fdio
 from maxwell.util.signal_wakeup import wake_on_signals
 

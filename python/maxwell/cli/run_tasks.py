@@ -103,7 +103,7 @@ def _claim(run_dir: RunDirectory, settings: Settings) -> None:
         raise ConfigError(
             f"{run_dir.path} already holds a batch",
             code="MX1020",
-            hint=f"continue it with `maxwell retry {words}`, or choose another `--out`",
+            hint=f"continue it with `maxwell resume {words}`, or choose another `--out`",
         )
     if notice := claim_run_directory(run_dir, settings):
         print_note(notice)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from itertools import groupby
+from textwrap import wrap
 from typing import TYPE_CHECKING
 
+from maxwell.observe.batch_scores import loss_text, progress_of, score_text, shown_scores
 from maxwell.observe.column_fitting import Column, plain_lines, short_name
 from maxwell.observe.number_format import joules, seconds
 from maxwell.observe.status_text import model_error_suffix
@@ -16,33 +18,57 @@ if TYPE_CHECKING:
     from maxwell.api.models import BatchProgress, Process
     from maxwell.records.run_metrics import ProcessRecord
 
-_COUNTERS = {"queued": 0, "active": 0, "succeeded": 0, "failed": 0, "stopped": 0, "cancelled": 2}
+_COUNTERS = {
+    "queued": 0, "active": 0, "succeeded": 0, "failed": 0, "stopped": 0, "cancelled": 2,
+    "omitted": 2,
+}  # fmt: skip
 """The task states to show, with their column ranks."""
+_RARE_STATES = ("stopped", "omitted")
 
 
 def task_counts(progress: BatchProgress) -> dict[str, int]:
     """Counts tasks by the state that text shows, in which a looping task is not `failed`."""
     stopped = progress.failures.get("loop", 0)
-    split = {"failed": progress.failed - stopped, "stopped": stopped}
+    split = {
+        "failed": progress.failed - stopped,
+        "stopped": stopped,
+        "cancelled": progress.cancelled - progress.omitted,
+    }
     return {key: split[key] if key in split else getattr(progress, key) for key in _COUNTERS}
 
 
 def batch_lines(batches: Sequence[Process], width: int | None) -> list[str]:
-    """Returns a header and one line per batch."""
+    """Returns a header and one line per batch, and then the scores that say more."""
     counts = [task_counts(b.batch) for b in batches if b.batch]
     columns = [
         Column(title="batch", cells=[short_name(b.name) for b in batches], rank=0, justify="left"),
         *(
             Column(title=key, cells=[f"{row[key]:,}" for row in counts], rank=rank)
             for key, rank in _COUNTERS.items()
-            if key != "stopped" or any(row[key] for row in counts)
+            if key not in _RARE_STATES or any(row[key] for row in counts)
         ),
         Column(title="age", cells=[seconds(b.age_ms / 1_000) for b in batches], rank=3),
         Column(title="energy", cells=[joules(b.energy_uj) for b in batches], rank=1),
         *cost_columns(batches),
         *wait_columns(batches),
     ]
-    return plain_lines(columns, width)
+    lines = plain_lines(columns, width)
+    for batch in batches:
+        if score := _score(progress_of(batch)):
+            line = f"{short_name(batch.name)}: {score}"
+            lines += wrap(line, width, subsequent_indent="  ") if width else [line]
+    return lines
+
+
+def _score(progress: BatchProgress) -> str:
+    """Returns the score, unless the number of successes says it all."""
+    if (scores := shown_scores(progress)) is None:
+        return ""
+    loss = loss_text(progress)
+    if loss:
+        return f"{score_text(progress)}; {loss}"
+    is_mixed = progress.failed or progress.cancelled or scores.extra_tries
+    return score_text(progress) if is_mixed else ""
 
 
 def cost_columns(processes: Sequence[Process | ProcessRecord]) -> list[Column]:
@@ -67,18 +93,19 @@ def wait_columns(processes: Sequence[Process]) -> list[Column]:
 
 def batch_summary(status: Process) -> str:
     """Describes a batch's progress or result in one line."""
-    progress = status.batch
-    assert progress, "BUG: not a batch"
+    progress = progress_of(status)
     tasks = task_counts(progress)
     counts = ", ".join(f"{n:,} {key}" for key, n in tasks.items() if n)
     state = status.outcome or status.state
     text = f"{status.name} {state} after {seconds(status.age_ms / 1_000)}: {counts}"
-    if progress.failed:
+    if progress.failed and not (progress.columns and progress.scores):
         more = ",…" if progress.failed > len(progress.failed_indexes) else ""
         states = " or ".join(key for key in ("failed", "stopped") if tasks[key])
         text += f"; {states} indexes: {_ranges(progress.failed_indexes)}{more}"
     if status.reason:
         text += f" ({status.reason})"
+    if score := _score(progress):
+        text += f"; score: {score}"
     return text + model_error_suffix(status)
 
 

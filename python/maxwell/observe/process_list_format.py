@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.schema import RESERVE_PPM_DEFAULT
-from maxwell.observe.batch_explanation import cut_warning, detail_lines, retry_hint
+from maxwell.observe.batch_advice import cut_warning, ending_hint
+from maxwell.observe.batch_explanation import detail_lines
 from maxwell.observe.batch_format import batch_lines, batch_summary, cost_columns, wait_columns
 from maxwell.observe.column_fitting import GAP, Column, plain_lines, short_name
 from maxwell.observe.model_call_format import (
@@ -142,7 +143,7 @@ def explain_batch(batch: Process) -> str:
     bill = "; ".join([bill_text(batch, has_cost=not has_total), *delay_parts(total(batch.models))])
     lines = [exit_status_text(batch), bill, *wait_lines(batch.call_wait)]
     if batch.batch:  # A node also keeps the adopted results of single jobs among its batches.
-        lines += [*detail_lines(batch), retry_hint(batch), cut_warning(batch)]
+        lines += [*detail_lines(batch), ending_hint(batch), cut_warning(batch)]
     return "".join(f"{line}\n" for line in lines if line)
 
 

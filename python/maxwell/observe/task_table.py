@@ -14,9 +14,9 @@ from maxwell.observe.process_csv import csv_lines
 from maxwell.units import format_cost
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Collection, Iterable, Iterator, Sequence
 
-    from maxwell.records.task_results import Task
+    from maxwell.records.task_results import Task, TaskResult
 
 RESULT_COLUMNS: Final = (
     "outcome", "cause", "reason", "exit_code", "attempts", "calls", "input_tokens", "cached_tokens",
@@ -24,6 +24,7 @@ RESULT_COLUMNS: Final = (
 )  # fmt: skip
 """The exported fields of `TaskResult`."""
 _STEP_COLUMNS: Final = ("attempts", "solved", "cost_microusd", "energy_uj")
+_SCORE_COLUMNS: Final = ("score", "extra_tries", "solved_without_extra_tries")
 _result_cells: Final = attrgetter(*RESULT_COLUMNS)
 _USAGE_TITLES: Final = (
     "exit", "attempts", "calls", "in", "out", "cost", "unconfirmed", "energy", "verified",
@@ -35,10 +36,22 @@ def _nodes(task: Task) -> list[str]:
     return [attempt.node for attempt in task.result.history if attempt.node]
 
 
+def _unused(title: str, prefix: str, taken: Collection[str]) -> str:
+    while title in taken:
+        title = prefix + title
+    return title
+
+
+def _score_cells(result: TaskResult) -> tuple[str, int, int]:
+    is_solved_at_once = result.score == "solved" and not result.is_solved_by_extra_try
+    return result.score, len(result.extra_tries), int(is_solved_at_once)
+
+
 class TaskTable:
     """Exports tasks whose list has `columns`, with their usage on each of `steps` steps.
 
-    An input column with the name of one of the table's own gets the prefix `task_`.
+    An input column with the name of one of the table's own gets the prefix `task_`. The score's
+    columns came later, so they yield instead, with the prefix `maxwell_`.
     """
 
     def __init__(self, columns: Iterable[str], steps: int = 0) -> None:
@@ -50,12 +63,18 @@ class TaskTable:
         taken = own | set(self._columns)
         self._titles: list[str] = []
         for column in self._columns:
-            title = column
-            while column in own and title in taken:
-                title = f"task_{title}"
+            title = _unused(column, "task_", taken) if column in own else column
             taken.add(title)
             self._titles.append(title)
-        self.header: Final = ("index", "name", *self._titles, *RESULT_COLUMNS, *last)
+        self._score_titles = [_unused(column, "maxwell_", taken) for column in _SCORE_COLUMNS]
+        self.header: Final = (
+            "index",
+            "name",
+            *self._titles,
+            *RESULT_COLUMNS,
+            *last,
+            *self._score_titles,
+        )
 
     def csv_header(self) -> bytes:
         """Starts with a byte order mark, which makes spreadsheets read the file as UTF-8."""
@@ -71,6 +90,7 @@ class TaskTable:
         """Yields a header and a line per task. Columns fit the first rows, and widen later."""
         titles = ("index", "name", *map(label, self._titles), "outcome", *_USAGE_TITLES, "cause")
         numbers = range(len(titles) - len(_USAGE_TITLES) - 1, len(titles) - 1)
+        titles = (*titles, *self._score_titles)
         rows = map(self._cells, tasks)
         first = [titles, *islice(rows, _MEASURED_ROWS)]
         widths = [max(map(len, column)) for column in zip(*first, strict=True)]
@@ -86,11 +106,12 @@ class TaskTable:
 
     def _row(self, task: Task) -> Sequence[object]:
         row = [task.index, task.name, *self._values(task), *_result_cells(task.result)]
+        solution = task.result.solution
         for step in self._steps:
             own = [attempt for attempt in task.result.history if attempt.step == step]
-            row += (len(own), sum(attempt.verdict == "solved" for attempt in own))
+            row += (len(own), int(solution is not None and solution.step == step))
             row += (sum(one.cost_microusd for one in own), sum(one.energy_uj for one in own))
-        return (*row, " ".join(_nodes(task)))
+        return (*row, " ".join(_nodes(task)), *_score_cells(task.result))
 
     def _cells(self, task: Task) -> Sequence[str]:
         result = task.result
@@ -99,6 +120,10 @@ class TaskTable:
         cause = ": ".join(filter(None, (result.cause, result.reason)))
         if nodes := _nodes(task):
             cause = f"{cause} (ran on {', '.join(nodes)})".lstrip()
+        for attempt in result.history:
+            if attempt.work is not None and attempt.work.loss:
+                loss = f"attempt {attempt.number} was not judged again: {attempt.work.loss}"
+                cause = f"{cause} ({loss})".lstrip()
         return (
             str(task.index),
             task.name,
@@ -110,4 +135,5 @@ class TaskTable:
             joules(result.energy_uj) if result.energy_uj else "–",
             bits(result.bits_q32) if result.bits_q32 else "–",
             cause if cause.isprintable() else repr(cause)[1:-1],
+            *map(str, _score_cells(result)),
         )

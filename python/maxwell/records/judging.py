@@ -10,6 +10,16 @@ from maxwell.records.exit_status import ExitStatus
 from maxwell.records.model_bill import ModelBill
 
 Verdict: TypeAlias = Literal["solved", "unsolved", "interrupted"]
+Obstacle: TypeAlias = Literal[
+    "", "total", "daily", "grant", "credit", "key", "spend_max", "conversation", "other_limit",
+    "conflict", "judge_declined",
+]  # fmt: skip
+"""Refines the `Cause` of a failure, where that does not tell its remedy.
+
+The first five are a `Blocker`. The next three cut or refused a call: the job's own dollar limit,
+that of a conversation, or an unknown one. `conflict` is `Process.has_conflicts`, and
+`judge_declined` is a judge's `NOT_SCORED`.
+"""
 NOT_SCORED: Final = 75
 """The exit code, `EX_TEMPFAIL`, with which a batch's command or judge reports an error."""
 CLEAN_EXIT: Final = ExitStatus("finished", "exited", "exited", 0)
@@ -39,6 +49,7 @@ class Judgement(msgspec.Struct, frozen=True, omit_defaults=True):
     cause: str = ""
     reason: str = ""
     exit_code: int | None = None
+    obstacle: str = ""
 
 
 class AttemptWork(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -68,6 +68,8 @@ class TaskAttempt(msgspec.Struct, frozen=True, kw_only=True):
     cause: str = ""
     """The `Cause` for `reason`. Releases up to 0.4.0 did not record it."""
     exit_code: int | None = None
+    obstacle: str = ""
+    """The `Obstacle` that refines `cause`, if any."""
     work: AttemptWork | None = None
     """None if its command left nothing to judge."""
     is_discarded: bool = False
@@ -181,6 +183,8 @@ class TaskGroup(msgspec.Struct, frozen=True, omit_defaults=True):
     count: int = 0
     names: dict[int, str] = {}
     """Up to 10 of them by index, each with its `id`, or else the name of its job."""
+    causes: dict[str, int] = {}
+    """Their number for each `Obstacle` or else `Cause`; in `not_judged_again`, for each `loss`."""
 
 
 class Scores(msgspec.Struct, frozen=True, kw_only=True):

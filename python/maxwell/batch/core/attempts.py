@@ -112,7 +112,9 @@ def withdrawn(attempt: TaskAttempt) -> TaskAttempt:
     work = attempt.work
     if work is None or work.awaits_judge or work.is_abandoned:
         return attempt
-    old = Judgement(attempt.verdict, attempt.cause, attempt.reason, attempt.exit_code)
+    old = Judgement(
+        attempt.verdict, attempt.cause, attempt.reason, attempt.exit_code, attempt.obstacle
+    )
     work = replace(work, awaits_judge=True, replaced=(*work.replaced, old), loss="")
     return replace(_with_judgement(attempt, _WITHDRAWN), work=work)
 
@@ -154,6 +156,7 @@ def _with_judgement(attempt: TaskAttempt, judgement: Judgement) -> TaskAttempt:
         cause=judgement.cause,
         reason=judgement.reason,
         exit_code=judgement.exit_code,
+        obstacle=judgement.obstacle,
     )
 
 

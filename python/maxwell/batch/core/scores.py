@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from maxwell.batch.core.results import NOT_RUN, stored
+from maxwell.records.old_scores import obstacle_of_old_reason
 from maxwell.records.task_results import Scores, TaskGroup
 
 if TYPE_CHECKING:
@@ -17,6 +19,7 @@ if TYPE_CHECKING:
 NAMES_MAX: Final = 10
 """The cursor is rewritten after every job."""
 _NAME_LENGTH_MAX: Final = 64
+_CAUSES_MAX: Final = 20
 
 
 def recounted(results: TaskResults, cursor: BatchCursor, count: int) -> Scores:
@@ -32,34 +35,50 @@ def changed(
 ) -> Scores:
     """Returns the scores after one task's result has changed."""
 
-    def regrouped(group: TaskGroup, is_member: Callable[[TaskResult], bool]) -> TaskGroup:
-        if is_member(old) == is_member(new):
+    def regrouped(group: TaskGroup, cause_of: Callable[[TaskResult], str | None]) -> TaskGroup:
+        """`cause_of` returns None for a task that is not in the group."""
+        old_cause, new_cause = cause_of(old), cause_of(new)
+        if old_cause == new_cause:
             return group
+        count = group.count
         names = dict(group.names)
-        if is_member(old):
+        causes = Counter(group.causes)
+        if old_cause is not None:
+            count -= 1
             names.pop(index, None)
-            return TaskGroup(group.count - 1, names)
-        if len(names) < NAMES_MAX:
-            names[index] = results.name(index)[:_NAME_LENGTH_MAX]
-        return TaskGroup(group.count + 1, names)
+            causes -= Counter([old_cause])
+        if new_cause is not None:
+            count += 1
+            if len(names) < NAMES_MAX:
+                names[index] = results.name(index)[:_NAME_LENGTH_MAX]
+            if new_cause in causes or len(causes) < _CAUSES_MAX:
+                causes[new_cause] += 1
+        return TaskGroup(count, names, dict(causes))
 
     gained = new.is_solved_by_extra_try - old.is_solved_by_extra_try
     return Scores(
-        unsolved=regrouped(scores.unsolved, _is_unsolved),
-        unscored=regrouped(scores.unscored, _has_failed_unscored),
-        not_judged_again=regrouped(scores.not_judged_again, _has_loss),
+        unsolved=regrouped(scores.unsolved, _unsolved_cause),
+        unscored=regrouped(scores.unscored, _unscored_cause),
+        not_judged_again=regrouped(scores.not_judged_again, _loss),
         extra_tries=scores.extra_tries + len(new.extra_tries) - len(old.extra_tries),
         solved_by_extra_tries=scores.solved_by_extra_tries + gained,
     )
 
 
-def _is_unsolved(result: TaskResult) -> bool:
-    return result.score == "unsolved"
+def _unsolved_cause(result: TaskResult) -> str | None:
+    return _cause(result) if result.score == "unsolved" else None
 
 
-def _has_failed_unscored(result: TaskResult) -> bool:
-    return result.outcome == "failed" and result.score == "unscored"
+def _unscored_cause(result: TaskResult) -> str | None:
+    return _cause(result) if result.outcome == "failed" and result.score == "unscored" else None
 
 
-def _has_loss(result: TaskResult) -> bool:
-    return any(attempt.work is not None and attempt.work.loss for attempt in result.history)
+def _cause(result: TaskResult) -> str:
+    if not (result.history and result.history[-1].cause):  # A release up to 0.4.0 ran it.
+        return obstacle_of_old_reason(result.reason) or result.cause
+    return (result.judged_next or result.history[-1]).obstacle or result.cause
+
+
+def _loss(result: TaskResult) -> str | None:
+    losses = (attempt.work.loss for attempt in result.history if attempt.work is not None)
+    return next(filter(None, losses), None)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
+from maxwell.batch.core.obstacles import obstacle_of
 from maxwell.records.judging import NOT_SCORED, Judgement
 from maxwell.records.model_bill import total
 
@@ -57,7 +58,9 @@ def judgement_of(template: BatchTemplate, exited: Process | None, problem: str =
     if (failure := failure_of(template, exited)) is None:
         return Judgement("solved", exit_code=exited.exit_code)
     verdict = "unsolved" if _had_full_chance(template.config, exited) else "interrupted"
-    return Judgement(verdict, failure.cause, failure.reason[:_REASON_LENGTH_MAX], exited.exit_code)
+    reason = failure.reason[:_REASON_LENGTH_MAX]
+    obstacle = obstacle_of(template.config, exited)
+    return Judgement(verdict, failure.cause, reason, exited.exit_code, obstacle)
 
 
 def hindrance_of(template: BatchTemplate, exited: Process, command: ExitStatus) -> Judgement | None:

@@ -55,7 +55,7 @@ def command(
     from maxwell.cli.ui.pause_notices import warn_while_waiting
     from maxwell.cli.ui.process_notices import ending_lines
     from maxwell.client.requests import returncode
-    from maxwell.observe.batch_explanation import cut_warning, retry_hint
+    from maxwell.observe.batch_advice import cut_warning, ending_hint
     from maxwell.observe.process_list_format import exit_status_text
 
     failures: list[int] = []
@@ -77,14 +77,14 @@ def command(
                 client.on_warning = print_warning
                 try:
                     client.process(name).download(download, delete=True)
-                except NodeError as error:  # The status and the advice to retry still apply.
+                except NodeError as error:  # The status and the advice to resume still apply.
                     print_maxwell_error(error)
                     failures.append(error.exit_code)
             elif process.directory_id and not json:
                 option = shlex.join([name, "--download", f"{name}-files"])
                 print_note(f"maxwell: to get its files, run `maxwell wait {option}` within a day")
             needs_hint = process.batch and not (json or settings.quiet or shows_bill)
-            if needs_hint and (hint := retry_hint(process)):
+            if needs_hint and (hint := ending_hint(process)):
                 print_note(f"maxwell: {hint}")
             return process
 

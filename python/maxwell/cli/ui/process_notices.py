@@ -61,14 +61,16 @@ def announce(
 
 def ending_lines(node: SyncNode, process: Process, settings: Settings) -> list[str]:
     """Returns an exited job's or batch's outcome, then its bill. Cut replies are left out."""
-    from maxwell.observe.batch_explanation import cut_warning, retry_hint, step_lines
+    from maxwell.observe.batch_advice import cut_warning, ending_hint
+    from maxwell.observe.batch_explanation import step_lines
     from maxwell.observe.process_list_format import short_bill
     from maxwell.observe.status_text import shown_lines
 
     if process.batch and process.models and not settings.verbose:
-        hint = retry_hint(process)
         lines = short_bill(process) + step_lines(process.batch) + _daily_lines(node, process)
-        return lines + ([f"warning: {hint}"] if hint else [])
+        if hint := ending_hint(process):
+            lines.append(hint if process.exit_code == 0 else f"warning: {hint}")
+        return lines
     try:
         lines = node.ask(requests.bill(process.name)).splitlines()
     except MaxwellError:  # The node has stopped or is unreachable.

@@ -10,7 +10,7 @@ from maxwell.daemon.services.batches.queries import missing_tasks
 from maxwell.daemon.storage.task_store import StoredResults
 from maxwell.errors import ConfigError, NodeError
 from maxwell.executor.judge import check_judge
-from maxwell.observe.batch_explanation import retry_command
+from maxwell.observe.batch_advice import continue_command
 from maxwell.units import format_count
 
 if TYPE_CHECKING:
@@ -79,7 +79,7 @@ class RetryChecks:
                 shortfall,
                 code="MX1006",
                 hint="the total includes what the batch has spent so far; run "
-                f"`{retry_command(batch, raises_total=True)}`",
+                f"`{continue_command(batch, 'retry', raises_total=True)}`",
             )
 
 

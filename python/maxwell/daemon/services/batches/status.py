@@ -88,7 +88,7 @@ def _warnings(
     if cursor.omitted_warnings:
         warnings += (f"job warnings not shown: {cursor.omitted_warnings:,}",)
     if cursor.silent:
-        warnings += (f"{cursor.describe_silent(template.config.name)}, which a retry leaves out",)
+        warnings += (f"{cursor.describe_silent(template.config.name)}, which `resume` leaves out",)
     return warnings
 
 
@@ -122,7 +122,17 @@ def _progress(template: BatchTemplate, cursor: BatchCursor, *, has_finished: boo
         tasks_max=cursor.tasks_max,
         omitted=cursor.omitted,
         judge_error=_judge_error(cursor, has_finished=has_finished),
+        has_judge=bool(config.judge),
+        is_judge_suspect=cursor.is_judge_suspect,
+        attempt_cost_microusd=_attempt_cost_microusd(cursor),
     )
+
+
+def _attempt_cost_microusd(cursor: BatchCursor) -> int:
+    if cursor.steps:
+        return max(step.paid_microusd // max(1, step.paying_attempts) for step in cursor.steps)
+    confirmed = sum(model.cost_microusd - model.unconfirmed_microusd for model in cursor.models)
+    return confirmed // max(1, cursor.paying_tasks)
 
 
 def _judge_error(cursor: BatchCursor, *, has_finished: bool) -> str:

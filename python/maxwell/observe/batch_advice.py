@@ -1,0 +1,205 @@
+"""Advises how to go on with a batch: `resume` for unscored tasks, and `retry` for extra tries."""
+
+from __future__ import annotations
+
+import shlex
+from typing import TYPE_CHECKING, Final, Literal
+
+from maxwell.config.batches import member_name
+from maxwell.observe.batch_estimates import higher_total_microusd
+from maxwell.observe.batch_explanation import avoided_lines, ranked_failures
+from maxwell.observe.batch_scores import progress_of, scores_of
+from maxwell.observe.limit_advice import cost_argument, cut_notice, cut_text, higher_limit
+from maxwell.records.model_bill import total
+from maxwell.units import format_count
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from maxwell.api.models import BatchProgress, Process
+
+_FAILURES_SHOWN: Final = 3
+_REMEDIES: Final = {
+    "credit": "add credit at the provider",
+    "key": "export a valid key",
+    "start_failed": "remove what kept the jobs from starting",
+}
+"""The steps that must precede `resume`, by cause."""
+_OWN_LIMITS: Final = {
+    "timeout": "--timeout",
+    "memory_max": "--memory-max",
+    "energy_max": "--energy-max",
+}
+"""The limits that `retry` can raise, but for which a status suggests no amount."""
+_REPAIRABLE: Final = frozenset(
+    {"exited", "signal", "trap", "loop", "processes_max", "conversation", "other_limit"}
+)
+
+
+def ending_hint(batch: Process) -> str:
+    """Says why a finished batch has tasks left; otherwise empty.
+
+    Adds how to go on, unless `cut_warning` has that.
+    """
+    progress = progress_of(batch)
+    if batch.outcome is None or not (progress.failed or progress.cancelled):
+        return ""
+    parts = [_failure_text(batch), *avoided_lines(progress)]
+    if progress.omitted:
+        subject = "the pilot" if progress.tasks_max else "the retry"
+        parts.append(f"{subject} left out {format_count(progress.omitted, 'task')}")
+    if not cut_warning(batch):
+        parts.append(_advice(batch))
+    return "; ".join(filter(None, parts))
+
+
+def cut_warning(process: Process) -> str:
+    """Reports the cut replies of a job, or of a batch's latest run; otherwise empty."""
+    if not process.batch:
+        return cut_notice([process])
+    replies = total(process.models).truncated - process.batch.earlier_truncated
+    if replies <= 0 or not (process.batch.failed and process.batch.retryable):
+        return ""
+    text = f"{cut_text(replies)}, and such tasks count as failed"
+    advice = _advice(process) if process.outcome else ""
+    return f"{text}; {advice}" if advice else text
+
+
+def continue_command(
+    batch: Process, command: Literal["resume", "retry"] = "resume", *, raises_total: bool = False
+) -> str:
+    """Returns the command line, with more for each dollar limit that has stopped its tasks."""
+    progress = progress_of(batch)
+    scores = scores_of(progress)
+    causes = set(scores.unscored.causes)
+    tasks = _unscored_in_pilot(progress)
+    line = f"maxwell {command} {shlex.quote(batch.name)}"
+    if command == "retry":
+        causes.update(scores.unsolved.causes)
+        tasks = (progress.tasks_max or progress.count) - progress.succeeded
+    elif tasks:
+        line += f" --tasks-max {progress.tasks_max}"
+    else:
+        tasks = _unscored(progress)
+
+    if batch.spend_max_microusd is not None and "spend_max" in causes:
+        line += f" --spend-max {higher_limit(batch.spend_max_microusd, total(batch.models))}"
+    is_exhausted = raises_total or _is_total_exhausted(batch, causes)
+    if (higher := higher_total_microusd(batch, tasks, is_exhausted=is_exhausted)) is not None:
+        line += f" --total-spend-max {cost_argument(higher)}"
+    return line
+
+
+def _unscored(progress: BatchProgress) -> int:
+    return progress.count - progress.succeeded - scores_of(progress).unsolved.count
+
+
+def _unscored_in_pilot(progress: BatchProgress) -> int:
+    if progress.tasks_max is None:
+        return 0
+    return _unscored(progress) - (progress.count - progress.tasks_max)
+
+
+def _is_total_exhausted(batch: Process, causes: Collection[str]) -> bool:
+    if (limit := progress_of(batch).total_spend_max_microusd) is None:
+        return False
+    if "total" in causes or (batch.cause == "spend_max" and "daily" not in causes):
+        return True
+    # While most of the total is left, it was another limit, such as the account's energy.
+    return "other_limit" in causes and 2 * total(batch.models).cost_microusd >= limit
+
+
+def _failure_text(batch: Process) -> str:
+    progress = progress_of(batch)
+    if not (count := progress.failed + progress.cancelled - progress.omitted):
+        return ""
+    if batch.paused_by_user and not progress.failed:
+        return f"the pause left {format_count(count, 'task')}"
+    text = f"{format_count(count, 'task')} did not succeed"
+    failures = [words for words, _ in ranked_failures(progress)]
+    if failures and not batch.reason:  # The outcome line has the reason.
+        more = "; …" if len(failures) > _FAILURES_SHOWN else ""
+        text += f" ({'; '.join(failures[:_FAILURES_SHOWN])}{more})"
+    return text if progress.retryable else f"{text} on any step"
+
+
+def _advice(batch: Process) -> str:
+    progress = progress_of(batch)
+    if batch.outcome == "lost" and batch.cause == "node_lost":
+        node = f"node {batch.node}" if batch.node else "its node"
+        return f"start {node}; if it is gone, submit the batch again, with --carry"
+    if batch.cause == "grant_ended":
+        return "submit the other tasks with a new grant"
+    if set(scores_of(progress).unscored.causes) == {"conflict"} and not progress.cancelled:
+        return "next time, give each task a directory, such as --workdir 'runs/{id}'"
+    if _unscored(progress):
+        return _resume_advice(batch)
+    parts = [_extra_try_advice(batch)]
+    if progress.judge_error:
+        command = f"maxwell resume {shlex.quote(batch.name)} --judge COMMAND"
+        parts.append(f"if the judge is broken, `{command}` judges the kept attempts again")
+    return "; ".join(filter(None, parts))
+
+
+def _resume_advice(batch: Process) -> str:
+    progress = progress_of(batch)
+    causes = scores_of(progress).unscored.causes
+    command = continue_command(batch)
+    if "results_missing" in causes and not progress.silent_nodes:
+        return (
+            "start any node that is down to receive the results, or see `maxwell why JOB` for "
+            "where they are kept; to repeat the tasks instead, remove such nodes and "
+            f"run `{command}`"
+        )
+    text = "to continue, " + "".join(f"{step}, and then " for step in _remedies(batch))
+    new_judge = f"run `{command} --judge COMMAND` with a corrected judge"
+    if progress.is_judge_suspect:
+        text += f"{new_judge}; if the judge is right, `{command}` overrules the stop"
+    elif "judge_failed" in causes:
+        text += f"{new_judge}, or `{command}` to run the same judge again"
+    else:
+        text += f"run `{command}`"
+    if "budget_exhausted" in causes:
+        text += "; a job that ran out of credits needs more --funds"
+    if "judge_declined" in causes:
+        retry = f"maxwell retry {shlex.quote(batch.name)} --task ID"
+        text += f"; if the judge can never score an attempt, `{retry}` gives its task an extra try"
+    return text
+
+
+def _remedies(batch: Process) -> list[str]:
+    """Lists the steps without which `resume` would fail in the same way."""
+    progress = progress_of(batch)
+    causes = scores_of(progress).unscored.causes
+    steps = [
+        f"start node {node} or remove it with `maxwell node rm {node}`"
+        for node in progress.silent_nodes
+    ]
+    if "daily" in causes:
+        account = shlex.quote(batch.account)
+        steps.append(f"wait until 00:00 UTC or run `maxwell account limit {account} COST/day`")
+    elif "other_limit" in causes and not _is_total_exhausted(batch, causes):
+        steps.append("raise the limit on its energy, grant or account")
+    return steps + [remedy for cause, remedy in _REMEDIES.items() if cause in causes]
+
+
+def _extra_try_advice(batch: Process) -> str:
+    """Names `retry` if a repair or a higher limit could help. A wrong answer is just a result."""
+    progress = progress_of(batch)
+    causes = scores_of(progress).unsolved.causes
+    if options := [option for cause, option in _OWN_LIMITS.items() if cause in causes]:
+        change = f"with a higher {' or '.join(options)}"
+    elif "spend_max" in causes:
+        change = "with a higher limit"
+    elif _REPAIRABLE.intersection(causes):
+        change = "after a repair"
+    else:
+        return ""
+    command = continue_command(batch, "retry") + (" --task ID" if progress.steps else "")
+    text = f"for extra tries {change}, run `{command}`"
+    if "loop" not in causes:
+        return text
+    job = "JOB"
+    if len(causes) == 1 and progress.failed_indexes:
+        job = shlex.quote(member_name(batch.name, progress.failed_indexes[0]))
+    return f"a loop may recur, so see `maxwell why {job}` first; {text}"
