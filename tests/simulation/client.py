@@ -30,7 +30,7 @@ class Client:
         """Returns the decoded response, or raises `MaxwellError` or `NoReplyError`."""
         node, what = self._node, f"{request.method} {request.path.partition('?')[0]}"
         try:
-            reply = await self._exchange(request, grant, timeout_s)
+            reply = await self.exchange(request, grant, timeout_s)
             self.missing_nodes = reply.missing_nodes
             response = requests.decode_response(request, Address(host=node.name), reply)
         except (MaxwellError, NoReplyError) as error:
@@ -43,7 +43,8 @@ class Client:
             node.note(f"{what} succeeds")
         return response
 
-    async def _exchange(self, request, grant, timeout_s):
+    async def exchange(self, request, grant, timeout_s):
+        """Returns the raw response, or raises `NoReplyError`."""
         server = self._node.api
         if server is None or server.app is None or not server.process.is_alive:
             raise NoReplyError("connection refused")
@@ -70,7 +71,7 @@ class Client:
 
     async def get(self, path, *, grant=""):
         """Returns the body of a response that is not JSON."""
-        reply = await self._exchange(requests.ApiRequest("GET", path, bytes), grant, TIMEOUT_S)
+        reply = await self.exchange(requests.ApiRequest("GET", path, bytes), grant, TIMEOUT_S)
         if reply.status >= requests.ERROR_STATUS_MIN:
             raise requests.decode_error(Address(host=self._node.name), reply)
         return reply.content

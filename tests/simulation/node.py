@@ -281,9 +281,12 @@ class Node:
 
     # Job events.
 
-    def begin(self, key, environ):
+    def new_attempt(self, key, environ, supervisor):
+        return Attempt(self.world.job_of(key, environ, self), self)
+
+    def begin(self, key, environ, supervisor=None):
         """Starts the program that `key` and a batch's index identify."""
-        attempt = Attempt(self.world.job_of(key, environ, self), self)
+        attempt = self.new_attempt(key, environ, supervisor)
         job = attempt.job
         # A node that was paused may start an attempt that has been replaced. It must not run.
         attempt.is_superseded = 0 < int(environ.get(FENCE_VARIABLE, 0)) < job.stored_fence

@@ -24,7 +24,7 @@ def broken(monkeypatch):
 
     def run_or_fail(self, *args):
         used_ns = run(self, *args)
-        if self.exit_code == 0 and self.supervisor._argv[-1] == "wrong":
+        if self.exit_code == 0 and self.supervisor.argv[-1] == "wrong":
             self.exit_code = 1
         return used_ns
 

@@ -76,7 +76,7 @@ async def test_each_row_has_only_its_own_values_filled_once(world):
     assert (await world.wait(batch, b)).exit_code == 0
     for index, value in enumerate(values, start=1):
         (attempt,) = batch.members[index].attempts
-        argv, environ = attempt.supervisor._argv, attempt.supervisor._environ
+        argv, environ = attempt.supervisor.argv, attempt.supervisor._environ
         assert (attempt.node, argv[2]) == (b, value)
         assert (environ["V"], environ["MAXWELL_TASK_N"]) == (f"<{value}>", value)
     row = stored_rows(world)["j-1"]

@@ -10,6 +10,7 @@ import re
 import traceback
 import zlib
 from collections import Counter
+from contextlib import contextmanager
 
 from maxwell.api.models import NewAccount, NewGrant
 from maxwell.client import requests
@@ -77,21 +78,34 @@ class World:
 
     def run(self, scenario):
         """Returns the scenario's result, or raises its error or the first `ViolationError`."""
-        loop = self.loop
-        loop.set_exception_handler(self._on_loop_error)
-        with isolated(self.seed, loop, self._on_log) as self.root:
+        with self.opened():
+            return self.complete(self._run(scenario))
+
+    @contextmanager
+    def opened(self):
+        """Lets synchronous code use the world, in which time passes only during `complete`."""
+        self.loop.set_exception_handler(self._on_loop_error)
+        with isolated(self.seed, self.loop, self._on_log) as self.root:
             try:
-                self._main = loop.create_task(self._run(scenario))
-                return loop.run_until_complete(self._main)
-            except asyncio.CancelledError:
-                raise self._violation from None
+                (self.root / "work").mkdir()
+                yield
             finally:
                 self._is_over = True
                 self._tear_down()
 
-    async def _run(self, scenario):
+    def complete(self, coroutine):
+        """Returns a coroutine's result, or raises its error or the first `ViolationError`."""
+        self._main = self.loop.create_task(coroutine)
+        try:
+            return self.loop.run_until_complete(self._main)
+        except asyncio.CancelledError:
+            raise self._violation from None
+
+    async def start_nats(self):
         self.nats = NatsServer(self.rng, on_store=self._on_store)
-        (self.root / "work").mkdir()
+
+    async def _run(self, scenario):
+        await self.start_nats()
         async with asyncio.timeout(DURATION_S_MAX):
             result = await scenario(self)
         for name, error in self.nats.callback_errors:

@@ -294,7 +294,7 @@ class ScriptedCells(CellPool):
         slot.energy_uj += energy_uj
         if attempt.exit_code is None:
             return
-        output = attempt.output = f"{attempt}\n".encode()
+        output = attempt.output = attempt.final_output()
         if supervisor is not None:
             supervisor.exit(attempt.exit_code, output)
         else:

@@ -95,7 +95,8 @@ class ScriptedGateway(GatewayProcess):
         verdict = call.answers[retries]
         self._node.world.note(f"{attempt} gets the answer {verdict}")
         if verdict == "rejected":
-            record = replace(_RECORD, failed=True, status=400, error="400", blocker=call.blocker)
+            record = replace(_RECORD, failed=True, blocker=call.blocker)
+            record = replace(record, status=call.error_status, error=str(call.error_status))
             self._to_engine(number, Settle(id_, record, Answer(verdict)))
             attempt.on_reply(is_refused=True)
         else:

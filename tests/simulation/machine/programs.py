@@ -27,7 +27,7 @@ class Call(NamedTuple):
     If it has a `share`, it states no output maximum: it takes as little as that to let other calls
     run, or as little as `price` if the limit has no more. `slots` limits a node's concurrent calls.
     The provider first gives each `Verdict` in `answers`, free of charge. `rejected` is final,
-    and is blamed on `blocker`.
+    has `error_status`, and is blamed on `blocker`.
     """
 
     price: Amount = Amount(2_000_000, 10_000)
@@ -39,6 +39,7 @@ class Call(NamedTuple):
     is_discarded: bool = False
     answers: tuple = ()
     blocker: str = ""
+    error_status: int = 400
 
 
 class Write(NamedTuple):
@@ -139,11 +140,18 @@ class Attempt:
                     raise
                 self.exit_code = 1
         if not self._steps:
-            codes = self.job.script_on(self.node).exit_codes
-            finished = sum(attempt.exit_code is not None for attempt in self.job.attempts)
-            self.exit_code = 1 if self.refused else codes[min(finished, len(codes) - 1)]
+            self.finish()
         self.cpu_ns += used_ns
         return used_ns
+
+    def finish(self):
+        """Sets the exit code once no step is left."""
+        codes = self.job.script_on(self.node).exit_codes
+        finished = sum(attempt.exit_code is not None for attempt in self.job.attempts)
+        self.exit_code = 1 if self.refused else codes[min(finished, len(codes) - 1)]
+
+    def final_output(self):
+        return f"{self}\n".encode()
 
     def cut_short(self):
         """Leaves only the current step and the last one."""

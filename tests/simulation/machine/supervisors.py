@@ -21,8 +21,10 @@ class ScriptedSupervisor:
     is_asleep = False
     own_cpu_ns = 0
 
-    def __init__(self, node, cwd):
+    def __init__(self, node, cwd, stdin):
         self._node, self.cwd = node, Path(cwd)
+        size = os.fstat(stdin).st_size
+        self.stdin = os.read(stdin, size) if size else b""
         self._event = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._reports = []
         self._is_gone = False
@@ -37,14 +39,14 @@ class ScriptedSupervisor:
         return self._event
 
     def prepare(self, argv, *, environ, **_):
-        self._argv, self._environ = argv, environ
+        self.argv, self._environ = argv, environ
         self._node.cells.process.call_later(START_S, self._report, ("ready", NO_PID, "cgroup"))
 
     def tree_settings(self, main, *, core_pj_per_ns):
         return {"supervisor": self}
 
     def allow(self, ceiling_ns, notice_ns):
-        self.attempt = self._node.begin(self._argv[1], self._environ)
+        self.attempt = self._node.begin(self.argv[1], self._environ, self)
         self.attempt.supervisor = self
         self._node.world.audit.on_directory(self.attempt, self.cwd)
         self._report(("started",))
@@ -131,7 +133,7 @@ class ScriptedForkClient:
         self._node, self._usage_prefix = node, usage_prefix
 
     def spawn(self, cwd, stdin, locks=()):
-        supervisor = ScriptedSupervisor(self._node, cwd)
+        supervisor = ScriptedSupervisor(self._node, cwd, stdin)
         self._node.supervisors.append(supervisor)
         return supervisor
 
