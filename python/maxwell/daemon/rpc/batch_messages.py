@@ -111,6 +111,8 @@ class BatchJobExit(msgspec.Struct, frozen=True):
     """The job's ID, if `status` is a failure that a node's return can change."""
     attempt: int = 0
     """Its entry in `ClusterBatch.attempts`."""
+    is_held_back: bool = False
+    """Whether a pause has kept the job from starting, so that its task returns to the queue."""
 
 
 class ProvisionalJob(msgspec.Struct, frozen=True):
@@ -169,6 +171,7 @@ class ClusterBatch(msgspec.Struct, frozen=True):
     attempts: dict[int, int] = {}
     """`Batch.job_number` for each of `active`, unless it is 0."""
     avoided_nodes: tuple[str, ...] = ()
+    is_paused: bool = False
 
 
 class ClusterBatches(msgspec.Struct, frozen=True, tag="batches"):

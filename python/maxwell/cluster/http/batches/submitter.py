@@ -9,7 +9,7 @@ therefore finds the existing row, and neither runs nor counts the job twice.
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -23,10 +23,11 @@ from maxwell.cluster.http.batches.corrections import (
     is_provisional,
     is_settled,
 )
+from maxwell.cluster.http.batches.held_rows import can_hold_back, held_back, was_held_back
 from maxwell.cluster.http.batches.jobs import BatchJob, PortableBatch
 from maxwell.cluster.http.batches.window import BatchWindow
 from maxwell.cluster.http.job_registration import cluster_timeout_error
-from maxwell.cluster.http.row_updates import local_only_text
+from maxwell.cluster.http.row_updates import local_only_text, update_row
 from maxwell.cluster.jobs.error_boundary import as_job_error, log
 from maxwell.cluster.jobs.reservation_client import INSUFFICIENT_FUNDS
 from maxwell.cluster.transport.payload_limit import check_new_job
@@ -38,12 +39,13 @@ from maxwell.daemon.rpc.batch_messages import (
     SyncBatches,
     TaskPage,
 )
+from maxwell.daemon.rpc.ledger_messages import ListHoldings
 from maxwell.errors import ConfigError, MaxwellError, NodeError
 from maxwell.records.exit_causes import Cancellation
 from maxwell.util.ticks import until_tick_s
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine
+    from collections.abc import AsyncGenerator, Coroutine
 
     from maxwell.api import models as api
     from maxwell.cluster.core.state_schema import JobRow
@@ -97,6 +99,7 @@ class BatchSubmitter:
         self._epoch = 0
         self._polled_ms = 0
         self._sync_at_s = 0.0
+        self._syncs = 0
         self._underfunded = 0
         self._needs_sync = self._is_admitting = False
         self._wakeup = asyncio.Event()
@@ -137,20 +140,42 @@ class BatchSubmitter:
         Raises:
             NodeError: MX2030 if the cluster is unreachable, MX2034 if JetStream is full.
         """
+        async with self._confirming(kill.name, "killed"):
+            while not self._is_killed(kill.name):  # noqa: ASYNC110
+                await asyncio.sleep(KILL_POLL_S)
+            # A job that the batch has counted as lost would continue if its node returned.
+            while lost := self._unkilled_rows(kill.name):
+                await asyncio.gather(*(self._kill(row, kill.reason) for row in lost))
+                await asyncio.sleep(KILL_POLL_S)
+
+    async def confirm_pause(self, name: str) -> None:
+        """Waits until no node can start a job of a paused batch. Raises like `confirm_kill`."""
+        syncs = self._syncs + 2  # The one in progress may have preceded the pause.
+        async with self._confirming(name, "paused"):
+            while self._syncs < syncs or self._is_pausing(name):
+                self._needs_sync = True
+                self._wakeup.set()
+                await asyncio.sleep(KILL_POLL_S)
+
+    def _is_pausing(self, name: str) -> bool:
+        for batch in self._batches.values():
+            if batch.state.name == name and batch.state.is_paused:
+                rows = (self._stored(batch.jobs[index]) for index in batch.waiting)
+                return any(row is None or can_hold_back(row) for row in rows)
+        return False
+
+    @asynccontextmanager
+    async def _confirming(self, name: str, done: str) -> AsyncGenerator[None]:
+        """Replicates a change to a batch, and limits the wait for its effect on the rows."""
         assert self._engine.replication is not None
-        failure = local_only_text(kill.name, "killed", self._member.name)
+        failure = local_only_text(name, done, self._member.name)
         self._needs_sync = True
         self._wakeup.set()
         try:
             async with asyncio.timeout(KILL_TIMEOUT_S):
-                async with self._engine.replication(kill):
+                async with self._engine.replication(ListHoldings()):
                     pass
-                while not self._is_killed(kill.name):  # noqa: ASYNC110
-                    await asyncio.sleep(KILL_POLL_S)
-                # A job that the batch has counted as lost would continue if its node returned.
-                while lost := self._unkilled_rows(kill.name):
-                    await asyncio.gather(*(self._kill(row, kill.reason) for row in lost))
-                    await asyncio.sleep(KILL_POLL_S)
+                yield
         except TimeoutError:
             raise cluster_timeout_error(failure) from None
         except NodeError as error:
@@ -239,6 +264,7 @@ class BatchSubmitter:
         for batch in ended:
             self._drop(batch)
         self._homes = homes
+        self._syncs += 1
         if is_full or known != self._batches.keys():
             member.files.batch_templates = [batch.template for batch in self._batches.values()]
             self._resize_window()
@@ -356,7 +382,12 @@ class BatchSubmitter:
                 self._window.request(batch)
             self._wakeup.set()
         is_up = self._locator.is_up
-        if is_settled(row, is_up) or (row.restart == "never" and self._locator.is_lost(row)):
+        if was_held_back(row):
+            self._exit(job, is_held_back=True)
+        elif batch.state.is_paused and can_hold_back(row):
+            if job.task is None:
+                self._spawn(job, self._hold_back(row))
+        elif is_settled(row, is_up) or (row.restart == "never" and self._locator.is_lost(row)):
             status = counted_status(self._member, row, is_up)
             self._exit(job, status, may_change=is_provisional(row, is_up))
         elif (
@@ -382,10 +413,11 @@ class BatchSubmitter:
         problem: str = "",
         *,
         may_change: bool = False,
+        is_held_back: bool = False,
     ) -> None:
         state = job.batch.state
         result = BatchJobExit(state.name, state.number, job.index, status, cancellation, problem)
-        result = replace(result, attempt=job.attempt)
+        result = replace(result, attempt=job.attempt, is_held_back=is_held_back)
         self._exits.setdefault(job, replace(result, provisional_id=job.id if may_change else ""))
         job.batch.waiting.discard(job.index)
         self._window.request(job.batch)  # The same transaction can refill the slot.
@@ -394,6 +426,10 @@ class BatchSubmitter:
     async def _kill(self, row: JobRow, reason: str) -> None:
         with suppress(MaxwellError):  # The job has just exited, or its node is unreachable.
             await self._killer.kill(self._member.reconciler.with_local_state(row), reason)
+
+    async def _hold_back(self, row: JobRow) -> None:
+        with suppress(MaxwellError):  # NATS is unreachable, and `_poll` tries again.
+            await update_row(self._member, row.name, row.id, held_back, failure="")
 
     def _stored(self, job: BatchJob) -> JobRow | None:
         row = self._member.jobs.get(job.name)
@@ -432,7 +468,7 @@ class BatchSubmitter:
             if job.is_stored or not (share := await self._fund(job)):
                 if job.may_exist:  # A write that timed out could still create its row.
                     member.reconciler.withdraw(job.id)
-                self._exit(job)
+                self._exit(job, is_held_back=job.batch.state.is_paused and not job.is_stored)
                 return
             job.may_exist = True
             await self._registration.register(job.row(template, share, member.clock), is_named=True)
@@ -450,7 +486,7 @@ class BatchSubmitter:
         return row
 
     async def _fund(self, job: BatchJob) -> str:
-        """Waits for a share of a reservation; returns an empty string if the batch is killed.
+        """Waits for a share of a reservation; returns an empty string after a kill or pause.
 
         Raises:
             InsufficientEnergy: MX1301 if the account cannot pay, expects no credits, and no other
@@ -459,7 +495,7 @@ class BatchSubmitter:
         batch, billing = job.batch, self._member.billing
         job.is_funded = False
         async with batch.funds_lock:
-            while batch.kill_reason is None:
+            while batch.kill_reason is None and not batch.state.is_paused:
                 count = sum(not batch.jobs[index].is_funded for index in batch.waiting)
                 ahead = min(batch.state.queued, SHARES_AHEAD_MAX // len(self._batches))
                 may_refund = any(other.is_funded for other in batch.jobs.values())

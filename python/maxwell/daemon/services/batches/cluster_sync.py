@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -21,6 +21,9 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.batches.start_gate import BatchGate
     from maxwell.daemon.storage.task_store import TaskStore
     from maxwell.engine.auction_engine import AuctionEngine
+
+SOLVED_DIRECTORIES_MAX: Final = 2
+"""How many batches keep their carried directories although all of their tasks have succeeded."""
 
 
 class ClusterSync:
@@ -75,7 +78,9 @@ class ClusterSync:
             if batch is None or not _is_active_attempt(batch, job):
                 continue
             core = batch.core
-            if job.status is None:
+            if job.is_held_back:
+                core.put_back(job.index)
+            elif job.status is None:
                 core.end_attempt(job.index, None, job.problem)
             else:
                 used_nodes = request.used_nodes.get(job.number, [])
@@ -172,15 +177,21 @@ class ClusterSync:
             has_daily_limit=self._engine.economy.ledger.has_daily_limit(core.config.account),
             cancellation=core.cursor.cancellation,
             avoided_nodes=tuple(avoided_nodes(core.cursor.nodes)),
+            is_paused=core.cursor.paused_by is not None and core.results.is_recorded(),
         )
 
     def _carried(self) -> dict[str, str]:
         """Returns `ClusterBatches.carried`."""
         carried: dict[str, str] = {}
+        solved: list[tuple[float, str]] = []
         for name in self._tasks.replicated:
             record = self._tasks.record(name)
             if record and record.submission and record.carried:
                 carried[name] = record.carried
+                if record.cursor is not None and record.cursor.succeeded == record.count:
+                    solved.append((record.submitted_s, name))
+        for _, name in sorted(solved)[:-SOLVED_DIRECTORIES_MAX]:
+            del carried[name]
         return carried
 
 
