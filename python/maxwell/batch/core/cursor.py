@@ -105,6 +105,10 @@ class BatchCursor(msgspec.Struct):
     """Until it is over, only judges run."""
     is_judge_suspect: bool = False
     """Whether one of these checks has stopped the batch."""
+    has_follow_ups: bool = False
+    """Whether any task has needed a job that release 0.4.0 would not derive from its result."""
+    is_portable: bool = False
+    """That of the template. It is set only in a replica, whose rows are read one by one."""
 
     def __post_init__(self) -> None:
         if self.is_stopped_by_total is None:
@@ -321,6 +325,8 @@ class BatchCursor(msgspec.Struct):
 
     def count(self, index: int, exited: Process | None, result: TaskResult) -> None:
         """Counts a task up to `last_index` that is not active, by its outcome."""
+        if result.follow_ups or result.judged_next or (self.steps and result.restarted_at):
+            self.has_follow_ups = True
         if result.outcome == "succeeded":
             self.succeeded += 1
         elif result.outcome == "queued":

@@ -53,6 +53,7 @@ class Ring:
         self.up: Final = sorted(row.name for row in rows)
         self._up = frozenset(self.up)
         self._sick = frozenset(row.name for row in rows if row.problem)
+        self._older = {row.name: row.schema_max for row in rows if row.schema_max < SCHEMA_VERSION}
         self._holders = {home: row.name for row in rows for home in row.adopted}
         self.group: Final = self._after(name, GROUP_SIZE)
         self.watched: Final = self.group + self.outdated
@@ -70,6 +71,13 @@ class Ring:
         """Returns the next node that is up and has no problem, or an empty string."""
         following = self._after(node, len(self._sick) + 1)
         return next((name for name in following if name not in self._sick), "")
+
+    def adopter_of(self, home: str, schema: int) -> str:
+        """Returns the next node that is up and supports a schema, preferably a healthy one."""
+        older = {name for name, version in self._older.items() if version < schema}
+        following = self._after(home, len(self._sick) + len(older) + 1)
+        able = (name for name in following if name not in older)
+        return min(able, key=lambda name: name in self._sick, default="")
 
     def holder_of(self, home: str) -> str:
         """Returns the node that holds the accounts that were opened on `home`."""

@@ -16,6 +16,8 @@ from msgspec.structs import replace
 from nats.errors import Error as NatsError
 from nats.js.errors import APIError, NotFoundError
 
+from maxwell.cluster.core.state_schema import JUDGING_SCHEMA
+from maxwell.cluster.ledger.restrictions import restricted_keys
 from maxwell.cluster.transport.jetstream import (
     DELETE_MARKER_TTL_S,
     REQUEST_TIMEOUT_S,
@@ -24,6 +26,7 @@ from maxwell.cluster.transport.jetstream import (
     key_of,
 )
 from maxwell.cluster.transport.payload_limit import data_bytes_max
+from maxwell.config.job_options import SCHEMA_MIN
 from maxwell.daemon.rpc.ledger_messages import Rows, apply_changes
 
 if TYPE_CHECKING:
@@ -34,6 +37,11 @@ TAIL_BYTES_MAX: Final = 4 << 10
 """Size above which the changes in the head move to a chunk."""
 CHANGE_CHUNKS: Final = 64
 """A new snapshot is due after this many chunks of changes for each chunk of the snapshot."""
+_RESTRICTED: Final = "restricted-"
+"""Precedes the generation in the stored head of a restricted ledger.
+
+Release 0.4.0 checks no schema, but reads a ledger before it claims it, and so finds no chunks.
+"""
 
 
 class Version(msgspec.Struct, frozen=True):
@@ -47,6 +55,13 @@ class Version(msgspec.Struct, frozen=True):
     sequence: int = 0
     """See `Holding.sequence`."""
     writer: str = ""
+    restricted: tuple[str, ...] = ()
+    """See `restricted_keys`."""
+
+    @property
+    def schema(self) -> int:
+        """The schema that its holder must support."""
+        return JUDGING_SCHEMA if self.restricted else SCHEMA_MIN
 
     @property
     def needs_snapshot(self) -> bool:
@@ -91,6 +106,7 @@ class LedgerStore:
         except NotFoundError:
             return Head()
         head = msgspec.msgpack.decode(zlib.decompress(message.data), type=Head)
+        head = _with_generation(head, head.version.generation.removeprefix(_RESTRICTED))
         return replace(head, revision=message.seq)
 
     async def commit(self, home: str, old: Head, new: Head) -> Head:
@@ -99,7 +115,9 @@ class LedgerStore:
         for version in old.versions:
             known.setdefault(version.generation, version.count)
         headers = {"Nats-Expected-Last-Subject-Sequence": str(old.revision)}
-        revision = await self._publish(_subject(home), _pack(new), headers)
+        prefix = _RESTRICTED if new.version.restricted else ""
+        stored = _with_generation(new, prefix + new.version.generation)
+        revision = await self._publish(_subject(home), _pack(stored), headers)
         for generation in known.keys() - {version.generation for version in new.versions}:
             self._garbage += (_subject(home, generation, n) for n in range(known.pop(generation)))
         return replace(new, revision=revision)
@@ -123,10 +141,11 @@ class LedgerStore:
     async def snapshot(self, home: str, rows: Rows) -> Version:
         """Stores a version that has exactly `rows`."""
         version = await self._write_chunks(home, Version(secrets.token_hex(8)), rows)
-        return replace(version, snapshot_count=version.count)
+        return replace(version, snapshot_count=version.count, restricted=restricted_keys((), rows))
 
     async def append(self, home: str, version: Version, changes: Rows) -> Version:
         """Extends a version that this store wrote. After a failure, start a new snapshot."""
+        version = replace(version, restricted=restricted_keys(version.restricted, changes))
         tail = version.tail | changes
         if sum(len(key) + len(value) for key, value in tail.items()) <= TAIL_BYTES_MAX:
             return replace(version, tail=tail)
@@ -158,6 +177,10 @@ class LedgerStore:
         if not self._client.is_connected:
             raise TimeoutError  # The client would buffer the write.
         return (await self._js.publish(subject, data, headers=headers)).seq
+
+
+def _with_generation(head: Head, generation: str) -> Head:
+    return replace(head, version=replace(head.version, generation=generation))
 
 
 def _subject(home: str, *chunk: str | int) -> str:

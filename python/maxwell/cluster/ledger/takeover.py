@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.cluster.core.health import HANDOVER_MS
+from maxwell.cluster.core.state_schema import JUDGING_SCHEMA
+from maxwell.config.job_options import SCHEMA_MIN
 from maxwell.daemon.rpc.ledger_messages import OWN, SetHolding
 
 if TYPE_CHECKING:
@@ -65,12 +67,14 @@ class Takeover:
         holdings, reconciler = self._holdings, self._reconciler
         nodes, now_ms = reconciler.nodes, self._clock.boot_ns() // 1_000_000
         must_yield = self._can_yield and reconciler.health.problem_ms(now_ms) >= HANDOVER_MS
-        if must_yield and OWN in holdings.heads:
+        if must_yield and OWN in holdings.heads and self._has_healthy_adopter(holdings.heads[OWN]):
             await holdings.give_up_own()
             self.has_yielded = True
         for home in sorted(holdings.heads.keys() - {OWN}):
             ours = holdings.held[home]
-            if must_yield or self.has_yielded or self._is_back(home):
+            head = holdings.heads[home]
+            is_yielding = (must_yield or self.has_yielded) and self._has_healthy_adopter(head)
+            if is_yielding or self._is_back(home, head.version.schema):
                 await holdings.release(home)
             elif home in nodes and nodes[home].is_removed and not ours.is_removed:
                 await holdings.request(SetHolding(home, replace(ours, is_removed=True)))
@@ -79,14 +83,15 @@ class Takeover:
         for home in sorted(down - holdings.held.keys() - {reconciler.name}):
             if (
                 self._clock.monotonic_s() < self._next_check_s.get(home, 0)
-                or self._adopter_of(home) != reconciler.name
                 or reconciler.holder_of(home) not in (home, reconciler.name)
-                or self._is_back(home)
+                or not any(self._is_heir(home, schema) for schema in (SCHEMA_MIN, JUDGING_SCHEMA))
             ):
                 continue
             head = await holdings.store.head(home)
             if not head.revision:
                 self._next_check_s[home] = self._clock.monotonic_s() + RECHECK_S
+            elif not self._is_heir(home, head.version.schema):
+                continue
             elif self._is_vacant(head, grace_s=RESTART_S) or self._has_forgotten(head, home):
                 await holdings.claim(
                     home, head, is_removed=home in nodes and nodes[home].is_removed
@@ -98,14 +103,21 @@ class Takeover:
         reconciler = self._reconciler
         return bool(reconciler.metrics.problem and reconciler.healthy_successor_of(reconciler.name))
 
-    def _adopter_of(self, home: str) -> str:
-        return self._reconciler.healthy_successor_of(home) or self._reconciler.successor_of(home)
+    def _has_healthy_adopter(self, head: Head) -> bool:
+        reconciler = self._reconciler
+        peer = reconciler.membership.ring.adopter_of(reconciler.name, head.version.schema)
+        return bool(peer) and not reconciler.nodes[peer].problem
 
-    def _is_back(self, home: str) -> bool:
+    def _is_heir(self, home: str, schema: int) -> bool:
+        """Returns whether this node should adopt a vacant ledger, if that needs `schema`."""
+        adopter = self._reconciler.membership.ring.adopter_of(home, schema)
+        return adopter == self._reconciler.name and not self._is_back(home, schema)
+
+    def _is_back(self, home: str, schema: int) -> bool:
         """Returns whether a home's state directory is in the cluster, under any name, and fit."""
         nodes = self._reconciler.nodes
         return home in nodes and any(
-            node.is_up and node.id == nodes[home].id and not node.is_outdated
+            node.is_up and node.id == nodes[home].id and node.schema_max >= schema
             for node in nodes.values()
             if not (node.problem and self._reconciler.healthy_successor_of(node.name))
         )

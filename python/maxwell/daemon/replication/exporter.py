@@ -70,6 +70,7 @@ class LedgerExporter:
         self._usage = usage
         self._batches = persistent.batches
         self._tasks = TaskExporter(persistent.tasks)
+        self._portable = persistent.tasks.replicated
         self._on_change = on_change
         self._converters: dict[Table[Any, Any], Callable[[Any, Any], _Row]] = {
             persistent.balances: self._balance,
@@ -228,7 +229,8 @@ class LedgerExporter:
 
     def _cursor(self, number: int, cursor: BatchCursor) -> _Row:
         home, key = self._exported[self._batches][number]
-        return home, f"cursors/{key.partition('/')[2]}", cursor
+        name = key.partition("/")[2]
+        return home, f"cursors/{name}", replace(cursor, is_portable=name in self._portable)
 
     def _active(self, key: str, index: int) -> _Row:
         home, batch = self._exported[self._batches][batch_number(key)]

@@ -22,6 +22,7 @@ from maxwell.daemon.services.batches.status import batch_status
 from maxwell.daemon.storage.state import AccountRow
 from maxwell.grants.token import grant_of
 from maxwell.records.call_approvals import CallUsage
+from maxwell.records.model_bill import total
 from maxwell.records.task_results import TaskResult
 
 if TYPE_CHECKING:
@@ -29,11 +30,13 @@ if TYPE_CHECKING:
 
     from maxwell.api.daily_usage import UsageRow
     from maxwell.api.models import Process
+    from maxwell.batch.core.cursor import BatchCursor
     from maxwell.daemon.services.accounts import AccountManager
     from maxwell.daemon.services.batches.service import BatchServices
     from maxwell.daemon.services.grants import GrantManager
     from maxwell.daemon.services.remote_calls import RemoteCallManager
     from maxwell.daemon.storage.exit_history import ExitHistory
+    from maxwell.daemon.storage.task_store import BatchRecord
     from maxwell.daemon.storage.usage import UsageTracker
     from maxwell.engine.auction_engine import AuctionEngine
 
@@ -113,7 +116,9 @@ class LedgerImporter:
             if template.is_portable and template.is_same_batch(base.batches.get(name)):
                 result = theirs.results.get(name)
                 if template.is_same_batch(theirs.batches.get(name)):
-                    theirs.cursors[name].keep_cancellation(ours.cursors[name])
+                    # If they knew of a pause, they have either kept or ended it.
+                    if not (base.cursors[name].paused_by and ours.cursors[name].paused_by):
+                        theirs.cursors[name].keep_cancellation(ours.cursors[name])
                 elif self._batches.queries.is_active(name) and not (
                     result and result.submitted_at == template.submitted_at
                 ):
@@ -129,7 +134,7 @@ class LedgerImporter:
         adopted: dict[str, str] = {}
         for name, status in results.items():
             record = theirs.records.get(name)
-            is_corrected = record is not None and record != base.records.get(name)
+            is_corrected = record is not None and _has_changed(base.records.get(name), record)
             is_news = is_corrected or (name, status.submitted_at) not in known
             if is_news and not self._is_superseded(status):
                 account, node = local_name(status.account, home), home or msgspec.UNSET
@@ -138,10 +143,10 @@ class LedgerImporter:
         for name, template in theirs.batches.items():
             if template.is_portable:
                 config = replace(template.config, account=local_name(template.config.account, home))
-                total = merged_total(name, base, ours, theirs)
+                spent_microusd = merged_total(name, base, ours, theirs)
                 cursor = theirs.cursors[name]
                 adopted[name] = self._batches.takeover.adopt(
-                    replace(template, config=config), cursor, total
+                    replace(template, config=config), cursor, spent_microusd
                 )
         self._apply_tasks(home, theirs, adopted)
         old, our, their = (_by_batch(s.charges, dict[str, CallUsage]) for s in (base, ours, theirs))
@@ -180,6 +185,19 @@ class LedgerImporter:
 
 def _changes(old: Mapping[str, T], new: Mapping[str, T]) -> Iterator[tuple[str, T | None]]:
     return ((key, new.get(key)) for key in {**old, **new} if old.get(key) != new.get(key))
+
+
+def _has_changed(old: BatchRecord | None, new: BatchRecord) -> bool:
+    """Compares the records of a finished batch, except for the fields that 0.4.0 has dropped."""
+    if old is None or old.cursor is None or new.cursor is None or new.cursor.scores is not None:
+        return old != new
+    return old.submitted_s != new.submitted_s or _corrected(old.cursor) != _corrected(new.cursor)
+
+
+def _corrected(cursor: BatchCursor) -> tuple[int, ...]:
+    """Returns the counts that can change after a batch has finished."""
+    bill = total(cursor.models)
+    return cursor.provisional, cursor.used_uj, bill.cost_microusd, bill.unconfirmed_microusd
 
 
 def _by_batch(entries: Mapping[str, msgspec.Raw], kind: type[T]) -> dict[str, dict[int, T]]:

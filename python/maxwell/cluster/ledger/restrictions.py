@@ -1,0 +1,52 @@
+"""Finds the batches in a ledger that a node of release 0.4.0 would misread.
+
+Such a node could run a finished attempt again, go past a pilot or show a job a hidden column. So a
+ledger with such a batch is *restricted* to the nodes that support `JUDGING_SCHEMA`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.batch.core.cursor import BatchCursor
+from maxwell.daemon.storage.database import decode_path
+from maxwell.daemon.storage.task_store import BatchRecord
+
+if TYPE_CHECKING:
+    from maxwell.daemon.rpc.ledger_messages import Rows
+
+_decode_cursor: Final = msgspec.json.Decoder(BatchCursor).decode
+_decode_record: Final = msgspec.json.Decoder(BatchRecord, dec_hook=decode_path).decode
+
+
+def restricted_keys(before: tuple[str, ...], changes: Rows) -> tuple[str, ...]:
+    """Returns the keys of the rows that restrict a ledger, given those before some changes."""
+    unchanged = (key for key in before if key not in changes)
+    changed = (key for key, value in changes.items() if value and _restricts(key, value))
+    return (*unchanged, *changed)
+
+
+def _restricts(key: str, value: bytes) -> bool:
+    if key.startswith("cursors/"):
+        cursor = _decode_cursor(value)
+        return cursor.is_portable and _is_misread(cursor)
+    if key.startswith("records/"):
+        return _is_record_misread(_decode_record(value))
+    return False
+
+
+def _is_misread(cursor: BatchCursor) -> bool:
+    if cursor.has_follow_ups or cursor.index_max or cursor.paused_by is not None:
+        return True
+    return cursor.requeued > 0 and not cursor.steps
+
+
+def _is_record_misread(record: BatchRecord) -> bool:
+    """Returns whether a portable batch hides a column, or has finished with work left."""
+    cursor = record.cursor
+    if cursor is None or cursor.scores is None:
+        return False
+    is_scored = cursor.succeeded + cursor.scores.unsolved.count == record.count
+    return not is_scored and _is_misread(cursor)
