@@ -38,6 +38,8 @@ class TaskTemplate(msgspec.Struct, frozen=True):
         folder: the part of the working directory that starts with a placeholder.
         size_bytes: the size of the list.
         provided: the values that depend on the attempt. A column of the same name wins.
+        run_id: identifies the batch as the user of its directories, through resumes and retries.
+            It is empty without a `folder`, and if a release up to 0.4.0 started the batch.
     """
 
     columns: list[str]
@@ -45,11 +47,28 @@ class TaskTemplate(msgspec.Struct, frozen=True):
     folder: str = ""
     size_bytes: int = 0
     provided: dict[str, str] = {}
+    run_id: str = ""
 
     @property
     def id_position(self) -> int | None:
         """The position of the column that names the tasks: `id`, in any case."""
         return next((n for n, name in enumerate(self.columns) if name.lower() == "id"), None)
+
+    @property
+    def has_attempt_folder(self) -> bool:
+        """Whether the working directory depends on the number of the attempt."""
+        is_provided = ATTEMPT in self.provided and ATTEMPT not in self.columns
+        return is_provided and ATTEMPT in _PLACEHOLDER.findall(self.folder)
+
+    def split_at_last_placeholder(self) -> tuple[str, tuple[str, ...]]:
+        """Returns `folder` up to its last component with a placeholder, and the other components.
+
+        >>> TaskTemplate(["id"], folder="{id}/{id}-x/src/").split_at_last_placeholder()
+        ('{id}/{id}-x', ('src',))
+        """
+        end = max(m.end() for m in _PLACEHOLDER.finditer(self.folder) if self.is_in(m[0]))
+        rest, *below = self.folder[end:].split("/")
+        return self.folder[:end] + rest, tuple(name for name in below if name not in ("", "."))
 
     def for_attempt(self, escalate: str, number: int, step: int = 0) -> TaskTemplate:
         """Returns the template of an attempt. An earlier release's batch provides no values."""
@@ -94,22 +113,17 @@ class TaskTemplate(msgspec.Struct, frozen=True):
         return result | {name: row[index] for name, index in column_variables(self.columns).items()}
 
     def apply(self, config: ProcessConfig, row: Sequence[str]) -> ProcessConfig:
-        """Returns the job of a row, and creates its working directory.
+        """Returns the job of a row, except for its working directory.
 
         Raises:
-            ConfigError: MX1015 if that fails, or a link leads out of the batch's directory;
-                MX1006 as for `fill`.
+            ConfigError: MX1006 as for `fill`.
         """
         # A tenant's `env` is that of a host process.
         key, env = ("guest_env", config.guest_env) if config.is_tenant else ("env", config.env)
-        folder = config.folder
-        if self.folder and folder is not None:
-            folder = make_directory(folder, self.fill([self.folder], row)[0])
         return replace(
             config,
             command=tuple(self.fill(config.command, row)),
             args=tuple(self.fill(config.args, row)),
-            folder=folder,
             **{key: tuple(self.environment(dict(env), row).items())},
         )
 
@@ -226,13 +240,23 @@ def _invalid(place: str, text: str, hint: str | None = None) -> ConfigError:
     return ConfigError(f"{place}: {text}", code="MX1006", hint=hint)
 
 
-def make_directory(base: Path, relative: str) -> Path:
-    """Creates a directory inside `base`, or raises `ConfigError` (MX1015)."""
+def resolve_directory(base: Path, relative: str) -> Path:
+    """Returns a path inside `base` without links, or raises `ConfigError` (MX1015)."""
     try:
         path = (base / relative).resolve()
-        if not path.is_relative_to(base.resolve()):
-            raise ConfigError(f"{relative[:80]!r} leads out of {base}", code="MX1015")
-        path.mkdir(parents=True, exist_ok=True)
+        is_inside = path.is_relative_to(base.resolve())
     except (OSError, RuntimeError) as error:  # The latter is a loop of links.
+        raise ConfigError(f"cannot create {relative[:80]!r}: {error}", code="MX1015") from error
+    if not is_inside:
+        raise ConfigError(f"{relative[:80]!r} leads out of {base}", code="MX1015")
+    return path
+
+
+def make_directory(base: Path, relative: str) -> Path:
+    """Creates a directory inside `base`, or raises `ConfigError` (MX1015)."""
+    path = resolve_directory(base, relative)
+    try:
+        path.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
         raise ConfigError(f"cannot create {relative[:80]!r}: {error}", code="MX1015") from error
     return path

@@ -25,6 +25,10 @@ _MFD_CLOEXEC: Final = 1
 _CLONE_NEWNS: Final = 0x20000
 _MS_REC_SLAVE: Final = 0x84000
 _MNT_DETACH_NOFOLLOW: Final = 0xA
+_AT_EMPTY_PATH: Final = 0x1000
+_STATX_BTIME: Final = 0x800
+_STATX_FORMAT: Final = "=I76xqI164x"
+"""The mask and the birth time in a `struct statx`."""
 _DESCRIPTOR_END: Final = 1 << 31
 
 
@@ -50,6 +54,18 @@ def memfd_create(name: str) -> int:
 def syncfs(descriptor: int) -> None:
     """Flushes the file system that holds an open file. No build of Python has this call."""
     _checked(_libc().syncfs(descriptor))
+
+
+def birth_time_ns(descriptor: int) -> int:
+    """Returns when an open file was created, or 0 if its file system does not say."""
+    import ctypes
+    import struct
+
+    status = ctypes.create_string_buffer(struct.calcsize(_STATX_FORMAT))
+    if _libc().statx(descriptor, b"", _AT_EMPTY_PATH, _STATX_BTIME, status) < 0:
+        return 0
+    mask, seconds, nanoseconds = struct.unpack(_STATX_FORMAT, status.raw)
+    return seconds * 10**9 + nanoseconds if mask & _STATX_BTIME else 0
 
 
 def unshare_mounts() -> None:

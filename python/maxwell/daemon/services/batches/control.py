@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from maxwell.batch.core.cursor import BatchCursor
 from maxwell.batch.core.template import BatchTemplate, step_values
+from maxwell.batch.directories.layout import identified
 from maxwell.batch.submission import has_job_limit
 from maxwell.config.account_names import split_account
 from maxwell.daemon.services.batches.retries import plan_retry
@@ -52,10 +53,13 @@ class BatchControl:
         if request.is_retry:
             ended = store.record(config.name)
             assert ended is not None, "BUG: a retry was not checked"
-            template = replace(template, tasks=ended.tasks)
+            tasks = identified(ended.tasks, config.name, ended.submitted_s)
+            template = replace(template, tasks=tasks)
             cursor = plan_retry(store, config, ended).start()
             cursor.has_charges = cursor.has_charges and template.is_portable
         else:
+            tasks = identified(template.tasks, config.name, template.submitted_s)
+            template = replace(template, tasks=tasks)
             store.forget(config.name)
             store.add_rows(config.name, request.task_rows)
             cursor = BatchCursor.for_steps(step_values(config))

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.batch.directories.claims import Loss
 from maxwell.config.batches import member_config, member_name
 from maxwell.daemon.services.batches.active_batch import Wait
 from maxwell.engine.core.credit_waits import start_wait
@@ -172,4 +173,7 @@ class LocalStarts:
             raise ConfigError("its task list is on another node", code="MX2002")
         result = batch.core.result(index)
         tasks = tasks.for_attempt(config.escalate, result.next_attempt, result.next_step)
-        return tasks.apply(config, row)
+        folder = self._registry.directories.enter(batch.core, index)
+        if isinstance(folder, Loss):
+            raise ConfigError(folder.reason, code="MX1015")
+        return replace(tasks.apply(config, row), folder=folder)

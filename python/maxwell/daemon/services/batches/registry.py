@@ -8,6 +8,7 @@ from maxwell.batch.core.batch import Batch
 from maxwell.batch.core.total import Spending
 from maxwell.daemon.services.batches.active_batch import ActiveBatch
 from maxwell.daemon.services.batches.change_log import ChangeLog
+from maxwell.daemon.services.batches.directories import TaskDirectories
 from maxwell.daemon.storage.cursor_store import CursorStore
 from maxwell.daemon.storage.task_store import StoredResults
 
@@ -37,6 +38,7 @@ class BatchRegistry:
     Attributes:
         active: the batches by name.
         changes: the portable ones that the cluster has yet to hear about.
+        directories: the working directories of the active tasks.
     """
 
     def __init__(
@@ -57,6 +59,7 @@ class BatchRegistry:
         self._publish = publish
         self.active: Final[dict[str, ActiveBatch]] = {}
         self.changes: Final = ChangeLog()
+        self.directories: Final = TaskDirectories(persistent.tasks)
         cursors = self._cursors.load()
         for number, template in persistent.batches.load().items():
             batch = ActiveBatch(number, self._core(template, cursors[number]), self._clock)
@@ -111,6 +114,7 @@ class BatchRegistry:
 
     def save_exit(self, batch: ActiveBatch, index: int) -> None:
         """Saves a batch after the attempt of a task has ended."""
+        self.directories.leave(batch.name, index)
         self._cursors.deactivate(batch.number, batch.core.config, [index])
         self.save(batch)
 

@@ -1,0 +1,168 @@
+"""Stores who last used a directory, in a file that is locked while a job runs there.
+
+The file is in `RECORDS_DIR` beside the directory. So the directory starts empty, its job cannot
+clean the record away, and whoever could forge the record could also rename the directory.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import hashlib
+import os
+import stat
+import struct
+import weakref
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, Self
+
+import msgspec
+
+from maxwell.records.directory_use import DirectoryUse
+from maxwell.util.syscalls import birth_time_ns
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+RECORDS_DIR: Final = ".maxwell-tasks"
+_RECORD_BYTES: Final = 512
+"""A record is padded to one sector, so that a single write replaces it, or else nothing does."""
+_FLOCK: Final = struct.Struct("hhqqi4x")
+_DIRECTORY: Final = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW
+
+
+class Record(msgspec.Struct, frozen=True):
+    """The last use of a directory.
+
+    Attributes:
+        is_created: whether Maxwell created it or found it empty, so that it has only jobs' files.
+        directory_id: tells the directory from one that the user has put in its place.
+        file_id: the same for the record's file. If that was copied, so was the directory.
+    """
+
+    use: DirectoryUse
+    is_created: bool
+    directory_id: str
+    file_id: str
+
+
+class RecordFile:
+    """The open record of the directory at `path`, which has no links. Methods raise `OSError`."""
+
+    def __init__(self, path: Path, *, creates: bool = False) -> None:
+        self.path: Final = path
+        parent = os.open(path.parent, _DIRECTORY)
+        try:
+            self._parent_status = os.fstat(parent)
+            self._fd = _open_record(parent, path.name, creates=creates)
+        finally:
+            os.close(parent)
+        self._close = weakref.finalize(self, os.close, self._fd)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Closes the file, which releases its lock."""
+        self._close()
+
+    def read(self) -> Record | None:
+        """Returns the stored record, whose directory may be gone."""
+        try:
+            return msgspec.json.decode(os.pread(self._fd, _RECORD_BYTES, 0), type=Record)
+        except (msgspec.DecodeError, UnicodeError):
+            return None
+
+    def current(self) -> Record | None:
+        """Returns the record if it describes the directory that is at `path` now."""
+        record = self.read()
+        if record is None or not (found := directory_id(self.path)):
+            return None
+        is_same = record.directory_id == found or record.file_id != _identity(self._fd)
+        return record if is_same else None
+
+    def write(self, use: DirectoryUse, *, is_created: bool, directory: Path | None = None) -> None:
+        """Records a use of the directory at `path`, or of a `directory` that will move there."""
+        record = Record(use, is_created, directory_id(directory or self.path), _identity(self._fd))
+        os.pwrite(self._fd, msgspec.json.encode(record).ljust(_RECORD_BYTES), 0)
+
+    def try_lock(self, *, is_exclusive: bool) -> bool:
+        """Takes or converts the lock. Jobs share it, and a rename needs it exclusively."""
+        kind = fcntl.F_WRLCK if is_exclusive else fcntl.F_RDLCK
+        try:
+            fcntl.fcntl(self._fd, fcntl.F_OFD_SETLK, _FLOCK.pack(kind, os.SEEK_SET, 0, 0, 0))
+        except OSError as error:  # Any other error means that the file system has no locks.
+            return error.errno not in (errno.EAGAIN, errno.EACCES)
+        return True
+
+    def is_locked(self) -> bool:
+        """Returns whether another holder has the lock, without getting in the way of one."""
+        request = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)
+        kind, *_ = _FLOCK.unpack(fcntl.fcntl(self._fd, fcntl.F_OFD_GETLK, request))
+        return kind != fcntl.F_UNLCK
+
+    def move_to(self, target: RecordFile, use: DirectoryUse) -> None:
+        """Renames the directory within its parent. It has a current record at every moment."""
+        target.write(use, is_created=True, directory=self.path)
+        parent = os.open(self.path.parent, _DIRECTORY)
+        try:
+            if not os.path.samestat(os.fstat(parent), self._parent_status):
+                raise OSError(errno.ESTALE, "its parent directory was replaced")
+            os.rename(self.path.name, target.path.name, src_dir_fd=parent, dst_dir_fd=parent)
+        finally:
+            os.close(parent)
+
+
+def current_record(path: Path) -> Record | None:
+    """Returns the record of an existing directory, if it has a readable one."""
+    with suppress(OSError), RecordFile(path) as file:
+        return file.current()
+    return None
+
+
+def directory_id(path: Path) -> str:
+    """Identifies a directory across renames and reboots. It is empty for anything else."""
+    try:
+        fd = os.open(path, _DIRECTORY)
+    except OSError:
+        return ""
+    try:
+        return _identity(fd)
+    finally:
+        os.close(fd)
+
+
+def _identity(fd: int) -> str:
+    """A file system may give a deleted directory's inode number to the very next one."""
+    return f"{os.fstat(fd).st_ino}-{birth_time_ns(fd)}"
+
+
+def _open_record(parent: int, name: str, *, creates: bool) -> int:
+    is_new = False
+    if creates:
+        with suppress(FileExistsError):
+            os.mkdir(RECORDS_DIR, dir_fd=parent)
+            is_new = True
+    records = os.open(RECORDS_DIR, _DIRECTORY, dir_fd=parent)
+    try:
+        if is_new and os.access(name, os.F_OK, dir_fd=parent):
+            _hide_from_git(records)
+        flags = os.O_NOFOLLOW | os.O_NONBLOCK | (os.O_RDWR | os.O_CREAT if creates else os.O_RDONLY)
+        file_name = hashlib.sha256(os.fsencode(name)).hexdigest()[:32]
+        fd = os.open(file_name, flags, 0o666, dir_fd=records)
+    finally:
+        os.close(records)
+    if not stat.S_ISREG(os.fstat(fd).st_mode):
+        os.close(fd)
+        raise OSError(errno.EINVAL, "its record is not a file")
+    return fd
+
+
+def _hide_from_git(records: int) -> None:
+    """A directory that the user has prepared may be in a repository whose diff is the answer."""
+    fd = os.open(".gitignore", os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o666, dir_fd=records)
+    with open(fd, "w") as file:
+        file.write("*\n")

@@ -1,0 +1,31 @@
+"""Names the attempt that uses a task's working directory."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+
+class DirectoryUse(msgspec.Struct, frozen=True):
+    """An attempt of a task of a run."""
+
+    run_id: Annotated[str, msgspec.Meta(pattern=r"\A[A-Za-z0-9_-]{1,64}\Z")]
+    """See `TaskTemplate.run_id`. It becomes part of a file name."""
+    index: int
+    attempt: int
+
+
+class TaskDirectory(msgspec.Struct, frozen=True):
+    """The working directory of an attempt, relative to the part that has no placeholders.
+
+    Attributes:
+        path: its components up to the last one with a placeholder.
+        below: the remaining components, such as `src` in `{id}/{attempt}/src`.
+        is_per_attempt: whether `{attempt}` is in it, so that it must have no other run's files.
+    """
+
+    use: DirectoryUse
+    path: str
+    below: tuple[str, ...] = ()
+    is_per_attempt: bool = False
