@@ -70,7 +70,7 @@ def test_only_unsolved_tasks_get_the_next_value(node, tmp_path):
     steps = [(step.value, step.attempts, step.solved) for step in progress.steps]
     assert steps == [("a", 3, 1), ("a", 2, 0), ("b", 2, 1)]
     assert (progress.succeeded, progress.failed_indexes, progress.curve[-1].solved) == (2, (3,), 2)
-    assert "maxwell retry" not in batch.why()
+    assert "to continue" not in batch.why()
     with pytest.raises(MaxwellError, match="has failed the last step"):
         batch.retry()
 

@@ -141,6 +141,7 @@ def test_tasks_are_explained_listed_and_downloaded(site, tmp_path):
     async def check():
         async with open_page(CHROMIUM, tmp_path, f"{url}&job=eval") as page:
             await page.await_text("#batch-details", "1 failed: exit code 3")
+            await page.await_text("#batch-details", "1 solved, 1 unsolved (eval-2), 0 unscored")
             await page.await_text("#batch-details", "Per successful task")
             await page.await_text("#tasks", f"eval-1{MARKUP}0succeeded")
             await page.screenshot(tmp_path / "tasks.png")

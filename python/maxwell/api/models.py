@@ -209,6 +209,9 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
     """The nodes that are down, and may still be running jobs that count as failed."""
     scores: Scores | None = None
     """None if a node of a release up to 0.4.0 reports the batch."""
+    score_counts: dict[str, int] = {}
+    """With `scores`: the tasks that are `solved`, `unsolved`, `unscored` (including cancelled ones)
+    and `solved_without_extra_tries`. Queued and active tasks are not counted."""
     earlier_failures: int = 0
     """The part of `failed` that the latest `retry` or `resume` left as it was."""
     tasks_max: int | None = None

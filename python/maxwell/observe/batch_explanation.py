@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.config.batches import member_name
 from maxwell.observe.batch_estimates import payable_tasks, seconds_per_task
 from maxwell.observe.batch_format import task_counts
-from maxwell.observe.batch_scores import progress_of, shown_scores
+from maxwell.observe.batch_scores import judge_error_text, progress_of, shown_scores
 from maxwell.observe.call_table import label
 from maxwell.observe.model_call_format import confirmed_split
 from maxwell.observe.number_format import bits, joules, seconds, significant
@@ -50,6 +50,8 @@ def detail_lines(batch: Process) -> list[str]:
         f"{count:,} {words}" if words == CAUSE_WORDS["loop"] else f"{count:,} failed: {words}"
         for words, count in ranked_failures(progress)
     ]
+    if progress.judge_error:
+        lines.append(judge_error_text(progress))
     lines += avoided_lines(progress)
     if cancelled := progress.cancelled - progress.omitted:
         lines.append(f"{cancelled:,} cancelled: {batch.reason or 'the batch is ending'}")

@@ -31,25 +31,19 @@ def shown_scores(progress: BatchProgress) -> Scores | None:
     return None
 
 
-def score_counts(progress: BatchProgress) -> dict[str, int]:
-    """Counts the tasks that are neither queued nor active, by their `Score`."""
-    unsolved = scores_of(progress).unsolved.count
-    unscored = progress.failed - unsolved + progress.cancelled
-    return {"solved": progress.succeeded, "unsolved": unsolved, "unscored": unscored}
-
-
 def score_text(progress: BatchProgress, *, has_names: bool = True) -> str:
     """Gives the score, and also that without any extra tries. Empty unless scores are shown."""
     if (scores := shown_scores(progress)) is None:
         return ""
     groups = {"unsolved": scores.unsolved, "unscored": scores.unscored} if has_names else {}
+    counts = progress.score_counts
     text = ", ".join(
-        f"{count:,} {score}{_names(groups.get(score), count)}"
-        for score, count in score_counts(progress).items()
+        f"{counts[score]:,} {score}{_names(groups.get(score), counts[score])}"
+        for score in ("solved", "unsolved", "unscored")
     )
     if scores.extra_tries:
         tries = "extra try" if scores.extra_tries == 1 else f"{scores.extra_tries:,} extra tries"
-        solved = progress.succeeded - scores.solved_by_extra_tries
+        solved = counts["solved_without_extra_tries"]
         text += f"; {solved:,} solved without the {tries}"
     return text
 

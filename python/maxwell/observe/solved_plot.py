@@ -16,6 +16,7 @@ from matplotlib.figure import Figure
 from matplotlib.ticker import MaxNLocator
 
 from maxwell.observe.batch_explanation import step_label
+from maxwell.observe.batch_scores import score_text
 from maxwell.observe.price_plot import COLOURS, FAINT, GRID, INK, STYLE
 
 if TYPE_CHECKING:
@@ -39,6 +40,7 @@ def solved_svg(progress: BatchProgress) -> bytes:
                 solved = [points[n].solved for n in own]
                 axes.scatter([costs[n] for n in own], solved, 14, colour, label=label, zorder=3)
         axes.axhline(progress.count, color=INK, linestyle=":", linewidth=1, label="all tasks")
+        axes.set_title(score_text(progress, has_names=False), fontsize="medium", loc="left")
         axes.set_xlim(left=0)
         axes.set_ylim(0, progress.count * 1.05)
         axes.yaxis.set_major_locator(MaxNLocator(integer=True))

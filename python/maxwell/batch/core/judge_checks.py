@@ -30,8 +30,9 @@ class RepeatedError(msgspec.Struct, frozen=True, omit_defaults=True):
     def after(self, judging: Judging) -> RepeatedError:
         if not (judging.exit_code and judging.output):
             return RepeatedError() if judging.has_verdict else self
-        earlier = self.count if judging.output_digest == self.digest else 0
-        return RepeatedError(judging.output, judging.output_digest, earlier + 1)
+        if self.count and judging.output_digest == self.digest:
+            return replace(self, count=self.count + 1)  # A steady text is shown only once.
+        return RepeatedError(judging.output, judging.output_digest, 1)
 
 
 class FirstStepCheck(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -21,7 +21,7 @@ from maxwell.cli.daemon_connection import (
 )
 from maxwell.cli.options.dates import parse_days
 from maxwell.cli.options.output_flags import common_options
-from maxwell.cli.ui.console import terminal_width
+from maxwell.cli.ui.console import print_note, terminal_width
 from maxwell.errors import ConfigError, NodeError
 
 if TYPE_CHECKING:
@@ -118,6 +118,7 @@ def command(
 def _print_tasks(batch: SyncProcess, *, csv: bool, json: bool) -> None:
     from itertools import chain
 
+    from maxwell.observe.batch_scores import score_text
     from maxwell.observe.task_table import TaskTable
 
     if not (progress := batch.info().batch):
@@ -139,6 +140,9 @@ def _print_tasks(batch: SyncProcess, *, csv: bool, json: bool) -> None:
         write(b"\n]\n")
     else:
         sys.stdout.writelines(f"{line}\n" for line in table.text_lines(tasks))
+        if score := score_text(progress):
+            sys.stdout.flush()
+            print_note(f"maxwell: score: {score}")
 
 
 def _all_tasks(batch: SyncProcess, count: int) -> Iterator[Task]:

@@ -90,8 +90,9 @@ def command(
     prices, and changes that would let the process run longer. For a process that calls models,
     also shows dollars over time, and by model, tool, conversation and label.
 
-    For a batch, shows failures by cause, dollars and joules per successful task, the time lost to
-    each limit, and the command that continues it.
+    For a batch, shows its score, failures by cause, dollars and joules per successful task, the
+    time lost to each limit, and the command that continues it. For one of its jobs, also shows the
+    verdict on each attempt, and those that a new judge replaced.
     """
     daemon_process = process_of_node(process, run, node, settings)
     if daemon_process is not None:
@@ -159,6 +160,8 @@ def _explain_job(job: SyncProcess, *, json: bool) -> None:
         jobs = [one for one in active_jobs(client, [job.name]) if not one.call_wait]
         notices = wait_notices(jobs).items()
         text += "".join(f"{notice}\n" for reason, notice in notices if reason not in text)
+    if not status.batch:
+        text += _verdicts_text(job, status)
     is_large = status.batch and status.batch.count > SPLIT_TASKS_MAX
     dollars = _dollars_of_job(job, status) if status.models and not is_large else None
     if json:
@@ -173,6 +176,28 @@ def _explain_job(job: SyncProcess, *, json: bool) -> None:
         for title, body in sections(dollars, stdout_console().width - 2).items():
             lines += ["", title, *(f"  {line}" for line in body)]
     click.echo("\n".join(map(str.rstrip, lines)))
+
+
+def _verdicts_text(job: SyncProcess, status: Process) -> str:
+    """Asks the job's batch, if it has one, because another node may have run the job."""
+    from maxwell.client import requests
+    from maxwell.client.task_decoder import TaskDecoder
+    from maxwell.config.batches import split_member_name
+    from maxwell.observe.attempt_verdicts import verdict_lines
+
+    batch, index = split_member_name(job.name)
+    if not batch:
+        return ""
+    client = job._node  # pyright: ignore[reportPrivateUsage]
+    try:
+        data = b"".join(client.chunks(f"{requests.tasks_path(batch)}?task={index}"))
+    except MaxwellError:  # A single job can have such a name too.
+        return ""
+    for task in TaskDecoder().feed(data):
+        is_own = status.pid in task.result.pids or task.result.outcome == "active"
+        if task.index == index and is_own and (lines := verdict_lines(task.result)):
+            return "\n".join(["", *lines, ""])
+    return ""
 
 
 def _dollars_of_job(job: SyncProcess, status: Process) -> DollarBreakdown | None:

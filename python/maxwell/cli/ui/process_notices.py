@@ -60,9 +60,10 @@ def announce(
 
 
 def ending_lines(node: SyncNode, process: Process, settings: Settings) -> list[str]:
-    """Returns an exited job's or batch's outcome, then its bill. Cut replies are left out."""
+    """Returns an exited job's or batch's outcome, then its bill. Its warnings are left out."""
     from maxwell.observe.batch_advice import cut_warning, ending_hint
     from maxwell.observe.batch_explanation import step_lines
+    from maxwell.observe.batch_scores import judge_error_text
     from maxwell.observe.process_list_format import short_bill
     from maxwell.observe.status_text import shown_lines
 
@@ -75,8 +76,10 @@ def ending_lines(node: SyncNode, process: Process, settings: Settings) -> list[s
         lines = node.ask(requests.bill(process.name)).splitlines()
     except MaxwellError:  # The node has stopped or is unreachable.
         return short_bill(process)
-    cut = cut_warning(process)
-    lines = [line for line in shown_lines(lines, settings.verbose) if line != cut]
+    printed_apart = {cut_warning(process)}
+    if process.batch:
+        printed_apart.add(judge_error_text(process.batch))
+    lines = [line for line in shown_lines(lines, settings.verbose) if line not in printed_apart]
     return lines + _daily_lines(node, process)
 
 

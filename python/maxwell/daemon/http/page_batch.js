@@ -13,7 +13,8 @@ function splitMemberName(name) {
 
 const exitedCount = progress => progress.succeeded + progress.failed;
 const startedCount = progress => progress.count - progress.queued - progress.cancelled;
-const percentDone = progress => `${Math.floor(100 * exitedCount(progress) / progress.count)} %`;
+const plannedCount = progress => progress.count - (progress.omitted ?? 0);
+const percentDone = progress => `${Math.floor(100 * exitedCount(progress) / plannedCount(progress))} %`;
 const indexRange = (first, count) => Array.from({ length: count }, (_, offset) => first + offset);
 
 // Returns a job's index in a batch, or 0. An earlier job may have had the same name.
@@ -48,12 +49,14 @@ class BatchView {
       return part;
     }));
     $("progress").ariaValueNow = parseInt(percentDone(progress));
-    const stopped = progress.failures?.loop ?? 0, tasks = { ...progress, failed: progress.failed - stopped, stopped };
-    const counts = [...BATCH_STATES, "stopped"].filter(state => tasks[state]).map(state => `${integer(tasks[state])} ${state}`);
-    setText($("progress-text"), `${percentDone(progress)} of ${integer(progress.count)} jobs done: ${counts.join(", ")}`);
+    const stopped = progress.failures?.loop ?? 0, cancelled = progress.cancelled - (progress.omitted ?? 0);
+    const tasks = { ...progress, failed: progress.failed - stopped, stopped, cancelled };
+    const counts = [...BATCH_STATES, "stopped", "omitted"].filter(state => tasks[state]).map(state => `${integer(tasks[state])} ${state}`);
+    setText($("progress-text"), `${percentDone(progress)} of ${integer(plannedCount(progress))} jobs done: ${counts.join(", ")}`);
     this.tasks.paint(batch);
-    // After a retry or an escalation, the counters do not say which of the tasks have yet to start.
-    $("job-list").hidden = (progress.earlier_successes > 0 || progress.steps?.length > 0) && startedCount(progress) < progress.count;
+    // After a resume, a retry or an escalation, the counters do not say which of the tasks have yet to start.
+    const isReordered = progress.earlier_successes > 0 || progress.earlier_failures > 0 || progress.steps?.length > 0;
+    $("job-list").hidden = isReordered && startedCount(progress) < progress.count;
     if ($("job-list").hidden) return;
 
     const indexes = this.select(progress, status, listed), total = progress[status || "count"];

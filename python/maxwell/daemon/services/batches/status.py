@@ -11,10 +11,12 @@ from maxwell.api.models import BatchProgress, Process
 from maxwell.batch.core.judge_checks import TASKS_MIN
 from maxwell.batch.core.node_tallies import avoided_nodes
 from maxwell.daemon.storage.process_status_views import command_line
+from maxwell.observe.batch_scores import judge_error_text
 
 if TYPE_CHECKING:
     from maxwell.batch.core.cursor import BatchCursor
     from maxwell.batch.core.template import BatchTemplate
+    from maxwell.records.task_results import Scores
 
 
 def batch_status(
@@ -35,6 +37,10 @@ def batch_status(
     if outcome == "finished":
         exit_code = 0 if cursor.succeeded >= (cursor.tasks_max or config.count) else 1
     what, quoted = command_line(config, bytes_max)
+    progress = _progress(template, cursor, has_finished=has_finished)
+    warnings = _warnings(template, cursor, has_finished=has_finished)
+    if progress.judge_error:
+        warnings = (judge_error_text(progress), *warnings)
     return Process(
         name=config.name,
         pid=number,
@@ -63,12 +69,12 @@ def batch_status(
         reason=reason,
         exit_code=exit_code,
         paused_by_user=cursor.paused_by is not None,
-        warnings=_warnings(template, cursor, has_finished=has_finished),
+        warnings=warnings,
         fleet_warnings=template.fleet_warnings,
         image=(config.image or "default") if config.vm else "",
         vm_backend=template.vm_backend,
         directory_id=config.directory_id,
-        batch=_progress(template, cursor, has_finished=has_finished),
+        batch=progress,
     )
 
 
@@ -96,7 +102,7 @@ def _progress(template: BatchTemplate, cursor: BatchCursor, *, has_finished: boo
     config = template.config
     queued = cursor.queued(config.count)
     has_failed_everywhere = has_finished and not cursor.succeeded
-    return BatchProgress(
+    progress = BatchProgress(
         count=config.count,
         parallel=config.parallel or config.count,
         queued=queued,
@@ -117,7 +123,6 @@ def _progress(template: BatchTemplate, cursor: BatchCursor, *, has_finished: boo
         curve=cursor.curve,
         avoided_nodes={} if has_failed_everywhere else avoided_nodes(cursor.nodes),
         silent_nodes=tuple(sorted({*cursor.silent.values()})),
-        scores=cursor.scores,
         earlier_failures=cursor.earlier_failures,
         tasks_max=cursor.tasks_max,
         omitted=cursor.omitted,
@@ -126,6 +131,17 @@ def _progress(template: BatchTemplate, cursor: BatchCursor, *, has_finished: boo
         is_judge_suspect=cursor.is_judge_suspect,
         attempt_cost_microusd=_attempt_cost_microusd(cursor),
     )
+    return progress if cursor.scores is None else with_scores(progress, cursor.scores)
+
+
+def with_scores(progress: BatchProgress, scores: Scores) -> BatchProgress:
+    counts = {
+        "solved": progress.succeeded,
+        "unsolved": scores.unsolved.count,
+        "unscored": progress.failed - scores.unsolved.count + progress.cancelled,
+        "solved_without_extra_tries": progress.succeeded - scores.solved_by_extra_tries,
+    }
+    return replace(progress, scores=scores, score_counts=counts)
 
 
 def _attempt_cost_microusd(cursor: BatchCursor) -> int:

@@ -1,0 +1,31 @@
+"""Lists the verdicts on a task's attempts, for `maxwell why JOB`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.observe.call_table import escaped
+
+if TYPE_CHECKING:
+    from maxwell.records.judging import Judgement
+    from maxwell.records.task_results import TaskAttempt, TaskResult
+
+
+def verdict_lines(result: TaskResult) -> list[str]:
+    """Returns nothing for a task with one verdict, which its job's status already shows."""
+    extra = {attempt.number for attempt in result.extra_tries}
+    lines: list[str] = []
+    for attempt in result.history:
+        note = ", an extra try" if attempt.number in extra else ""
+        lines.append(f"  attempt {attempt.number}{note}: {_verdict_text(attempt)}")
+        if (work := attempt.work) is None:
+            continue
+        lines += [f"    replaced verdict: {_verdict_text(old)}" for old in reversed(work.replaced)]
+        if work.loss:
+            lines.append(f"    could not be judged again: {escaped(work.loss)}")
+    return [f"its task is {result.score}", *lines] if len(lines) > 1 else []
+
+
+def _verdict_text(judged: TaskAttempt | Judgement) -> str:
+    verdict = "unscored" if judged.verdict == "interrupted" else judged.verdict
+    return f"{verdict} ({escaped(judged.reason)})" if judged.reason else verdict

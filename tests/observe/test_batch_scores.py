@@ -1,0 +1,177 @@
+"""The scores and the advice that reports give for batches which the real core has run."""
+
+import json
+import re
+
+import pytest
+from msgspec.structs import replace
+
+from batch.driver import (
+    CENT,
+    LOST,
+    SOLVED,
+    WRONG,
+    billed,
+    new_batch,
+    planned,
+    resumed,
+    retried,
+    run,
+    spending,
+)
+from batch.test_resume import ACCEPTED, REJECTED, judged, pass_delay
+from maxwell.daemon.services.batches.status import batch_status
+from maxwell.observe.attempt_verdicts import verdict_lines
+from maxwell.observe.batch_advice import ending_hint
+from maxwell.observe.batch_explanation import progress_line
+from maxwell.observe.batch_format import batch_lines, batch_summary
+from maxwell.observe.process_list_format import explain_batch
+from maxwell.observe.task_table import TaskTable
+from maxwell.records.exit_causes import Cancellation
+from maxwell.records.task_results import Task
+
+CRASH = Cancellation("killed", "the run was interrupted", "node_lost")
+
+
+def status(batch):
+    return batch_status(1, batch.template, batch.cursor, 10.0)
+
+
+def advised(batch):
+    return re.findall(r"`maxwell ((?:resume|retry) [^`]*)`", explain_batch(status(batch)))
+
+
+def exported(batch, index, **values):
+    task = Task(index=index, name=f"b-{index}", values=values, result=batch.result(index))
+    return json.loads(TaskTable(values, len(batch.cursor.steps)).json_row(task))
+
+
+def unconfirmed(cents):
+    bill = {"unconfirmed_microusd": cents * CENT, "unconfirmed_uj": 10**9, "reserve_charged": 1}
+    return replace(billed(LOST, cents * CENT, **bill), used_uj=10**9)
+
+
+def test_wrong_answers_are_a_result_and_extra_tries_are_counted_apart():
+    batch = new_batch(3, judge="check")
+    run(batch, REJECTED, LOST, ACCEPTED)
+    score = "1 solved, 1 unsolved (t1), 1 unscored (t2)"
+    assert batch_summary(status(batch)).endswith(score)
+    assert batch_lines([status(batch)], None)[-1] == f"b: {score}"
+    assert advised(batch) == ["resume b"]
+    run(batch := resumed(batch), ACCEPTED)
+    assert advised(batch) == []
+    run(batch := retried(batch), ACCEPTED)
+    assert batch_summary(status(batch)).endswith("; 2 solved without the extra try")
+    assert verdict_lines(batch.result(1))[-1] == "  attempt 2, an extra try: solved"
+    row = exported(batch, 1, score="mine", maxwell_score="too")
+    assert (row["score"], row["maxwell_score"]) == ("mine", "too")
+    last = {"maxwell_maxwell_score": "solved", "extra_tries": 1, "solved_without_extra_tries": 0}
+    assert list(row.items())[-3:] == list(last.items())
+
+
+@pytest.mark.parametrize(
+    ("exited", "escalate", "command"),
+    [
+        (WRONG, "", "retry b"),
+        (WRONG, "m=a", "retry b --task ID"),
+        (billed(SOLVED, truncated=1), "", "retry b --spend-max 0.03USD"),
+    ],
+)
+def test_a_repair_or_an_own_limit_needs_extra_tries(exited, escalate, command):
+    batch = new_batch(1, escalate=escalate, spend_max=CENT)
+    run(batch, exited)
+    assert advised(batch) == [command]
+    assert "to continue" not in explain_batch(status(batch))
+
+
+def test_pilot_is_finished_before_it_grows():
+    batch = new_batch(10)
+    batch.cursor.limit_to_pilot(2, 10)
+    run(batch, SOLVED)
+    assert progress_line(status(batch)).startswith("b: 1 of 2 done")
+    batch.pause("owner")
+    assert advised(batch) == ["resume b --tasks-max 2"]
+    run(batch := resumed(batch, tasks_max=2), SOLVED)
+    assert status(batch).exit_code == 0
+    assert "cancelled" not in explain_batch(status(batch))
+    hint = "the pilot left out 8 tasks; to continue, run `maxwell resume b`"
+    assert ending_hint(status(batch)) == hint
+
+
+def test_time_left_ignores_earlier_failures():
+    batch = new_batch(5)
+    run(batch, WRONG, WRONG)
+    batch.pause("owner")
+    run(batch := resumed(batch), SOLVED)
+    assert "2 unsolved, 0 active, about 20" in progress_line(status(batch))
+
+
+@pytest.mark.parametrize("escalate", ["", "m=a,b"])
+@pytest.mark.parametrize(
+    ("exits", "room_cents"),
+    [
+        ([unconfirmed(90)], 100),
+        ([billed(SOLVED), unconfirmed(99)], 99),
+        ([*[SOLVED] * 8, billed(SOLVED, 90 * CENT)], 90),
+    ],
+    ids=["nothing confirmed", "crash", "one costly task"],
+)
+def test_advised_total_has_room_for_the_next_call(exits, room_cents, escalate):
+    batch = new_batch(10, total=100 * CENT, escalate=escalate)
+    run(batch, *exits)
+    batch.cursor.cancel(CRASH)
+    spent = batch.cursor.total_spent_microusd = spending(batch).spent_microusd
+    (command,) = advised(batch)
+    total = round(100 * float(re.fullmatch(r"resume b --total-spend-max (.*)USD", command)[1]))
+    assert room_cents <= total - spent // CENT <= 3 * room_cents
+    batch.raise_total(total * CENT, has_job_limit=False)
+    assert planned(batch, "resume").shortfall() is None
+
+
+def test_reservations_are_not_the_cost_of_a_success():
+    batch = new_batch(2, total=300 * CENT)
+    run(batch, replace(billed(SOLVED), used_uj=2 * 10**6), unconfirmed(46))
+    batch.cursor.cancel(CRASH)
+    assert "per successful task: 0.01 USD and 2.00 J" in explain_batch(status(batch))
+    assert advised(batch) == ["resume b"]
+
+
+def test_refused_judge_needs_a_higher_limit_and_no_new_judge():
+    batch = new_batch(1, judge="check", spend_max=2 * CENT)
+    run(batch, billed(judged(127), refused=1, wanted_microusd=5 * CENT))
+    assert advised(batch) == ["resume b --spend-max 0.10USD"]
+
+
+def test_judge_that_never_scores_leaves_an_extra_try():
+    batch = new_batch(1, judge="check")
+    for _ in range(3):
+        run(batch, judged(75))
+        pass_delay(batch)
+    assert advised(batch) == ["resume b", "retry b --task ID"]
+
+
+def test_broken_judge_is_quoted_and_can_be_replaced_or_overruled():
+    batch = new_batch(3, judge="check", escalate="m=a,b")
+    run(batch, *(judged(2, "no such\nfile \x1b[2J", answer) for answer in "xyz"))
+    (warning,) = status(batch).warnings
+    assert warning.endswith(r"no such file \x1b[2J")
+    assert warning in explain_batch(status(batch))
+    assert advised(batch) == ["resume b --judge COMMAND", "resume b"]
+    assert "overrules" in ending_hint(status(batch))
+
+
+def test_new_judge_leaves_a_record_of_what_it_replaced_and_missed():
+    batch = new_batch(2, judge="check", escalate="m=a,b")
+    run(batch, ACCEPTED, REJECTED, ACCEPTED)
+    batch = resumed(batch, has_new_judge=True)
+    batch.give_up_judging(batch.start_attempt(spending(batch)), "its output is gone")
+    run(batch, ACCEPTED, ACCEPTED)
+    loss = "could not be judged again: its output is gone"
+    assert batch_summary(status(batch)).endswith(f"1 task (t1) {loss}")
+    assert verdict_lines(batch.result(1))[-1].strip() == loss
+    assert verdict_lines(batch.result(2))[1:3] == [
+        "  attempt 1: solved",
+        "    replaced verdict: unsolved",
+    ]
+    row = exported(batch, 2)
+    assert (row["step_1_solved"], row["step_2_solved"]) == (1, 0)
