@@ -192,6 +192,7 @@ OPTIONS = {
         "--failures-max": Option("1", "", None),
         "--escalate": Option("m=a,b", "", None),
         "--judge": Option("false", "command", process_has("cause", "wrong_answer")),
+        "--judge-only": Option("answer", "", None),
         "--top-up": Option(None, SINGLE, None),
         "--restart": Option("lost", SINGLE, None),
         "--retries": Option("1", "", None),

@@ -131,6 +131,10 @@ class Terms(TypedDict, total=False):
     """The number of failed jobs in a row that cancels the batch's queued jobs."""
     judge: str | None
     """A shell command that runs after each attempt of a command; exit code 0 means solved."""
+    judge_only: Sequence[str]
+    """Columns of `tasks` that only the judge gets."""
+    judge_only_files: Sequence[str | os.PathLike[str]]
+    """Files with those columns, besides that of `tasks`, which a sandboxed job must not see."""
     retries: int | None
     """The maximum number of restarts under the `on-failure` policy."""
     restart: Literal["never", "lost", "on-failure", "always"] | None
@@ -156,11 +160,15 @@ def client_submission(
     """Builds the submission for a call of `submit`, first reading its tasks."""
     is_command = not isinstance(target, str | os.PathLike)
     if terms.get("tasks") is not None:
-        from maxwell.batch.task_lists.reader import make_base_directory, read_task_list
+        from maxwell.batch.task_lists.reader import (
+            judge_only_files,
+            make_base_directory,
+            read_task_list,
+        )
 
         words = [*(target if is_command else [target]), *terms.get("args", ())]
         tasks = read_task_list([*map(str, words)], terms, on_warning)
-        terms = {**terms, "tasks": tasks}
+        terms = {**terms, "tasks": tasks, "judge_only_files": judge_only_files(terms)}
         if is_command and not address.requires_upload:
             make_base_directory(tasks, terms)
     if is_command:

@@ -122,6 +122,15 @@ def _texts(table: Table, key: str) -> tuple[str, ...]:
     return table.texts(key)
 
 
+def _absolute_paths(table: Table, key: str) -> tuple[str, ...]:
+    paths = table.texts(key)
+    for path in paths:
+        if not path.startswith("/"):
+            text = f"{key}: expected an absolute path, found {path[:80]!r}"
+            table.report_error(key, text, code="MX1006")
+    return paths
+
+
 def _positive_energy(table: Table, key: str) -> int | None:
     return table.energy_uj(key, default=None, minimum=1)
 
@@ -453,6 +462,16 @@ JOB_OPTIONS: Final = (
     ),
     JobOption(
         "judge_folder", workload="command", requires=("judge", None),
+    ),
+    JobOption(
+        "judge_only", schema=8, read=_texts, workload="command", requires=("judge", None),
+        flag=Flag("--judge-only", "COLUMN", BATCHES, "submit",
+            "Give this column of --tasks only to the judge. With --confine or --vm, also hide the "
+            "list's file and run directories from the job.", repeats=True),
+    ),
+    JobOption(
+        "judge_only_files", schema=8, read=_absolute_paths, workload="command",
+        requires=("judge_only", None),
     ),
     JobOption(
         "restart", is_grantable=True,

@@ -96,12 +96,12 @@ class TaskTemplate(msgspec.Struct, frozen=True):
                 raise _invalid("task", f"its placeholders expand to more than {limit}")
             return values.get(found[1], found[0])
 
-        return [_PLACEHOLDER.sub(value_of, text) for text in texts]
+        return [PLACEHOLDER.sub(value_of, text) for text in texts]
 
     def is_in(self, text: str) -> bool:
         """Returns whether a text has a placeholder."""
         return any(
-            name in self.columns or name in self.provided for name in _PLACEHOLDER.findall(text)
+            name in self.columns or name in self.provided for name in PLACEHOLDER.findall(text)
         )
 
     def environment(self, env: Mapping[str, str], row: Sequence[str]) -> dict[str, str]:
@@ -128,7 +128,7 @@ class TaskTemplate(msgspec.Struct, frozen=True):
         )
 
 
-_PLACEHOLDER: Final = re.compile(rf"(?<!\$)\{{([^{{}}]{{1,{COLUMN_LENGTH_MAX}}})\}}")
+PLACEHOLDER: Final = re.compile(rf"(?<!\$)\{{([^{{}}]{{1,{COLUMN_LENGTH_MAX}}})\}}")
 """As in a race, a shell's `${name}` is not a placeholder."""
 
 
@@ -170,7 +170,7 @@ def split_folder(template: TaskTemplate, folder: str) -> tuple[str, str]:
     >>> split_folder(TaskTemplate(["id"]), "/runs/{x}/task-{id}/src")
     ('/runs/{x}/', 'task-{id}/src')
     """
-    found = next((m for m in _PLACEHOLDER.finditer(folder) if template.is_in(m[0])), None)
+    found = next((m for m in PLACEHOLDER.finditer(folder) if template.is_in(m[0])), None)
     start = len(folder) if found is None else folder.rfind("/", 0, found.start()) + 1
     return folder[:start], folder[start:]
 
@@ -187,7 +187,7 @@ def check_columns(columns: Sequence[str], place: str = "tasks") -> None:
         raise _invalid(place, f"expected 1 to {COLUMNS_MAX} columns, found {len(columns):,}")
     seen: dict[str, str] = {}
     for column in columns:
-        if not (column.isprintable() and _PLACEHOLDER.fullmatch(f"{{{column}}}")):
+        if not (column.isprintable() and PLACEHOLDER.fullmatch(f"{{{column}}}")):
             raise _invalid(
                 place,
                 f"invalid column name {column[:80]!r}",

@@ -37,6 +37,7 @@ def judge_config(job: ProcessConfig, exit_code: int) -> ProcessConfig:
         job,
         command=("/bin/sh", "-c", f"exec >&2; {with_variables(job.judge, env)}", "judge"),
         env=tuple(env.items()),
+        judge_only=(),
         dirs=(*job.dirs, *_judge_mounts(job, _writable(job))),
         guest_folder=job.guest_folder and str(job.folder),  # Its command names this node's copy.
     )
@@ -53,8 +54,13 @@ def with_variables(script: str, variables: Container[str]) -> str:
 
 def quoted_after(script: str, text: str) -> str:
     """Quotes text so that a shell reads it literally when it follows the start of a script."""
-    closer, word = _scan(script, ())[1], shlex.quote(text)
+    closer, word = open_construct(script), shlex.quote(text)
     return f"{closer}{word}{closer}" if closer in {"'", '"'} and word != text else word
+
+
+def open_construct(script: str) -> str:
+    """Returns the character that closes the quote, comment or subshell open at a script's end."""
+    return _scan(script, ())[1]
 
 
 def _scan(script: str, variables: Container[str]) -> tuple[str, str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 from contextlib import suppress
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 from unicodedata import normalize
 
@@ -12,6 +13,7 @@ from maxwell.batch.task_lists.rows import TEXT_COLUMN, task_error
 from maxwell.config.escalation import ATTEMPT
 from maxwell.config.tasks import (
     COLUMN_LENGTH_MAX,
+    PLACEHOLDER,
     VARIABLE_PREFIX,
     TaskTemplate,
     column_variables,
@@ -25,8 +27,8 @@ if TYPE_CHECKING:
 
     from maxwell.records.task_results import TaskList
 
-_NAME_IN_BRACES: Final = re.compile(r"(?<!\$)\{( ?[^\W\d][\w \x80-\uffff-]{0,63}|)\}")
-_VARIABLE: Final = re.compile(r"MAXWELL_TASK_\w+")
+NAME_IN_BRACES: Final = re.compile(r"(?<!\$)\{( ?[^\W\d][\w \x80-\uffff-]{0,63}|)\}")
+VARIABLE: Final = re.compile(r"MAXWELL_TASK_\w+")
 _SHELLS: Final = frozenset({"sh", "bash", "dash", "zsh"})
 
 
@@ -39,6 +41,28 @@ def is_used(column: str, text: str) -> bool:
     return has_variable or TaskTemplate([column]).is_in(text)
 
 
+def is_named(column: str, text: str) -> bool:
+    """Like `is_used`, but also accepts a placeholder that differs in case or punctuation."""
+    return is_used(column, text) or variable_name(column) in _spellings(text)
+
+
+@lru_cache(maxsize=8)
+def _spellings(text: str) -> dict[str, list[str]]:
+    """Returns the names in a text's braces, by the variable of a column with such a name."""
+    found: dict[str, list[str]] = {}
+    for name in dict.fromkeys(PLACEHOLDER.findall(text)):
+        found.setdefault(variable_name(name), []).append(name)
+    return found
+
+
+def is_assigned(name: str, text: str) -> bool:
+    """Returns whether a script sets a variable, so that `{name}` may be part of its own code."""
+    word = re.escape(name)
+    assignment = rf"""(?<![\w-]){word}(, ?\w+)* ?:?=(?!=| ?["']?\{{{word}\}})"""
+    binding = rf"\bfor (\w+, ?)*{word}(, ?\w+)* in\b|\b(as|lambda) {word}:"
+    return re.search(f"{assignment}|{binding}", text) is not None
+
+
 def check_names(text: str, columns: Sequence[str], provided: Sequence[str] = ()) -> None:
     """Raises `ConfigError` if the job tries to use the columns, but would get none of their values.
 
@@ -48,14 +72,14 @@ def check_names(text: str, columns: Sequence[str], provided: Sequence[str] = ())
     variables = column_variables(columns)
     for column in (name for name in columns if not name.isascii()):
         spelling = shell_variable_name(column)
-        is_shared = spelling not in variables and spelling in _VARIABLE.findall(text)
+        is_shared = spelling not in variables and spelling in VARIABLE.findall(text)
         if is_shared or re.search(rf"\$\{{?{variable_name(column)}", text):
             problem = f"a shell cannot read the column {column!r} from this variable"
             raise task_error("tasks", problem, _shell_hint(column))
     if any(is_used(column, text) for column in columns):
         return
-    written = {f"{{{name}}}": name for name in _NAME_IN_BRACES.findall(text)}
-    written |= {name: name.removeprefix(VARIABLE_PREFIX) for name in _VARIABLE.findall(text)}
+    written = {f"{{{name}}}": name for name in NAME_IN_BRACES.findall(text)}
+    written |= {name: name.removeprefix(VARIABLE_PREFIX) for name in VARIABLE.findall(text)}
     folded = [normalize("NFKC", column).casefold() for column in columns]
     words = {word for column in folded for word in re.findall(r"\w{2,}", column)}
     for shown, name in written.items():
@@ -81,9 +105,9 @@ def name_warnings(text: str, columns: Sequence[str], provided: Sequence[str]) ->
     """Yields warnings about placeholders and variables that get no value, and a missing header."""
     known = [*columns, *provided]
     variables = column_variables(columns)
-    used = dict.fromkeys(_VARIABLE.findall(text))
+    used = dict.fromkeys(VARIABLE.findall(text))
     has_values = TaskTemplate(list(columns)).is_in(text) or bool(used)
-    for name in dict.fromkeys(_NAME_IN_BRACES.findall(text)):
+    for name in dict.fromkeys(NAME_IN_BRACES.findall(text)):
         if name not in known and (not has_values or near_miss(name, known)):
             hint = choices_hint(name, known if near_miss(name, provided) else columns)
             yield f"{{{name}}} is not a column of the tasks, and stays as it is; {hint}"

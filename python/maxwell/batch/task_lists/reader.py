@@ -52,6 +52,8 @@ class TaskTerms(TypedDict, total=False):
     env: Mapping[str, str] | None
     cwd: str | os.PathLike[str] | None
     judge: str | None
+    judge_only: Sequence[str]
+    judge_only_files: Sequence[str | os.PathLike[str]]
     escalate: str | None
     carry: bool
 
@@ -107,6 +109,18 @@ def read_task_list(
     if terms.get("carry") and terms.get("escalate") and f"{{{ATTEMPT}}}" not in text:
         on_warning("with --carry, the files of attempts can conflict; put {attempt} in --workdir")
     return replace(tasks, variables=names)
+
+
+def judge_only_files(terms: TaskTerms) -> list[str]:
+    """Returns the resolved `judge_only_files` of a job, including the file of its `tasks`."""
+    given = terms.get("judge_only_files") or ()
+    paths = [given] if isinstance(given, str | os.PathLike) else list(given)
+    source = terms.get("tasks")
+    if terms.get("judge_only") and isinstance(source, str | os.PathLike):
+        path = "/dev/stdin" if source == "-" else source
+        if os.path.isfile(path):
+            paths.append(path)
+    return list(dict.fromkeys(os.path.realpath(path) for path in paths))
 
 
 def make_base_directory(tasks: TaskList, terms: TaskTerms) -> str:

@@ -142,9 +142,10 @@ def build_work(target: str, options: dict[str, Any], address: Address) -> Submis
     options["env"] = read_variables(options["env"], env_files)
     terms = cast("Terms", options)
     if options["tasks"] is not None:
-        from maxwell.batch.task_lists.reader import read_task_list
+        from maxwell.batch.task_lists.reader import judge_only_files, read_task_list
 
         words = [target, *options["args"]]
+        terms["judge_only_files"] = judge_only_files(terms)
         terms["tasks"] = read_task_list(words, terms, print_warning, assigned)
     if is_command or is_script:
         words = _script_command(target, terms, address) if is_script else [target]

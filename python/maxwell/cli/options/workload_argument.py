@@ -18,7 +18,13 @@ if TYPE_CHECKING:
 
 _DASHES: Final = "maxwell.words_after_dashes"
 _MODULES: Final = ("pypi:", "samples:", "cache:")
-_BATCH_FLAGS: Final = ("--escalate", "--judge", "--total-spend-max", "--failures-max")
+_BATCH_FLAGS: Final = (
+    "--escalate",
+    "--judge",
+    "--judge-only",
+    "--total-spend-max",
+    "--failures-max",
+)
 _WASM_MAGIC: Final = b"\0asm"
 _TARGET_HINT: Final = "pass a fleet file (.toml), a module (.wasm), or a command after `--`"
 _HINT_WIDTH: Final = 50

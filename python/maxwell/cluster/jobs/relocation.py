@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
 from msgspec.structs import replace
@@ -17,8 +18,6 @@ from maxwell.executor.judge import quoted_after
 from maxwell.file_trees.archive.ignore_rules import IgnoreRules, patterns_below
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from maxwell.api.models import Submission
 
 _SCRIPT_BYTES_MAX: Final = 1 << 20
@@ -51,6 +50,10 @@ def relocated(work: Submission, original: str, copy: Path) -> Submission:
     if "judge" in process:
         process["judge"] = move(str(process["judge"]), is_script=True)
         process["judge_folder"] = str(copy)
+    if hidden := cast("list[str]", process.get("judge_only_files")):
+        inside = (Path(name) for name in hidden if Path(name).is_relative_to(original))
+        copies = (str(copy / path.relative_to(original)) for path in inside)
+        process["judge_only_files"] = [*hidden, *copies]
     if requests_vm(process):  # The guest has its directory at the original path.
         if patterns and paths.workdir != ".":
             process["exclude"] = [*patterns_below(patterns, paths.workdir)]

@@ -68,11 +68,13 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         env: names of additional environment variables to pass.
         kept: paths in the working directory to make read-only, such as the run's output.
         env_files: absolute paths of further files in which provider keys are masked, as in `.env`.
+        hidden: resolved files and directories that only a judge may read, outermost first.
     """
 
     env: tuple[str, ...] = ()
     kept: tuple[str, ...] = ()
     env_files: tuple[str, ...] = ()
+    hidden: tuple[str, ...] = ()
 
     def wrap(
         self,
@@ -130,6 +132,7 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
                 _expose_tool(mounts, program.path)
             if program.path.name in {"uv", "uvx"}:
                 defaults |= _expose_uv(mounts, environ)
+            _hide_judge_files(mounts, self.hidden)
             for path in (sys.prefix, *self.kept):
                 mounts.protect(directory / path)
             _protect_cache(mounts)
@@ -189,6 +192,15 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
             if str(program.parent) not in directories:
                 directories.insert(0, str(program.parent))
         return found | {"PATH": ":".join(directories)}
+
+
+def _hide_judge_files(mounts: MountPlan, paths: Sequence[str]) -> None:
+    """A hidden file stays readable, so that copying or searching its directory does not fail."""
+    for path in map(Path, paths):
+        if path.is_dir():
+            mounts.conceal(path)
+        elif mounts.is_visible(path):
+            mounts.replace(path, b"# Hidden by maxwell --judge-only.\n")
 
 
 def _support_exec(mounts: MountPlan, listeners: ListenerSpec) -> None:

@@ -40,7 +40,7 @@ SCAN_BYTES_MAX: Final = 256 << 10
 """Limit on total bytes parsed, since parsing blocks the event loop. Further files are hidden."""
 MASKED_FILES_MAX: Final = 256
 """Limit on masked files. Each needs a mount and, at startup, two file descriptors."""
-_SKIPPED: Final = frozenset({".git", "__pycache__", "node_modules", "site-packages"})
+SKIPPED_DIRECTORIES: Final = frozenset({".git", "__pycache__", "node_modules", "site-packages"})
 _SETTINGS: Final = {f"/{f.path}": f for f in PROJECT_FILES if not f.path.endswith(".env")}
 _SETTINGS_SUFFIXES: Final = tuple(_SETTINGS)
 _UNCHECKED: Final = b"# Hidden by maxwell --confine: too large, or not a readable text file.\n"
@@ -224,7 +224,7 @@ def _find_env_files(cwd: Path) -> Iterator[Path]:
             for entry in islice(entries, min(remaining, DIRECTORY_ENTRIES_MAX)):
                 remaining -= 1
                 if entry.is_dir(follow_symlinks=False):
-                    if entry.name not in _SKIPPED:
+                    if entry.name not in SKIPPED_DIRECTORIES:
                         queue.append(entry.path)
                 elif ENV_FILE_NAME.fullmatch(entry.name) or entry.path.endswith(_SETTINGS_SUFFIXES):
                     yield Path(entry.path)

@@ -330,6 +330,11 @@ def unsafe_directory_reason(path: Path, environ: Mapping[str, str]) -> str | Non
     return None
 
 
+def is_system_path(path: Path) -> bool:
+    """Returns whether a resolved path is inside a directory that every sandbox shows."""
+    return _is_in(path, _SYSTEM)
+
+
 def _guest_path_error(guest: Path) -> ConfigError:
     return ConfigError(
         f"dirs: guest path {guest} overlaps another directory in the sandbox",

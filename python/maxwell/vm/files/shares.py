@@ -52,7 +52,7 @@ def plan_shares(
         cwd: the working directory.
         dirs: additional directories.
         environ: the caller's environment.
-        confinement: the paths to protect and the additional files to mask.
+        confinement: the paths to protect or hide, and the additional files to mask.
         gateway_variables: the values for provider variables in `.env` files.
         excluded: the paths that an earlier plan excluded, which avoids listing every file again.
         patterns: the job's `exclude`, which overrides the working directory's ignore file.
@@ -66,7 +66,7 @@ def plan_shares(
     check_working_directory(directory, environ)
     check_directories(dirs, directory, environ)
     layout = _Layout(directory, dirs, patterns)
-    kept = confinement.kept if confinement else ()
+    kept = (*confinement.kept, *confinement.hidden) if confinement else ()
     layout.exclude(directory / path for path in (sys.prefix, *kept))
     layout.exclude([cache_dir(os.environ), vm_directory()])
     for root in layout.directories:

@@ -62,7 +62,11 @@ def launch_config(entry: ProcessEntry) -> ProcessConfig:
     extend = entry.launch.extend_config
     config = extend(entry, entry.config) if extend else entry.config
     if (status := entry.job.judged_exit) is None:
-        return config
+        if not config.judge_only:
+            return config
+        from maxwell.executor.judge_only import without_judge_columns
+
+        return without_judge_columns(config)
     from maxwell.executor.judge import judge_config
 
     return judge_config(config, exit_code(status.outcome, status.exit_code))

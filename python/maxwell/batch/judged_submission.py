@@ -1,0 +1,34 @@
+"""Checks the judge of a submitted job or batch, before anything is spent."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.batch.task_lists.judge_columns import check_judge_columns
+from maxwell.config.tasks import variable_name
+from maxwell.errors import ConfigError
+from maxwell.executor.judge import check_judge
+
+if TYPE_CHECKING:
+    from maxwell.config.schema import ProcessConfig
+    from maxwell.config.tasks import TaskTemplate
+
+
+def check_judged_job(job: ProcessConfig, tasks: TaskTemplate | None) -> list[str]:
+    """Returns warnings, or raises `ConfigError` as `check_judge` and `check_judge_columns` do."""
+    warnings = check_judge(job, has_task_directories=bool(tasks and tasks.folder))
+    if tasks is None:
+        # A cluster's job arrives without a list, but with the variables of its task.
+        if not dict(job.env).keys() >= {*map(variable_name, job.judge_only)}:
+            raise ConfigError("judge_only: requires tasks", code="MX1009", hint="pass --tasks FILE")
+        return warnings
+    warnings += check_judge_columns(job, tasks)
+    if job.judge_only and job.confine and not job.vm:  # A VM never gets a repository.
+        from maxwell.executor.judge_only import tracking_repositories
+
+        warnings += [
+            f"the jobs cannot use {repository}, because it tracks a file that --judge-only hides; "
+            "keep task lists and run directories out of a repository that the jobs need"
+            for repository in sorted(tracking_repositories(job.judge_only_files))
+        ]
+    return warnings
