@@ -146,9 +146,17 @@ class Submission(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknow
     """Whether `parallel` is only an upper bound. A batch with a dollar limit then starts its jobs
     as the model provider has room."""
     tasks: TaskList | None = None
-    """Runs `process` as a batch with one job for each row."""
+    """Runs `process` as a batch with one job for each row. With `is_resume`, adds the new rows."""
+    tasks_max: int | None = None
+    """Runs only this many tasks from the start of the batch, and leaves the rest for a resume."""
     is_retry: bool = False
     """Whether to run the unsuccessful tasks of the finished batch that `process` names."""
+    is_resume: bool = False
+    """With `is_retry`, whether to run only what is unfinished, and give no task another try."""
+    has_new_judge: bool = False
+    """With `is_resume`, whether `judge` first judges the kept attempts again, even if unchanged."""
+    task_ids: list[str] = []
+    """The only tasks that a retry runs, from the first step: IDs, job names or indexes."""
     withheld_env: list[str] = []
     """The variables that the node did not keep for a retry, and will not keep this time."""
     carry_node: str = ""
@@ -225,6 +233,14 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
     """Whether it stopped because its judge's verdicts look wrong. `resume` overrules that."""
     attempt_cost_microusd: int = 0
     """The mean confirmed cost of a paid attempt, on the step where that is highest."""
+
+    @property
+    def has_unfinished(self) -> bool:
+        """Whether any task may lack a verdict, or have a step left."""
+        unsolved = self.scores.unsolved.count if self.scores else 0
+        if self.steps:
+            unsolved = min(unsolved, self.steps[-1].unsolved)
+        return self.succeeded + unsolved < self.count
 
     @property
     def retryable(self) -> int:

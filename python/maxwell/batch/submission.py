@@ -17,6 +17,8 @@ from maxwell.gateway.shared.providers import server_variables
 from maxwell.units import format_cost, parse_cost_microusd
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
     from maxwell.api.models import Submission
     from maxwell.batch.core.template import BatchTemplate
 
@@ -37,9 +39,8 @@ def read_tasks(body: Submission) -> tuple[Submission, TaskTemplate | None]:
     Raises:
         ConfigError: MX1006 for an invalid list, MX1009 for a conflict with another setting.
     """
-    if body.is_retry and (body.tasks is not None or "name" not in (body.process or {})):
-        raise _conflict("is_retry: requires the name of a batch, whose tasks the node has")
-    if body.tasks is None:
+    _check_run_options(body)
+    if body.tasks is None or body.is_retry:  # The engine checks the rows that a resume adds.
         return body, None
     if body.process is None:
         raise _conflict("tasks: cannot be used with a fleet file")
@@ -73,6 +74,33 @@ def read_tasks(body: Submission) -> tuple[Submission, TaskTemplate | None]:
     return replace(body, process=process, has_default_parallel=is_default), template
 
 
+def _check_run_options(body: Submission) -> None:
+    process = body.process or {}
+    if body.is_retry and "name" not in process:
+        raise _conflict("is_retry: requires the name of a batch, whose tasks the node has")
+    for field in ("is_resume", "has_new_judge", "task_ids"):
+        if getattr(body, field) and not body.is_retry:
+            raise _conflict(f"{field}: requires is_retry")
+    if body.is_retry and body.tasks is not None and not body.is_resume:
+        raise _conflict("is_retry: cannot add tasks without is_resume")
+    if body.task_ids and body.is_resume:
+        raise _conflict("task_ids: cannot be used with is_resume, which gives no extra tries")
+    if body.has_new_judge and "judge" not in process:
+        raise _conflict("has_new_judge: requires a judge")
+    if body.tasks_max is not None:
+        if body.tasks_max < 1:
+            raise ConfigError("tasks_max: must be at least 1", code="MX1006")
+        if body.tasks is None and "parallel" not in process:
+            raise _conflict("tasks_max: requires a batch", "pass --tasks FILE or --count N")
+
+
+def without_run_options(body: Submission) -> Submission:
+    """Omits the fields that apply to one request, and not to a batch's jobs or later runs."""
+    return replace(
+        body, id="", tasks=None, tasks_max=None, is_resume=False, has_new_judge=False, task_ids=[]
+    )
+
+
 def retry_submission(body: Submission, tasks: TaskTemplate | None) -> str:
     """Returns the JSON that a node keeps for a retry, which has no tasks and no secrets."""
     if body.process is None:
@@ -85,8 +113,29 @@ def retry_submission(body: Submission, tasks: TaskTemplate | None) -> str:
     ]
     if withheld:
         process["env"] = {name: env[name] for name in env.keys() - withheld}
-    kept = replace(body, id="", process=process, tasks=None, is_retry=True, withheld_env=withheld)
+    kept = replace(without_run_options(body), process=process, is_retry=True, withheld_env=withheld)
     return msgspec.json.encode(kept).decode()
+
+
+def check_withheld(
+    process: Mapping[str, object], missing: list[str], on_warning: Callable[[str], None]
+) -> None:
+    """Raises `ConfigError` (MX1004) if a batch's next run lacks a variable that it needs."""
+    # A job that inherited a whole environment has many secrets that are not meant for it.
+    needed = [name for name in missing if is_provider_variable(name) or "env_only" not in process]
+    if needed:
+        raise ConfigError(
+            f"batch {process.get('name')!r} was submitted with {', '.join(sorted(needed))}, "
+            "which the node does not keep",
+            code="MX1004",
+            hint=f"pass each with --env NAME or --env-file, or in Python's env; --env {needed[0]}= "
+            "runs without a value",
+        )
+    if missing:
+        on_warning(
+            f"continuing without {', '.join(sorted(missing))}, which the node does not keep; pass "
+            "--env NAME=VALUE if the jobs need a value"
+        )
 
 
 def has_job_limit(template: BatchTemplate, submission: str) -> bool:

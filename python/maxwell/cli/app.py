@@ -75,8 +75,10 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
         ),
         "exec": Subcommand("maxwell.cli.commands.exec", "Run a command inside a running job."),
         "wait": Subcommand("maxwell.cli.commands.wait", "Wait for processes to exit."),
-        "pause": Subcommand("maxwell.cli.commands.pause", "Pause jobs."),
-        "resume": Subcommand("maxwell.cli.commands.resume", "Resume paused jobs."),
+        "pause": Subcommand("maxwell.cli.commands.pause", "Pause jobs or batches."),
+        "resume": Subcommand(
+            "maxwell.cli.commands.resume", "Resume paused jobs, or continue batches."
+        ),
         "kill": Subcommand("maxwell.cli.commands.kill", "Stop processes."),
         "recover": Subcommand(
             "maxwell.cli.commands.recover", "Recover the files that a VM could not copy back."

@@ -126,6 +126,8 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
     with wake_on_signals(), interruption.installed(), ExitStack() as stack:
         with show_vm_preparation(node, work, settings):
             processes = node.send(msgspec.structs.replace(work, attach=forwards_stdin))
+        if not processes:  # The caller reports that its batch has nothing to run.
+            return 0
         interruption.watch(processes)
         names = [process.name for process in processes]
         announced = {} if settings.quiet else announce(node, work, names, settings)

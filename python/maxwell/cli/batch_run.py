@@ -51,6 +51,10 @@ class BatchRun:
         self._file = file or read_batch_run(run_dir.batch)
         self.name: Final = self._file.name
 
+    def is_running(self) -> bool:
+        """Returns whether another command runs the batch. Saves a run that has crashed."""
+        return bool(self._file.node_id) and not self._try_recover()
+
     @contextmanager
     def reading(self) -> Generator[SyncNode]:
         """Yields the running node, or else an idle one with a copy of the saved state."""

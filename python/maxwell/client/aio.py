@@ -58,9 +58,11 @@ if TYPE_CHECKING:
     from aiohttp import ClientResponse
 
     from maxwell.api.exec_models import ExecCommand
+    from maxwell.batch.core.results import Command
     from maxwell.client.cluster_nodes import ClusterNode
     from maxwell.client.exec_aio import AsyncExec
     from maxwell.client.exec_protocol import ExecResult
+    from maxwell.client.next_run import ResumeTerms
     from maxwell.client.retry import RetryTerms
     from maxwell.client.submission import Terms
     from maxwell.client.upload_selection import UploadFile
@@ -321,35 +323,69 @@ class AsyncProcess(Handle):
         """Terminates the process."""
         return await self._node.ask(requests.kill(self.name, reason))
 
-    async def retry(self, **terms: Unpack[RetryTerms]) -> Self:
+    async def retry(
+        self, *, task: str | int | Sequence[str | int] | None = None, **terms: Unpack[RetryTerms]
+    ) -> Self:
         """Runs a finished batch's failed and cancelled tasks again, and returns this handle.
 
         Does nothing if every task has succeeded.
 
         Args:
+            task: the only tasks to run, from the first step: IDs, job names or indexes.
             terms: the options to change; see `maxwell.client.retry.RetryTerms`.
 
         Raises:
             ConfigError: MX1004 if a key is missing, MX1006 if the total is already spent.
             NodeError: MX2005 if the batch is still running.
         """
-        from maxwell.client.retry import has_tasks_left, retry_submission
-
-        node = self._node
-        if has_tasks_left(await self.info()):
-            kept = await node.ask(requests.retry_submission(self.name))
-            arguments = (kept, terms, node.address, node.on_warning)
-            await node.send(await run_blocking(retry_submission, *arguments))
-        self.ending = None
+        await self._continue("retry", await self.info(), {**terms, "task": task})
         return self
 
     async def pause(self) -> Process:
-        """Pauses the job until `resume`."""
+        """Pauses the job until `resume`. A batch ends once its running tasks have finished."""
         return await self._node.ask(requests.pause(self.name))
 
-    async def resume(self) -> Process:
-        """Lets a job continue after `pause`."""
-        return await self._node.ask(requests.resume(self.name))
+    async def resume(self, **terms: Unpack[ResumeTerms]) -> Process:
+        """Lets a job continue after `pause`, or runs whatever is unfinished of a batch.
+
+        No failed or rejected attempt gets another try. Returns the status without waiting.
+
+        Args:
+            terms: a finished batch's options to change; see `maxwell.client.next_run.ResumeTerms`.
+
+        Raises:
+            ConfigError: as for `retry`; MX1009 for a changed task, or for options of a single job.
+            NodeError: MX2005 for options of a batch that is still running.
+        """
+        from maxwell.client.next_run import check_takes_options
+        from maxwell.config.job_names import has_grant_suffix
+
+        status = await self.info()
+        check_takes_options(status, [key for key, value in terms.items() if value is not None])
+        if not status.batch:
+            return await self._node.ask(requests.resume(self.name))
+        self.ending = None
+        lacks_grant = has_grant_suffix(status.name)
+        if status.outcome is None or lacks_grant:
+            status = await self._node.ask(requests.resume(self.name, only_unpause=True))
+        if status.outcome is None or lacks_grant:
+            return status
+        await self._continue("resume", status, terms)
+        return await self.info()
+
+    async def _continue(
+        self, command: Command, status: Process, terms: Mapping[str, object]
+    ) -> None:
+        """Submits a finished batch's next run, if it has one."""
+        from maxwell.client.next_run import NextRunRequest
+
+        node = self._node
+        request = NextRunRequest(command, status, terms)
+        if request.may_have_work():
+            kept = await node.ask(request.kept_submission())
+            work = await run_blocking(request.submission, kept, node.address, node.on_warning)
+            await node.send(work)
+        self.ending = None
 
     async def fund(
         self, energy: str | None = None, *, spend_max: str | None = None, resume: bool = False

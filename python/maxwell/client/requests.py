@@ -149,8 +149,9 @@ def pause(name: str) -> ApiRequest[Process]:
     return ApiRequest("POST", process_path(name, "/pause"), Process, is_long_poll=True)
 
 
-def resume(name: str) -> ApiRequest[Process]:
-    return ApiRequest("POST", process_path(name, "/resume"), Process, is_long_poll=True)
+def resume(name: str, *, only_unpause: bool = False) -> ApiRequest[Process]:
+    path = process_path(name, "/resume?only_unpause=1" if only_unpause else "/resume")
+    return ApiRequest("POST", path, Process, is_long_poll=True)
 
 
 def fund(
@@ -266,9 +267,11 @@ def tasks_path(name: str) -> str:
     return process_path(name, "/tasks")
 
 
-def retry_submission(name: str) -> ApiRequest[Submission]:
-    """Requests the submission that retries a finished batch."""
-    return ApiRequest("GET", process_path(name, "/retry"), Submission)
+def retry_submission(name: str, *, resume: bool = False) -> ApiRequest[Submission]:
+    """Requests the submission that retries or resumes a finished batch."""
+    return ApiRequest(
+        "GET", process_path(name, "/retry?resume=1" if resume else "/retry"), Submission
+    )
 
 
 def communicate_path(status: Process) -> str:

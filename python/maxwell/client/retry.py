@@ -7,12 +7,13 @@ from typing import TYPE_CHECKING, TypedDict, cast
 
 from msgspec.structs import replace
 
+from maxwell.batch.submission import check_withheld
 from maxwell.client.submission import utf8_variables, with_caller_environment
 from maxwell.client.upload_selection import pack, uploads_directory
 from maxwell.client.upload_sources import was_uploaded
 from maxwell.config.job_names import has_grant_suffix
 from maxwell.config.job_rules import is_enabled, process_table
-from maxwell.errors import ConfigError, choices_hint
+from maxwell.errors import ConfigError
 from maxwell.gateway.shared.environment import is_provider_variable
 from maxwell.gateway.shared.providers import server_variables
 
@@ -55,13 +56,18 @@ def has_tasks_left(status: Process) -> bool:
         )
     if status.batch.succeeded == status.batch.count:
         return False
+    check_is_own(status)
+    return True
+
+
+def check_is_own(status: Process) -> None:
+    """Raises `ConfigError` (MX1009) if a batch belongs to a grant that the caller lacks."""
     if has_grant_suffix(status.name):  # A grant's holder sees names without the grant's ID.
         raise ConfigError(
             f"batch {status.name!r} belongs to a grant",
             code="MX1009",
             hint="set MAXWELL_GRANT to the grant that pays for it",
         )
-    return True
 
 
 def retry_submission(
@@ -83,12 +89,9 @@ def retry_submission(
             By default, it does if the batch had keys and `terms` has no `env`.
 
     Raises:
-        ConfigError: MX1001 for an unknown option, MX1004 if a key is missing, MX2023 if the
-            batch's files were not uploaded from here.
+        ConfigError: MX1004 if a key is missing, MX2023 if the batch's files were not uploaded
+            from here.
     """
-    for word in sorted(terms.keys() - RetryTerms.__optional_keys__):
-        hint = choices_hint(word, RetryTerms.__optional_keys__)
-        raise ConfigError(f"a retry has no option {word!r}", code="MX1001", hint=hint)
     process = (kept.process or {}) | process_table({**terms, "env": None})
     if terms.get("judge") and not address.is_remote:
         process["judge_folder"] = os.path.abspath(".")
@@ -102,7 +105,7 @@ def retry_submission(
     wanted = {*kept.withheld_env, *server_variables(offered)}
     env |= {k: v for k, v in offered.items() if k in wanted or is_provider_variable(k)}
     env |= given
-    _check_keys(process, [name for name in kept.withheld_env if name not in env], on_warning)
+    check_withheld(process, [name for name in kept.withheld_env if name not in env], on_warning)
     work = replace(
         kept,
         process=process | ({"env": env} if env else {}),
@@ -120,26 +123,6 @@ def _caller_variables(
         return {}
     terms = cast("Terms", {**process, "env": given, "carry": work.carry})
     return utf8_variables(with_caller_environment(terms, address).get("env") or {})
-
-
-def _check_keys(
-    process: Mapping[str, object], missing: list[str], on_warning: Callable[[str], None]
-) -> None:
-    # A job that inherited a whole environment has many secrets that are not meant for it.
-    needed = [name for name in missing if is_provider_variable(name) or "env_only" not in process]
-    if needed:
-        raise ConfigError(
-            f"batch {process.get('name')!r} was submitted with {', '.join(sorted(needed))}, "
-            "which the node does not keep",
-            code="MX1004",
-            hint=f"pass each with --env NAME or --env-file, or in Python's env; --env {needed[0]}= "
-            "runs without a value",
-        )
-    if missing:
-        on_warning(
-            f"retrying without {', '.join(sorted(missing))}, which the node does not keep; pass "
-            "--env NAME=VALUE if the jobs need a value"
-        )
 
 
 def _with_local_sources(work: Submission, address: Address) -> Submission:

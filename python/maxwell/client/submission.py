@@ -123,6 +123,8 @@ class Terms(TypedDict, total=False):
 
     Columns fill `{name}` in the arguments, `env` and `cwd`; a string is the column `task`.
     """
+    tasks_max: int | None
+    """Runs only this many tasks from the start of the batch; its `resume` runs the rest."""
     total_spend_max: str | None
     """Limit on the cost of all the batch's model calls, across restarts and retries."""
     escalate: str | None
@@ -246,6 +248,7 @@ def submission(
         masked_files=list(terms.get("masked_files", ())),
         has_default_parallel=has_default_parallel,
         tasks=tasks,
+        tasks_max=terms.get("tasks_max"),
     )
 
 

@@ -53,9 +53,11 @@ if TYPE_CHECKING:
     from typing import Self, Unpack
 
     from maxwell.api.exec_models import ExecCommand
+    from maxwell.batch.core.results import Command
     from maxwell.client.cluster_nodes import ClusterNode
     from maxwell.client.exec_protocol import ExecResult
     from maxwell.client.exec_sync import SyncExec
+    from maxwell.client.next_run import ResumeTerms
     from maxwell.client.retry import RetryTerms
     from maxwell.client.submission import Terms
     from maxwell.client.upload_selection import UploadFile
@@ -310,35 +312,67 @@ class SyncProcess(Handle):
         """Terminates the process."""
         return self._node.ask(requests.kill(self.name, reason))
 
-    def retry(self, **terms: Unpack[RetryTerms]) -> Self:
+    def retry(
+        self, *, task: str | int | Sequence[str | int] | None = None, **terms: Unpack[RetryTerms]
+    ) -> Self:
         """Runs a finished batch's failed and cancelled tasks again, and returns this handle.
 
         Does nothing if every task has succeeded.
 
         Args:
+            task: the only tasks to run, from the first step: IDs, job names or indexes.
             terms: the options to change; see `maxwell.client.retry.RetryTerms`.
 
         Raises:
             ConfigError: MX1004 if a key is missing, MX1006 if the total is already spent.
             NodeError: MX2005 if the batch is still running.
         """
-        from maxwell.client.retry import has_tasks_left, retry_submission
-
-        node = self._node
-        if has_tasks_left(self.info()):
-            kept = node.ask(requests.retry_submission(self.name))
-            arguments = (kept, terms, node.address, node.on_warning)
-            node.send(run_blocking(retry_submission, *arguments))
-        self.ending = None
+        self._continue("retry", self.info(), {**terms, "task": task})
         return self
 
     def pause(self) -> Process:
-        """Pauses the job until `resume`."""
+        """Pauses the job until `resume`. A batch ends once its running tasks have finished."""
         return self._node.ask(requests.pause(self.name))
 
-    def resume(self) -> Process:
-        """Lets a job continue after `pause`."""
-        return self._node.ask(requests.resume(self.name))
+    def resume(self, **terms: Unpack[ResumeTerms]) -> Process:
+        """Lets a job continue after `pause`, or runs whatever is unfinished of a batch.
+
+        No failed or rejected attempt gets another try. Returns the status without waiting.
+
+        Args:
+            terms: a finished batch's options to change; see `maxwell.client.next_run.ResumeTerms`.
+
+        Raises:
+            ConfigError: as for `retry`; MX1009 for a changed task, or for options of a single job.
+            NodeError: MX2005 for options of a batch that is still running.
+        """
+        from maxwell.client.next_run import check_takes_options
+        from maxwell.config.job_names import has_grant_suffix
+
+        status = self.info()
+        check_takes_options(status, [key for key, value in terms.items() if value is not None])
+        if not status.batch:
+            return self._node.ask(requests.resume(self.name))
+        self.ending = None
+        lacks_grant = has_grant_suffix(status.name)
+        if status.outcome is None or lacks_grant:
+            status = self._node.ask(requests.resume(self.name, only_unpause=True))
+        if status.outcome is None or lacks_grant:
+            return status
+        self._continue("resume", status, terms)
+        return self.info()
+
+    def _continue(self, command: Command, status: Process, terms: Mapping[str, object]) -> None:
+        """Submits a finished batch's next run, if it has one."""
+        from maxwell.client.next_run import NextRunRequest
+
+        node = self._node
+        request = NextRunRequest(command, status, terms)
+        if request.may_have_work():
+            kept = node.ask(request.kept_submission())
+            work = run_blocking(request.submission, kept, node.address, node.on_warning)
+            node.send(work)
+        self.ending = None
 
     def fund(
         self, energy: str | None = None, *, spend_max: str | None = None, resume: bool = False

@@ -20,7 +20,13 @@ from maxwell.cli.ui.console import print_warning
 @click.command()
 @name_argument
 @click.argument("energy", required=False)
-@click.option("--spend-max", metavar="COST", help="Raise a job's dollar limit, or a batch's total.")
+@click.option(
+    "--spend-max",
+    "--total-spend-max",
+    "spend_max",
+    metavar="COST",
+    help="Raise a job's dollar limit, or a batch's total.",
+)
 @click.option("--resume", is_flag=True, help="Let a job that --on-loop paused continue its loop.")
 @json_option
 @node_option

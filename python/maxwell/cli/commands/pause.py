@@ -1,10 +1,14 @@
-"""`maxwell pause`: stops jobs from running until they are resumed."""
+"""`maxwell pause`: stops jobs and batches from running until they are resumed."""
 
 from __future__ import annotations
+
+from typing import TYPE_CHECKING
 
 import click
 
 from maxwell.cli.daemon_connection import (
+    batch_run,
+    batch_run_option,
     connect,
     for_each,
     json_option,
@@ -12,23 +16,36 @@ from maxwell.cli.daemon_connection import (
     node_option,
     print_names,
 )
-from maxwell.cli.options.output_flags import common_options
+from maxwell.cli.options.output_flags import Settings, common_options
+from maxwell.cli.ui.console import print_note
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 
 @click.command()
 @names_argument
 @json_option
+@batch_run_option
 @node_option
 @common_options
-def command(*, names: tuple[str, ...], json: bool, node: str | None) -> int:
-    """Pause jobs until `maxwell resume`.
+@click.pass_obj
+def command(
+    settings: Settings, *, names: tuple[str, ...], json: bool, run: Path | None, node: str | None
+) -> int:
+    """Pause jobs or batches until `maxwell resume`.
 
     A VM is written to disk and releases its memory. A command or module is frozen in memory. A
     pending job does not start. Returns once the jobs are paused.
 
     A paused job still pays rent, and ends when it can no longer pay or reaches its --timeout.
+
+    A batch starts no more tasks, and ends once the running ones have finished.
     """
-    with connect(node) as client:
+    with connect(node) if run is None else batch_run(run, node).reading() as client:
         paused, code = for_each(names, lambda name: client.process(name).pause())
     print_names(paused, json=json)
+    for status in paused:
+        if status.batch and status.outcome is None and not settings.quiet:
+            print_note(f"maxwell: {status.name} ends once its running tasks have finished")
     return code

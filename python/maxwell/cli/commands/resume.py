@@ -1,10 +1,14 @@
-"""`maxwell resume`: lets paused jobs continue."""
+"""`maxwell resume`: lets paused jobs continue, and runs whatever is unfinished of a batch."""
 
 from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from maxwell.cli.daemon_connection import (
+    batch_run,
+    batch_run_option,
     connect,
     for_each,
     json_option,
@@ -12,20 +16,110 @@ from maxwell.cli.daemon_connection import (
     node_option,
     print_names,
 )
-from maxwell.cli.options.output_flags import common_options
+from maxwell.cli.next_run import RunStarter, wait_option
+from maxwell.cli.options.help_layout import Command, Option
+from maxwell.cli.options.job import given_flags, job_flags, tasks_max_option
+from maxwell.cli.options.output_flags import Settings, common_options
+from maxwell.config.job_options import BATCHES, HEADINGS
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from maxwell.api.models import Process
+    from maxwell.client.sync import SyncNode
 
 
-@click.command()
+@click.command(cls=Command, headings=HEADINGS)
 @names_argument
+@click.option(
+    "--tasks",
+    cls=Option,
+    heading=BATCHES,
+    metavar="FILE",
+    help="Add the new rows of this task list to the batch. A changed row is refused.",
+)
+@tasks_max_option
+@job_flags("retry")
+@wait_option
 @json_option
+@batch_run_option
 @node_option
 @common_options
-def command(*, names: tuple[str, ...], json: bool, node: str | None) -> int:
-    """Resume jobs that `maxwell pause` has paused.
+@click.pass_obj
+def command(
+    settings: Settings,
+    *,
+    names: tuple[str, ...],
+    wait: bool,
+    json: bool,
+    run: Path | None,
+    node: str | None,
+    **options: Any,  # noqa: ANN401 - `ResumeTerms` has the types
+) -> int:
+    """Resume paused jobs, or continue the unfinished tasks of batches.
 
-    Returns once the jobs can run. A job that is out of credits or at a limit needs `maxwell fund`.
-    """
-    with connect(node) as client:
-        resumed, code = for_each(names, lambda name: client.process(name).resume())
-    print_names(resumed, json=json)
-    return code
+    For a job, returns once it can run. One that is out of credits or at a limit needs `maxwell
+    fund`. The options of limits, variables and tasks apply only to batches.
+
+    A batch gives no failed or rejected attempt another try. With --judge, it first judges the kept
+    attempts again. It keeps every option that you omit, except --tasks-max, and takes keys from
+    this shell. --total-spend-max includes what it has already spent. --run implies --wait.
+
+    \b
+    Examples:
+      maxwell resume eval --total-spend-max 100USD --wait
+      maxwell resume eval --judge 'grep -qx {answer}'
+      maxwell resume eval --run runs/eval --tasks more.csv
+    """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
+    from maxwell.cli.attach_stdio import EXIT_INTERRUPTED
+    from maxwell.client.next_run import check_takes_options
+
+    waits = wait or run is not None
+    starter = RunStarter("resume", options, settings, wait=waits)
+    flags = given_flags(click.get_current_context(), options)
+    codes: list[int] = []
+
+    def resume(name: str) -> Process:
+        if EXIT_INTERRUPTED in codes:
+            raise KeyboardInterrupt
+        status = client.process(name).info()
+        check_takes_options(status, flags)
+        if not status.batch:
+            check_takes_options(status, ["--wait"] if wait else [])
+            return client.process(name).resume()
+        codes.append(_resume_batch(client, status, starter, may_submit=not is_shared))
+        return client.process(name).info() if json else status
+
+    saved = None if run is None else batch_run(run, node)
+    is_shared = saved is not None and saved.is_running()
+    if saved is None:
+        connection = connect(node)
+    else:
+        connection = saved.reading() if is_shared else saved.running(settings)
+    with connection as client:
+        resumed, code = for_each(names, resume)
+    if json or not waits:
+        print_names(resumed, json=json)
+    return code or max(codes, default=0)
+
+
+def _resume_batch(
+    client: SyncNode, status: Process, starter: RunStarter, *, may_submit: bool
+) -> int:
+    """Returns the exit code. Another command's private node takes no submission, as it stops."""
+    from maxwell.client import requests
+    from maxwell.config.job_names import has_grant_suffix
+    from maxwell.errors import NodeError
+
+    name = status.name
+    note = f"{name} continues" if status.paused_by_user else f"{name} is already running"
+    if status.outcome is None or has_grant_suffix(name):
+        status = client.ask(requests.resume(name, only_unpause=True))
+    if status.outcome is None:
+        return starter.follow(client, status, note)
+    if has_grant_suffix(name):
+        note = f"{name} belongs to a grant, and can now be resumed with that in MAXWELL_GRANT"
+        return starter.follow(client, status, note)
+    if not may_submit:
+        raise NodeError(f"batch {name!r} is being saved", code="MX2005", hint="try again shortly")
+    return starter.start(client, status)

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import os
-from typing import TYPE_CHECKING, Any, cast
+import sys
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from maxwell.cli.commands.submit import send_work
 from maxwell.cli.daemon_connection import (
     batch_run,
     batch_run_option,
@@ -16,25 +15,29 @@ from maxwell.cli.daemon_connection import (
     node_option,
     print_json,
 )
-from maxwell.cli.options.help_layout import Command
-from maxwell.cli.options.job import check_values, files_to_mask, job_flags, read_variables
+from maxwell.cli.next_run import RunStarter, wait_option
+from maxwell.cli.options.help_layout import Command, Option
+from maxwell.cli.options.job import job_flags
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.ui.console import print_note, print_warning
-from maxwell.config.job_options import HEADINGS
-from maxwell.config.job_rules import is_enabled, process_table
+from maxwell.config.job_options import BATCHES, HEADINGS
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.client.retry import RetryTerms
-
 
 @click.command(cls=Command, headings=HEADINGS)
 @click.argument("name", metavar="BATCH")
-@job_flags("retry")
 @click.option(
-    "--wait", is_flag=True, help="Wait for the batch, and fail unless every task succeeds."
+    "--task",
+    cls=Option,
+    heading=BATCHES,
+    metavar="ID",
+    multiple=True,
+    help="Run only this task, from the first step: its `id`, or else its index or job name. "
+    "Repeatable.",
 )
+@job_flags("retry")
+@wait_option
 @json_option
 @batch_run_option
 @node_option
@@ -44,6 +47,7 @@ def command(
     settings: Settings,
     *,
     name: str,
+    task: tuple[str, ...],
     wait: bool,
     json: bool,
     run: Path | None,
@@ -51,6 +55,8 @@ def command(
     **options: Any,  # noqa: ANN401 - `RetryTerms` has the types
 ) -> int:
     """Run the failed and cancelled tasks of a batch again.
+
+    A failed task gets an extra try. To continue a batch without any, use `maxwell resume`.
 
     Tasks that have succeeded are never repeated. The batch keeps its name and every option that
     you omit, whatever default is shown below. --total-spend-max includes what it has already spent.
@@ -63,30 +69,16 @@ def command(
       maxwell retry eval
       maxwell retry eval --total-spend-max 100USD --wait
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
-    from maxwell.client import requests
-    from maxwell.client.retry import has_tasks_left, retry_submission
-
     if wait and json:
         raise click.UsageError(
             "--wait and --json are mutually exclusive; use `maxwell wait --json` afterwards"
         )
-    env_files = options.pop("env_files")
-    check_values(process_table(options))
-    options["env"] = read_variables(options["env"], env_files)
+    waits = wait or run is not None
+    starter = RunStarter("retry", options | {"task": task or None}, settings, wait=waits)
     with connect(node) if run is None else batch_run(run, node).running(settings) as client:
-        if not has_tasks_left(client.process(name).info()):
-            if not settings.quiet:
-                print_note(f"maxwell: every task of {name} has succeeded; nothing to retry")
-            if json:
-                print_json({"processes": []})
-            return 0
-        kept, terms = client.ask(requests.retry_submission(name)), cast("RetryTerms", options)
-        work = retry_submission(kept, terms, client.address, print_warning, inherits=True)
-        process = work.process or {}
-        if client.address.socket and is_enabled(process, "confine"):
-            masks = files_to_mask(env_files, os.path.join(work.folder, str(process.get("folder"))))
-            work.masked_files = list(dict.fromkeys([*work.masked_files, *masks]))
-        code = send_work(client, work, settings, wait=wait or run is not None, json=json)
-        if json and run is not None:
-            print_json({"processes": [name]})
-        return code
+        code = starter.start(client, client.process(name).info())
+    if json:
+        print_json({"processes": starter.started})
+    elif not waits:
+        sys.stdout.writelines(f"{started}\n" for started in starter.started)
+    return code

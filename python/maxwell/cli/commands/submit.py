@@ -18,6 +18,7 @@ from maxwell.cli.options.job import (
     read_variables,
     reject_with_fleet,
     target_arguments,
+    tasks_max_option,
 )
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.workload_argument import TargetCommand, is_command_target, is_fleet
@@ -51,6 +52,7 @@ UPLOAD_NOTICE_BYTES: Final = 16 << 20
     "text file; - is standard input. Columns fill {name} in the arguments, --env and --workdir, "
     "and set MAXWELL_TASK_NAME. A line of text is {task}.",
 )
+@tasks_max_option
 @job_flags("submit")
 @click.option(
     "--wait",
@@ -157,22 +159,34 @@ def send_work(
     client: SyncNode, work: Submission, settings: Settings, *, wait: bool, json: bool
 ) -> int:
     """Submits work, and either waits for it or prints its names. Returns the exit code."""
-    if settings.progress and not settings.quiet:
-        client.on_send = _report_upload
-    client.on_warning = print_warning
     with client:
         if wait:
             from maxwell.cli.attach_stdio import run_attached
 
+            _show_notices(client, settings)
             return run_attached(client, work, settings)
-        with show_vm_preparation(client, work, settings):
-            names = [process.name for process in client.send(work)]
-        announce(client, work, names, settings)
+        names = start_work(client, work, settings)
     if json:
         print_json({"processes": names})
     else:
         sys.stdout.writelines(f"{name}\n" for name in names)
     return 0
+
+
+def start_work(client: SyncNode, work: Submission, settings: Settings) -> list[str]:
+    """Submits work, prints its warnings and returns its names."""
+    _show_notices(client, settings)
+    with show_vm_preparation(client, work, settings):
+        names = [process.name for process in client.send(work)]
+    if names:
+        announce(client, work, names, settings)
+    return names
+
+
+def _show_notices(client: SyncNode, settings: Settings) -> None:
+    if settings.progress and not settings.quiet:
+        client.on_send = _report_upload
+    client.on_warning = print_warning
 
 
 def _check_flags(options: dict[str, Any], *, is_command: bool) -> None:

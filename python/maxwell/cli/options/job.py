@@ -11,7 +11,7 @@ import click
 from maxwell.cli.options.env_vars import parse_variables
 from maxwell.cli.options.help_layout import Option
 from maxwell.cli.options.workload_argument import TargetArgument
-from maxwell.config.job_options import FLAG_NAMES, OPTIONS_BY_KEY, PROCESS_KEYS, options_of
+from maxwell.config.job_options import BATCHES, FLAG_NAMES, OPTIONS_BY_KEY, PROCESS_KEYS, options_of
 from maxwell.config.job_rules import conflicts, process_table
 from maxwell.errors import ConfigError
 
@@ -54,6 +54,16 @@ def target_arguments(function: _Function) -> _Function:
     function = click.argument("args", nargs=-1, metavar="[-- ARGS]...")(function)
     metavar = "FLEET.toml|MODULE.wasm|SCRIPT.py|-- COMMAND"
     return click.argument("target", cls=TargetArgument, metavar=metavar)(function)
+
+
+tasks_max_option: Final = click.option(
+    "--tasks-max",
+    cls=Option,
+    heading=BATCHES,
+    type=_TYPES["count"],
+    metavar="N",
+    help="Run only the batch's first N tasks, as a pilot. `maxwell resume` runs the rest.",
+)
 
 
 def job_flags(subcommand: str) -> Callable[[_Function], _Function]:
@@ -124,16 +134,20 @@ def check_values(process: Mapping[str, object]) -> None:
             read(table, key)
 
 
-def reject_with_fleet(context: click.Context, names: Collection[str]) -> None:
-    """Raises a usage error if the user set any of the parameters `names`, which are per process."""
-    given = [
+def given_flags(context: click.Context, names: Collection[str]) -> list[str]:
+    """Returns the flags of those of the parameters `names` that the user has set."""
+    return [
         "ARGS" if parameter.name == "args" else parameter.opts[0]
         for parameter in context.command.params
         if parameter.name in names
         and (value := context.params[parameter.name]) is not False
         and value not in (None, ())
     ]
-    if given:
+
+
+def reject_with_fleet(context: click.Context, names: Collection[str]) -> None:
+    """Raises a usage error if the user set any of the parameters `names`, which are per process."""
+    if given := given_flags(context, names):
         keys = {flag: key for key, flag in {**FLAG_NAMES, "args": "ARGS"}.items()}
         settings = ", ".join(keys[flag] for flag in given if flag in keys)
         advice = f"; set {settings} for each process in the file" if settings else ""

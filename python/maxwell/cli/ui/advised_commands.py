@@ -17,7 +17,7 @@ _COMMAND: Final = (
     r"|ps|status|top)[^`]*(?=`)"
 )
 """Matches a quoted command for a node, but not the mere name of one that needs arguments."""
-_READS_RUNS: Final = ("calls", "logs", "report", "resume", "retry", "why")
+_READS_RUNS: Final = ("calls", "logs", "pause", "report", "resume", "retry", "why")
 _options: Final[list[str]] = []
 _run_options: Final[list[str]] = []
 

@@ -169,12 +169,13 @@ class LocalHandlers(Handlers):
             return ""
         return f"It stays on node {self.name} until another node can take its VM.\n"
 
-    async def _kept_submission(self, name: str) -> api.Submission:
+    async def _kept_submission(self, wanted: GetRetrySubmission) -> api.Submission:
         """Decrypts the submission, and names its account as this node does now."""
         if REQUEST_GRANT.get():
-            return await super()._kept_submission(name)
+            return await super()._kept_submission(wanted)
+        name = wanted.name
         await self.batches.await_corrections(name)
-        kept = await self._engine.request(GetRetrySubmission(name), RetrySubmission)
+        kept = await self._engine.request(wanted, RetrySubmission)
         text = with_total(self._member.env.decrypt_json(kept.text), kept.total_microusd)
         submission = msgspec.json.decode(text, type=api.Submission)
         status = await self._locator.local_process(name)
@@ -229,6 +230,15 @@ class LocalHandlers(Handlers):
     async def resume(self, request: Request) -> Response:
         """Resumes a local process."""
         return await self._set_paused(request, super().resume, is_paused=False)
+
+    async def _pause_or_resume(self, operation: messages.Pause | messages.Resume) -> api.Process:
+        """Also replicates the change to a portable batch, so that it survives this node."""
+        result = await self._engine.request(operation, messages.ProcessList)
+        if result.is_cluster_batch:
+            assert self._engine.replication is not None
+            async with self._engine.replication(operation):
+                pass
+        return result.processes[0]
 
     async def _set_paused(
         self, request: Request, apply: Callable[[Request], Awaitable[Response]], *, is_paused: bool

@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api.models import CarriedPaths
-from maxwell.batch.submission import retry_submission
+from maxwell.batch.submission import retry_submission, without_run_options
 from maxwell.cluster.core.job_status import decode_error, failure_of, name_taken_error
 from maxwell.cluster.core.row_versions import required_schema
 from maxwell.cluster.core.state_schema import JobRow, VmJob
@@ -43,6 +43,7 @@ from maxwell.config.job_options import JOB_OPTIONS
 from maxwell.config.job_rules import requests_vm, runs_command
 from maxwell.config.schema import URGENCY_MILLIS_DEFAULT
 from maxwell.config.tasks import split_workdir
+from maxwell.daemon.http.added_tasks import with_only_added_tasks
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.http.validation import check_in_place
 from maxwell.daemon.name_generator import NameGenerator
@@ -142,6 +143,7 @@ class SubmissionRouter:
         killer: JobKiller,
     ) -> None:
         self._member = member
+        self._engine = engine
         self._uploads = uploads
         self._locator = locator
         self._lister = ProcessLister(member, engine, locator)
@@ -204,6 +206,7 @@ class SubmissionRouter:
 
         `directory` is set if a peer forwarded the submission with its `--carry` directory.
         """
+        submission = await with_only_added_tasks(self._engine, submission)
         if directory is None and not REQUEST_GRANT.get() and await self.lacks_directory(submission):
             directory = await self._kept_directory(submission)
             submission = await with_image_digest(submission)
@@ -331,10 +334,8 @@ class SubmissionRouter:
             spec = with_relative_masks(spec, carried.path)
         has_bid = config.bid_ppm is not None or config.urgency_millis > URGENCY_MILLIS_DEFAULT
         stored = replace(  # These fields describe the request or the batch, and not a job.
-            spec,
-            id="",
+            without_run_options(spec),
             has_default_parallel=False,
-            tasks=None,
             is_retry=False,
             withheld_env=[],
             carry_node="",

@@ -17,10 +17,11 @@ from maxwell.api.daily_usage import read_daily_usage
 from maxwell.api.log_files import log_path
 from maxwell.api.metrics_snapshot import MetricsSnapshot
 from maxwell.api.state_dir import DATABASE_FILE
-from maxwell.batch.submission import with_total
+from maxwell.batch.submission import check_withheld, with_total
 from maxwell.config.batches import member_name
 from maxwell.config.job_names import unqualified_name
 from maxwell.config.umask import umask_hint
+from maxwell.daemon.http.added_tasks import with_only_added_tasks
 from maxwell.daemon.http.engine_client import EventQueue, ProcessWatch
 from maxwell.daemon.http.grant_auth import (
     OPERATOR_FILES,
@@ -49,6 +50,7 @@ from maxwell.daemon.http.task_logs import task_attempt_logs
 from maxwell.daemon.http.upload import receive_upload
 from maxwell.daemon.http.validation import (
     check_in_place,
+    has_options,
     read_account,
     read_bid,
     read_daily_limit,
@@ -67,6 +69,7 @@ from maxwell.daemon.rpc.batch_messages import (
 from maxwell.daemon.storage.uploads import InsufficientStorage, UploadError
 from maxwell.errors import ConfigError, MaxwellError, NodeError
 from maxwell.file_trees.tenant_space import tenant_space
+from maxwell.grants.token import grant_of
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -81,6 +84,10 @@ if TYPE_CHECKING:
 INPUT_BYTES: Final = 64 << 10
 """Maximum amount of stdin data in flight to a process."""
 _ROUTES: Final = {route.name: route for route in ROUTES}
+_RESUME_HINT: Final = (
+    f"to pass variables or other options, add them to the response of GET {api.API}/processes/NAME/"
+    "retry?resume=1, and submit that"
+)
 
 
 class Handlers:
@@ -107,7 +114,7 @@ class Handlers:
     async def take(self, submission: api.Submission) -> list[str]:
         """Validates a submission, sends it to the engine and returns the process names."""
         check_in_place(submission)
-        return await self.submit_local(submission)
+        return await self.submit_local(await with_only_added_tasks(self._engine, submission))
 
     async def submit_local(
         self, submission: api.Submission, warnings: tuple[str, ...] = ()
@@ -119,8 +126,8 @@ class Handlers:
             await self._copy_operator_files(submission)
             operation = restrict_tenant(await read_submission(submission, uploads))
             operation = as_sandbox(operation, submission)
-            if operation.tasks is not None and REQUEST_GRANT.get():
-                self._check_task_space(operation.tasks.size_bytes)
+            if operation.task_rows and REQUEST_GRANT.get():
+                self._check_task_space(len(msgspec.json.encode(operation.task_rows)))
             if "funds" not in (submission.process or {}):
                 operation = replace(operation, is_funded=False)
             name = (submission.process or {}).get("name")
@@ -248,16 +255,20 @@ class Handlers:
         media_type = CSV_TYPE if is_csv else LINES_TYPE
         return ClosingStreamingResponse(lines(await page(0)), media_type, lambda: None)
 
-    async def _kept_submission(self, name: str) -> api.Submission:
-        kept = await self._engine.request(GetRetrySubmission(name), RetrySubmission)
+    async def _kept_submission(self, wanted: GetRetrySubmission) -> api.Submission:
+        kept = await self._engine.request(wanted, RetrySubmission)
         text = with_total(kept.text, kept.total_microusd)
         return msgspec.json.decode(text, type=api.Submission)
 
     async def retry_submission(self, request: Request) -> Response:
-        submission = await self._kept_submission(_name(request))
-        submission.process = (submission.process or {}) | {"name": unqualified_name(_name(request))}
+        is_resume = _query(request, "retry_submission").flag("resume")
+        return json_response(await self._next_submission(_name(request), is_resume=is_resume))
+
+    async def _next_submission(self, name: str, *, is_resume: bool) -> api.Submission:
+        submission = await self._kept_submission(GetRetrySubmission(name, is_resume))
+        submission.process = (submission.process or {}) | {"name": unqualified_name(name)}
         check_submission(submission)  # The node's owner may have submitted it with the grant.
-        return json_response(submission)
+        return replace(submission, is_resume=is_resume)
 
     async def _open_task_logs(self, batch: str, query: LogQuery) -> LocalLogs:
         """Opens an exited attempt of a batch's task, whose name may now be that of a retry."""
@@ -347,12 +358,44 @@ class Handlers:
         return await self._archives.upload(request)
 
     async def pause(self, request: Request) -> Response:
-        return await self._process_response(messages.Pause(_name(request)))
+        status = await self._pause_or_resume(messages.Pause(_name(request)))
+        return json_response(self._for_client(status))
 
     async def resume(self, request: Request) -> Response:
-        as_holder = Query(_ROUTES["resume"], request.query_params).flag("as_holder")
-        role = "holder" if as_holder else "owner"
-        return await self._process_response(messages.Resume(_name(request), role))
+        """Ends a pause, or submits the next run of a finished batch."""
+        name, query = _name(request), _query(request, "resume")
+        if await has_options(request):
+            await self._refuse_batch_options(name)
+        role = "holder" if query.flag("as_holder") else "owner"
+        status = await self._pause_or_resume(messages.Resume(name, role))
+        has_stopped = status.outcome and status.batch and status.batch.has_unfinished
+        lacks_grant = grant_of(status.account) and not REQUEST_GRANT.get()
+        if has_stopped and not lacks_grant and not query.flag("only_unpause"):
+            status = await self._resume_batch(name)
+        return json_response(self._for_client(status))
+
+    async def _pause_or_resume(self, operation: messages.Pause | messages.Resume) -> api.Process:
+        return (await self._engine.request(operation, messages.ProcessList)).processes[0]
+
+    async def _status(self, name: str) -> api.Process:
+        found = await self._engine.request(messages.GetProcess(name), messages.ProcessList)
+        return found.processes[0]
+
+    async def _refuse_batch_options(self, name: str) -> None:
+        if (await self._status(name)).batch:
+            raise ConfigError("this request takes no body", code="MX1009", hint=_RESUME_HINT)
+
+    async def _resume_batch(self, name: str) -> api.Process:
+        submission = await self._next_submission(name, is_resume=True)
+        warnings: list[str] = []
+        try:
+            check_withheld(submission.process or {}, submission.withheld_env, warnings.append)
+        except ConfigError as error:
+            error.hint = _RESUME_HINT
+            raise
+        await self.take(submission)
+        status = await self._status(name)
+        return replace(status, warnings=(*status.warnings, *warnings))
 
     async def kill(self, request: Request) -> Response:
         reason = (await read_json_body(request, api.Kill)).reason

@@ -220,7 +220,7 @@ RUNNING_JOB_ROUTES: Final[Sequence[Route]] = (
         "pause",
         "POST",
         f"{_PROCESS_PATH}/pause",
-        "Pause a job until it is resumed",
+        "Pause a job until it is resumed, or let a batch start no more tasks",
         api.Process,
         error_statuses=(400, 404, 409),
     ),
@@ -228,9 +228,12 @@ RUNNING_JOB_ROUTES: Final[Sequence[Route]] = (
         "resume",
         "POST",
         f"{_PROCESS_PATH}/resume",
-        "Resume a paused job",
+        "Resume a paused job, or the unfinished tasks of a batch with its stored options",
         api.Process,
-        parameters=(Parameter("as_holder", "Fail if the node's owner has paused it"),),
+        parameters=(
+            Parameter("as_holder", "Fail if the node's owner has paused it"),
+            Parameter("only_unpause", "Start no further run of a batch that has finished"),
+        ),
         error_statuses=(400, 402, 404, 409),
     ),
 )
@@ -337,6 +340,7 @@ ROUTES: Final[Sequence[Route]] = (
         f"{_PROCESS_PATH}/retry",
         "Get the submission that retries a finished batch; add the `withheld_env` and submit it",
         api.Submission,
+        parameters=(Parameter("resume", "Get the one that resumes it, which has `is_resume`"),),
         error_statuses=(400, 404, 409),
     ),
     Route(

@@ -63,7 +63,7 @@ class WorkDirectoryService:
             raise
         with suppress(MaxwellError):  # The directory expires later.
             # A retried submission returns the first job, which has its own directory.
-            if body.id and await self._directory_of(names[0]) != directory_id:
+            if not names or (body.id and await self._directory_of(names[0]) != directory_id):
                 await asyncio.to_thread(self._directories.remove, directory_id)
         return names
 

@@ -220,9 +220,10 @@ class TaskPage(msgspec.Struct, frozen=True, tag="task_page"):
 
 
 class GetRetrySubmission(msgspec.Struct, frozen=True, tag="get_retry_submission"):
-    """Asks for the submission that retries a finished batch."""
+    """Asks for the submission that retries or resumes a finished batch."""
 
     name: str
+    is_resume: bool = False
 
 
 class RetrySubmission(msgspec.Struct, frozen=True, tag="retry_submission"):

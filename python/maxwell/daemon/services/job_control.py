@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.daemon.rpc import messages
+from maxwell.daemon.services.batches.queries import finished_error
 from maxwell.daemon.services.job_limits import allow
 from maxwell.daemon.storage.process_status_views import (
     process_status,
@@ -86,10 +87,28 @@ class JobControl:
 
     def pause_or_resume(self, number: int, operation: messages.Pause | messages.Resume) -> None:
         """Begins the change, and responds to request `number` once it has taken effect."""
+        batch = self._batches.queries.find(operation.name)
+        if batch is not None and batch.batch:
+            self._responder.respond(number, self._pause_or_resume_batch(batch, operation))
+            return
         entry = self._queries.require_job(operation.name)
         action = "pause" if isinstance(operation, messages.Pause) else "resume"
         on_done = partial(self._responder.respond_with_status, number, entry)
         self._engine.pauses.request(entry, action, on_done, operation.role)
+
+    def _pause_or_resume_batch(
+        self, batch: api.Process, operation: messages.Pause | messages.Resume
+    ) -> messages.ProcessList:
+        name = batch.name
+        self._hidden.require_visible(name)
+        is_spread = self._batches.queries.is_portable(name)
+        if isinstance(operation, messages.Resume):
+            self._batches.control.unpause(name, operation.role)
+        elif batch.outcome is None or batch.paused_by_user:
+            self._batches.control.pause(batch, operation.role)
+        else:
+            raise finished_error(name)
+        return messages.ProcessList([self._queries.find(name)], is_cluster_batch=is_spread)
 
     def fund(self, name: str, credits: int) -> api.Process:
         """Adds credits from a job's account to its budget."""

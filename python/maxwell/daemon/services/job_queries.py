@@ -138,11 +138,11 @@ class JobQueries:
         tasks = self._batches.queries.tasks(status, request.after, request.count_max)
         return batch_messages.TaskPage(tasks, len(status.batch.steps) if status.batch else 0)
 
-    def retry_submission(self, name: str) -> batch_messages.RetrySubmission:
-        """Returns the submission that retries a finished batch."""
+    def retry_submission(self, name: str, *, is_resume: bool) -> batch_messages.RetrySubmission:
+        """Returns the submission that retries or resumes a finished batch."""
         status = self._require_batch(name)
         assert status.batch
-        record = self._batches.retries.retryable(status)
+        record = self._batches.retries.continuable(status, retries_all=not is_resume)
         total_microusd = status.batch.total_spend_max_microusd
         return batch_messages.RetrySubmission(record.submission, total_microusd)
 

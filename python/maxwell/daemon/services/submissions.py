@@ -41,6 +41,7 @@ if TYPE_CHECKING:
 
     from maxwell.api.log_files import LogWriter
     from maxwell.api.models import What
+    from maxwell.batch.core.next_run import NextRun
     from maxwell.config import ProcessConfig
     from maxwell.daemon.services.accounts import AccountManager
     from maxwell.daemon.services.batches.service import BatchServices
@@ -87,6 +88,11 @@ def _name_in_use_error(name: str) -> NodeError:
         code="MX2005",
         hint="choose another name, omit the name, or wait for that process to exit",
     )
+
+
+def _task_bytes(request: messages.Submit) -> int:
+    """Returns the size of the task list that a submission adds or takes up again."""
+    return request.tasks.size_bytes if request.tasks else 0
 
 
 class SubmissionManager:
@@ -240,7 +246,7 @@ class SubmissionManager:
             name = self._choose_name(process, operation, taken, templates)
             taken.add(name)
             if operation.is_retry:
-                self._batches.retries.check(replace(process, name=name))
+                operation = self._batches.retries.checked(replace(process, name=name), operation)
             if process.is_template:
                 templates.append(replace(process, name=name))
                 self._check_batch_room(templates, operation)
@@ -323,19 +329,12 @@ class SubmissionManager:
                 if grant_of(template.config.account) == grant
             ]
             sizes += [
-                self._task_bytes(other.request)
+                _task_bytes(other.request)
                 for other in self._pending.values()
                 if not other.resumes_batch
                 and any(p.is_template and grant_of(p.account) == grant for p in other.processes)
             ]
-            check_grant_batches(grant, sizes, self._task_bytes(request))
-
-    def _task_bytes(self, request: messages.Submit) -> int:
-        """Returns the size of the task list that a submission adds or takes up again."""
-        retried = request.is_retry and self._batches.queries.finished.get(request.processes[0].name)
-        if retried and retried.batch:
-            return retried.batch.task_bytes
-        return request.tasks.size_bytes if request.tasks else 0
+            check_grant_batches(grant, sizes, _task_bytes(request))
 
     def _check_batch(self, template: ProcessConfig, taken: set[str]) -> None:
         """Checks that the names of a batch's jobs are available."""
@@ -396,7 +395,13 @@ class SubmissionManager:
             warnings = (*pending.request.warnings, *compiled.resources.models.warnings)
             pending = pending._replace(request=replace(pending.request, warnings=warnings))
         try:
-            entries = self._add_processes(pending, compiled)
+            next_run = None
+            if pending.request.is_retry:
+                next_run = self._batches.retries.plan(pending.processes[0], pending.request)
+                if next_run is None:
+                    self._reply(pending, messages.SubmitResult([]))
+                    return
+            entries = self._add_processes(pending, compiled, next_run)
         except MaxwellError as error:
             if compiled.resources is not None:
                 compiled.resources.close()
@@ -436,7 +441,7 @@ class SubmissionManager:
         self._reply(pending, messages.SubmitResult(names))
 
     def _add_processes(
-        self, pending: _PendingSubmission, compiled: CompileResult
+        self, pending: _PendingSubmission, compiled: CompileResult, next_run: NextRun | None
     ) -> list[ProcessEntry]:
         """Adds a submission's processes, accounts and sponsors to the engine.
 
@@ -451,8 +456,6 @@ class SubmissionManager:
                 continue  # `SandboxKeeper` pauses one that may not run.
             if pending.previous_number is not None or pending.resumes_batch:
                 self._catalog.check_recovered(process, self._resources.check_recovered(process))
-            if pending.request.is_retry:  # The batch may have been forgotten meanwhile.
-                self._batches.retries.check(process)
             check_memory(process, compiled.admitted[process.name])
             if process.is_tenant and (vm := compiled.admitted[process.name].vm):
                 check_tenant_vm(self._engine.config, process, is_emulated=vm.is_emulated)
@@ -481,7 +484,7 @@ class SubmissionManager:
             admitted = compiled.admitted[process.name]
             self._batches.archive.forget(process.name, keeps_tasks=pending.request.is_retry)
             if process.is_template:
-                self._batches.control.add(process, admitted, pending.request)
+                self._batches.control.add(process, admitted, pending.request, next_run)
             else:
                 entries.append(self._engine.add(self._with_absolute_start(process), admitted, job))
         return entries

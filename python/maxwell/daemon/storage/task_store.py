@@ -32,14 +32,16 @@ class BatchRecord(msgspec.Struct, frozen=True):
 
     Attributes:
         submitted_s: distinguishes the batch from others of its name, which may be adopted.
-        submission: the JSON of its `Submission`, without tasks and secrets; empty if there is
-            nothing to retry. It is encrypted if the variables of the batch's jobs are. Raising the
+        submission: the JSON of its `Submission`, without tasks and secrets; empty if it can
+            never run again. It is encrypted if the variables of the batch's jobs are. Raising the
             total does not change it; see `with_total`.
         cursor: the final progress; None until the batch has finished.
         home: the node from which its account was adopted, or an empty string.
         is_replicated: whether the record, the list and the results are part of the home's ledger.
         template: what is needed to correct provisional results after the batch has finished.
         carried: the JSON of a `JobRow` that names the archive of its `--carry` directory.
+        is_held: whether the node's owner has paused a grant's batch. Unlike the cursor's
+            `paused_by`, it outlasts a kill by the holder.
     """
 
     submitted_s: float
@@ -51,6 +53,7 @@ class BatchRecord(msgspec.Struct, frozen=True):
     is_replicated: bool = False
     template: BatchTemplate | None = None
     carried: str = ""
+    is_held: bool = False
 
 
 class TaskChanges(msgspec.Struct):
@@ -102,9 +105,15 @@ class TaskStore:
             if before != self.replicated.get(batch):
                 self.changes.lists.add(batch)
 
-    def add_rows(self, batch: str, rows: Sequence[list[str]]) -> None:
-        for index, row in enumerate(rows, start=1):
+    def add_rows(self, batch: str, rows: Sequence[list[str]], *, after: int = 0) -> None:
+        for index, row in enumerate(rows, start=after + 1):
             self._rows[_key(batch, index)] = row
+        if rows and self.changes is not None and batch in self.replicated:
+            self.changes.lists.add(batch)
+
+    def rows(self, batch: str) -> list[list[str]]:
+        """Returns a committed task list."""
+        return msgspec.json.decode(self.encoded_rows(batch), type=list[list[str]])
 
     def row(self, batch: str, index: int) -> list[str] | None:
         return self._rows.get(_key(batch, index))

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.batch.core.batch import Batch
+from maxwell.batch.core.scores import recounted
 from maxwell.batch.quotas import (
     BATCHES_MAX,
     RETAINED_BYTES_MAX,
@@ -48,9 +49,22 @@ class BatchArchive:
         for name, status in self.statuses.items():  # See `limit_provisional_jobs`.
             if status.batch and status.batch.total_spend_max_microusd is not None:
                 totals.set_limit(name, status.batch.total_spend_max_microusd)
+        for status in list(self.statuses.values()):
+            self._add_scores(status)
+
+    def _add_scores(self, status: api.Process) -> None:
+        """Stages the scores of a batch that a release up to 0.4.0 has finished."""
+        if not status.batch or status.batch.scores is not None:
+            return
+        record = self._tasks.record(status.name)
+        if record is None or record.cursor is None:
+            return
+        results = StoredResults(self._tasks, status.name, record.submitted_s)
+        scores = recounted(results, record.cursor, record.count)
+        self.update(replace(status, batch=replace(status.batch, scores=scores)))
 
     def save_record(self, batch: Batch) -> None:
-        """Records how a batch has ended, and drops its submission if nothing is left to retry."""
+        """Records how a batch has ended, and drops its submission if it can never run again."""
         name = batch.config.name
         record = self._tasks.own_record(name, batch.template.submitted_s)
         if record is None:
@@ -61,10 +75,11 @@ class BatchArchive:
             total(cursor.models).cost_microusd,
             self._totals.spent_microusd(name),
         )
+        may_run_again = cursor.succeeded < record.count or record.tasks or batch.config.judge
         record = replace(
             record,
             cursor=replace(cursor, total_spent_microusd=spent_microusd),
-            submission=record.submission if cursor.succeeded < record.count else "",
+            submission=record.submission if may_run_again else "",
             template=_for_corrections(batch.template) if cursor.provisional else None,
         )
         self._tasks.save(name, record)

@@ -1,4 +1,4 @@
-"""Carries out requests for a whole batch: to submit or retry it, raise its total, or cancel it."""
+"""Carries out requests for a whole batch: to start, pause or cancel it, or raise its total."""
 
 from __future__ import annotations
 
@@ -12,15 +12,18 @@ from maxwell.batch.core.template import BatchTemplate, step_values
 from maxwell.batch.directories.layout import identified
 from maxwell.batch.submission import has_job_limit
 from maxwell.config.account_names import split_account
-from maxwell.daemon.services.batches.retries import plan_retry
+from maxwell.daemon.services.batches.retries import paused_by_owner
 from maxwell.daemon.services.job_limits import check_raise
 from maxwell.daemon.storage.task_store import BatchRecord
+from maxwell.errors import ConfigError
+from maxwell.grants.token import grant_of
 from maxwell.records.exit_status import ExitStatus
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.api.models import Process
+    from maxwell.batch.core.next_run import NextRun
     from maxwell.config import ProcessConfig
     from maxwell.daemon.rpc.messages import Submit
     from maxwell.daemon.services.batches.registry import BatchRegistry
@@ -29,6 +32,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.records.exit_causes import Cancellation
+    from maxwell.records.states import Role
 
 
 class BatchControl:
@@ -46,16 +50,20 @@ class BatchControl:
         self._registry = registry
         self._kill = kill
 
-    def add(self, config: ProcessConfig, admitted: PreparedWorkload, request: Submit) -> None:
-        """Queues a validated batch, or the remaining tasks of the batch that it retries."""
+    def add(
+        self,
+        config: ProcessConfig,
+        admitted: PreparedWorkload,
+        request: Submit,
+        next_run: NextRun | None,
+    ) -> None:
+        """Queues a validated batch, or the `next_run` of the finished batch of its name."""
         store = self._persistent.tasks
         template = self._template(config, admitted, request)
-        if request.is_retry:
-            ended = store.record(config.name)
-            assert ended is not None, "BUG: a retry was not checked"
-            tasks = identified(ended.tasks, config.name, ended.submitted_s)
-            template = replace(template, tasks=tasks)
-            cursor = plan_retry(store, config, ended).start()
+        if next_run is not None:
+            known_count = config.count - len(request.task_rows)
+            store.add_rows(config.name, request.task_rows, after=known_count)
+            cursor = next_run.start()
             cursor.has_charges = cursor.has_charges and template.is_portable
         else:
             tasks = identified(template.tasks, config.name, template.submitted_s)
@@ -63,6 +71,7 @@ class BatchControl:
             store.forget(config.name)
             store.add_rows(config.name, request.task_rows)
             cursor = BatchCursor.for_steps(step_values(config))
+            cursor.limit_to_pilot(request.tasks_max, config.count)
             cursor.has_charges = template.is_portable
         record = BatchRecord(
             template.submitted_s,
@@ -102,6 +111,33 @@ class BatchControl:
         batch = self._registry.active.get(name)
         if batch is not None and batch.admitted is None:
             batch.admitted = admitted
+
+    def pause(self, status: Process, role: Role) -> None:
+        """Lets a batch's active jobs finish, and starts no more."""
+        record = self._persistent.tasks.record(status.name)
+        if record is None or not record.submission:
+            raise ConfigError(
+                f"cannot pause batch {status.name!r}: the node has no submission from which to "
+                "resume it, as for a fleet file",
+                code="MX1009",
+                hint="pause its jobs, or submit batches with `maxwell submit --tasks` or `--count`",
+            )
+        if role == "owner" and grant_of(status.account):
+            self._persistent.tasks.save(status.name, replace(record, is_held=True))
+        if (batch := self._registry.active.get(status.name)) is not None:
+            batch.core.pause(role)
+            self._registry.save(batch)
+
+    def unpause(self, name: str, role: Role) -> None:
+        """Reverses `pause`. A batch that has finished since then also needs a submission."""
+        record = self._persistent.tasks.record(name)
+        if record is not None and record.is_held:
+            if role == "holder":
+                raise paused_by_owner(name)
+            self._persistent.tasks.save(name, replace(record, is_held=False))
+        if (batch := self._registry.active.get(name)) is not None:
+            batch.core.unpause()
+            self._registry.save(batch)
 
     def raise_total(self, name: str, microusd: int) -> Process:
         """Raises an unfinished batch's total, and returns its status."""

@@ -115,11 +115,7 @@ class BatchQueries:
                 hint="select one of its jobs from `maxwell ps`",
             )
         if name in self.finished:
-            raise NodeError(
-                f"batch {name!r} has finished",
-                code="MX2002",
-                hint=f"run `maxwell why {name}` for details",
-            )
+            raise finished_error(name)
         owner, index = split_member_name(name)
         batch = self._active.get(owner)
         if batch is not None and batch.core.cursor.last_index < index <= batch.core.config.count:
@@ -144,6 +140,12 @@ class BatchQueries:
                     code="MX2002",
                     hint=f"run `maxwell why {owner}` for details",
                 )
+
+
+def finished_error(name: str) -> NodeError:
+    """Returns the error for a request that comes too late for a batch."""
+    hint = f"run `maxwell why {name}` for details"
+    return NodeError(f"batch {name!r} has finished", code="MX2002", hint=hint)
 
 
 def missing_tasks(batch: Process) -> NodeError:

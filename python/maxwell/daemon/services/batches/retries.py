@@ -1,35 +1,46 @@
-"""Checks that a finished batch can be retried, before anything is spent."""
+"""Checks that a finished batch can be retried or resumed, before anything is spent."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from maxwell.batch.core.next_run import NextRun, RunRequest
 from maxwell.batch.core.template import step_values
+from maxwell.batch.task_matching import chosen_indexes
+from maxwell.config.job_names import unqualified_name
+from maxwell.config.tasks import LIST_BYTES_MAX, check_tasks
 from maxwell.daemon.services.batches.queries import missing_tasks
 from maxwell.daemon.storage.task_store import StoredResults
-from maxwell.errors import ConfigError, NodeError
+from maxwell.errors import ConfigError, GrantError, NodeError
 from maxwell.executor.judge import check_judge
 from maxwell.observe.batch_advice import continue_command
 from maxwell.units import format_count
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
 
     from maxwell.api.models import BatchProgress, Process
+    from maxwell.batch.core.cursor import BatchCursor
     from maxwell.config import ProcessConfig
+    from maxwell.config.tasks import TaskTemplate
+    from maxwell.daemon.rpc.messages import Submit
     from maxwell.daemon.storage.task_store import BatchRecord, TaskStore
 
 
 class RetryChecks:
-    """Refuses a retry that has nothing to run, or that changes what a batch is."""
+    """Plans a finished batch's next run, unless that would change what the batch is."""
 
     def __init__(self, finished: Mapping[str, Process], tasks: TaskStore) -> None:
         self._finished = finished
         self._tasks = tasks
 
-    def retryable(self, batch: Process) -> BatchRecord:
-        """Returns the record of a batch that has tasks to retry, or raises a `MaxwellError`."""
+    def continuable(self, batch: Process, *, retries_all: bool) -> BatchRecord:
+        """Returns the record of a batch that can run again, or raises a `MaxwellError`.
+
+        With `retries_all`, the batch must have tasks that a plain `maxwell retry` runs.
+        """
         if batch.outcome is None:
             raise NodeError(
                 f"batch {batch.name!r} is still running",
@@ -38,63 +49,104 @@ class RetryChecks:
             )
         if not batch.batch:  # It is the adopted result of a single job.
             raise missing_tasks(batch)
-        if batch.batch.succeeded == batch.batch.count:
-            raise ConfigError(f"every task of {batch.name!r} has succeeded", code="MX1009")
-        if not batch.batch.retryable:
-            raise ConfigError(
-                f"every unsolved task of {batch.name!r} has failed the last step of --escalate",
-                code="MX1009",
-                hint=f"submit them with other values; `maxwell report {batch.name}` lists them",
-            )
+        if retries_all:
+            _check_retryable(batch.name, batch.batch)
         record = self._tasks.record(batch.name)
         if record is None or record.cursor is None:
             raise missing_tasks(batch)
-        cursor = record.cursor
-        if cursor.provisional >= batch.batch.retryable:
-            count = format_count(cursor.provisional, "task")
-            why = cursor.describe_silent(batch.name) if cursor.silent else "a node is down"
-            raise NodeError(
-                f"cannot retry {batch.name!r} until the outcome of {count} is known: {why}",
-                code="MX2031",
-                hint="start the nodes that `maxwell node ls` shows as down, or remove them with "
-                "`maxwell node rm`",
-            )
+        if retries_all and record.cursor.provisional >= batch.batch.retryable:
+            raise _unknown_outcomes("retry", batch.name, record.cursor)
         if not record.submission:
-            raise ConfigError(
-                f"batch {batch.name!r} comes from a fleet file, and cannot be retried",
-                code="MX1009",
-                hint="submit batches with `maxwell submit --tasks` or `--count`",
-            )
+            raise _missing_submission(batch.name, batch.batch)
         return record
 
-    def check(self, config: ProcessConfig) -> None:
-        """Raises a `MaxwellError` unless a template can retry the finished batch of its name."""
-        if (batch := self._finished.get(config.name)) is None:
-            raise NodeError(f"no finished batch is named {config.name!r}", code="MX2002")
-        record = self.retryable(batch)
+    def checked(self, config: ProcessConfig, request: Submit) -> Submit:
+        """Checks a request's settings, and adds the whole list's template and a judge's warnings.
+
+        Raises:
+            MaxwellError: the finished batch of that name cannot run with them.
+        """
+        batch, record = self._find(config, request)
         assert batch.batch, "BUG: not a batch"
-        _check_settings(config, record, batch.batch)
-        if shortfall := plan_retry(self._tasks, config, record).shortfall():
+        has_task_directories = bool(record.tasks and record.tasks.folder)
+        warnings = check_judge(config, has_task_directories=has_task_directories)
+        _check_settings(config, batch.batch, has_task_directories=has_task_directories)
+        if request.has_new_judge:
+            request = replace(request, warnings=(*request.warnings, *warnings))
+        return replace(request, tasks=_grown(record.tasks, request.task_rows))
+
+    def plan(self, config: ProcessConfig, request: Submit) -> NextRun | None:
+        """Reads every result for a `checked` request. Returns None if there is nothing to run.
+
+        Raises:
+            MaxwellError: the results or the total do not allow it, or the batch is gone.
+        """
+        batch, record = self._find(config, request)
+        assert record.cursor is not None, "BUG: the batch has not finished"
+        wanted = RunRequest(
+            command="resume" if request.is_resume else "retry",
+            has_new_judge=request.has_new_judge,
+            chosen=self._chosen(config.name, record, request.task_ids),
+            tasks_max=request.tasks_max,
+        )
+        results = StoredResults(self._tasks, config.name, record.submitted_s)
+        next_run = NextRun(config, record.cursor, results, wanted)
+        if not next_run.has_work:
+            if record.cursor.provisional:
+                raise _unknown_outcomes(wanted.command, batch.name, record.cursor)
+            _check_nothing_is_dropped(batch.name, request)
+            return None
+        if shortfall := next_run.shortfall():
             raise ConfigError(
                 shortfall,
                 code="MX1006",
                 hint="the total includes what the batch has spent so far; run "
-                f"`{continue_command(batch, 'retry', raises_total=True)}`",
+                f"`{continue_command(batch, wanted.command, raises_total=True)}`",
             )
+        return next_run
+
+    def _find(self, config: ProcessConfig, request: Submit) -> tuple[Process, BatchRecord]:
+        if (batch := self._finished.get(config.name)) is None:
+            raise NodeError(f"no finished batch is named {config.name!r}", code="MX2002")
+        record = self.continuable(batch, retries_all=not (request.is_resume or request.task_ids))
+        if request.grant and record.is_held:
+            raise paused_by_owner(batch.name)
+        count = record.count + len(request.task_rows)
+        if not config.is_template or config.count != count:
+            raise ConfigError(f"count: a retry must keep it at {count:,}", code="MX1009")
+        return batch, record
+
+    def _chosen(self, name: str, record: BatchRecord, wanted: Sequence[str]) -> frozenset[int]:
+        if not wanted:
+            return frozenset()
+        position = record.tasks.id_position if record.tasks else None
+        ids = [] if position is None else [row[position] for row in self._tasks.rows(name)]
+        return chosen_indexes(unqualified_name(name), record.count, ids, wanted)
 
 
-def plan_retry(tasks: TaskStore, config: ProcessConfig, record: BatchRecord) -> NextRun:
-    """Returns the retry of a batch whose record is `retryable`."""
-    assert record.cursor is not None, "BUG: the batch has not finished"
-    results = StoredResults(tasks, config.name, record.submitted_s)
-    return NextRun(config, record.cursor, results, RunRequest())
+def paused_by_owner(name: str) -> GrantError:
+    """Returns the error for a grant's holder who tries to continue a batch that `is_held`."""
+    return GrantError(
+        f"cannot continue batch {name!r}: the node's owner has paused it",
+        hint="ask the owner to resume it, with MAXWELL_GRANT unset",
+    )
 
 
-def _check_settings(config: ProcessConfig, record: BatchRecord, ended: BatchProgress) -> None:
-    if not config.is_template or config.count != record.count:
-        raise ConfigError(f"count: a retry must keep it at {record.count:,}", code="MX1009")
-    has_task_directories = bool(record.tasks and record.tasks.folder)
-    check_judge(config, has_task_directories=has_task_directories)
+def _check_retryable(name: str, ended: BatchProgress) -> None:
+    if ended.succeeded == ended.count:
+        raise ConfigError(f"every task of {name!r} has succeeded", code="MX1009")
+    if not ended.retryable:
+        raise ConfigError(
+            f"every unsolved task of {name!r} has failed the last step of --escalate",
+            code="MX1009",
+            hint=f"`maxwell report {name}` lists them; after a repair, start one again from the "
+            f"first step with `maxwell retry {name} --task ID`",
+        )
+
+
+def _check_settings(
+    config: ProcessConfig, ended: BatchProgress, *, has_task_directories: bool
+) -> None:
     if has_task_directories and (config.is_tenant or config.directory_id):
         raise ConfigError(
             "tasks: a working directory that is copied cannot have placeholders", code="MX1009"
@@ -103,3 +155,63 @@ def _check_settings(config: ProcessConfig, record: BatchRecord, ended: BatchProg
     has_same_values = step_values(config) == tuple(step.value for step in ended.steps)
     if not (has_same_name and has_same_values):
         raise ConfigError("escalate: a retry cannot change it", code="MX1009")
+
+
+def _check_nothing_is_dropped(name: str, request: Submit) -> None:
+    """Refuses new rows or a new judge for a run that does not start, and so stores neither."""
+    if request.task_rows:
+        raise ConfigError(
+            "tasks_max: it leaves out every new row",
+            code="MX1009",
+            hint="it counts from the start of the batch's list, so raise it or omit it",
+        )
+    if request.is_resume and request.has_new_judge:
+        raise ConfigError(
+            f"judge: batch {name!r} has kept no attempt that can be judged again",
+            code="MX1009",
+            hint="submit it again with that judge",
+        )
+
+
+def _grown(tasks: TaskTemplate | None, rows: Sequence[list[str]]) -> TaskTemplate | None:
+    """Validates the rows that are added to a list, and returns its template with its new size."""
+    if tasks is None or not rows:
+        return tasks
+    try:
+        size_bytes = tasks.size_bytes + check_tasks(tasks, rows).size_bytes
+    except ConfigError as error:
+        error.message += " (counting only the new rows)"
+        raise
+    if size_bytes > LIST_BYTES_MAX:
+        raise ConfigError(
+            f"tasks: the batch's list would exceed {LIST_BYTES_MAX >> 20} MiB",
+            code="MX1006",
+            hint="submit the new rows as another batch",
+        )
+    return replace(tasks, size_bytes=size_bytes)
+
+
+def _unknown_outcomes(command: str, name: str, cursor: BatchCursor) -> NodeError:
+    count = format_count(cursor.provisional, "task")
+    why = cursor.describe_silent(name) if cursor.silent else "a node is down"
+    return NodeError(
+        f"cannot {command} {name!r} until the outcome of {count} is known: {why}",
+        code="MX2031",
+        hint="start the nodes that `maxwell node ls` shows as down, or remove them with "
+        "`maxwell node rm`",
+    )
+
+
+def _missing_submission(name: str, ended: BatchProgress) -> ConfigError:
+    if ended.succeeded < ended.count:
+        return ConfigError(
+            f"batch {name!r} comes from a fleet file, and cannot be retried or resumed",
+            code="MX1009",
+            hint="submit batches with `maxwell submit --tasks` or `--count`",
+        )
+    keeper = "the earlier release that ran it" if ended.columns else "the node"
+    return ConfigError(
+        f"every task of {name!r} has succeeded, so {keeper} did not keep its command",
+        code="MX1009",
+        hint="submit a new batch for further tasks or another judge",
+    )

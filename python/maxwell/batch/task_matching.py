@@ -1,0 +1,133 @@
+"""Finds the tasks of a batch that a second list, or an ID on the command line, refers to."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from typing import TYPE_CHECKING, Final
+
+from maxwell.config.batches import member_name, split_member_name
+from maxwell.config.tasks import TaskTemplate, check_tasks
+from maxwell.errors import ConfigError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from maxwell.records.task_results import TaskList
+
+_NAMES_MAX: Final = 10
+
+
+def added_rows(batch: str, known: TaskList, given: TaskList) -> list[list[str]]:
+    """Returns the rows of a list that a batch lacks, in the order of the batch's columns.
+
+    Raises:
+        ConfigError: MX1006 if the list is invalid, MX1009 if it changes a column or a task.
+    """
+    check_tasks(TaskTemplate(given.columns), given.rows)
+    _check_same_columns(known.columns, given.columns)
+    order = [given.columns.index(column) for column in known.columns]
+    rows = [[row[position] for position in order] for row in given.rows]
+    added = list(_unmatched(rows, known.rows).values())
+
+    position = TaskTemplate(known.columns).id_position
+    if position is not None:
+        known_ids = {row[position] for row in known.rows} - {""}
+        if changed := [row[position] for row in added if row[position] in known_ids]:
+            raise _conflict(
+                f"tasks: the list changes or repeats {_listed(changed)}",
+                "restore those rows, or give them new IDs",
+            )
+
+    # Without an ID, an edit shows as a new row and a missing one, among rows that match.
+    has_unnamed = any(position is None or not row[position] for row in added)
+    if has_unnamed and len(added) < len(rows):
+        missing = [
+            member_name(batch, index)
+            for index, row in _unmatched(known.rows, rows).items()
+            if position is None or not row[position]
+        ]
+        if missing:
+            raise _conflict(
+                f"tasks: the list changes or omits {_listed(missing)}",
+                "without an `id` column, pass all earlier rows unchanged, or only the new ones",
+            )
+    return added
+
+
+def _check_same_columns(known: Sequence[str], given: Sequence[str]) -> None:
+    changes: list[str] = []
+    if missing := [column for column in known if column not in given]:
+        changes.append(f"lacks {_listed(missing)}")
+    if extra := [column for column in given if column not in known]:
+        changes.append(f"adds {_listed(extra)}")
+    if changes:
+        raise _conflict(
+            f"tasks: the columns cannot change, but the list {' and '.join(changes)}",
+            "keep the batch's columns, or submit a new batch",
+        )
+
+
+def _unmatched(rows: Iterable[list[str]], others: Iterable[list[str]]) -> dict[int, list[str]]:
+    """Returns the rows, by number, that remain after each of `others` has matched an equal one."""
+    available = Counter(map(tuple, others))
+    remaining: dict[int, list[str]] = {}
+    for number, row in enumerate(rows, start=1):
+        if available[tuple(row)]:
+            available[tuple(row)] -= 1
+        else:
+            remaining[number] = row
+    return remaining
+
+
+def chosen_indexes(
+    batch: str, count: int, ids: Iterable[str], wanted: Iterable[str]
+) -> frozenset[int]:
+    """Returns the indexes of tasks that are given by their IDs, job names or indexes.
+
+    Args:
+        batch: the batch's name, without a grant's suffix.
+        count: its number of tasks.
+        ids: its `id` column, or nothing. If that has numbers, a number is never taken as an index.
+        wanted: the tasks to find.
+
+    Raises:
+        ConfigError: MX1009 for a task that is unknown or ambiguous.
+    """
+    by_id: defaultdict[str, list[int]] = defaultdict(list)
+    for index, task_id in enumerate(ids, start=1):
+        if task_id:
+            by_id[task_id].append(index)
+    has_numbers = any(task_id.isdecimal() for task_id in by_id)
+    chosen: set[int] = set()
+    unknown: list[str] = []
+    for text in wanted:
+        matches = by_id.get(text, [])
+        if len(matches) > 1:
+            jobs = _listed([member_name(batch, index) for index in matches])
+            raise _conflict(
+                f"task: {len(matches):,} tasks have the ID {_listed([text])}",
+                f"pass the name of a job instead: {jobs}",
+            )
+        is_index = text.isdecimal() and not has_numbers
+        owner, index = split_member_name(f"{batch}-{text}" if is_index else text)
+        if matches:
+            chosen.update(matches)
+        elif owner == batch and 1 <= index <= count:
+            chosen.add(index)
+        else:
+            unknown.append(text)
+    if unknown:
+        raise _conflict(
+            f"task: batch {batch!r} has no task {_listed(unknown)}",
+            f"`maxwell report {batch}` lists its tasks",
+        )
+    return frozenset(chosen)
+
+
+def _listed(names: Sequence[str]) -> str:
+    text = ", ".join(repr(name[:80]) for name in names[:_NAMES_MAX])
+    return text if len(names) <= _NAMES_MAX else f"{text} and {len(names) - _NAMES_MAX:,} more"
+
+
+def _conflict(text: str, hint: str) -> ConfigError:
+    return ConfigError(text, code="MX1009", hint=hint)

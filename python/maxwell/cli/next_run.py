@@ -1,0 +1,107 @@
+"""The part of `maxwell retry` and `maxwell resume` that starts a finished batch's next run."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from maxwell.cli.commands.submit import send_work, start_work
+from maxwell.cli.options.job import check_values, files_to_mask, read_variables
+from maxwell.cli.ui.console import print_note, print_warning
+from maxwell.config.job_rules import is_enabled, process_table
+
+if TYPE_CHECKING:
+    from maxwell.api.models import Process, Submission
+    from maxwell.batch.core.results import Command
+    from maxwell.cli.options.output_flags import Settings
+    from maxwell.client.sync import SyncNode
+
+wait_option: Final = click.option(
+    "--wait", is_flag=True, help="Wait for the batch, and fail unless every task succeeds."
+)
+
+
+class RunStarter:
+    """Continues batches with the options of one command line, which it checks first.
+
+    Attributes:
+        started: the names of the batches that had something to run.
+    """
+
+    def __init__(
+        self, command: Command, options: dict[str, Any], settings: Settings, *, wait: bool
+    ) -> None:
+        self._command: Command = command
+        self._settings = settings
+        self._wait = wait
+        self._terms = dict(options)
+        self._env_files: tuple[str, ...] = self._terms.pop("env_files")
+        check_values(process_table(self._terms))
+        self._terms["env"] = read_variables(options["env"], self._env_files)
+        self.started: Final[list[str]] = []
+
+    def start(self, client: SyncNode, status: Process) -> int:
+        """Submits a finished batch's next run, if it has one. Returns the exit code."""
+        work = self._submission(client, status)
+        code = 0
+        if work is None:
+            has_started = False
+        elif self._wait:
+            code = send_work(client, work, self._settings, wait=True, json=False)
+            has_started = code != 0 or client.process(status.name).info().pid != status.pid
+        else:
+            has_started = bool(start_work(client, work, self._settings))
+        if not has_started:
+            return self.follow(client, status, self._describe_idle(status))
+        self.started.append(status.name)
+        return code
+
+    def follow(self, client: SyncNode, status: Process, note: str) -> int:
+        """Explains why no run was submitted. If it waits, returns the batch's own exit code."""
+        from maxwell.cli.ui.batch_progress import show_batch_progress
+        from maxwell.cli.ui.process_notices import print_bill
+        from maxwell.client.requests import returncode
+        from maxwell.util.signal_wakeup import wake_on_signals
+
+        if not self._settings.quiet:
+            print_note(f"maxwell: {note}")
+        if not self._wait:
+            return 0
+        if status.outcome is None:
+            with wake_on_signals(), show_batch_progress(client, status.name, self._settings):
+                status = client.process(status.name).wait()
+            print_bill(client, status, self._settings, (), set())
+        if status.batch and status.batch.succeeded == status.batch.count:
+            return 0  # Even if it was killed as its last job ended.
+        return returncode(status) or 0
+
+    def _submission(self, client: SyncNode, status: Process) -> Submission | None:
+        from maxwell.client.next_run import NextRunRequest
+
+        request = NextRunRequest(self._command, status, self._terms)
+        if not request.may_have_work():
+            return None
+        kept = client.ask(request.kept_submission())
+        work = request.submission(kept, client.address, print_warning, inherits=True)
+        process = work.process or {}
+        if client.address.socket and is_enabled(process, "confine"):
+            directory = os.path.join(work.folder, str(process.get("folder")))
+            masks = files_to_mask(self._env_files, directory)
+            work.masked_files = list(dict.fromkeys([*work.masked_files, *masks]))
+        return work
+
+    def _describe_idle(self, status: Process) -> str:
+        name, batch = status.name, status.batch
+        assert batch, "BUG: not a batch"
+        nothing = f"nothing to {self._command}"
+        if batch.succeeded == batch.count:
+            text = f"every task of {name} has succeeded; {nothing}"
+        elif batch.omitted:
+            text = f"the pilot of {name} has {nothing}; `maxwell resume {name}` runs the rest"
+        else:
+            text = f"{name} has {nothing}; {batch.succeeded:,} of {batch.count:,} tasks succeeded"
+        if self._terms["judge"]:
+            text += f"; to judge it again, run `maxwell resume {name} --judge COMMAND`"
+        return text

@@ -1,0 +1,160 @@
+"""Turns the options of `retry` and `resume` into the submission of a batch's next run."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from msgspec.structs import replace
+
+from maxwell.client import requests
+from maxwell.client.retry import RetryTerms, check_is_own, has_tasks_left, retry_submission
+from maxwell.errors import ConfigError, NodeError, choices_hint
+
+if TYPE_CHECKING:
+    import os
+    from collections.abc import Callable, Mapping, Sequence
+
+    from maxwell.api.models import Process, Submission
+    from maxwell.api.node_address import Address
+    from maxwell.batch.core.results import Command
+    from maxwell.records.task_results import TaskList
+
+
+class ResumeTerms(RetryTerms, total=False):
+    """The options of a batch's `resume`. With a `judge`, it first judges the kept attempts."""
+
+    tasks: str | os.PathLike[str] | Iterable[str | Mapping[str, object]] | TaskList | None
+    """A list whose new rows are added to the batch. A changed row is refused."""
+    tasks_max: int | None
+    """Runs only this many tasks from the start of the list; all of them if omitted."""
+
+
+_OPTIONS: Final = {
+    "retry": RetryTerms.__optional_keys__ | {"task"},
+    "resume": ResumeTerms.__optional_keys__,
+}
+
+
+def check_takes_options(status: Process, options: Sequence[str]) -> None:
+    """Refuses the named options of a `resume`, unless it submits a finished batch's next run."""
+    if not options:
+        return
+    name, listed = status.name, ", ".join(options)
+    if not status.batch:
+        raise ConfigError(
+            f"{listed}: only for a batch, but {name!r} is a single job",
+            code="MX1009",
+            hint="`maxwell fund` raises the limits of a job",
+        )
+    if status.outcome is None:
+        pause = "" if status.paused_by_user else f"`maxwell pause {name}` and "
+        raise NodeError(
+            f"{listed}: cannot be applied while batch {name!r} is still running",
+            code="MX2005",
+            hint=f"run {pause}`maxwell wait {name}` first; `maxwell fund` raises its total at once",
+        )
+    check_is_own(status)
+
+
+class NextRunRequest:
+    """A `retry` or a `resume` of a finished batch.
+
+    Raises:
+        ConfigError: MX1001 for an unknown option, MX1006 for an empty judge or choice of tasks.
+    """
+
+    def __init__(self, command: Command, status: Process, terms: Mapping[str, Any]) -> None:
+        for word in sorted(terms.keys() - _OPTIONS[command]):
+            hint = choices_hint(word, _OPTIONS[command])
+            raise ConfigError(f"a {command} has no option {word!r}", code="MX1001", hint=hint)
+        self._is_resume = command == "resume"
+        self._status = status
+        self._terms = dict(terms)
+        self._task_ids = _task_ids(self._terms.pop("task", None))
+        self._tasks = self._terms.pop("tasks", None)
+        self._tasks_max: int | None = self._terms.pop("tasks_max", None)
+        self._judge: str | None = terms.get("judge")
+        if self._is_resume and self._judge == "":
+            raise ConfigError("judge: the command is empty", code="MX1006")
+
+    def may_have_work(self) -> bool:
+        """Returns False if the status alone shows that nothing would run; see `has_tasks_left`."""
+        batch = self._status.batch
+        if not batch or not (self._is_resume or self._task_ids):
+            return has_tasks_left(self._status)
+        check_is_own(self._status)
+        is_changed = bool(self._task_ids or self._judge) or self._tasks is not None
+        return is_changed or batch.has_unfinished
+
+    def kept_submission(self) -> requests.ApiRequest[Submission]:
+        """Requests the argument of `submission`."""
+        # As for a resume, chosen tasks need no task that a plain retry would run.
+        resume = self._is_resume or bool(self._task_ids)
+        return requests.retry_submission(self._status.name, resume=resume)
+
+    def submission(
+        self,
+        kept: Submission,
+        address: Address,
+        on_warning: Callable[[str], None],
+        *,
+        inherits: bool | None = None,
+    ) -> Submission:
+        """Reads any task list, and returns the submission; see `retry_submission`."""
+        batch = self._status.batch
+        assert batch, "BUG: not a batch"
+        terms = cast("RetryTerms", self._terms)
+        work = retry_submission(kept, terms, address, on_warning, inherits=inherits)
+        process = work.process or {}
+        tasks = None
+        if self._tasks is not None:
+            tasks = self._read_tasks(process, on_warning)
+        elif self._judge and batch.columns:
+            _check_placeholders(process, list(batch.columns), on_warning)
+        # A node of 0.4.0, which reports no scores, would reject the field.
+        is_understood = self._is_resume or batch.scores is not None
+        return replace(
+            work,
+            is_resume=self._is_resume,
+            has_new_judge=bool(self._judge) and is_understood,
+            task_ids=self._task_ids,
+            tasks=tasks,
+            tasks_max=self._tasks_max,
+        )
+
+    def _read_tasks(self, job: Mapping[str, Any], on_warning: Callable[[str], None]) -> TaskList:
+        from maxwell.batch.task_lists.reader import TaskTerms, read_task_list
+
+        words = [*job.get("command", ()), *job.get("args", ())]
+        terms = TaskTerms(
+            tasks=self._tasks,
+            env=job.get("env"),
+            judge=job.get("judge"),
+            escalate=job.get("escalate"),
+        )
+        return read_task_list(words, terms, on_warning)
+
+
+def _task_ids(chosen: str | int | Iterable[str | int] | None) -> list[str]:
+    if chosen is None:
+        return []
+    if isinstance(chosen, str) or not isinstance(chosen, Iterable):
+        return [str(chosen)]
+    ids = [str(one) for one in chosen]
+    if not ids:  # It must not stand for all tasks.
+        raise ConfigError("task: expected at least one task", code="MX1006")
+    return ids
+
+
+def _check_placeholders(
+    job: Mapping[str, object], columns: list[str], on_warning: Callable[[str], None]
+) -> None:
+    from maxwell.batch.task_lists.placeholders import check_names, name_warnings
+    from maxwell.config.tasks import task_template
+
+    judge = str(job["judge"])
+    provided = [*task_template([], job.get("escalate")).provided]
+    check_names(judge, columns, provided)
+    for warning in name_warnings(judge, columns, provided):
+        on_warning(warning)
