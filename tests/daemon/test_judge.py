@@ -58,7 +58,8 @@ def check_batch(node, project, *flags):
     assert done.code == 0, done.err
     batch = node.client.process(name)
     status, results = batch.wait(), [task.result for task in batch.tasks()]
-    assert [(r.cause, r.attempts) for r in results] == [("", 1), ("wrong_answer", 1)], results
+    assert [(r.cause, r.attempts) for r in results] == [("", 1), ("exited", 1)], results
+    assert results[1].exit_code == 3
     assert (status.results, status.bits_q32, status.earned_credits) == (1, 0, 0)
     logs = maxwell("logs", "--node", node.state, f"{name}-1", cwd=project)
     assert (logs.out, logs.err) == (b"42\n", "judging a\n")

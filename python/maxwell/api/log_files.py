@@ -13,8 +13,8 @@ from __future__ import annotations
 import errno
 import os
 import struct
-from contextlib import ExitStack, suppress
-from typing import IO, TYPE_CHECKING, BinaryIO, Final
+from contextlib import suppress
+from typing import TYPE_CHECKING, BinaryIO, Final
 
 from maxwell.records.segments import FILE_BYTES_MIN
 
@@ -140,30 +140,31 @@ class LogWriter:
                 LogPosition.read(segment)
                 yield segment.read()
 
-    def copy_stdout(self, pid: int) -> tuple[IO[bytes], bool]:
-        """Returns an unnamed file with a process's stdout, and whether that has its beginning.
+    def begin_with(self, pid: int, source: Path) -> None:
+        """Makes a copy of another log the beginning of a process's log, or leaves it a note."""
+        from shutil import copyfile
 
-        Raises:
-            OSError: the copy failed, or so did a write to the log.
-        """
-        from tempfile import TemporaryFile
+        self.delete(pid)
+        target = self.path(pid)
+        try:
+            for old, new in ((rotated_path(source), rotated_path(target)), (source, target)):
+                if old.exists():
+                    new.touch(0o600)
+                    with new.open("rb") as empty:
+                        _check_headroom(empty.fileno(), old.stat().st_size)
+                    copyfile(old, new)
+        except OSError as error:
+            self.delete(pid)
+            self.write_errors[pid] = f"failed to copy the earlier log: {error.strerror}"
+        else:
+            self.continue_log(pid, pid)
 
-        is_whole, has_gap = True, pid in self.write_errors
-        with ExitStack() as cleanup:
-            copy = cleanup.enter_context(TemporaryFile(dir=self._directory))
-            for path in filter(os.path.exists, self._segments(pid)):
-                with open(path, "rb") as segment:
-                    position, decoder = LogPosition.read(segment) or LogPosition(), FrameDecoder()
-                    is_whole &= position.bytes[STDOUT] <= copy.tell()
-                    while data := segment.read(1 << 20):
-                        frames = list(decoder.feed(data))
-                        has_gap |= any(stream == NOTE for stream, _ in frames)
-                        copy.writelines(content for stream, content in frames if stream == STDOUT)
-            if has_gap:
-                raise OSError(errno.EIO, "some of the job's output could not be logged")
-            copy.seek(0)
-            cleanup.pop_all()
-        return copy, is_whole
+    def has_begun(self, pid: int) -> bool:
+        """Returns whether anything was logged for a running process, or failed to be."""
+        return pid in self._positions
+
+    def path(self, pid: int) -> Path:
+        return log_path(self._directory, pid)
 
     def write(self, pid: int, stream: int, *contents: bytes) -> int | None:
         """Appends frames and returns the total bytes logged so far, or None if the write failed."""

@@ -355,7 +355,7 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     has_conflicts: bool | msgspec.UnsetType = msgspec.UNSET
     """With `results_missing`, whether a task's files had to be saved under new names."""
     judging: Judging | msgspec.UnsetType = msgspec.UNSET
-    """Set if an exited job's command finished and went to its judge, whatever became of that."""
+    """Set once a job's command has finished and gone to its judge, whatever became of that."""
     batch: BatchProgress | msgspec.UnsetType = msgspec.UNSET
     """Set if this record describes a batch. Its energy, credits and models total its jobs."""
     sandbox: Sandbox | msgspec.UnsetType = msgspec.UNSET

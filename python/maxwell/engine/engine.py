@@ -387,9 +387,11 @@ class Engine(ABC):
         if entry.exit_status is not None:
             return
         if not entry.placed:
-            status = apply_judge(entry, status)
+            status = apply_judge(entry, status, self.stopping)
             entry.exit_status, entry.seen_ns = status, self.clock.elapsed_ns
             self.processes.end(entry)
+            if entry.job.judged_exit is not None:  # It has its command's output.
+                self.journal.end_output(t_ns, entry.name)
             fields = {"outcome": status.outcome, "cause": status.cause, "reason": status.reason}
             self.journal.event("died", t_ns, process=entry.name, **fields)
             return
@@ -398,7 +400,7 @@ class Engine(ABC):
             subsystem.before_exit(entry)
         status = apply_limits(self.economy.ledger, entry, status)
         status = self.driver_of(entry.config).final_status(entry, status)
-        status = apply_judge(entry, status)
+        status = apply_judge(entry, status, self.stopping)
         entry.funds.returned_credits = self.close_lease(entry, status.outcome, t_ns)
         self.driver_of(entry.config).destroy(entry)
         entry.exit_status = status

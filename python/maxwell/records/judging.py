@@ -65,3 +65,25 @@ class AttemptWork(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     """Why it could not be judged again, such as that its output is gone."""
     is_abandoned: bool = False
     """Whether the task went on without a verdict on it, so that no later judge sees it either."""
+    judge_pid: int = 0
+    """The latest job that ran only its judge. That job's logs begin with the attempt's."""
+    judge_result_id: str = ""
+    """The `Process.result_id` of that job."""
+
+
+class KeptAttempt(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A finished attempt, as a job that runs only its judge needs it."""
+
+    number: int
+    command: ExitStatus
+    cost_microusd: int = 0
+    energy_uj: int = 0
+    """Like the cost, this counts against the job's own limit, but is not billed again."""
+    pid: int = 0
+    """The process whose logs these are, if it ran on this node."""
+    log: str = ""
+    """The path of its log; empty if it is known to have written nothing."""
+    log_bytes: int = 0
+    """The size of its output on both streams, if known. A log with less is damaged."""
+    call_log: str = ""
+    """The path of the log of its model calls, which need not exist."""

@@ -80,6 +80,18 @@ class TaskAttempt(msgspec.Struct, frozen=True, kw_only=True):
         return self.work is not None and self.work.awaits_judge
 
     @property
+    def latest_pid(self) -> int:
+        """The process whose log has the output of the command and of its latest judge."""
+        return self.work.judge_pid if self.work and self.work.judge_pid else self.pid
+
+    @property
+    def latest_result_id(self) -> str:
+        """The `result_id` of that process."""
+        if self.work is not None and self.work.judge_result_id:
+            return self.work.judge_result_id
+        return self.result_id
+
+    @property
     def is_try(self) -> bool:
         """Whether it has used up the one chance that a task has on each step."""
         if self.verdict != "interrupted" or self.is_discarded:

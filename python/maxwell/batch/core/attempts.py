@@ -10,7 +10,7 @@ from maxwell.batch.core.judge import needs_judge
 from maxwell.batch.core.old_attempts import inferred_work
 from maxwell.batch.core.verdicts import declines_score, hindrance_of, judgement_of, was_answered
 from maxwell.records.exit_status import ExitStatus
-from maxwell.records.judging import CLEAN_EXIT, AttemptWork, Judgement
+from maxwell.records.judging import CLEAN_EXIT, AttemptWork, Judgement, KeptAttempt
 from maxwell.records.model_bill import total
 from maxwell.records.task_results import PIDS_MAX, TaskAttempt
 
@@ -100,11 +100,25 @@ def _judged_again(attempt: TaskAttempt, exited: Process, judgement: Judgement) -
     assert work is not None, "BUG: there was nothing to judge"
     if exited.cause == WORK_GONE:
         return given_up(attempt, judgement.reason)
+    if exited.judging and exited.judging.exit_code is not None:
+        work = replace(work, judge_pid=exited.pid, judge_result_id=exited.result_id or "")
+        attempt = replace(attempt, work=work)
     if not _has_verdict(exited):
         return _with_judgement(attempt, replace(judgement, verdict="interrupted"))
     if judgement.verdict != "solved":
         judgement = work.hindrance or replace(judgement, verdict="unsolved")
     return replace(_with_judgement(attempt, judgement), work=replace(work, awaits_judge=False))
+
+
+def kept_attempt(attempt: TaskAttempt) -> KeptAttempt:
+    """Describes an attempt for a job that runs only its judge. The job's node adds the logs."""
+    assert attempt.work is not None, "BUG: there is nothing to judge"
+    return KeptAttempt(
+        number=attempt.number,
+        command=attempt.work.command,
+        cost_microusd=attempt.cost_microusd,
+        energy_uj=attempt.energy_uj,
+    )
 
 
 def withdrawn(attempt: TaskAttempt) -> TaskAttempt:

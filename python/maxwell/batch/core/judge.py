@@ -5,9 +5,16 @@ The engine applies this on the node that runs the job, whether or not the job be
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from maxwell.records.exit_status import ExitStatus
+from maxwell.records.judging import NOT_SCORED
+from maxwell.records.model_bill import total
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from maxwell.records.model_bill import ModelBill
 
 SHELL_FAILURES: Final = {126: "a program is not executable", 127: "a program was not found"}
 _JUDGED_CAUSES: Final = frozenset(
@@ -17,6 +24,8 @@ _JUDGED_CAUSES: Final = frozenset(
 _OUTSIDE_CAUSES: Final = {"kill_requested", "grant_ended", "node_lost", "reassigned", "migrated"}
 _INTERRUPTIONS: Final = {129: "SIGHUP", 130: "SIGINT", 137: "SIGKILL", 143: "SIGTERM"}
 """A shell's codes for signals from outside. A crash of the code under test is a wrong answer."""
+_REQUEST_ERRORS: Final = ("400", "413", "422")
+"""The statuses for which the caller is to blame, as when it fills the model's context."""
 
 
 def needs_judge(status: ExitStatus, *, is_judge: bool) -> bool:
@@ -40,14 +49,56 @@ def judged_status(command: ExitStatus, judge: ExitStatus) -> ExitStatus:
     if has_accepted(judge):
         return ExitStatus("finished", "exited", "its judge accepted it", 0)
     if problem := _problem(judge):
-        reason = f"its judge gave no verdict: {problem}"
-        return ExitStatus("trapped", "judge_failed", reason, judge.exit_code or None)
+        return _without_verdict(judge, problem)
     if command.cause != "exited":
         return command
     reason = f"its judge rejected it with exit code {judge.exit_code}"
     if command.exit_code:
         reason += f", after the job's exit code {command.exit_code}"
     return ExitStatus("finished", "wrong_answer", reason, judge.exit_code)
+
+
+def judged_task_status(
+    command: ExitStatus, judge: ExitStatus, judge_models: Sequence[ModelBill]
+) -> ExitStatus:
+    """Like `judged_status`, for a batch's job, whose errors must not count as wrong answers."""
+    if has_accepted(judge) or _problem(judge):
+        return judged_status(command, judge)
+    if is_not_scored(judge):
+        return _without_verdict(judge, f"not scored (exit code {NOT_SCORED})")
+    if problem := _call_problem(judge_models):
+        return _without_verdict(judge, f"exit code {judge.exit_code}, after {problem}")
+    return command if command.exit_code else judged_status(command, judge)
+
+
+def is_not_scored(status: ExitStatus) -> bool:
+    """Returns whether a command or a judge has exited with the code for "not scored"."""
+    return status.cause == "exited" and status.exit_code == NOT_SCORED
+
+
+def provider_error(models: Sequence[ModelBill]) -> str:
+    """Returns the error of a model's last call, unless the request was to blame."""
+    errors = (model.last_error for model in models if model.last_error)
+    return next((error for error in errors if not error.startswith(_REQUEST_ERRORS)), "")
+
+
+def _call_problem(models: Sequence[ModelBill]) -> str:
+    """Returns why a judge's model calls have not given it a full answer; empty if they have."""
+    if error := provider_error(models):
+        return f"the model error {error}"
+    bill = total(models)
+    if bill.truncated:
+        return "a limit had shortened a model's reply"
+    if bill.blocker or (bill.refused and not bill.refusal):
+        return "a model call was refused for lack of funds"
+    if bill.refused and not bill.calls:
+        return f"a model call was refused: {bill.refusal}"
+    return ""
+
+
+def _without_verdict(judge: ExitStatus, problem: str) -> ExitStatus:
+    reason = f"its judge gave no verdict: {problem}"
+    return ExitStatus("trapped", "judge_failed", reason, judge.exit_code or None)
 
 
 def _problem(judge: ExitStatus) -> str:

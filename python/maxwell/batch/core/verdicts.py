@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
+from maxwell.batch.core.judge import provider_error
 from maxwell.batch.core.obstacles import obstacle_of
 from maxwell.records.judging import NOT_SCORED, Judgement
 from maxwell.records.model_bill import total
@@ -45,8 +46,6 @@ ANSWERS: Final = frozenset({"exited", "wrong_answer", "signal", "trap", "timeout
 """The causes of a wrong answer, unless a model call has failed first."""
 _EXITS: Final = frozenset({"exited", "judge_failed", "wrong_answer"})
 _OWN_LIMITS: Final = frozenset({"energy_max", "loop", "memory_max", "processes_max"})
-_REQUEST_ERRORS: Final = ("400", "413", "422")
-"""The statuses for which the job is to blame, as when it fills the model's context."""
 _REASON_LENGTH_MAX: Final = 500
 
 
@@ -178,5 +177,4 @@ def _had_full_chance(config: ProcessConfig, exited: Process) -> bool:
         lacked_funds = bill.truncated or not bill.refusal
         if lacked_funds or not bill.calls:
             return False
-    errors = (model.last_error for model in exited.models if model.last_error)
-    return all(error.startswith(_REQUEST_ERRORS) for error in errors)
+    return not provider_error(exited.models)

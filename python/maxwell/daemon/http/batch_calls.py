@@ -107,10 +107,16 @@ class BatchCalls:
         if len(earlier) + counted < result.attempts:
             yield CallGap(f"{job}: some of its earlier attempts are not available")
         logs = [(self._name, f"task={task.index}&pid={pid}") for pid in earlier if result.calls]
+        # The log of a job that ran only a judge begins with that of its attempt.
+        listed: set[ModelCall] = set()
         for owner, query in logs + ([] if status is None else [(name, "all=1")]):
+            in_earlier_logs = frozenset(listed)
             async for item in self._decode(owner, f"stream={CALLS_STREAM}&{query}"):
-                is_gap = isinstance(item, CallGap)
-                yield CallGap(f"{job}: {item.reason}") if is_gap else replace(item, job=job)
+                if isinstance(item, CallGap):
+                    yield CallGap(f"{job}: {item.reason}")
+                elif item not in in_earlier_logs:
+                    listed.add(item)
+                    yield replace(item, job=job)
 
     async def _decode(self, name: str, query: str) -> AsyncGenerator[ModelCall | CallGap]:
         decoder = CallLogDecoder()

@@ -66,7 +66,7 @@ def _selected_result(query: LogQuery, task: Task) -> str:
     """Returns the `result_id` of the attempt that a query selects, if a cluster keeps it."""
     latest = task.result.next_attempt - (task.result.outcome != "active")
     number = latest - 1 if query.previous else query.attempt
-    return next((one.result_id for one in task.result.history if one.number == number), "")
+    return next((one.latest_result_id for one in task.result.history if one.number == number), "")
 
 
 def _selected_pid(query: LogQuery, task: Task, job: Process) -> int:
@@ -77,5 +77,7 @@ def _selected_pid(query: LogQuery, task: Task, job: Process) -> int:
     elif task.result.outcome != "active":
         return 0  # Another job has taken the name.
     if query.attempt:
-        return next((one.pid for one in task.result.history if one.number == query.attempt), 0)
+        return next(
+            (one.latest_pid for one in task.result.history if one.number == query.attempt), 0
+        )
     return next((pid for pid in reversed(earlier) if query.previous or pid == query.pid), 0)

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.cluster_rewards import ClusterRewardService
     from maxwell.daemon.services.job_events import JobEvents
     from maxwell.daemon.services.job_restarts import JobRestarts
+    from maxwell.daemon.services.log_router import DaemonJournal
     from maxwell.daemon.services.metrics import MetricsCollector
     from maxwell.daemon.services.reward_funding import SponsorManager
     from maxwell.daemon.services.sandbox_keeper import SandboxKeeper
@@ -47,6 +48,7 @@ class JobExits:
         channel: RpcChannel[messages.RpcRequest],
         *,
         shutdown: ShutdownState,
+        journal: DaemonJournal,
         events: JobEvents,
         restarts: JobRestarts,
         exited: ExitHistory,
@@ -64,6 +66,7 @@ class JobExits:
         self._persistent = persistent
         self._channel = channel
         self._shutdown = shutdown
+        self._journal = journal
         self._events = events
         self._restarts = restarts
         self._exited = exited
@@ -83,6 +86,8 @@ class JobExits:
         """Publishes start and exit events, then archives and reaps exited processes."""
         active = self._engine.processes
         for entry in active.drain_started():
+            if entry.exit_status is None:
+                self._journal.copy_kept_logs(entry)
             self._events.publish("started", entry)
             self._checkpoints.start(entry)
         for lines in self._rewards.take_lines():

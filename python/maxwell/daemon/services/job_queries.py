@@ -11,6 +11,7 @@ from maxwell.batch.active_usage import with_active_usage
 from maxwell.config.job_names import unqualified_name
 from maxwell.daemon.rpc import batch_messages, messages
 from maxwell.daemon.storage.process_status_views import (
+    explain_kept_attempt,
     explain_process,
     format_bill,
     process_status,
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.exit_history import ExitHistory
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.records.judging import KeptAttempt
 
 HINT_NAMES_MAX: Final = 200
 """The number of active and of exited jobs, newest first, that a spelling suggestion considers."""
@@ -118,9 +120,13 @@ class JobQueries:
         if bill and exited is not None:
             return format_bill(exited, self._engine.reading)
         if entry is None and exited is not None:
-            return explain_process(exited)
+            return explain_process(exited) + self._explain_kept(exited.kept)
         entry = self.require_active(name)
-        return explain_process(entry, before=exited if entry.job.restarts else None)
+        text = explain_process(entry, before=exited if entry.job.restarts else None)
+        return text + self._explain_kept(entry.job.kept)
+
+    def _explain_kept(self, kept: KeptAttempt | None) -> str:
+        return "" if kept is None else explain_kept_attempt(kept, self._exited.get(kept.pid))
 
     def exec_socket(self, name: str) -> messages.ExecSocket:
         """Returns the socket that serves `exec` and `cp` in a job, if it is ready."""

@@ -24,4 +24,5 @@ def start_judge(
     engine.forget(entry)
     if not is_deferred:
         judge = engine.add(entry.config, entry.admitted, job, number=entry.number)
-        apply_continuation(judge)
+        if job.continuation is not None:
+            apply_continuation(judge)

@@ -4,18 +4,28 @@ from __future__ import annotations
 
 import logging
 from collections import defaultdict
+from contextlib import ExitStack
+from pathlib import Path
+from tempfile import TemporaryFile
 from typing import IO, TYPE_CHECKING, Final
 
 from maxwell.api.call_log import CALL_LOG_BYTES_MAX, CALLS_STREAM, encode_event
 from maxwell.api.log_files import STDERR, STDOUT, LogWriter
 from maxwell.daemon.rpc.messages import LogAppended
 from maxwell.daemon.storage.audit_log import OMITTED_EVENTS, with_short_name
+from maxwell.daemon.storage.judge_input import (
+    NOT_LOGGED,
+    OUTPUT_GONE,
+    OutputLostError,
+    copy_kept_stdout,
+    copy_stdout,
+)
 from maxwell.engine.core.journal import Journal
+from maxwell.engine.core.judge_output import JudgeOutput
 from maxwell.records.segments import RetentionPolicy
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from pathlib import Path
 
     from maxwell.daemon.rpc.channel import RpcChannel
     from maxwell.daemon.rpc.messages import RpcRequest
@@ -56,6 +66,7 @@ class DaemonJournal(Journal):
     ) -> None:
         super().__init__(None, None, None, on_measure=on_measure)
         self.retention: Final = retention or RetentionPolicy()
+        self._directory = directory
         self.logs = LogWriter(directory)
         self.calls = LogWriter(directory / CALLS_STREAM, bytes_max=CALL_LOG_BYTES_MAX)
         self.receipts = self._audit_log = records
@@ -101,6 +112,7 @@ class DaemonJournal(Journal):
         for number, contents in frames.items():
             if (entry := self._process_table.by_number.get(number)) is None:
                 continue
+            self.copy_kept_logs(entry)
             if (length := self.calls.write(number, STDOUT, *contents)) is None:
                 self._warn_of_gap(0, entry, "call log", self.calls.write_errors[number])
             elif number in ended:
@@ -119,6 +131,9 @@ class DaemonJournal(Journal):
         entry = None if self._process_table is None else self._process_table.by_name.get(process)
         if entry is None:
             return
+        self.copy_kept_logs(entry)
+        if entry.judge.output is not None:
+            entry.judge.output.add(data)
         length = self.logs.write(entry.number, STDOUT if stream == "stdout" else STDERR, data)
         if length is not None:
             self._channel.put(LogAppended(entry.number, length), can_wait=entry.is_local_batch_job)
@@ -134,10 +149,53 @@ class DaemonJournal(Journal):
     def open_stdout(self, process: str) -> IO[bytes]:
         assert self._process_table is not None
         entry = self._process_table.by_name[process]
-        copy, is_whole = self.logs.copy_stdout(entry.number)
-        if not is_whole:
-            entry.warnings.append("its output exceeded the log, so its judge got only the end")
+        with ExitStack() as cleanup:
+            copy = cleanup.enter_context(TemporaryFile(dir=self._directory))
+            entry.judge.answer_digest = self._copy_stdout(entry, copy)
+            copy.seek(0)
+            cleanup.pop_all()
+        config = entry.config
+        directories = (config.folder, config.guest_folder, config.judge_folder)
+        entry.judge.output = JudgeOutput(filter(None, directories))
         return copy
+
+    def _copy_stdout(self, entry: ProcessEntry, copy: IO[bytes]) -> str:
+        """Writes a judge's input, and returns its digest."""
+        if (kept := entry.job.kept) is not None:
+            try:
+                copied = copy_kept_stdout(kept, copy)
+            except OutputLostError as error:
+                entry.judge.loss = error.strerror or OUTPUT_GONE
+                raise
+        elif entry.number in self.logs.write_errors:
+            raise OutputLostError(NOT_LOGGED)
+        else:
+            usage = entry.job.earlier_usage
+            assert usage is not None, "BUG: a judge without a command"
+            copied = copy_stdout(
+                self.logs.path(entry.number), copy, logged_bytes=usage.stdout_bytes
+            )
+        if not copied.has_beginning:
+            entry.warnings.append("its output exceeded the log, so its judge got only the end")
+        return copied.digest
+
+    def copy_kept_logs(self, entry: ProcessEntry) -> None:
+        """Begins the logs of a job that runs only a judge with those of its attempt, once.
+
+        This waits for the start, as a crash can give an uncommitted process's number to another.
+        """
+        kept = entry.job.kept
+        if kept is None or self.logs.has_begun(entry.number):
+            return
+        if kept.call_log:
+            self.calls.begin_with(entry.number, Path(kept.call_log))
+        if kept.log:
+            self.logs.begin_with(entry.number, Path(kept.log))
+            if not self.logs.has_begun(entry.number):
+                self.logs.write_errors.setdefault(entry.number, OUTPUT_GONE)
+        notice = f"maxwell: judging attempt {kept.number} again\n"
+        if (length := self.logs.write(entry.number, STDERR, notice.encode())) is not None:
+            self._channel.put(LogAppended(entry.number, length), can_wait=True)
 
     def end_output(self, t_ns: int, process: str) -> None:
         """Drops the in-memory state of an exited process's logs."""
@@ -145,6 +203,7 @@ class DaemonJournal(Journal):
         self.flush()
         entry = None if self._process_table is None else self._process_table.by_name.get(process)
         if entry is not None and not entry.awaits_judge:
+            self.copy_kept_logs(entry)
             self.logs.forget(entry.number)
             self.calls.forget(entry.number)
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.daemon.replication.service import LedgerService
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.services.accounts import AccountManager
+from maxwell.daemon.services.batches.attempt_logs import find_kept_attempt
 from maxwell.daemon.services.batches.service import BatchServices
 from maxwell.daemon.services.boot_recovery import BootRecovery
 from maxwell.daemon.services.cluster_attempts import ClusterAttempts
@@ -122,6 +123,7 @@ class NodeServices:
             self.sponsors,
             publish=channel.put,
             publish_job=events.publish,
+            find_kept=partial(find_kept_attempt, self.exited, journal),
             kill=kill,
         )
         self.checkpoints.on_charged = self.batches.charges.charge
@@ -152,6 +154,7 @@ class NodeServices:
             keeper=self.keeper,
             exited_names=self.exited,
             release_name=self.exited.release_name,
+            record_exit=self.exited.add,
             publish=events.publish,
             respond=self.responder.respond,
         )
@@ -203,6 +206,7 @@ class NodeServices:
             persistent,
             channel,
             shutdown=self.shutdown,
+            journal=journal,
             events=events,
             restarts=restarts,
             exited=self.exited,

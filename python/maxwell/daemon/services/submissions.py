@@ -26,8 +26,10 @@ from maxwell.daemon.services.fleet_resources import LoadedResources, needs_loadi
 from maxwell.daemon.services.reward_funding import with_unique_rewards
 from maxwell.daemon.services.tenants import check_tenant_vm, with_permitted_hosts
 from maxwell.daemon.storage.checkpoints import apply_continuation
+from maxwell.daemon.storage.recovery import unstarted_judge
 from maxwell.daemon.storage.state import IdempotencyRecord, RewardRow
 from maxwell.engine.core.host_ports import check_ports
+from maxwell.engine.core.judged_exits import with_remaining_limits
 from maxwell.engine.core.prepared_workload import AdmittedVm
 from maxwell.engine.drivers.vm.launch_setup import admitted_image
 from maxwell.engine.engine import check_memory
@@ -52,6 +54,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.reward_funding import SponsorManager
     from maxwell.daemon.services.sandbox_keeper import SandboxKeeper
     from maxwell.daemon.services.sandboxes import Sandboxes
+    from maxwell.daemon.storage.process_status_views import ExitedProcess
     from maxwell.daemon.storage.state import PersistentState, ProcessRow
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.prepared_workload import PreparedWorkload
@@ -113,6 +116,7 @@ class SubmissionManager:
         keeper: gives sandboxes their disks.
         exited_names: names of exited processes.
         release_name: stops resolving a name to its exited process.
+        record_exit: adds a process to the exited ones.
         publish: publishes a process event.
         respond: sends the response to a request.
     """
@@ -134,6 +138,7 @@ class SubmissionManager:
         keeper: SandboxKeeper,
         exited_names: Container[str],
         release_name: Callable[[str], None],
+        record_exit: Callable[[ExitedProcess], None],
         publish: Callable[[What, ProcessEntry], None],
         respond: Callable[[int, messages.Result], None],
     ) -> None:
@@ -151,6 +156,7 @@ class SubmissionManager:
         self._keeper = keeper
         self._exited_names = exited_names
         self._release_name = release_name
+        self._record_exit = record_exit
         self._publish = publish
         self._respond = respond
         self._pending: dict[int, _PendingSubmission] = {}
@@ -260,6 +266,8 @@ class SubmissionManager:
                 self._engine.gpus.check(process)
             process = self._sandboxes.with_model_access(process)
             self._payers.accounts.check_funds(process, operation.accounts)
+            if operation.job.kept is not None:
+                process = with_remaining_limits(process, operation.job.kept)
             processes.append(replace(process, name=name))
         if len(active.current) + len(self._reserved) + len(processes) > active.capacity:
             raise ConfigError(
@@ -510,7 +518,12 @@ class SubmissionManager:
             shutil.rmtree(self._checkpoints / row.continuation.checkpoint, ignore_errors=True)
         self._engine.warn(f"failed to restart {row.config.name}: {error.message}")
         if row.config.batch:
-            self._batches.exits.on_job_exit(row.config, None)
+            status = None
+            if row.job.judged_exit is not None:  # The batch must keep its command's work.
+                exited = unstarted_judge(previous_number, row, error)
+                self._record_exit(exited)
+                status = exited.process
+            self._batches.exits.on_job_exit(row.config, status)
         else:
             self._payers.sponsors.release(row.config.rewards)
 

@@ -19,14 +19,16 @@ from maxwell.api.models import Network, Process, PublishedPort, Sandbox
 from maxwell.api.sandbox_label import LABEL, describe_sandbox, without_token
 from maxwell.daemon.storage.checkpoints import total_record, with_sandboxes
 from maxwell.daemon.storage.uploads import display_name
+from maxwell.engine.core.judged_exits import judging_of
 from maxwell.engine.core.process_reports import distinct_warnings, process_record, process_view
 from maxwell.engine.core.process_waits import waiting_reason
 from maxwell.engine.drivers.model_calls.key_driver import NO_WORKLOAD
 from maxwell.observe.event_log_replay import ProcessHistory, Sample
 from maxwell.observe.status_text import active_label
+from maxwell.records.judging import KeptAttempt
 from maxwell.records.run_metrics import ProcessRecord
 from maxwell.rent import rent_per_second
-from maxwell.units import PPM, format_bytes
+from maxwell.units import PPM, format_bytes, format_cost
 
 if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
@@ -52,6 +54,8 @@ class ExitedProcess(msgspec.Struct, frozen=True):
     """The usage of a VM before the daemon restarted, which `record` excludes."""
     exited_ns: int = 0
     """The node's steady time at the exit; 0 until `ExitHistory` has seen the record."""
+    kept: KeptAttempt | None = None
+    """See `Job.kept`."""
 
     @property
     def total(self) -> ProcessRecord:
@@ -129,6 +133,8 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
     )
     if entry.call_status.wait and entry.calls is not None and entry.exit_status is None:
         status = replace(status, call_wait=entry.calls.wait)
+    if (judging := judging_of(entry)) is not None:
+        status = replace(status, judging=judging)
     if config.gpus:
         is_queued = entry.waits.for_gpus and entry.exit_status is None and not entry.awaits_resume
         status = replace(
@@ -184,7 +190,9 @@ def _sandbox_status(entry: ProcessEntry, sandbox: SandboxConfig) -> Sandbox:
 def exited_process(entry: ProcessEntry) -> ExitedProcess:
     """Builds the record to retain for an exited process."""
     status, record, earlier = process_status(entry), process_record(entry), entry.job.earlier_usage
-    return ExitedProcess(status, record, _history(entry), entry.job.bid_reasons, earlier=earlier)
+    return ExitedProcess(
+        status, record, _history(entry), entry.job.bid_reasons, earlier=earlier, kept=entry.job.kept
+    )
 
 
 def explain_process(
@@ -221,6 +229,21 @@ def explain_process(
     ran_out = process.process.paused_by_user and process.record.outcome in {"bankrupt", "deadline"}
     notes = continued * (process.earlier is not None) + paused * ran_out
     return captured.get() + notes + bids
+
+
+def explain_kept_attempt(kept: KeptAttempt, attempt: ExitedProcess | None) -> str:
+    """Describes the attempt of a job that runs only a judge. `attempt` is its record, if any."""
+    from maxwell.observe.explain_linux_process import describe_model_calls
+    from maxwell.observe.number_format import joules
+
+    lines = [
+        f"This job is only the judge of attempt {kept.number}, and the figures above are its own.",
+        f"That attempt had already used {joules(kept.energy_uj)} and "
+        f"{format_cost(kept.cost_microusd)}, which count against its limits.",
+    ]
+    if attempt is not None and attempt.kept is None:
+        lines += describe_model_calls(attempt.total)
+    return "\n".join(lines) + "\n"
 
 
 def format_bill(exited: ExitedProcess, reading: NodeReading) -> str:

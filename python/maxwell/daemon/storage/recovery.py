@@ -22,8 +22,10 @@ from maxwell.daemon.storage.process_status_views import exited_process
 from maxwell.daemon.storage.state import SINGLETON_KEY, BootRecord, balance_key
 from maxwell.engine.core.gap_billing import GapBill, bill_gap
 from maxwell.engine.core.gpu_charges import GpuCharges
+from maxwell.engine.core.judged_exits import apply_judge
 from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.drivers.process.crash_records import collect_usage, record_prefix
+from maxwell.engine.drivers.process.state_machine import start_failure
 from maxwell.engine.drivers.vm.results import crash_warning, crashed_disks
 from maxwell.engine.subsystems.receipts import (
     credits_section,
@@ -31,7 +33,7 @@ from maxwell.engine.subsystems.receipts import (
     gpu_section,
     usage_section,
 )
-from maxwell.errors import InternalError, NodeError
+from maxwell.errors import InternalError, MaxwellError, NodeError
 from maxwell.market.ledger import Ledger
 from maxwell.receipts.fields import (
     COMPONENTS,
@@ -372,6 +374,14 @@ def _exit_record(
         entry.warnings.append(
             "its GPU energy after the node's last record is unknown and was not billed"
         )
+    return exited_process(entry)
+
+
+def unstarted_judge(number: int, row: ProcessRow, error: MaxwellError) -> ExitedProcess:
+    """Builds the exit record of a job whose judge this boot cannot start again."""
+    admitted = cast("PreparedWorkload", _ModuleMetadata(row.digest, row.admission_credits))
+    entry = ProcessEntry(number, row.config, admitted, row.job)
+    entry.exit_status = apply_judge(entry, start_failure(error), None)
     return exited_process(entry)
 
 

@@ -40,6 +40,7 @@ from maxwell.records.call_approvals import CallUsage
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.gpu_bill import GpuBill
 from maxwell.records.job_usage import NO_SANDBOXES, NO_USAGE, JobUsage, SandboxBill
+from maxwell.records.judging import KeptAttempt
 from maxwell.records.ledger_types import Lease, LedgerCounters
 from maxwell.records.model_bill import ModelBill
 from maxwell.records.states import Role
@@ -129,6 +130,8 @@ class ProcessRow(msgspec.Struct, frozen=True):
     """The cluster lease of an attempt. After a restart, it runs only if the cluster confirms it."""
     sandboxes: SandboxBill = NO_SANDBOXES
     """Their usage since the latest restart, counted like `models`."""
+    usage_before_judge: JobUsage | None = None
+    kept: KeptAttempt | None = None
 
     @property
     def job(self) -> Job:
@@ -140,6 +143,8 @@ class ProcessRow(msgspec.Struct, frozen=True):
             attempts=self.attempts,
             prior=self.prior,
             continuation=self.continuation,
+            usage_before_judge=self.usage_before_judge,
+            kept=self.kept,
             paused_by=self.paused_by,
             kill_reason=self.kill_reason,
             last_ports=self.ports,
@@ -157,6 +162,8 @@ class ProcessRow(msgspec.Struct, frozen=True):
             attempts=job.attempts,
             prior=job.prior,
             continuation=job.continuation,
+            usage_before_judge=job.usage_before_judge,
+            kept=job.kept,
             paused_by=job.paused_by,
             kill_reason=job.kill_reason,
             ports=job.last_ports,
@@ -334,13 +341,11 @@ class PersistentState:
     def save_for_judge(self, entry: ProcessEntry) -> Job:
         """Stages the judge of a process that has `awaits_judge` set; returns the judge's `Job`."""
         self._unsaved.pop(entry.number, None)
-        state = entry.job.continuation
-        if entry.placed or state is None:
-            usage = total_record(process_record(entry), entry.job.earlier_usage)
-            state = judge_continuation(
-                entry.config, usage, entry.job.judged_exit or entry.exit_status
-            )
-        job = entry.job.for_judge(entry.bill.usage, state)
+        job = entry.job
+        if entry.placed or job.judged_exit is None:  # A judge that has not started stays as it is.
+            usage = total_record(process_record(entry), job.earlier_usage)
+            state = judge_continuation(entry.config, usage, job.judged_exit or entry.exit_status)
+            job = job.for_judge(entry.bill.usage, state)
         row = self._row_of(entry, job, entry.seen_ns)
         row = msgspec.structs.replace(row, is_attached=False, paused_vm=None)
         self.processes[entry.number] = row

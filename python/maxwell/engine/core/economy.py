@@ -218,6 +218,10 @@ class Economy:
         return credits
 
     def _subscribe(self, entry: ProcessEntry) -> None:
+        if entry.job.kept is not None:  # Its attempt has had the rewards.
+            self.rewards.subscribe(entry.pid, [])
+            self.questions.ask(entry.pid, [])
+            return
         forwarded = self.forward_rewards(entry)
         # Questions are identified by position, so keep a placeholder for each forwarded reward.
         names = ["" if name in forwarded else name for name in entry.config.rewards]

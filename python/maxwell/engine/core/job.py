@@ -12,6 +12,7 @@ from maxwell.gateway.shared.conversation_state import SavedConversations
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.job_usage import NO_USAGE, JobUsage
+from maxwell.records.judging import KeptAttempt
 from maxwell.records.run_metrics import ProcessRecord
 from maxwell.records.states import Role
 
@@ -43,7 +44,9 @@ class Job(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
       `bid_reasons` and `fleet_warnings`. So it keeps what counts against the job's limits, its
       conversations, any pause, its directory and its host ports.
     - A judge (`for_judge`) continues the same attempt under the same number. `continuation` gives
-      it the bill, the warnings and the balance. It starts with no `conversations`.
+      it the bill, the warnings and the balance. It starts with no `conversations`, and a restart
+      after it gets those of the command.
+    - A job with a `kept` attempt is a judge from the start, and never restarts.
     - A sandbox or VM that resumes from its disk (`for_resume`) continues the attempt in the same
       way. It keeps its `conversations`, and clears `bid_reasons`.
     - The daemon's next boot gets the stored fields (`ProcessRow.job`), and keeps `registered_s`
@@ -67,6 +70,10 @@ class Job(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The total usage of the job's earlier processes."""
     continuation: Continuation | None = None
     """Set if the process continues an attempt: a judge, or a VM that resumes from its disk."""
+    usage_before_judge: JobUsage | None = None
+    """The value of `prior` when the attempt's first judge began."""
+    kept: KeptAttempt | None = None
+    """Set if the job runs only the judge of a batch's earlier attempt."""
     paused_by: Role | None = None
     """The author of the `maxwell pause` that applies, if any."""
     kill_reason: str | None = None
@@ -82,6 +89,8 @@ class Job(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     conversations: SavedConversations | None = None
     """The totals of the job's conversations, which its gateway updates in place."""
+    command_conversations: SavedConversations | None = None
+    """Those of the command, while its judge runs."""
     may_reserve_more: bool = False
     """Whether a remote job's account may extend its reservation once it can be asked."""
     stop_reason: str = ""
@@ -105,13 +114,19 @@ class Job(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             restarts=self.restarts + 1,
             attempts=self.attempts.after(number, failed=has_failed),
             continuation=None,
+            usage_before_judge=None,
+            conversations=self.command_conversations or self.conversations,
+            command_conversations=None,
             bid_reasons=(),
             fleet_warnings=(),
         )
 
     def for_judge(self, usage: JobUsage, continuation: Continuation) -> Job:
         """Returns the record for the judge of a job that has used `usage` in total."""
-        return replace(self, prior=usage, continuation=continuation, conversations=None)
+        job = replace(self, prior=usage, continuation=continuation, conversations=None)
+        if self.judged_exit is not None:  # An interrupted judge runs again.
+            return job
+        return replace(job, usage_before_judge=usage, command_conversations=self.conversations)
 
     def for_resume(self, usage: JobUsage, continuation: Continuation) -> Job:
         """Returns the record for a process that resumes a job that has used `usage` in total."""
@@ -124,7 +139,16 @@ class Job(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def judged_exit(self) -> ExitStatus | None:
         """How the job's command ended, if the process is its judge."""
+        if self.kept is not None:
+            return self.kept.command
         return None if self.continuation is None else self.continuation.judged_exit
+
+    @property
+    def command_usage(self) -> JobUsage:
+        """The part of a judge's `prior` that no interrupted run of that judge has caused."""
+        if self.kept is not None:
+            return NO_USAGE
+        return self.usage_before_judge or self.prior  # Releases up to 0.4.0 stored only `prior`.
 
     @property
     def earlier_usage(self) -> ProcessRecord | None:

@@ -4,34 +4,110 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.batch.core.judge import has_accepted, is_ended_from_outside, judged_status, needs_judge
+from msgspec.structs import replace
+
+from maxwell.batch.core import judge as rules
 from maxwell.records.exit_status import ExitStatus
+from maxwell.records.judging import Judging
 
 if TYPE_CHECKING:
+    from maxwell.config import ProcessConfig
+    from maxwell.engine.core.judge_output import JudgeOutput
     from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.records.judging import KeptAttempt
+
+
+class JudgeState:
+    """The facts about a judge that its job's exit status does not have."""
+
+    def __init__(self) -> None:
+        self.unjudged_exit: ExitStatus | None = None
+        """How the command ended, if a judge was due after this process."""
+        self.answer_digest = ""
+        self.loss = ""
+        """Why the output of a kept attempt cannot be judged, now or later."""
+        self.output: JudgeOutput | None = None
+        """Set once the judge has been given its input."""
+        self.exit_code: int | None = None
+        self.has_verdict = False
 
 
 def is_judged_next(entry: ProcessEntry, status: ExitStatus) -> bool:
     """Returns whether a judge will continue a job whose command has ended with `status`."""
     if not entry.config.judge or entry.job.judged_exit is not None:
         return False
-    return entry.job.kill_reason is None and needs_judge(status, is_judge=False)
+    return entry.job.kill_reason is None and _needs_judge(entry, status)
 
 
-def apply_judge(entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
-    """Returns the exit status of a job or of its judge, and sets `awaits_judge`."""
+def apply_judge(entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | None) -> ExitStatus:
+    """Returns the exit status of a job or of its judge, and sets `awaits_judge` and `judge`.
+
+    `stopping` is `Engine.stopping`.
+    """
     if not entry.config.judge:
         return status
     command = entry.job.judged_exit
-    if needs_judge(status, is_judge=command is not None):
+    if _needs_judge(entry, status):
+        entry.judge.unjudged_exit = command or status
         if entry.job.kill_reason is not None:
             return ExitStatus("killed", "kill_requested", entry.job.kill_reason)
+        if entry.config.cluster_batch and stopping is not None:
+            return stopping  # Another node can judge it before this one starts again.
         entry.awaits_judge = True
         return status
-    if command is None or is_ended_from_outside(status):
+    if command is None or rules.is_ended_from_outside(status):
         return status
+    if entry.judge.loss:
+        return ExitStatus("trapped", "restore_failed", entry.judge.loss)
+    return _apply_verdict(entry, command, status)
+
+
+def _needs_judge(entry: ProcessEntry, status: ExitStatus) -> bool:
+    if entry.is_batch_job and rules.is_not_scored(status):
+        return False
+    return rules.needs_judge(status, is_judge=entry.job.judged_exit is not None)
+
+
+def _apply_verdict(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) -> ExitStatus:
     if command.outcome == "bankrupt":
         entry.limit_reached = True
-    if has_accepted(status):
+    if rules.has_accepted(judge):
         entry.earnings.results += 1
-    return judged_status(command, status)
+    if entry.is_batch_job:
+        status = rules.judged_task_status(command, judge, entry.bill.models)
+    else:
+        status = rules.judged_status(command, judge)
+    entry.judge.exit_code = judge.exit_code
+    entry.judge.has_verdict = status.cause != "judge_failed"
+    return status
+
+
+def judging_of(entry: ProcessEntry) -> Judging | None:
+    """Returns `Process.judging`, or None unless the job's command has finished."""
+    state = entry.judge
+    if (command := entry.job.judged_exit) is not None:
+        models = entry.job.command_usage.models
+    elif (command := state.unjudged_exit) is not None:
+        models = entry.bill.usage.models
+    else:
+        return None
+    judging = Judging(
+        command=command,
+        command_models=models,
+        answer_digest=state.answer_digest,
+        has_verdict=state.has_verdict,
+        exit_code=state.exit_code,
+    )
+    is_accepted = state.has_verdict and not state.exit_code
+    if state.output is None or is_accepted:
+        return judging
+    return replace(judging, output=state.output.tail(), output_digest=state.output.digest())
+
+
+def with_remaining_limits(config: ProcessConfig, kept: KeptAttempt) -> ProcessConfig:
+    """Gives a job that runs only a judge the part of its own limits that the attempt has left."""
+    if (limit_microusd := config.own_spend_max_microusd) is not None:
+        config = replace(config, spend_max_microusd=max(1, limit_microusd - kept.cost_microusd))
+    if (limit_uj := config.energy_max_uj) is not None:
+        config = replace(config, energy_max_uj=max(1, limit_uj - kept.energy_uj))
+    return config

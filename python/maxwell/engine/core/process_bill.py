@@ -93,7 +93,9 @@ class ProcessBill:
         entry = self._entry
         more = entry.sandboxes.bill()
         usage = entry.job.prior.plus(self.local_uj + more.local_uj, more.models + self.models)
-        return usage if entry.job.judged_exit is None else usage.with_errors_of(entry.job.prior)
+        if entry.job.judged_exit is None:
+            return usage
+        return usage.with_errors_of(entry.job.command_usage)
 
     @property
     def worst_case(self) -> tuple[ModelBill, ...]:

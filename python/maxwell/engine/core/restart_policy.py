@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from maxwell.batch.core.judge import is_not_scored
+
 if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
 
@@ -14,6 +16,11 @@ def policy_restarts(entry: ProcessEntry) -> bool:
     assert status is not None
     if status.cause == "judge_failed":
         return False  # Another attempt would be paid for, and meet the same judge.
+    if entry.job.kept is not None:
+        return False  # It must never run the command.
+    is_scored_task = entry.is_batch_job and bool(entry.config.judge or entry.config.escalate)
+    if is_scored_task and is_not_scored(status):
+        return False  # Its batch repeats it.
     match entry.config.restart:
         case "never":
             return False

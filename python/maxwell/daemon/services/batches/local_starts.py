@@ -9,9 +9,11 @@ from msgspec.structs import replace
 from maxwell.batch.directories.claims import Loss
 from maxwell.config.batches import member_config, member_name
 from maxwell.daemon.services.batches.active_batch import Wait
+from maxwell.daemon.storage.judge_input import OUTPUT_GONE
 from maxwell.engine.core.credit_waits import start_wait
 from maxwell.engine.core.job import Job
-from maxwell.errors import ConfigError
+from maxwell.engine.core.judged_exits import with_remaining_limits
+from maxwell.errors import ConfigError, MaxwellError
 from maxwell.records.exit_causes import Cancellation
 
 if TYPE_CHECKING:
@@ -28,6 +30,8 @@ if TYPE_CHECKING:
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.records.judging import KeptAttempt
+    from maxwell.records.task_results import TaskAttempt
 
 STARTS_PER_POLL_MAX: Final = 16
 """Maximum number of jobs started per event-loop iteration, to keep the daemon responsive."""
@@ -53,6 +57,7 @@ class LocalStarts:
         gate: BatchGate,
         pacing: ProviderPacing,
         publish_job: Callable[[api.What, ProcessEntry], None],
+        find_kept: Callable[[str, TaskAttempt], KeptAttempt | None],
     ) -> None:
         self._engine = engine
         self._persistent = persistent
@@ -61,6 +66,7 @@ class LocalStarts:
         self._gate = gate
         self._pacing = pacing
         self._publish_job = publish_job
+        self._find_kept = find_kept
         self.needs_poll = False
 
     def waiting_job(self, name: str) -> ProcessEntry | None:
@@ -143,15 +149,19 @@ class LocalStarts:
     def _start(self, batch: ActiveBatch, admitted: PreparedWorkload) -> None:
         index = self._registry.start_attempt(batch)
         try:
-            config = self._prepare_job(batch, index)
-        except ConfigError as error:
+            prepared = self._prepare_job(batch, index)
+        except MaxwellError as error:
             batch.core.end_attempt(index, None, error.message)
             self._registry.save_exit(batch, index)
             return
+        if isinstance(prepared, Loss):
+            batch.core.give_up_judging(index, prepared.reason)
+            self._registry.save_exit(batch, index)
+            return
+        config, job = prepared
         # A task list's results are worth more than the job's name.
         if not self._archive.has_task_list(config.name):
             self._archive.forget(config.name)
-        job = Job(folder=batch.core.template.folder)
         entry = self._engine.add(replace(config, start_after_ns=0), admitted, job)
         self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
         self._publish_job("submitted", entry)
@@ -164,16 +174,33 @@ class LocalStarts:
             batch.core.cursor.cancel(Cancellation("bankrupt", reason, status.cause))
             self._registry.save(batch)
 
-    def _prepare_job(self, batch: ActiveBatch, index: int) -> ProcessConfig:
-        """Returns a job's configuration and creates its directory, or raises `ConfigError`."""
+    def _prepare_job(self, batch: ActiveBatch, index: int) -> tuple[ProcessConfig, Job] | Loss:
+        """Returns an active task's job, or why the work that it was to judge is gone.
+
+        Raises:
+            MaxwellError: the job cannot start at present.
+        """
+        config = self._config_of(batch, index)
+        kept = None
+        if (judged := batch.core.result(index).judged_next) is not None:
+            if (kept := self._find_kept(config.name, judged)) is None:
+                return Loss(OUTPUT_GONE)
+            config = with_remaining_limits(config, kept)
+        folder = self._registry.directories.enter(batch.core, index)
+        if isinstance(folder, Loss):
+            return folder
+        return replace(config, folder=folder), Job(folder=batch.core.template.folder, kept=kept)
+
+    def _config_of(self, batch: ActiveBatch, index: int) -> ProcessConfig:
+        """Fills in the placeholders of the attempt that a task's job runs or judges."""
         config = member_config(batch.core.config, index)
         if (tasks := batch.core.template.tasks) is None:
             return config
         if (row := self._persistent.tasks.row(batch.name, index)) is None:
             raise ConfigError("its task list is on another node", code="MX2002")
         result = batch.core.result(index)
-        tasks = tasks.for_attempt(config.escalate, result.next_attempt, result.next_step)
-        folder = self._registry.directories.enter(batch.core, index)
-        if isinstance(folder, Loss):
-            raise ConfigError(folder.reason, code="MX1015")
-        return replace(tasks.apply(config, row), folder=folder)
+        if (judged := result.judged_next) is not None:
+            tasks = tasks.for_attempt(config.escalate, judged.number, judged.step)
+        else:
+            tasks = tasks.for_attempt(config.escalate, result.next_attempt, result.next_step)
+        return tasks.apply(config, row)

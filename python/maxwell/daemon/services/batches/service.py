@@ -27,6 +27,8 @@ if TYPE_CHECKING:
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.records.exit_status import ExitStatus
+    from maxwell.records.judging import KeptAttempt
+    from maxwell.records.task_results import TaskAttempt
 
 
 class BatchServices:
@@ -38,6 +40,7 @@ class BatchServices:
         sponsors: keeps a batch's rewards open until the batch finishes.
         publish: sends a batch's lifecycle event to the API process.
         publish_job: does the same for one of its jobs.
+        find_kept: see `find_kept_attempt`. Without it, no attempt has any output left.
         kill: terminates a process and prevents its restart.
 
     Attributes:
@@ -62,6 +65,7 @@ class BatchServices:
         *,
         publish: Callable[[ProcessChanged], object],
         publish_job: Callable[[api.What, ProcessEntry], None],
+        find_kept: Callable[[str, TaskAttempt], KeptAttempt | None] = lambda _name, _attempt: None,
         kill: Callable[[ProcessEntry, ExitStatus], None],
     ) -> None:
         def publish_batch(change: api.What, status: api.Process) -> None:
@@ -84,6 +88,7 @@ class BatchServices:
             gate=self.gate,
             pacing=self.pacing,
             publish_job=publish_job,
+            find_kept=find_kept,
         )
         self.exits: Final = LocalExits(registry)
         self.cluster: Final = ClusterSync(engine, tasks, registry, archive, self.gate)

@@ -136,6 +136,17 @@ class CommandMonitor:
             self.terminate(status, now_ns)
             self._stop_requested, self._status = True, status
 
+    def request_stop_unless_finished(self, status: ExitStatus, now_ns: int) -> None:
+        """Like `request_stop`, but a command that has ended by itself keeps its exit status."""
+        if self.is_running or self._status is not None or self._stop_requested:
+            self.request_stop(status, now_ns)
+            return
+        self._stop_requested = True
+        if self.returncode is None:  # A VM is copying its files back.
+            self.terminate(status, now_ns)
+        elif not self.is_done:  # Only its orphans are left.
+            self._signals.append(signal.SIGKILL)
+
     def abort(self, status: ExitStatus) -> None:
         """Sets the final exit status now. The caller must kill any remaining processes."""
         if not self.is_done:

@@ -1,0 +1,55 @@
+"""Summarises a judge's output as it arrives, so that a batch can notice a repeated error."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from pathlib import Path
+
+TAIL_LENGTH_MAX: Final = 300
+DIGEST_LENGTH: Final = 16
+_TAIL_BYTES_MAX: Final = 4 << 10
+_LINE_BYTES_MAX: Final = 64 << 10
+"""A longer line is digested in parts, so a path that spans two of them is not ignored."""
+
+
+class JudgeOutput:
+    """The end of the output, and a digest of all of it without the paths of `directories`."""
+
+    def __init__(self, directories: Iterable[Path | str]) -> None:
+        paths = {os.fsencode(directory) for directory in directories}
+        paths |= {os.path.realpath(path) for path in paths}
+        self._paths = sorted(paths - {b"/"}, key=len, reverse=True)  # One may contain another.
+        self._hash = hashlib.sha256()
+        self._open_line = b""
+        self._tail = b""
+
+    def add(self, data: bytes) -> None:
+        self._tail = (self._tail + data)[-_TAIL_BYTES_MAX:]
+        pending = self._open_line + data
+        end = pending.rfind(b"\n") + 1
+        if len(pending) - end > _LINE_BYTES_MAX:
+            end = len(pending)
+        self._hash.update(self._without_paths(pending[:end]))
+        self._open_line = pending[end:]
+
+    def tail(self) -> str:
+        """Returns the end of the output as one printable line."""
+        text = self._tail.decode(errors="replace")
+        words = "".join(c if c.isprintable() else " " for c in text).split()
+        line = " ".join(words)
+        return line if len(line) <= TAIL_LENGTH_MAX else "…" + line[1 - TAIL_LENGTH_MAX :]
+
+    def digest(self) -> str:
+        whole = self._hash.copy()
+        whole.update(self._without_paths(self._open_line))
+        return whole.hexdigest()[:DIGEST_LENGTH]
+
+    def _without_paths(self, data: bytes) -> bytes:
+        for path in self._paths:
+            data = data.replace(path, b"\0")
+        return data
