@@ -18,7 +18,16 @@ from maxwell.batch.task_lists.reader import read_task_list
 from maxwell.cli.commands.why import _newest_run
 from maxwell.cli.run_tasks import _warn_if_exposed
 from maxwell.records.run_directory import RunDirectory
-from support.program import HANG_S, REPOSITORY, assert_refused, await_true, maxwell, started
+from support.program import (
+    HANG_S,
+    REPOSITORY,
+    assert_refused,
+    await_true,
+    is_running,
+    maxwell,
+    started,
+    task_processes,
+)
 
 KEY = "sk-fake-0123456789abcdef"
 AGENT = ["--", sys.executable, str(REPOSITORY / "examples/agents/researcher.py"), "{task}"]
@@ -93,6 +102,7 @@ def test_interrupted_run_is_inspected_for_free_and_continued(work, provider, end
             await_true("the second call", lambda: "slow" in provider.questions)
             assert_no_access_to_keys(work)
             assert ask("logs quiz-1 --run 'my run'") == "re: first\n"
+            (agent,) = task_processes(run.pid)
             if ending != "kill":
                 run.send_signal(signal.SIGINT)
                 await_true("the notice", lambda: "Ctrl-C" in log.read_text())
@@ -101,14 +111,15 @@ def test_interrupted_run_is_inspected_for_free_and_continued(work, provider, end
         finally:
             run.kill()
     assert_no_access_to_keys(work)
+    await_true("the agent has exited", lambda: not is_running(agent))
+    provider.release.set()
     rows = json.loads(ask("report --run 'my run' --json"))
     assert [row["outcome"] == "succeeded" for row in rows] == [True, False, False]
     assert rows[1]["cost_microusd"]
-    assert bool(rows[1]["unconfirmed_microusd"]) == (ending != "interrupt")
+    assert not rows[1]["unconfirmed_microusd"]
     (hint,) = re.findall(r"`maxwell (retry [^`]*)`", ask("why quiz --run 'my run'"))
     assert provider.questions == ["first", "slow"]
     assert_no_access_to_keys(work)
-    provider.release.set()
     ask(hint)
     assert provider.questions == ["first", "slow", "slow", "last"]
     assert len(ask("calls quiz --run 'my run' --json").splitlines()) == 4

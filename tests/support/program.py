@@ -116,6 +116,21 @@ def children_of(pid: int, word: bytes = b"") -> list[int]:
     return [child for child in found if word in read_cmdline(child)]
 
 
+def descendants(pid: int) -> list[int]:
+    """Returns the PIDs of all processes below `pid`."""
+    return [found for child in children_of(pid) for found in (child, *descendants(child))]
+
+
+def task_processes(pid: int) -> list[int]:
+    """Returns the processes below `pid` that have the variables of a batch's task."""
+    found: list[int] = []
+    for child in descendants(pid):
+        with suppress(OSError):
+            if b"MAXWELL_TASK_" in Path(f"/proc/{child}/environ").read_bytes():
+                found.append(child)
+    return found
+
+
 def read_cmdline(pid: int) -> bytes:
     """Returns a process's command line, or empty bytes if it has exited."""
     with suppress(OSError):

@@ -26,7 +26,7 @@ from maxwell.util import fdio
 from maxwell.util.signal_wakeup import wake_on_signals
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator
+    from collections.abc import Callable, Generator, Iterator
     from types import FrameType
 
     from maxwell.api.models import Process, Submission
@@ -44,7 +44,8 @@ _READ_BYTES: Final = 1 << 16
 class InterruptHandler:
     """Kills submitted processes on the first signal and stops waiting on the second."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_interrupt: Callable[[], None] | None = None) -> None:
+        self._on_interrupt = on_interrupt
         self._processes: list[SyncProcess] | None = None
         self._done = threading.Event()
         self.interrupted = False
@@ -75,6 +76,8 @@ class InterruptHandler:
         if self.interrupted:
             raise KeyboardInterrupt
         self.interrupted = True
+        if self._on_interrupt is not None:
+            self._on_interrupt()
         if self._processes is not None:
             # Use a thread: the signal may have interrupted a response read.
             threading.Thread(target=self._kill_all, daemon=True).start()
@@ -122,7 +125,7 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
                 "with --restart on-failure, only the first attempt receives standard input; "
                 "use --input FILE, or redirect from /dev/null"
             )
-    interruption = InterruptHandler()
+    interruption = InterruptHandler(settings.on_interrupt)
     with wake_on_signals(), interruption.installed(), ExitStack() as stack:
         with show_vm_preparation(node, work, settings):
             processes = node.send(msgspec.structs.replace(work, attach=forwards_stdin))

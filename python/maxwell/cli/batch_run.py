@@ -3,6 +3,9 @@
 A running node's state has keys and a socket, which a sandboxed job must not find in its working
 directory. It therefore lives beside the user's default node, where it also survives a reboot, and
 moves to the run directory once the batch has ended and the node has erased the keys.
+
+If the command dies, the node kills the batch, bills the replies in flight and stops. The next
+command that opens the run waits for that, and saves the state.
 """
 
 from __future__ import annotations
@@ -12,15 +15,14 @@ import secrets
 import shlex
 import shutil
 import time
-from contextlib import contextmanager, suppress
-from pathlib import Path
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import replace
 
 from maxwell.api import state_dir
-from maxwell.api.node_address import Address
+from maxwell.cli.run_node_state import RunNodeState
 from maxwell.cli.ui.advised_commands import select_node
 from maxwell.cli.ui.console import print_note
 from maxwell.client.saved_state import restore_state, save_state
@@ -31,6 +33,7 @@ from maxwell.records.batch_run import read_batch_run
 
 if TYPE_CHECKING:
     from collections.abc import Generator
+    from pathlib import Path
 
     from maxwell.api.models import Process
     from maxwell.cli.options.output_flags import Settings
@@ -49,23 +52,29 @@ class BatchRun:
         self._real_path = run_dir.path.resolve()
         self._is_new = file is not None
         self._file = file or read_batch_run(run_dir.batch)
+        self._has_announced_wait = False
         self.name: Final = self._file.name
 
     def is_running(self) -> bool:
-        """Returns whether another command runs the batch. Saves a run that has crashed."""
-        return bool(self._file.node_id) and not self._try_recover()
+        """Returns whether another command runs the batch. Awaits and saves an interrupted run."""
+        while self._file.node_id:
+            if self._try_lock():
+                self._recover()
+                self._dir.release()
+            elif self._state.is_attended and self._state.pid:
+                return True
+            else:
+                self._wait_for_other_command()
+        return False
 
     @contextmanager
     def reading(self) -> Generator[SyncNode]:
         """Yields the running node, or else an idle one with a copy of the saved state."""
-        while self._file.node_id and not self._try_recover():
-            if state_dir.read_connection_info(self._state):
-                select_node(str(self._state), self._dir.path)
-                with SyncNode(Address(socket=str(self._state / state_dir.SOCKET_FILE))) as node:
-                    yield node
-                return
-            time.sleep(_POLL_INTERVAL_S)  # The node is starting or being saved.
-            self._file = read_batch_run(self._dir.batch)
+        if self.is_running():
+            select_node(str(self._state.path), self._dir.path)
+            with SyncNode(self._state.address) as node:
+                yield node
+            return
         select_node(None, self._dir.path)
         with LocalNode([*_NODE_OPTIONS, "--cells=1"], prepare=self._restore) as node:
             yield node
@@ -73,73 +82,135 @@ class BatchRun:
     @contextmanager
     def running(self, settings: Settings) -> Generator[SyncNode]:
         """Yields a node on which to submit and await the batch, and then saves the run."""
-        self._dir.lock()
+        while not (self._try_lock() or self._state.is_attended):
+            self._wait_for_other_command()
+        self._dir.lock()  # Fails if another command runs the batch.
         if not self._is_new:
             self._recover()
         self._file = replace(self._file, node_id=secrets.token_hex(6))
-        self._state.mkdir(mode=0o700, parents=True)
+        state = self._state
+        state.path.mkdir(mode=0o700, parents=True)
         if not self._is_new:
-            self._restore(self._state)
+            self._restore(state.path)
+        state.attend()
+        settings.on_interrupt = state.leave
         self._write_file()
-        select_node(str(self._state), self._dir.path)
-        private, is_exported = self._node(), False
+        select_node(str(state.path), self._dir.path)
+        try:
+            with self._serving(state) as node:
+                yield node
+        finally:
+            state.leave()
+            self._dir.release()
+        if not settings.quiet:
+            print_note(f"maxwell: results are in {self._dir.path}; see {self._why}")
+
+    @contextmanager
+    def _serving(self, state: RunNodeState) -> Generator[SyncNode]:
+        """Runs the node. Afterwards, saves the run unless its batch is still active."""
+        private = self._node()
+        may_be_active = False
+        is_exported = False
         try:
             with private as node:
+                may_be_active = True
                 try:
                     yield node
                 finally:
-                    if is_exported := self._has_ended(node):
-                        self._export(node)
-                    else:
-                        private.kill()  # The user will not wait, so recovery bills the calls.
+                    state.leave()
+                    try:
+                        may_be_active = self._is_active(node)
+                        if not may_be_active:
+                            is_exported = self._export(node)
+                    except NodeError:  # The node has crashed.
+                        may_be_active = False
+                    finally:
+                        if may_be_active:
+                            private.detach()
         finally:
-            self._save() if is_exported else self._settle()
-            self._dir.release()
-        if not settings.quiet:
-            why = f"maxwell why {shlex.quote(self.name)}"
-            print_note(f"maxwell: results are in {self._dir.path}; see `{why}`")
+            if may_be_active:
+                self._announce_detachment()
+            elif is_exported:
+                self._save()
+            else:
+                self._settle()
 
     @property
-    def _state(self) -> Path:
-        name = f"maxwell-run-{self._file.node_id}"
-        path = state_dir.default_state_dir().with_name(name)
-        fits = state_dir.fits_socket_address(path / state_dir.SOCKET_FILE)
-        return path if fits else Path("/var/tmp", name)  # noqa: S108 - a random name
+    def _state(self) -> RunNodeState:
+        return RunNodeState(self._file.node_id)
+
+    @property
+    def _why(self) -> str:
+        return f"`maxwell why {shlex.quote(self.name)}`"
 
     def _node(self) -> LocalNode:
         flags = (f"{flag}={value}" for flag, value in self._file.node_flags.items())
-        return LocalNode([*_NODE_OPTIONS, *flags], state=self._state)
+        return LocalNode([*_NODE_OPTIONS, *flags], state=self._state.path)
 
     def _restore(self, state: Path) -> None:
         restore_state(self._dir.node, state)
 
-    def _try_recover(self) -> bool:
+    def _try_lock(self) -> bool:
         """Returns False if another process holds the run."""
         try:
             self._dir.lock()
         except ConfigError:
             return False
-        self._recover()
-        self._dir.release()
         return True
+
+    def _wait_for_other_command(self) -> None:
+        """Waits briefly for the process that is starting, stopping or saving the run's node."""
+        if not self._state.is_attended:
+            self._announce_wait()
+        time.sleep(_POLL_INTERVAL_S)
+        self._file = read_batch_run(self._dir.batch)
+
+    def _wait_for_node(self) -> None:
+        while self._state.is_in_use:
+            self._announce_wait()
+            time.sleep(_POLL_INTERVAL_S)
+
+    def _announce_wait(self) -> None:
+        if self._has_announced_wait or (pid := self._state.pid) is None:
+            return
+        self._has_announced_wait = True
+        print_note(
+            f"maxwell: waiting for the node of {self._dir.path} to bill its last model replies and "
+            f"stop; `kill -INT {pid}` makes it bill the worst case instead"
+        )
+
+    def _announce_detachment(self) -> None:
+        print_note(
+            "maxwell: the run's node bills any replies in flight and stops in the background; "
+            f"{self._why} waits for it, and saves the results"
+        )
 
     def _recover(self) -> None:
         self._file = read_batch_run(self._dir.batch)
         if not self._file.node_id:
             return
-        if not self._state.is_dir():
+        if not self._state.path.is_dir():
             raise ConfigError(
-                f"the run in {self._dir.path} was not saved, and {self._state} does not exist",
+                f"the run in {self._dir.path} was not saved, and {self._state.path} does not exist",
                 code="MX1002",
                 hint="open it once on the machine, and as the user, that ran it",
             )
         self._settle()
+        if self._is_new:
+            raise ConfigError(
+                f"the run in {self._dir.path} was interrupted before its batch started",
+                code="MX1002",
+                hint="repeat the `maxwell run` command; the directory is free again",
+            )
 
     def _settle(self) -> None:
-        """Saves a node that has crashed. Booting it bills the lost jobs and cancels the rest."""
-        if (self._state / state_dir.DATABASE_FILE).exists():
+        """Saves an abandoned node. If it crashed, a boot bills its jobs and cancels the rest."""
+        self._wait_for_node()
+        has_jobs = False
+        if (self._state.path / state_dir.DATABASE_FILE).exists():
             with self._node() as node:
-                self._export(node)
+                has_jobs = self._export(node) or bool(node.processes(ended=True))
+        self._is_new = not (has_jobs or self._dir.node.exists())
         self._save()
 
     def _status(self, node: SyncNode) -> Process | None:
@@ -151,29 +222,31 @@ class BatchRun:
                 raise
             return None
 
-    def _has_ended(self, node: SyncNode) -> bool:
-        with suppress(NodeError):
-            return (status := self._status(node)) is not None and status.outcome is not None
-        return False
+    def _is_active(self, node: SyncNode) -> bool:
+        status = self._status(node)
+        return status is not None and status.outcome is None
 
-    def _export(self, node: SyncNode) -> None:
+    def _export(self, node: SyncNode) -> bool:
+        """Writes the results; returns False if the node has no such batch."""
         from maxwell.observe.solved_plot import solved_svg
         from maxwell.observe.task_table import TaskTable
 
         if self._status(node) is None:
-            return
+            return False
         self._is_new, batch = False, node.process(self.name)
         progress = batch.wait().batch
         assert progress, "BUG: not a batch"
         table = TaskTable(progress.columns, len(progress.steps))
         self._write(self._dir.results, table.csv_header() + table.csv_rows(batch.tasks()))
         self._write(self._dir.solved_plot, solved_svg(progress))
+        return True
 
     def _save(self) -> None:
         """Moves the stopped node's state to the run directory. Safe to interrupt and repeat."""
-        state = self._state
+        self._wait_for_node()
+        state = self._state.path
         with self._writing():
-            if self._is_new:  # The batch was rejected.
+            if self._is_new:  # The batch was never accepted.
                 self._dir.batch.unlink()
                 self._dir.remove_unused()
             else:
@@ -205,6 +278,6 @@ class BatchRun:
         except OSError as error:
             raise ConfigError(
                 f"failed to save the run in {self._dir.path}: {error.strerror or error}",
-                hint=f"its state is kept in {self._state}; remove the cause, and run "
-                f"`maxwell why {shlex.quote(self.name)}`",
+                hint=f"its state is kept in {self._state.path}; remove the cause, and run "
+                f"{self._why}",
             ) from error

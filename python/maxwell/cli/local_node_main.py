@@ -1,10 +1,12 @@
 """Entry point of a temporary daemon: runs `maxwell up` and exits when its parent dies.
 
-Usage: `python -m maxwell.cli.local_node_main PARENT_PID [OPTION]...`
+Usage: `python -m maxwell.cli.local_node_main PARENT_PID[:TERM] [OPTION]...`
 
-With `-` for the PID, it exits when the pipe on its standard input closes instead.
+With `:TERM`, it then shuts down gracefully rather than at once. With `-` for the PID, it exits when
+the pipe on its standard input closes instead.
 """
 
+import signal
 import sys
 
 from maxwell.cli import main as run
@@ -12,9 +14,18 @@ from maxwell.util.parent_death import die_with_parent, die_with_pipe
 
 
 def main() -> int:
-    parent, *options = sys.argv[1:]
-    is_owned = die_with_pipe(0) if parent == "-" else die_with_parent(int(parent))
-    return run(["up", *options]) if is_owned else 1
+    owner, *options = sys.argv[1:]
+    return run(["up", *options]) if _follow(owner) else 1
+
+
+def _follow(owner: str) -> bool:
+    """Ties this process to its owner; returns False if the owner has already exited."""
+    if owner == "-":
+        return die_with_pipe(0)
+    if not owner.endswith(":TERM"):
+        return die_with_parent(int(owner))
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)  # The parent may ignore it.
+    return die_with_parent(int(owner.removesuffix(":TERM")), signal.SIGTERM)
 
 
 if __name__ == "__main__":

@@ -21,7 +21,16 @@ from maxwell.util.durability import sync_path
 if TYPE_CHECKING:
     from pathlib import Path
 
-_OMITTED: Final = {SOCKET_FILE, CONNECTION_FILE, LOCK_FILE, RESERVE_FILE, LOG_FILE, "token"}
+ATTENDANCE_FILE: Final = "attended.lock"
+_OMITTED: Final = {
+    SOCKET_FILE,
+    CONNECTION_FILE,
+    LOCK_FILE,
+    ATTENDANCE_FILE,
+    RESERVE_FILE,
+    LOG_FILE,
+    "token",
+}
 """The node's credentials, and what each boot creates."""
 
 

@@ -13,6 +13,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -58,7 +59,8 @@ class LocalNode:
         rescue: a command that runs if this process dies, with the state directory as its last
             argument. The node lives until the command exits or calls `stop_orphan`.
         rescue_fds: descriptors that stay open until then.
-        state: an existing state directory to use and keep, instead of a temporary one.
+        state: an existing state directory to use and keep, instead of a temporary one. The node
+            then has no terminal, and shuts down gracefully if this process dies.
         prepare: fills the state directory before the node starts.
 
     Attributes:
@@ -117,6 +119,13 @@ class LocalNode:
         if self._child is not None:
             self._child.kill()
 
+    def detach(self) -> None:
+        """Asks a node with a kept `state` to shut down, and lets it take as long as it needs."""
+        child, self._child = self._child, None
+        if child is not None:
+            child.terminate()
+            threading.Thread(target=child.wait, daemon=True).start()
+
     def _address(self) -> Address:
         return Address(socket=str(self._directory / SOCKET_FILE))
 
@@ -133,7 +142,9 @@ class LocalNode:
                 self._watchdog = Watchdog(script, child_environment(), [writer, *self._rescue_fds])
         if self._prepare is not None:
             self._prepare(self._directory)
-        owner = "-" if self._rescue else str(os.getpid())
+        is_kept = self._state is not None
+        parent_pid = f"{os.getpid()}:TERM" if is_kept else str(os.getpid())
+        owner = "-" if self._rescue else parent_pid
         options = ["--state", str(self._directory), "--no-web-ui", *self._options]
         with open(reader, "rb") as pipe, (self._directory / LOG_FILE).open("wb") as log:
             self._child = subprocess.Popen(  # noqa: S603 - runs our own module
@@ -142,7 +153,8 @@ class LocalNode:
                 stdout=subprocess.DEVNULL,
                 stderr=log,
                 env=child_environment() | moved,
-                process_group=0,
+                process_group=None if is_kept else 0,
+                start_new_session=is_kept,
             )
         deadline = time.monotonic() + START_TIMEOUT_S
         try:

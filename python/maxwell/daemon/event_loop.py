@@ -14,6 +14,7 @@ from maxwell.engine.core.clock import EPOCH_NS
 from maxwell.engine.drivers.vm.driver import HOLD_TIMEOUTS_NS
 from maxwell.engine.drivers.vm.state_machine import VM_GRACE_NS
 from maxwell.errors import InternalError, NodeError
+from maxwell.records.exit_causes import Cancellation
 from maxwell.records.exit_status import NODE_SHUTDOWN
 from maxwell.units import NS_PER_S
 
@@ -29,6 +30,8 @@ DRAIN_TIMEOUT_NS: Final = 9_000_000_000
 """Shutdown timeout for commands: a five-second grace period plus time for cleanup."""
 VM_DRAIN_TIMEOUT_NS: Final = HOLD_TIMEOUTS_NS["shutdown"] + VM_GRACE_NS + 2 * NS_PER_S
 """Shutdown timeout with VMs: time for their snapshots, then a grace period for those that fail."""
+KILL_TIMEOUT_NS: Final = 600 * NS_PER_S
+"""Shutdown timeout for killed batches, whose VMs may still have to write their files back."""
 IDLE_S: Final = 1.0
 """Wake-up interval of an idle node."""
 PAUSE_POLL_S: Final = 0.005
@@ -36,6 +39,7 @@ PAUSE_POLL_S: Final = 0.005
 COMMIT_RETRY_S: Final = 0.5
 """Interval between commit retries while the disk is full."""
 
+_INTERRUPTED: Final = Cancellation("killed", "the run was interrupted", "kill_requested")
 _log = logging.getLogger(__name__)
 
 
@@ -61,6 +65,7 @@ class DaemonLoop:
         self._needs_poll = False
         """Whether something other than input and the end of the epoch needs the next step."""
         self._drain_deadline_ns: int | None = None
+        self._kill_deadline_ns: int | None = None
         self._tried_s = 0.0
         self._has_announced_replies = False
         engine.commit = lambda: self._commit(force=True)
@@ -146,6 +151,18 @@ class DaemonLoop:
         self._lifecycle.epoch()
         return True
 
+    def drain_without_batches(self) -> None:
+        """Like `drain`, but first kills the batches, so that no job or key stays in the state."""
+        self.services.batches.gate.quiesce()
+        self.services.batches.control.kill_all(_INTERRUPTED)
+        now_ns = self._clock.monotonic_ns()
+        if self._kill_deadline_ns is None:
+            self._kill_deadline_ns = now_ns + KILL_TIMEOUT_NS
+        jobs = (entry for entry in self.engine.processes.current.values() if entry.config.batch)
+        # Draining sooner would cut the jobs' grace period short, and store their VMs.
+        if all(job.call_status.awaits_replies for job in jobs) or now_ns > self._kill_deadline_ns:
+            self.drain()
+
     def drain(self) -> None:
         """Begins or continues a graceful shutdown. Call it before each further step."""
         if self._drain_deadline_ns is None and self.services.batches.gate.quiesce():
@@ -160,7 +177,9 @@ class DaemonLoop:
     @property
     def last_replies(self) -> LastReplies | None:
         """The model replies for which a shutdown is waiting, if it is."""
-        calls = None if self._drain_deadline_ns is None else self.engine.model_calls
+        if self._drain_deadline_ns is None and self._kill_deadline_ns is None:
+            return None
+        calls = self.engine.model_calls
         return calls.last_replies if calls is not None and calls.last_replies.is_waiting else None
 
     @property

@@ -67,7 +67,8 @@ class Daemon:
         audit_retention: retention policy for events and receipts.
         log_retention: retention policy for the logs of exited processes.
         cluster: cluster settings; see `ApiProcess`.
-        cancels_batches: whether to end the previous boot's batches without starting any job.
+        cancels_batches: whether to end the previous boot's batches without starting any job, and
+            this boot's at shutdown.
         host: the machine; by default, this one.
 
     Raises:
@@ -146,13 +147,14 @@ class Daemon:
             wakeup = self._wakeup = stack.enter_context(closing(ResultQueue[None]()))
             loop = self.boot(stack, base)
             loop.engine.cell_pool.watch(wakeup.fileno())
-            with _signals(self.stop, loop):
+            drain = loop.drain_without_batches if self._cancels_batches else loop.drain
+            with _signals(self.stop, loop, ignores_late_sigterm=self._cancels_batches):
                 self._on_ready(loop.api_process.announce_ready())
                 self._notifier.ready()
                 while not loop.is_drained:
                     if self._stopping:
                         wakeup.take()
-                        loop.drain()
+                        drain()
                         if loop.last_replies is not None:
                             self._notifier.extend_timeout(60, "waiting for model replies")
                     loop.step(loop.wait_s())
@@ -281,10 +283,13 @@ def _orphan_marker(state: Path) -> Generator[None]:
 
 
 @contextmanager
-def _signals(stop: Callable[[], None], loop: DaemonLoop) -> Generator[None]:
+def _signals(
+    stop: Callable[[], None], loop: DaemonLoop, *, ignores_late_sigterm: bool
+) -> Generator[None]:
     """Calls `stop` on SIGINT, SIGTERM or SIGHUP.
 
-    A further SIGINT skips the wait for model replies, or else aborts immediately.
+    A further SIGINT skips the wait for model replies, or else aborts immediately. With
+    `ignores_late_sigterm`, the death of a private node's parent cannot cut the last commit short.
     """
     count = 0
 
@@ -302,6 +307,8 @@ def _signals(stop: Callable[[], None], loop: DaemonLoop) -> Generator[None]:
     if signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:
         numbers.append(signal.SIGHUP)
     before = {number: signal.signal(number, on_signal) for number in numbers}
+    if ignores_late_sigterm:
+        before[signal.SIGTERM] = signal.SIG_IGN
     try:
         yield
     finally:

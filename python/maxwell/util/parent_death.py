@@ -12,12 +12,12 @@ from typing import Final
 _PR_SET_PDEATHSIG: Final = 1
 
 
-def die_with_parent(parent: int) -> bool:
-    """Requests SIGKILL when the thread that started this process exits.
+def die_with_parent(parent: int, number: int = signal.SIGKILL) -> bool:
+    """Requests a signal when the thread that started this process exits.
 
     Returns False if the process `parent` has already exited.
     """
-    ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+    ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, number, 0, 0, 0)
     return os.getppid() == parent
 
 

@@ -174,7 +174,7 @@ if TYPE_CHECKING:
     help="Days to retain audit records and logs.",
 )
 @click.option(
-    "--cancel-batches", is_flag=True, hidden=True, help="Cancel unfinished batches at the start."
+    "--cancel-batches", is_flag=True, hidden=True, help="Cancel batches at boot and at shutdown."
 )
 @common_options
 @click.pass_obj

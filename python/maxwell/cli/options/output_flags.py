@@ -26,6 +26,8 @@ class Settings:
     """Whether to print tracebacks for errors."""
     is_program: bool = False
     """Whether the CLI has the interpreter to itself, rather than being called from Python."""
+    on_interrupt: Callable[[], None] | None = None
+    """Called from the signal handler when the command begins to kill the jobs that it awaits."""
 
     @classmethod
     def from_environment(cls) -> Settings:

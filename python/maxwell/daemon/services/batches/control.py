@@ -181,6 +181,13 @@ class BatchControl:
             self.kill_if_cancelled(entry)
         self._registry.save(batch)
 
+    def kill_all(self, cancellation: Cancellation) -> None:
+        """Kills each batch unless it was killed before: a second kill ends the grace period."""
+        for name, batch in list(self._registry.active.items()):
+            earlier = batch.core.cursor.cancellation
+            if earlier is None or earlier.outcome != "killed":
+                self.cancel(name, cancellation)
+
     def kill_if_cancelled(self, entry: ProcessEntry) -> None:
         """Kills a process if it belongs to a batch that was killed."""
         if (batch := self._registry.active.get(entry.config.batch)) is None:
