@@ -4,6 +4,7 @@ import json
 import re
 import shlex
 import signal
+import subprocess
 import sys
 
 import pytest
@@ -90,6 +91,8 @@ def test_hints_of_why_and_of_a_refused_retry(daemon, shell, submit):
     )
     daemon.cli("wait", name)
     assert "% of --spend-max" not in daemon.request("why", f"{name}-1")
+    pilot = shell("resume", name, "--tasks-max=2", "--node", daemon.state)
+    assert "repeat the command with `--total-spend-max 0." in pilot.err
     (retry,) = advised(shell("retry", name, "--node", daemon.state).err)
     assert (shell(*retry).code, daemon.cli("wait", name).code) == (0, 0)
 
@@ -99,6 +102,33 @@ def test_hints_of_why_and_of_a_refused_retry(daemon, shell, submit):
     assert name.encode() in shell(*wait).out
     for command in advised(daemon.request("why", name), "maxwell (?:why|logs)"):
         assert shell(*command).code == 0
+
+
+@pytest.mark.extended
+def test_broken_judge_is_shown_once_while_waiting_and_then_replaced(
+    daemon, shell, submit, tmp_path
+):
+    script = "until [ $MAXWELL_INDEX != 4 ] || [ -e gate ]; do sleep 0.1; done"
+    name = submit("--count=4", "--judge=echo misspelt; exit 2", "--", "sh", "-c", script)
+    log = tmp_path / "errors"
+    wait = [sys.executable, "-m", "maxwell", "wait", name, "--node", daemon.state]
+    with log.open("wb") as errors, subprocess.Popen(wait, stderr=errors):
+        try:
+            await_true("the judge's error", lambda: "misspelt" in log.read_text())
+        finally:
+            (tmp_path / "gate").touch()
+    assert log.read_text().count("misspelt") == 1
+    (resume,) = advised(log.read_text().replace("COMMAND", "true"))
+    assert shell(*resume, "--wait").code == 0
+    assert "replaced verdict: unsolved (its judge" in daemon.request("why", f"{name}-1")
+
+
+@pytest.mark.extended
+def test_batch_of_a_fleet_file_gets_no_advice_that_would_be_refused(daemon, submit, tmp_path):
+    fleet = '[[process]]\nname = "fleet"\ncommand = ["false"]\ncount = 2\nparallel = 1\n'
+    (tmp_path / "fleet.toml").write_text(fleet)
+    submit("fleet.toml")
+    assert daemon.cli("wait", "fleet").err.endswith("2 tasks did not succeed (exit code 1)\n")
 
 
 @pytest.mark.extended

@@ -178,5 +178,5 @@ def test_drain_with_a_deadline_lets_a_task_finish(cluster, tmp_path):
             home.drain(name, on=False)
         assert batch.wait().exit_code == 0
     assert (
-        cluster.home.cli("report", batch.name, "--csv").out.decode().rstrip().endswith(f",{name}")
+        cluster.home.cli("report", batch.name, "--csv").out.decode().rstrip().split(",")[-4] == name
     )

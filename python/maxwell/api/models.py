@@ -233,6 +233,10 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
     """Whether it stopped because its judge's verdicts look wrong. `resume` overrules that."""
     attempt_cost_microusd: int = 0
     """The mean confirmed cost of a paid attempt, on the step where that is highest."""
+    total_spent_microusd: int = 0
+    """Once it has finished, the amount that counts against its total, which can exceed its bill."""
+    can_run_again: bool = True
+    """False if the node did not keep its submission, as for a batch from a fleet file."""
 
     @property
     def has_unfinished(self) -> bool:

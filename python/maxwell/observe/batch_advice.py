@@ -90,6 +90,12 @@ def continue_command(
     return line
 
 
+def total_option(batch: Process, tasks: int) -> str:
+    """Returns the option that raises an exhausted total, so that it covers `tasks` more tasks."""
+    higher = higher_total_microusd(batch, tasks, is_exhausted=True)
+    return f"--total-spend-max {'COST' if higher is None else cost_argument(higher)}"
+
+
 def _unscored(progress: BatchProgress) -> int:
     return progress.count - progress.succeeded - scores_of(progress).unsolved.count
 
@@ -128,6 +134,8 @@ def _advice(batch: Process) -> str:
     if batch.outcome == "lost" and batch.cause == "node_lost":
         node = f"node {batch.node}" if batch.node else "its node"
         return f"start {node}; if it is gone, submit the batch again, with --carry"
+    if not progress.can_run_again:
+        return ""
     if batch.cause == "grant_ended":
         return "submit the other tasks with a new grant"
     if set(scores_of(progress).unscored.causes) == {"conflict"} and not progress.cancelled:

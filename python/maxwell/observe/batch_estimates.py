@@ -38,11 +38,13 @@ def higher_total_microusd(batch: Process, tasks: int, *, is_exhausted: bool) -> 
         return None
     # A call starts only if its worst case fits, which is what an unconfirmed call was charged.
     reservation = bill.unconfirmed_microusd // max(1, bill.reserve_charged)
-    needed = max(_rest_microusd(batch, tasks), progress.attempt_cost_microusd)
+    spent = max(bill.cost_microusd, progress.total_spent_microusd)
+    next_attempt = progress.attempt_cost_microusd + spent - bill.cost_microusd
+    needed = max(_rest_microusd(batch, tasks), next_attempt)
     needed += max(bill.wanted_microusd, reservation)
-    if bill.cost_microusd + needed < limit and not is_exhausted:
+    if spent + needed < limit and not is_exhausted:
         return None
-    higher = max(limit, bill.cost_microusd) + needed
+    higher = max(limit, spent) + needed
     if bill.cost_microusd == bill.unconfirmed_microusd:  # The user's total is the only estimate.
         return max(higher, limit + bill.unconfirmed_microusd)
     return higher

@@ -174,9 +174,14 @@ class NextRun:
         return continued(self._config, result, request.command)
 
     @property
+    def task_count(self) -> int:
+        """The number of tasks that it would queue."""
+        return self._cursor.unstarted(self._config.count)
+
+    @property
     def has_work(self) -> bool:
         """Whether it would start any job."""
-        return self._cursor.unstarted(self._config.count) > 0
+        return self.task_count > 0
 
     def shortfall(self) -> str | None:
         """Explains why the total has no room for any job, or returns None. Requires `has_work`."""

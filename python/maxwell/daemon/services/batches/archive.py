@@ -14,7 +14,7 @@ from maxwell.batch.quotas import (
     evicted_batches,
     unreplicated_batches,
 )
-from maxwell.daemon.services.batches.status import batch_status
+from maxwell.daemon.services.batches.status import batch_status, with_scores
 from maxwell.daemon.storage.task_store import StoredResults
 from maxwell.grants.token import grant_of
 from maxwell.records.model_bill import total
@@ -61,7 +61,7 @@ class BatchArchive:
             return
         results = StoredResults(self._tasks, status.name, record.submitted_s)
         scores = recounted(results, record.cursor, record.count)
-        self.update(replace(status, batch=replace(status.batch, scores=scores)))
+        self.update(replace(status, batch=with_scores(status.batch, scores)))
 
     def save_record(self, batch: Batch) -> None:
         """Records how a batch has ended, and drops its submission if it can never run again."""
@@ -86,10 +86,23 @@ class BatchArchive:
 
     def retain(self, status: api.Process) -> None:
         """Adds a final status, and evicts the batches for which there is no more room."""
+        status = self._with_record(status)
         self.update(status)
         for name in evicted_batches(self.statuses.values(), BATCHES_MAX, RETAINED_BYTES_MAX):
             self.forget(name)
         self._publish("ended", status)
+
+    def _with_record(self, status: api.Process) -> api.Process:
+        """Adds the facts from `save_record` that decide how a batch can be continued."""
+        record = self._tasks.record(status.name)
+        if not status.batch or record is None or record.cursor is None:
+            return status
+        progress = replace(
+            status.batch,
+            can_run_again=bool(record.submission),
+            total_spent_microusd=record.cursor.total_spent_microusd,
+        )
+        return replace(status, batch=progress)
 
     def update(self, status: api.Process) -> None:
         """Stages a final status."""
@@ -154,7 +167,7 @@ class BatchArchive:
         if not batch.cursor.provisional:
             self._totals.close(batch.config.name)
         old = self.statuses[batch.config.name]
-        new = batch_status(old.pid, batch.template, batch.cursor, wall_s)
+        new = self._with_record(batch_status(old.pid, batch.template, batch.cursor, wall_s))
         self.update(
             replace(new, what=old.what, quoted=old.quoted, age_ms=old.age_ms, node=old.node)
         )

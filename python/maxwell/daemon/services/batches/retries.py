@@ -15,7 +15,7 @@ from maxwell.daemon.services.batches.queries import missing_tasks
 from maxwell.daemon.storage.task_store import StoredResults
 from maxwell.errors import ConfigError, GrantError, NodeError
 from maxwell.executor.judge import check_judge
-from maxwell.observe.batch_advice import continue_command
+from maxwell.observe.batch_advice import continue_command, total_option
 from maxwell.units import format_count
 
 if TYPE_CHECKING:
@@ -97,12 +97,12 @@ class RetryChecks:
             _check_nothing_is_dropped(batch.name, request)
             return None
         if shortfall := next_run.shortfall():
-            raise ConfigError(
-                shortfall,
-                code="MX1006",
-                hint="the total includes what the batch has spent so far; run "
-                f"`{continue_command(batch, wanted.command, raises_total=True)}`",
-            )
+            if request.task_rows or wanted != RunRequest(wanted.command):  # It has other options.
+                advice = f"repeat the command with `{total_option(batch, next_run.task_count)}`"
+            else:
+                advice = f"run `{continue_command(batch, wanted.command, raises_total=True)}`"
+            hint = f"the total includes what the batch has spent so far; {advice}"
+            raise ConfigError(shortfall, code="MX1006", hint=hint)
         return next_run
 
     def _find(self, config: ProcessConfig, request: Submit) -> tuple[Process, BatchRecord]:
