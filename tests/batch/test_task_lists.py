@@ -228,7 +228,6 @@ def test_column_names_may_be_in_any_script():
 @pytest.mark.parametrize(
     ("content", "word"),
     [
-        ("ID,Prompt\n1,a", "{prompt}"),
         (CLEAN, "{ prompt }"),
         (CLEAN, "$MAXWELL_TASK_PROMT"),
         ("id|prompt|expected answer\n1|a|b", "{id}"),
@@ -243,7 +242,7 @@ def test_job_that_only_nearly_names_a_column_is_refused(content, word):
 
 def test_values_of_an_attempt_are_neither_near_matches_nor_matches():
     content, words = (
-        "attempts,models,Prompt\n1,a,b",
+        "attempts,models,prompts\n1,a,b",
         ["{attempt}", "{model}", "$MAXWELL_TASK_MODEL"],
     )
     assert read("t.csv", content, *words, escalate="model=a,b").rows
@@ -277,6 +276,75 @@ def test_workbook_cells_become_text():
         read("t.xlsx", workbook(rows, rows), "{v}")
     with pytest.raises(ConfigError, match="the formula in A2 has no saved result"):
         read("t.xlsx", workbook([["v"], ["=1+1"]]))
+
+
+@pytest.mark.parametrize("header", [["ID", "User Prompt"], ["id", "USER_PROMPT"]])
+def test_header_in_another_case_fills_the_placeholders(header):
+    row, words = ["a1", "Fix it"], ["{id}", "--user_prompt={user_prompt}"]
+    record = dict(zip(header, row, strict=True))
+    text = f"{','.join(header)}\n{','.join(row)}"
+    files = {
+        "t.csv": text,
+        "t.tsv": text.replace(",", "\t"),
+        "pipe": text,
+        "t.json": json.dumps([record]),
+        "t.txt": json.dumps(record),
+        "t.xlsx": workbook([["Notes"]], [header, row]),
+    }
+    lists = [read(name, content, *words) for name, content in files.items()]
+    lists.append(read_task_list(words, {"tasks": [record]}, pytest.fail))
+    assert [table(tasks) for tasks in lists] == [[["id", "user_prompt"], row]] * len(lists)
+
+
+@pytest.mark.parametrize(
+    "word", ["{Name} {name}", "name = 1; print(f'{name}')", "[f'{name}' for name in x]", "${name}"]
+)
+def test_braces_that_are_not_a_placeholder_leave_the_header_alone(word):
+    content, words = "id,Name,Attempt\n1,a,b", ["{id}", "{attempt}", word]
+    tasks = read("t.csv", content, *words, judge="grep {name}", on_warning=lambda _: None)
+    assert tasks.columns == ["id", "Name", "Attempt"]
+
+
+def test_case_is_ignored_only_where_that_leaves_one_reading():
+    assert read("t.txt", "Task\nb", "{task}").rows == [["Task"], ["b"]]
+    assert read("t.xlsx", workbook([["ID"], [1]], [["id"], [2]]), "{id}").rows == [["2"]]
+    with pytest.raises(ConfigError, match="only nearly match the column 'Id'"):
+        read("t.csv", "Id\n1", "{id}", "{ID}")
+
+
+RECORDS = [{"id": 1, "prompt": "café"}, {"id": 2, "prompt": "two"}]
+
+
+@pytest.mark.parametrize(
+    ("content", "layout"),
+    [
+        ({"id": {"0": 1, "1": 2}, "prompt": {"0": "café", "1": "two"}}, "object for each column"),
+        ({"ID": {"a": 1}, "Prompt": {"a": "café"}}, "object for each column"),
+        ({"id": [1, 2], "prompt": ["café", "two"]}, "array for each column"),
+        (dict(enumerate(RECORDS)), "object for each row"),
+        ({"columns": ["id", "prompt"], "data": [[1, "café"]]}, "separate columns and data"),
+        ({"schema": {"fields": [{"name": "id"}]}, "data": RECORDS}, "under the key 'data'"),
+        ({"tasks": RECORDS}, "under the key 'tasks'"),
+        ({"id": "suite", "data": {"test": RECORDS}}, "under the key 'data.test'"),
+    ],
+)
+def test_table_in_one_json_object_is_refused_by_its_layout(content, layout):
+    for name, indent in itertools.product(["t.json", "t.jsonl", "t.txt", "pipe"], [None, 2]):
+        with pytest.raises(ConfigError, match=layout):
+            read(name, json.dumps(content, indent=indent), "{id}", "{prompt}")
+
+
+@pytest.mark.parametrize(
+    "task",
+    [
+        {"id": 1, "input": [{"id": 2, "role": "user"}]},
+        {"input": [2, 1], "answer": [1, 2]},
+        {"input": {"x": 1}, "answer": {"x": 2}},
+    ],
+)
+def test_single_task_with_nested_values_still_runs(task):
+    tasks = read("t.jsonl", json.dumps(task), "{input}", on_warning=lambda _: None)
+    assert table(tasks) == [[*task], [*map(json.dumps, task.values())]]
 
 
 def test_limits_apply_after_decompression():

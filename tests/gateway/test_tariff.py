@@ -169,6 +169,13 @@ def test_all_tariff_errors_are_reported_with_line_numbers(tmp_path: Path) -> Non
         assert words in f"{error.message} {error.hint}"
 
 
+@pytest.mark.parametrize("keys", ['output = "20 USD"', 'input = "5 USD"'])
+def test_hint_for_a_missing_price_suggests_no_amount(tmp_path: Path, keys: str) -> None:
+    with pytest.raises(ConfigError) as caught:
+        read_entries(tmp_path, ("new-model", keys))
+    assert '"… USD", the price of a million' in caught.value.hint
+
+
 def test_tariff_file_location(tmp_path: Path) -> None:
     assert tariff_file({"MAXWELL_TARIFF": "/a/b.toml"}) == Path("/a/b.toml")
     assert tariff_file({}).name == "tariff.toml"

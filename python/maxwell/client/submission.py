@@ -122,6 +122,7 @@ class Terms(TypedDict, total=False):
     """Runs a batch with one job for each task: a CSV, JSON Lines or text file, dicts or strings.
 
     Columns fill `{name}` in the arguments, `env` and `cwd`; a string is the column `task`.
+    A DataFrame or Series of pandas or polars gives one task for each row.
     """
     tasks_max: int | None
     """Runs only this many tasks from the start of the batch; its `resume` runs the rest."""
@@ -171,11 +172,27 @@ def client_submission(
         words = [*(target if is_command else [target]), *terms.get("args", ())]
         tasks = read_task_list([*map(str, words)], terms, on_warning)
         terms = {**terms, "tasks": tasks, "judge_only_files": judge_only_files(terms)}
+        if terms.get("judge"):
+            _warn_of_exposed_columns([*map(str, words)], terms, tasks, on_warning)
         if is_command and not address.requires_upload:
             make_base_directory(tasks, terms)
     if is_command:
         terms = _with_virtual_environment(terms, address)
     return submission(target, terms, is_away=address.is_remote)
+
+
+def _warn_of_exposed_columns(
+    words: Sequence[str], terms: Terms, tasks: TaskList, on_warning: Callable[[str], None]
+) -> None:
+    """The node adds the same warnings to the batch's status, which a program may never read."""
+    from maxwell.batch.task_lists.judge_columns import exposure_warnings
+
+    env = terms.get("env") or {}
+    values = [str(env.get(name, "")) for name in tasks.variables or ()]
+    text = "\0".join([*words, os.fspath(terms.get("cwd") or ""), *values])
+    hidden = [str(column) for column in terms.get("judge_only") or ()]
+    for warning in exposure_warnings(str(terms.get("judge")), text, tasks.columns, hidden):
+        on_warning(warning)
 
 
 def submission(

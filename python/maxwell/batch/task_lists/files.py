@@ -12,6 +12,7 @@ from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
+from maxwell.batch.task_lists.json_layouts import check_layout
 from maxwell.batch.task_lists.json_values import array_items, read_object
 from maxwell.batch.task_lists.rows import (
     LINE_LENGTH_MAX,
@@ -28,7 +29,7 @@ from maxwell.errors import ConfigError
 from maxwell.util.user_file_io import read_stream
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
 _Format: TypeAlias = Literal["table", "json", "text"]
 _FORMATS: Final[dict[str, _Format]] = {
@@ -66,9 +67,10 @@ def read_rows(path: str, reading: Reading) -> Iterator[Row]:
 
         return table_rows(workbook_records(data, name, reading), reading)
     text = _decode(data, name).removesuffix("\x1a")  # DOS's end-of-file mark.
-    kind = _FORMATS.get(suffix) or _detect_format(text[:LINE_LENGTH_MAX], suffix, reading.is_used)
+    kind = _FORMATS.get(suffix) or _detect_format(text[:LINE_LENGTH_MAX], suffix, reading)
     if kind == "table":
         return table_rows(text_records(text, name, suffix, reading), reading)
+    check_layout(text, name, reading, is_json=kind == "json")
     if kind == "json":
         items = array_items(text, name) if _ARRAY.match(text) else _lines(text, name)
         return object_rows(((at, read_object(at, item)) for at, item in items), reading)
@@ -115,8 +117,13 @@ def _decode(data: bytes, name: str) -> str:
         raise ConfigError(error.message, code="MX1002", hint=hint) from error
 
 
-def _detect_format(text: str, suffix: str, is_used: Callable[[str], bool]) -> _Format:
+def _detect_format(text: str, suffix: str, reading: Reading) -> _Format:
     """Chooses columns over plain lines if the job names a column of the first line."""
+
+    def is_used(column: str) -> bool:
+        is_text_column = column.lower() == TEXT_COLUMN  # A line of text may read "Task".
+        return reading.is_used_exactly(column) if is_text_column else reading.is_used(column)
+
     if SEPARATOR_LINE.match(text):
         return "table"
     found = _FILLED_LINE.search(text)

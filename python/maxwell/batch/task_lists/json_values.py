@@ -17,7 +17,8 @@ _TOKEN: Final = re.compile(r"\S|\Z")
 _VALUE: Final = re.compile(r"[^\s,:]")
 _HINT: Final = (
     "write one array of objects, or one complete object on each line; "
-    "`jq .KEY` extracts an array from an object"
+    "`jq .KEY` extracts an array from an object, "
+    'and pandas writes one with to_json(orient="records")'
 )
 
 
@@ -60,7 +61,7 @@ def read_object(place: str, text: str) -> dict[str, str]:
     """
     if not text.startswith(("{", '"')):
         raise task_error(place, f"expected a JSON object or string, found {text[:40]!r}", _HINT)
-    check_length(place, len(text))
+    check_length(place, len(text), _HINT)
     try:
         whole = _DECODER.decode(text)
     except (ValueError, RecursionError) as error:

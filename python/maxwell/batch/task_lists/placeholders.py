@@ -55,6 +55,27 @@ def _spellings(text: str) -> dict[str, list[str]]:
     return found
 
 
+def other_spellings(column: str, text: str, provided: Sequence[str]) -> list[str]:
+    """Returns a job's placeholders that differ from a column only in case or punctuation.
+
+    There are none if the job also has the exact one, because it then tells them apart.
+    """
+    names = _spellings(text).get(variable_name(column), [])
+    if column in names:
+        return []
+    words = (name for name in names if NAME_IN_BRACES.fullmatch(f"{{{name}}}"))
+    return [name for name in words if name not in provided and not is_assigned(name, text)]
+
+
+def respelled(column: str, text: str, provided: Sequence[str]) -> str:
+    """Returns a column's name as the job spells it, or raises `ConfigError` if that varies."""
+    names = other_spellings(column, text, provided)
+    if len(names) > 1:
+        problem = f"{{{names[0]}}} and {{{names[1]}}} only nearly match the column {column!r}"
+        raise task_error("tasks", problem, f"write {{{column}}}")
+    return names[0] if names else column
+
+
 def is_assigned(name: str, text: str) -> bool:
     """Returns whether a script sets a variable, so that `{name}` may be part of its own code."""
     word = re.escape(name)
@@ -63,17 +84,19 @@ def is_assigned(name: str, text: str) -> bool:
     return re.search(f"{assignment}|{binding}", text) is not None
 
 
-def check_names(text: str, columns: Sequence[str], provided: Sequence[str] = ()) -> None:
+def check_names(text: str, judge: str, columns: Sequence[str], provided: Sequence[str]) -> None:
     """Raises `ConfigError` if the job tries to use the columns, but would get none of their values.
 
     Args:
+        text: the job's command, variables and directory.
         provided: the names that have values without being columns.
     """
+    scripts = f"{text}\0{judge}"
     variables = column_variables(columns)
     for column in (name for name in columns if not name.isascii()):
         spelling = shell_variable_name(column)
-        is_shared = spelling not in variables and spelling in VARIABLE.findall(text)
-        if is_shared or re.search(rf"\$\{{?{variable_name(column)}", text):
+        is_shared = spelling not in variables and spelling in VARIABLE.findall(scripts)
+        if is_shared or re.search(rf"\$\{{?{variable_name(column)}", scripts):
             problem = f"a shell cannot read the column {column!r} from this variable"
             raise task_error("tasks", problem, _shell_hint(column))
     if any(is_used(column, text) for column in columns):
@@ -85,6 +108,8 @@ def check_names(text: str, columns: Sequence[str], provided: Sequence[str] = ())
     for shown, name in written.items():
         key = normalize("NFKC", name).casefold().strip()
         if any(is_used(other, shown) for other in provided):
+            continue
+        if judge and is_assigned(name, text):  # The list may serve only the judge.
             continue
         if key == TEXT_COLUMN or key in words or near_miss(key, folded):
             hint = choices_hint(name, columns)

@@ -12,12 +12,15 @@ from typing import TYPE_CHECKING, TypedDict, cast
 import msgspec
 from msgspec.structs import replace
 
+from maxwell.batch.task_lists.data_frames import frame_rows, is_frame
 from maxwell.batch.task_lists.files import file_name, read_rows
 from maxwell.batch.task_lists.placeholders import (
     check_names,
     directory_warnings,
     is_used,
     name_warnings,
+    other_spellings,
+    respelled,
     shell_warnings,
 )
 from maxwell.batch.task_lists.rows import (
@@ -87,19 +90,23 @@ def read_task_list(
     directory = os.fspath(terms.get("cwd") or "")
     judge = terms.get("judge") or ""
     env_values = [str(env.get(name, "")) for name in names]
-    text = "\0".join([*words, directory, judge, *env_values])
+    text = "\0".join([*words, directory, *env_values])
     provided = [*task_template([], terms.get("escalate")).provided]
-    reading = Reading(lambda column: is_used(column, text), on_warning, provided)
+    reading = _reading(text, judge, provided, on_warning)
     if isinstance(source, TaskList):
         tasks = source
     elif isinstance(source, str | os.PathLike):
         path = os.fspath(source)
         tasks = _collect(read_rows(path, reading), file_name(path), directory)
         _warn_about_values(tasks, reading)
+    elif is_frame(source):
+        tasks = _collect(frame_rows(source, reading), "tasks", directory)
+        _warn_about_values(tasks, reading)
     else:
         tasks = _collect(_python_rows(source, reading), "tasks", directory)
+    tasks = replace(tasks, columns=[respelled(name, text, provided) for name in tasks.columns])
     template = task_template(tasks.columns, terms.get("escalate"))
-    check_names(text, tasks.columns, provided)
+    check_names(text, judge, tasks.columns, provided)
     for warning in chain(
         name_warnings(text, tasks.columns, provided),
         shell_warnings(words, tasks),
@@ -109,6 +116,16 @@ def read_task_list(
     if terms.get("carry") and terms.get("escalate") and f"{{{ATTEMPT}}}" not in text:
         on_warning("with --carry, the files of attempts can conflict; put {attempt} in --workdir")
     return replace(tasks, variables=names)
+
+
+def _reading(text: str, judge: str, provided: list[str], warn: Callable[[str], None]) -> Reading:
+    def is_used_exactly(column: str) -> bool:
+        return is_used(column, text) or is_used(column, judge)
+
+    def is_used_in_any_case(column: str) -> bool:
+        return is_used_exactly(column) or bool(other_spellings(column, text, provided))
+
+    return Reading(is_used_in_any_case, is_used_exactly, warn, provided)
 
 
 def judge_only_files(terms: TaskTerms) -> list[str]:
@@ -170,23 +187,39 @@ def _collect(rows: Iterator[Row], name: str, directory: str) -> TaskList:
 
 
 def _warn_about_values(tasks: TaskList, reading: Reading) -> None:
-    """Warns about rows that may not be tasks, such as a total or an object around the list."""
+    """Warns about rows that may not be tasks, such as a total or a whole list in one line."""
     used = [index for index, name in enumerate(tasks.columns) if reading.is_used(name)]
     for number, row in enumerate(tasks.rows, start=1):
         if empty := [tasks.columns[index] for index in used if row[index] in ("", "null")]:
             reading.warn(f"task {number} has no value for {empty[0]!r}, and runs anyway")
             break
-    if len(tasks.rows) == 1 and any(re.match(r'\[\s*[{"]', value) for value in tasks.rows[0]):
+    is_one_line = tasks.columns == [TEXT_COLUMN] and len(tasks.rows) == 1
+    if is_one_line and re.match(r'\[\s*[{"]', tasks.rows[0][0]):
         reading.warn(
             "the list has one task, which holds an array; to run its items, save it as .json"
         )
 
 
 def _python_rows(items: Iterable[object], reading: Reading) -> Iterator[Row]:
-    if isinstance(items, Mapping):
-        raise task_error("tasks", "expected a path or a list of tasks, found a mapping")
-    numbered = ((f"tasks[{index}]", item) for index, item in enumerate(items))
+    numbered = ((f"tasks[{index}]", item) for index, item in enumerate(_python_items(items)))
     return object_rows(((at, _python_values(at, item)) for at, item in numbered), reading)
+
+
+def _python_items(items: Iterable[object]) -> Iterator[object]:
+    """Refuses a collection of columns, whose iterator yields their names instead of tasks."""
+    kind = type(items)
+    problem = f"expected a path, a list of tasks or a DataFrame, found {kind.__name__}"
+    hint = "pass one dict for each row, or make a DataFrame of the columns"
+    if hasattr(kind, "collect") and not hasattr(kind, "__iter__"):
+        raise task_error("tasks", problem, "pass the result of its collect()")
+    is_iterable = hasattr(kind, "__iter__") or hasattr(kind, "__getitem__")
+    if isinstance(items, Mapping) or not is_iterable:
+        raise task_error("tasks", problem, hint)
+    has_columns = hasattr(kind, "keys") or hasattr(kind, "columns")
+    for item in items:
+        if has_columns and isinstance(item, str):
+            raise task_error("tasks", problem, hint)
+        yield item
 
 
 def _python_values(place: str, item: object) -> dict[str, str]:

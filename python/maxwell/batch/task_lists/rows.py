@@ -28,15 +28,21 @@ class Reading:
     """Resolves doubts about a list by the columns that its job names.
 
     Attributes:
-        is_used: whether the job names a column.
+        is_used: whether the job names a column, perhaps in another case.
+        is_used_exactly: whether it does so in the same spelling.
         provided: the names that have values without being columns.
     """
 
     def __init__(
-        self, is_used: Callable[[str], bool], warn: Callable[[str], None], provided: list[str]
+        self,
+        is_used: Callable[[str], bool],
+        is_used_exactly: Callable[[str], bool],
+        warn: Callable[[str], None],
+        provided: list[str],
     ) -> None:
         self.provided = provided
         self.is_used = is_used
+        self.is_used_exactly = is_used_exactly
         self.warn = warn
         self._optional: set[str] = set()
 
@@ -61,9 +67,9 @@ def size_error(place: str) -> ConfigError:
     return task_error(place, f"a list is limited to {limits}", "split it into batches")
 
 
-def check_length(place: str, length: int) -> None:
+def check_length(place: str, length: int, hint: str | None = None) -> None:
     if length > LINE_LENGTH_MAX:
-        raise task_error(place, f"the task exceeds {ROW_BYTES_MAX >> 10} KiB")
+        raise task_error(place, f"the task exceeds {ROW_BYTES_MAX >> 10} KiB", hint)
 
 
 def object_rows(

@@ -43,7 +43,8 @@ def workbook_records(data: bytes, name: str, reading: Reading) -> Iterator[Row]:
         book = openpyxl.load_workbook(archive, read_only=True, data_only=True, keep_links=False)
         sheets = list(_open_sheets(book, name, reading))
         used = [sheet for sheet in sheets if any(map(reading.is_used, sheet.header.values))]
-        candidates = used or sheets
+        exact = [sheet for sheet in used if any(map(reading.is_used_exactly, sheet.header.values))]
+        candidates = exact or used or sheets
         if len(candidates) > 1:
             first, second = candidates[:2]
             problem = f"the sheets {first.title!r} and {second.title!r} could both hold the tasks"

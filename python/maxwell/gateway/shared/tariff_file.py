@@ -212,10 +212,10 @@ def _read_model(
     prices = {key: money(key) for key in _PRICE_KEYS}
     energies = {key: table.energy_uj(key, default=None) for key in _ENERGY_KEYS}
     if table.has("cached_input_energy"):
-        table.required("input_energy", example='"0.2 J"')
+        table.required("input_energy", example='"… J", the energy of one input token')
     for key in ("input", "output"):
         if any(map(table.has, prices)):
-            table.required(key, example='"0 USD"')
+            table.required(key, example=f'"… USD", the price of a million {key} tokens')
     has_energy = any(energy is not None for energy in energies.values())
     if not data.keys() - {"source"}:
         table.report_error(

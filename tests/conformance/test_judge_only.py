@@ -1,0 +1,86 @@
+"""An agent that prints all that it can reach does not find a column of `--judge-only`."""
+
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from conformance.deployment import cli, deploy
+from maxwell import connect_sync
+
+LIST = "id,answer\na,secret-a\nb,secret-b\n"
+VARIABLES = "env; cat notes.txt"
+EVERYTHING = f"""{VARIABLES}; cat /proc/[0-9]*/environ /proc/[0-9]*/cmdline; maxwell guest status
+grep -raoh 'secre[t]-.' .; git show :tasks.csv
+echo > tasks.csv; mv runs moved; rm -rf tasks.csv runs"""
+JUDGE = """output=$(tr -d '\\0')
+test {answer} = secret-{id} && test "$MAXWELL_TASK_ANSWER" = {answer} || exit 2
+case $output in *secret-*) exit 3;; *visible*) ;; *) exit 4;; esac"""
+"""Accepts if it has the answer, and the agent could read another file but found no answer."""
+
+
+@pytest.fixture(scope="module")
+def earlier_project(tmp_path_factory):
+    """A directory with a list, and with a run in which the agent printed the answers."""
+    path = tmp_path_factory.mktemp("project")
+    (path / "tasks.csv").write_text(LIST)
+    (path / "notes.txt").write_text("visible\n")
+    options = ("--tasks", "tasks.csv", "--confine", "--judge", "grep {answer}")
+    done = cli("run", *options, "--", "env", cwd=path)
+    assert done.code == 0, done.err
+    assert done.err.count("--judge-only answer") == 1
+    return path
+
+
+@pytest.fixture
+def project(earlier_project, tmp_path, monkeypatch):
+    monkeypatch.chdir(shutil.copytree(earlier_project, tmp_path / "project"))
+    before = {path: path.read_bytes() for path in Path().rglob("*") if path.is_file()}
+    yield Path.cwd()
+    assert {path: path.read_bytes() for path in before} == before
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with deploy("node", tmp_path_factory.mktemp("node")) as deployment:
+        yield deployment
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with deploy("cluster", tmp_path_factory.mktemp("cluster")) as deployment:
+        yield deployment
+
+
+def test_run_hides_the_answers(project):
+    options = ("--tasks", "tasks.csv", "--confine", "--judge", JUDGE, "--judge-only", "answer")
+    done = cli("run", *options, "--", "sh", "-c", EVERYTHING, cwd=project)
+    assert done.code == 0, done.err
+    assert "--judge-only" not in done.err
+
+
+@pytest.mark.parametrize(
+    ("kind", "mode"),
+    [
+        pytest.param("node", "plain", marks=pytest.mark.extended),
+        pytest.param("node", "confine", marks=pytest.mark.extended),
+        pytest.param("node", "vm", marks=pytest.mark.slow),
+        pytest.param("cluster", "plain", marks=pytest.mark.slow),
+        pytest.param("cluster", "confine", marks=pytest.mark.extended),
+        pytest.param("cluster", "vm", marks=pytest.mark.slow),
+    ],
+)
+def test_node_hides_the_answers_also_in_a_retry(project, kind, mode, request):
+    if mode == "vm":
+        request.getfixturevalue("vm_environment")
+    subprocess.run(["git", "init", "-q"], check=True)
+    subprocess.run(["git", "add", "tasks.csv"], check=True)
+    terms = {"tasks": "tasks.csv", "judge_only": ["answer"], "carry": kind == "cluster"}
+    terms |= {} if mode == "plain" else {mode: True}
+    agent = ["sh", "-c", VARIABLES if mode == "plain" else EVERYTHING]
+    judge = JUDGE + "; test {id}{attempt} != b1"
+    with connect_sync(request.getfixturevalue(kind).home.state) as client:
+        batch = client.submit(agent, judge=judge, **terms)
+        assert batch.wait().batch.failed_indexes == (2,), [*batch.tasks()]
+        assert batch.retry().wait().exit_code == 0, [*batch.tasks()]
