@@ -58,7 +58,7 @@ class TaskTemplate(msgspec.Struct, frozen=True):
     def has_attempt_folder(self) -> bool:
         """Whether the working directory depends on the number of the attempt."""
         is_provided = ATTEMPT in self.provided and ATTEMPT not in self.columns
-        return is_provided and ATTEMPT in _PLACEHOLDER.findall(self.folder)
+        return is_provided and ATTEMPT in PLACEHOLDER.findall(self.folder)
 
     def split_at_last_placeholder(self) -> tuple[str, tuple[str, ...]]:
         """Returns `folder` up to its last component with a placeholder, and the other components.
@@ -66,7 +66,7 @@ class TaskTemplate(msgspec.Struct, frozen=True):
         >>> TaskTemplate(["id"], folder="{id}/{id}-x/src/").split_at_last_placeholder()
         ('{id}/{id}-x', ('src',))
         """
-        end = max(m.end() for m in _PLACEHOLDER.finditer(self.folder) if self.is_in(m[0]))
+        end = max(m.end() for m in PLACEHOLDER.finditer(self.folder) if self.is_in(m[0]))
         rest, *below = self.folder[end:].split("/")
         return self.folder[:end] + rest, tuple(name for name in below if name not in ("", "."))
 
