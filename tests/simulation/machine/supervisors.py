@@ -20,6 +20,7 @@ class ScriptedSupervisor:
     erasure = Erasure()
     is_asleep = False
     own_cpu_ns = 0
+    output_stream = 1
 
     def __init__(self, node, cwd, stdin):
         self._node, self.cwd = node, Path(cwd)
@@ -90,7 +91,7 @@ class ScriptedSupervisor:
         if self.attempt is not None:
             self._node.end(self.attempt, f"exit code {returncode}")
         if output:
-            self._report(("output", 1, output))
+            self._report(("output", self.output_stream, output))
         self._report(("ended", returncode))
         self._report(("gone", returncode, self.cpu_ns, 0, 0))
         self._is_gone, self.has_signal = True, False
