@@ -117,7 +117,7 @@ def test_interrupted_run_is_inspected_for_free_and_continued(work, provider, end
     assert [row["outcome"] == "succeeded" for row in rows] == [True, False, False]
     assert rows[1]["cost_microusd"]
     assert not rows[1]["unconfirmed_microusd"]
-    (hint,) = re.findall(r"`maxwell (retry [^`]*)`", ask("why quiz --run 'my run'"))
+    (hint,) = re.findall(r"`maxwell (resume [^`]*)`", ask("why quiz --run 'my run'"))
     assert provider.questions == ["first", "slow"]
     assert_no_access_to_keys(work)
     ask(hint)

@@ -61,6 +61,7 @@ class RunStarter:
     def follow(self, client: SyncNode, status: Process, note: str) -> int:
         """Explains why no run was submitted. If it waits, returns the batch's own exit code."""
         from maxwell.cli.ui.batch_progress import show_batch_progress
+        from maxwell.cli.ui.pause_notices import warn_while_waiting
         from maxwell.cli.ui.process_notices import print_bill
         from maxwell.client.requests import returncode
         from maxwell.util.signal_wakeup import wake_on_signals
@@ -70,9 +71,13 @@ class RunStarter:
         if not self._wait:
             return 0
         if status.outcome is None:
-            with wake_on_signals(), show_batch_progress(client, status.name, self._settings):
+            with (
+                wake_on_signals(),
+                warn_while_waiting(client, [status.name], {}) as live,
+                show_batch_progress(client, status.name, self._settings),
+            ):
                 status = client.process(status.name).wait()
-            print_bill(client, status, self._settings, (), set())
+            print_bill(client, status, self._settings, (), live.printed)
         if status.batch and status.batch.succeeded == status.batch.count:
             return 0  # Even if it was killed as its last job ended.
         return returncode(status) or 0

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from maxwell.batch.core.scores import recounted
 from maxwell.config.account_names import join_account, split_account
-from maxwell.daemon.services.batches.status import taken_over
+from maxwell.daemon.services.batches.status import taken_over, with_scores
 from maxwell.daemon.storage.task_store import StoredResults
 
 if TYPE_CHECKING:
@@ -122,7 +122,7 @@ class BatchTakeover:
         results = StoredResults(self._tasks, name, record.submitted_s)
         scores = recounted(results, record.cursor, record.count)
         self._tasks.save(name, replace(record, cursor=replace(record.cursor, scores=scores)))
-        self._archive.update(replace(status, batch=replace(status.batch, scores=scores)))
+        self._archive.update(replace(status, batch=with_scores(status.batch, scores)))
 
     def drop(self, name: str) -> None:
         """Forgets a batch that another node now holds. Its jobs keep running."""
