@@ -131,7 +131,7 @@ def replay(runs: list[list[list[int]]], provider: str, parallel: int | None) -> 
         folder="/",
         warnings=(),
         fleet_warnings=(),
-        is_retry=False,
+        tasks_max=None,
         carried="",
         tasks=None,
         task_rows=[],
@@ -140,7 +140,7 @@ def replay(runs: list[list[list[int]]], provider: str, parallel: int | None) -> 
     workload: Any = Stub(vm=None, warnings=())
     with TemporaryDirectory() as folder, closing(Store(Path(folder, "node.db"))) as store:
         batches = batch_services(crowd, agents, store)
-        batches.control.add(config, workload, request)
+        batches.control.add(config, workload, request, None)
         crowd.run_batch(
             partial(batches.starts.poll, may_start=True), lambda: batches.queries.active_count > 0
         )

@@ -84,8 +84,7 @@ def test_job_of_a_batch_is_paused_alone_and_counted(state):
         batch = node.client.submit(["sleep", "600"], name="batch", count=2, parallel=1)
         member = find(node, "batch-1")
         assert member.pause().paused
-        with pytest.raises(MaxwellError, match="is a batch"):
-            batch.pause()
+        assert not batch.info().paused_by_user
         metrics = read_metrics(state)
         assert metrics["maxwell_user_paused_processes", ""] == 1
         assert metrics["maxwell_paused_processes", ""] == 0

@@ -6,7 +6,7 @@ from collections import Counter, defaultdict
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.batches import member_name, split_member_name
-from maxwell.config.tasks import TaskTemplate, check_tasks
+from maxwell.config.tasks import TaskTemplate, check_tasks, variable_name
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -24,8 +24,7 @@ def added_rows(batch: str, known: TaskList, given: TaskList) -> list[list[str]]:
         ConfigError: MX1006 if the list is invalid, MX1009 if it changes a column or a task.
     """
     check_tasks(TaskTemplate(given.columns), given.rows)
-    _check_same_columns(known.columns, given.columns)
-    order = [given.columns.index(column) for column in known.columns]
+    order = _column_order(known.columns, given.columns)
     rows = [[row[position] for position in order] for row in given.rows]
     added = list(_unmatched(rows, known.rows).values())
 
@@ -54,17 +53,21 @@ def added_rows(batch: str, known: TaskList, given: TaskList) -> list[list[str]]:
     return added
 
 
-def _check_same_columns(known: Sequence[str], given: Sequence[str]) -> None:
+def _column_order(known: Sequence[str], given: Sequence[str]) -> list[int]:
+    """Finds each known column by its variable, because a reader may have respelt its name."""
+    positions = {variable_name(column): position for position, column in enumerate(given)}
+    variables = [variable_name(column) for column in known]
     changes: list[str] = []
-    if missing := [column for column in known if column not in given]:
+    if missing := [column for column in known if variable_name(column) not in positions]:
         changes.append(f"lacks {_listed(missing)}")
-    if extra := [column for column in given if column not in known]:
+    if extra := [column for column in given if variable_name(column) not in variables]:
         changes.append(f"adds {_listed(extra)}")
     if changes:
         raise _conflict(
             f"tasks: the columns cannot change, but the list {' and '.join(changes)}",
             "keep the batch's columns, or submit a new batch",
         )
+    return [positions[variable] for variable in variables]
 
 
 def _unmatched(rows: Iterable[list[str]], others: Iterable[list[str]]) -> dict[int, list[str]]:

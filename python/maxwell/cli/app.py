@@ -342,6 +342,8 @@ def _mention_standalone_runs(error: MaxwellError, subcommand: str) -> None:
         is_unknown_job or error.code == "MX2001"
     ):
         note = f"`maxwell {subcommand}` needs a job from `maxwell submit`, not from `maxwell run`"
+        if subcommand in ("pause", "resume"):
+            note += " (for a batch of `maxwell run --tasks`, pass --run DIR)"
         error.hint = f"{note}; {error.hint}" if error.hint else note
 
 

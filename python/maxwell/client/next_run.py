@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from maxwell.client import requests
 from maxwell.client.retry import RetryTerms, check_is_own, has_tasks_left, retry_submission
 from maxwell.errors import ConfigError, NodeError, choices_hint
+from maxwell.records.task_results import TaskList
 
 if TYPE_CHECKING:
     import os
@@ -18,7 +19,8 @@ if TYPE_CHECKING:
     from maxwell.api.models import Process, Submission
     from maxwell.api.node_address import Address
     from maxwell.batch.core.results import Command
-    from maxwell.records.task_results import TaskList
+
+    _Tasks = str | os.PathLike[str] | Iterable[str | Mapping[str, object]] | TaskList
 
 
 class ResumeTerms(RetryTerms, total=False):
@@ -109,13 +111,15 @@ class NextRunRequest:
         process = work.process or {}
         tasks = None
         if self._tasks is not None:
-            tasks = self._read_tasks(process, on_warning)
+            tasks = _read_tasks(process, self._tasks, on_warning)
+            process = _with_hidden_list(process, self._tasks)
         elif self._judge and batch.columns:
-            _check_placeholders(process, list(batch.columns), on_warning)
+            _read_tasks(process, TaskList(list(batch.columns)), on_warning)  # Checks the judge.
         # A node of 0.4.0, which reports no scores, would reject the field.
         is_understood = self._is_resume or batch.scores is not None
         return replace(
             work,
+            process=process,
             is_resume=self._is_resume,
             has_new_judge=bool(self._judge) and is_understood,
             task_ids=self._task_ids,
@@ -123,17 +127,30 @@ class NextRunRequest:
             tasks_max=self._tasks_max,
         )
 
-    def _read_tasks(self, job: Mapping[str, Any], on_warning: Callable[[str], None]) -> TaskList:
-        from maxwell.batch.task_lists.reader import TaskTerms, read_task_list
 
-        words = [*job.get("command", ()), *job.get("args", ())]
-        terms = TaskTerms(
-            tasks=self._tasks,
-            env=job.get("env"),
-            judge=job.get("judge"),
-            escalate=job.get("escalate"),
-        )
-        return read_task_list(words, terms, on_warning)
+def _read_tasks(
+    job: Mapping[str, Any], source: _Tasks, on_warning: Callable[[str], None]
+) -> TaskList:
+    """Reads a list, and checks a job's placeholders against it, as at submission."""
+    from maxwell.batch.task_lists.reader import TaskTerms, read_task_list
+
+    words = [*job.get("command", ()), *job.get("args", ())]
+    terms = TaskTerms(
+        tasks=source,
+        env=job.get("env"),
+        judge=job.get("judge"),
+        judge_only=job.get("judge_only", ()),
+        escalate=job.get("escalate"),
+    )
+    return read_task_list(words, terms, on_warning)
+
+
+def _with_hidden_list(job: dict[str, object], source: _Tasks) -> dict[str, object]:
+    """Hides a further list from the jobs of a batch with `judge_only`, like its first."""
+    from maxwell.batch.task_lists.reader import TaskTerms, judge_only_files
+
+    files = judge_only_files(cast("TaskTerms", job | {"tasks": source}))
+    return job | {"judge_only_files": files} if files else job
 
 
 def _task_ids(chosen: str | int | Iterable[str | int] | None) -> list[str]:
@@ -145,16 +162,3 @@ def _task_ids(chosen: str | int | Iterable[str | int] | None) -> list[str]:
     if not ids:  # It must not stand for all tasks.
         raise ConfigError("task: expected at least one task", code="MX1006")
     return ids
-
-
-def _check_placeholders(
-    job: Mapping[str, object], columns: list[str], on_warning: Callable[[str], None]
-) -> None:
-    from maxwell.batch.task_lists.placeholders import check_names, name_warnings
-    from maxwell.config.tasks import task_template
-
-    judge = str(job["judge"])
-    provided = [*task_template([], job.get("escalate")).provided]
-    check_names(judge, columns, provided)
-    for warning in name_warnings(judge, columns, provided):
-        on_warning(warning)

@@ -112,7 +112,7 @@ def _resume_batch(
     from maxwell.errors import NodeError
 
     name = status.name
-    note = f"{name} continues" if status.paused_by_user else f"{name} is already running"
+    note = f"{name} continues" if status.paused_by_user else f"{name} is still running"
     if status.outcome is None or has_grant_suffix(name):
         status = client.ask(requests.resume(name, only_unpause=True))
     if status.outcome is None:

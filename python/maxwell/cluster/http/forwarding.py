@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.http.job_request_router import JobLocator
     from maxwell.cluster.http.proxy import ProxyClient
     from maxwell.cluster.member import Member
+    from maxwell.config import ProcessConfig
     from maxwell.daemon.storage.uploads import UploadStore
 
 _SUBMIT_PATH: Final = f"{api.API}/processes"
@@ -181,7 +182,9 @@ class HomeForwarder:
         spec = await with_image_digest(spec)
         spec.id = spec.id or secrets.token_hex(16)
         if "judge" in (spec.process or {}):  # Only this node can check its files.
-            await to_submit_request(spec, self._uploads)
+            parsed = await to_submit_request(spec, self._uploads)
+            if spec.has_new_judge:
+                await asyncio.to_thread(_check_new_judge, parsed.processes[0])
         directory = await self._handlers.router.pack(submission)
         forwarded = _ForwardedSubmission(spec, directory, spec.has_default_parallel)
         return self._proxy.to(
@@ -210,6 +213,16 @@ class HomeForwarder:
         node = str(found.node)
         down = home_down_error(f"process {name!r}", node)
         return self._proxy.to(node, grant=None, unreachable=down)
+
+
+def _check_new_judge(config: ProcessConfig) -> None:
+    """Only a batch's home knows whether its tasks have directories, so either layout may pass."""
+    from maxwell.executor.judge import check_judge
+
+    try:
+        check_judge(config, has_task_directories=True)
+    except ConfigError:
+        check_judge(config, has_task_directories=False)
 
 
 def _is_forwardable(submission: api.Submission) -> bool:

@@ -234,7 +234,9 @@ class LocalHandlers(Handlers):
     async def _pause_or_resume(self, operation: messages.Pause | messages.Resume) -> api.Process:
         """Also replicates the change to a portable batch, so that it survives this node."""
         result = await self._engine.request(operation, messages.ProcessList)
-        if result.is_cluster_batch:
+        if result.is_cluster_batch and isinstance(operation, messages.Pause):
+            await self.batches.confirm_pause(operation.name)
+        elif result.is_cluster_batch:
             assert self._engine.replication is not None
             async with self._engine.replication(operation):
                 pass

@@ -12,7 +12,7 @@ from maxwell.batch.core.template import BatchTemplate, step_values
 from maxwell.batch.directories.layout import identified
 from maxwell.batch.submission import has_job_limit
 from maxwell.config.account_names import split_account
-from maxwell.daemon.services.batches.retries import paused_by_owner
+from maxwell.daemon.services.batches.retries import judge_digest, paused_by_owner
 from maxwell.daemon.services.job_limits import check_raise
 from maxwell.daemon.storage.task_store import BatchRecord
 from maxwell.errors import ConfigError
@@ -81,6 +81,7 @@ class BatchControl:
             home=split_account(config.account).home,
             is_replicated=template.is_portable,
             carried=request.carried,
+            judge_digest=judge_digest(config),
         )
         store.save(config.name, record)
         if (limit := config.total_spend_max_microusd) is not None:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import hashlib
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from maxwell.batch.core.next_run import NextRun, RunRequest
 from maxwell.batch.core.template import step_values
+from maxwell.batch.judged_submission import check_judged_job
 from maxwell.batch.task_matching import chosen_indexes
 from maxwell.config.job_names import unqualified_name
 from maxwell.config.tasks import LIST_BYTES_MAX, check_tasks
@@ -69,10 +71,14 @@ class RetryChecks:
         batch, record = self._find(config, request)
         assert batch.batch, "BUG: not a batch"
         has_task_directories = bool(record.tasks and record.tasks.folder)
-        warnings = check_judge(config, has_task_directories=has_task_directories)
         _check_settings(config, batch.batch, has_task_directories=has_task_directories)
-        if request.has_new_judge:
+        if config.judge and record.judge_digest not in (None, judge_digest(config)):
+            request = replace(request, has_new_judge=True)
+        if request.has_new_judge or config.judge_only:
+            warnings = check_judged_job(config, record.tasks)
             request = replace(request, warnings=(*request.warnings, *warnings))
+        else:  # An earlier release may have accepted it with fewer checks.
+            check_judge(config, has_task_directories=has_task_directories)
         return replace(request, tasks=_grown(record.tasks, request.task_rows))
 
     def plan(self, config: ProcessConfig, request: Submit) -> NextRun | None:
@@ -122,6 +128,11 @@ class RetryChecks:
         position = record.tasks.id_position if record.tasks else None
         ids = [] if position is None else [row[position] for row in self._tasks.rows(name)]
         return chosen_indexes(unqualified_name(name), record.count, ids, wanted)
+
+
+def judge_digest(config: ProcessConfig) -> str:
+    """Returns the value of `BatchRecord.judge_digest`."""
+    return hashlib.sha256(config.judge.encode()).hexdigest()
 
 
 def paused_by_owner(name: str) -> GrantError:

@@ -1,0 +1,41 @@
+"""A judged, escalating batch that release db02973 stopped at its total still resumes."""
+
+import csv
+import os
+import shutil
+
+import pytest
+
+RELEASE = "db02973"
+AGENT = """#!/bin/sh
+echo "$MAXWELL_TASK_ID:$MAXWELL_TASK_MODEL" | tee -a "$RIG/ran"
+"""
+
+
+@pytest.mark.parametrize(
+    ("options", "scores", "runs"),
+    [
+        pytest.param(
+            (), "solved solved solved unsolved", "c:large d:large", marks=pytest.mark.extended
+        ),
+        pytest.param(
+            ("--judge", "grep -q '^[bc] mini'"),
+            "unsolved solved solved unsolved",
+            "a:large d:large",
+            marks=pytest.mark.slow,
+        ),
+    ],
+)
+def test_batch_resumes_without_repeating_an_attempt(user, provider_url, options, scores, runs):
+    home = user.directory
+    shutil.copytree(home / "seals", home / f".local/state/maxwell/maxwell-seals-{os.getuid()}")
+    (home / "python").write_text(AGENT)  # The stored command runs "$RIG/python".
+    (home / "python").chmod(0o700)
+    assert "2 solved" in user.run("why", "eval", "--run=batch")
+
+    flags = ("--total-spend-max=1USD", f"--env=RIG={home}", "--env=MAXWELL_TARIFF", *options)
+    keys = {"OPENAI_API_KEY": "fake", "OPENAI_BASE_URL": provider_url}
+    user.run("resume", "eval", "--run=batch", *flags, code=1, **keys)
+    with (home / "batch/results.csv").open(encoding="utf-8-sig", newline="") as file:
+        assert [row["score"] for row in csv.DictReader(file)] == scores.split()
+    assert (home / "ran").read_text().split() == runs.split()
