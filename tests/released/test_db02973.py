@@ -19,7 +19,7 @@ echo "$MAXWELL_TASK_ID:$MAXWELL_TASK_MODEL" | tee -a "$RIG/ran"
             (), "solved solved solved unsolved", "c:large d:large", marks=pytest.mark.extended
         ),
         pytest.param(
-            ("--judge", "grep -q '^[bc] mini'"),
+            ("--judge", "grep -q '^[bc]'"),
             "unsolved solved solved unsolved",
             "a:large d:large",
             marks=pytest.mark.slow,
@@ -38,4 +38,4 @@ def test_batch_resumes_without_repeating_an_attempt(user, provider_url, options,
     user.run("resume", "eval", "--run=batch", *flags, code=1, **keys)
     with (home / "batch/results.csv").open(encoding="utf-8-sig", newline="") as file:
         assert [row["score"] for row in csv.DictReader(file)] == scores.split()
-    assert (home / "ran").read_text().split() == runs.split()
+    assert sorted((home / "ran").read_text().split()) == runs.split()

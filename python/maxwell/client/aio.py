@@ -348,7 +348,8 @@ class AsyncProcess(Handle):
     async def resume(self, **terms: Unpack[ResumeTerms]) -> Process:
         """Lets a job continue after `pause`, or runs whatever is unfinished of a batch.
 
-        No failed or rejected attempt gets another try. Returns the status without waiting.
+        No failed or rejected attempt gets another try. Returns the status without waiting. For a
+        grant's finished batch, the node's owner only allows the holder to continue it.
 
         Args:
             terms: a finished batch's options to change; see `maxwell.client.next_run.ResumeTerms`.
@@ -357,18 +358,18 @@ class AsyncProcess(Handle):
             ConfigError: as for `retry`; MX1009 for a changed task, or for options of a single job.
             NodeError: MX2005 for options of a batch that is still running.
         """
-        from maxwell.client.next_run import check_takes_options
-        from maxwell.config.job_names import has_grant_suffix
+        from maxwell.client.next_run import check_takes_options, lacks_grant
 
         status = await self.info()
-        check_takes_options(status, [key for key, value in terms.items() if value is not None])
+        given = [key for key, value in terms.items() if value is not None]
+        check_takes_options(status, self._node.address, given)
         if not status.batch:
             return await self._node.ask(requests.resume(self.name))
         self.ending = None
-        lacks_grant = has_grant_suffix(status.name)
-        if status.outcome is None or lacks_grant:
+        is_foreign = lacks_grant(status, self._node.address)
+        if status.outcome is None or is_foreign:
             status = await self._node.ask(requests.resume(self.name, only_unpause=True))
-        if status.outcome is None or lacks_grant:
+        if status.outcome is None or is_foreign:
             return status
         await self._continue("resume", status, terms)
         return await self.info()

@@ -8,8 +8,10 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from msgspec.structs import replace
 
 from maxwell.client import requests
-from maxwell.client.retry import RetryTerms, check_is_own, has_tasks_left, retry_submission
+from maxwell.client.retry import RetryTerms, has_tasks_left, missing_grant, retry_submission
+from maxwell.config.job_names import has_grant_suffix
 from maxwell.errors import ConfigError, NodeError, choices_hint
+from maxwell.grants.token import grant_of
 from maxwell.records.task_results import TaskList
 
 if TYPE_CHECKING:
@@ -38,7 +40,12 @@ _OPTIONS: Final = {
 }
 
 
-def check_takes_options(status: Process, options: Sequence[str]) -> None:
+def lacks_grant(status: Process, address: Address) -> bool:
+    """Returns whether a batch is a grant's, so that this client can only pause and unpause it."""
+    return bool(grant_of(status.account)) and not address.grant
+
+
+def check_takes_options(status: Process, address: Address, options: Sequence[str]) -> None:
     """Refuses the named options of a `resume`, unless it submits a finished batch's next run."""
     if not options:
         return
@@ -56,7 +63,8 @@ def check_takes_options(status: Process, options: Sequence[str]) -> None:
             code="MX2005",
             hint=f"run {pause}`maxwell wait {name}` first; `maxwell fund` raises its total at once",
         )
-    check_is_own(status)
+    if lacks_grant(status, address):
+        raise missing_grant(name)
 
 
 class NextRunRequest:
@@ -85,7 +93,8 @@ class NextRunRequest:
         batch = self._status.batch
         if not batch or not (self._is_resume or self._task_ids):
             return has_tasks_left(self._status)
-        check_is_own(self._status)
+        if has_grant_suffix(self._status.name):
+            raise missing_grant(self._status.name)
         is_changed = bool(self._task_ids or self._judge) or self._tasks is not None
         return is_changed or batch.has_unfinished
 

@@ -56,18 +56,18 @@ def has_tasks_left(status: Process) -> bool:
         )
     if status.batch.succeeded == status.batch.count:
         return False
-    check_is_own(status)
+    if has_grant_suffix(status.name):  # A grant's holder sees names without the grant's ID.
+        raise missing_grant(status.name)
     return True
 
 
-def check_is_own(status: Process) -> None:
-    """Raises `ConfigError` (MX1009) if a batch belongs to a grant that the caller lacks."""
-    if has_grant_suffix(status.name):  # A grant's holder sees names without the grant's ID.
-        raise ConfigError(
-            f"batch {status.name!r} belongs to a grant",
-            code="MX1009",
-            hint="set MAXWELL_GRANT to the grant that pays for it",
-        )
+def missing_grant(name: str) -> ConfigError:
+    """Returns the error for a batch that belongs to a grant that the caller lacks."""
+    return ConfigError(
+        f"batch {name!r} belongs to a grant",
+        code="MX1009",
+        hint="set MAXWELL_GRANT to the grant that pays for it",
+    )
 
 
 def retry_submission(

@@ -83,9 +83,9 @@ def command(
         if EXIT_INTERRUPTED in codes:
             raise KeyboardInterrupt
         status = client.process(name).info()
-        check_takes_options(status, flags)
+        check_takes_options(status, client.address, flags)
         if not status.batch:
-            check_takes_options(status, ["--wait"] if wait else [])
+            check_takes_options(status, client.address, ["--wait"] if wait else [])
             return client.process(name).resume()
         codes.append(_resume_batch(client, status, starter, may_submit=not is_shared))
         return client.process(name).info() if json else status
@@ -108,16 +108,17 @@ def _resume_batch(
 ) -> int:
     """Returns the exit code. Another command's private node takes no submission, as it stops."""
     from maxwell.client import requests
-    from maxwell.config.job_names import has_grant_suffix
+    from maxwell.client.next_run import lacks_grant
     from maxwell.errors import NodeError
 
     name = status.name
+    is_foreign = lacks_grant(status, client.address)
     note = f"{name} continues" if status.paused_by_user else f"{name} is still running"
-    if status.outcome is None or has_grant_suffix(name):
+    if status.outcome is None or is_foreign:
         status = client.ask(requests.resume(name, only_unpause=True))
     if status.outcome is None:
         return starter.follow(client, status, note)
-    if has_grant_suffix(name):
+    if is_foreign:
         note = f"{name} belongs to a grant, and can now be resumed with that in MAXWELL_GRANT"
         return starter.follow(client, status, note)
     if not may_submit:
