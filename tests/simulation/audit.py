@@ -176,6 +176,7 @@ class Audit:
 
     def on_directory(self, attempt, directory):
         """Checks that a carried task starts with its input, and without other tasks' changes."""
+        attempt.job.on_directory(directory)
         batch = attempt.job.batch
         if batch and batch.folder and batch.kind == "carried":
             found = {path.stem for path in directory.iterdir()} - {f"t{attempt.job.index}"}

@@ -85,6 +85,9 @@ class Job:
     def script_on(self, node):
         return self.script
 
+    def on_directory(self, directory):
+        """Is called with the working directory of each program that starts."""
+
     def member_with(self, environ):
         """Returns the job of a batch whose program has these variables."""
         return self.member(int(environ[INDEX_VARIABLE]))

@@ -282,7 +282,7 @@ class Node:
     # Job events.
 
     def new_attempt(self, key, environ, supervisor):
-        return Attempt(self.world.job_of(key, environ, self), self)
+        return Attempt(self.world.job_of(key, environ), self)
 
     def begin(self, key, environ, supervisor=None):
         """Starts the program that `key` and a batch's index identify."""

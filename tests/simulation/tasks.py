@@ -1,5 +1,8 @@
 """The true history of a task list, over all of its retries and the steps of its escalation."""
 
+from pathlib import Path
+
+from maxwell.api.log_files import STDERR
 from maxwell.config.batches import INDEX_VARIABLE, member_name
 from maxwell.executor.judge import EXIT_CODE_VARIABLE
 from maxwell.records.task_results import TaskList
@@ -33,19 +36,26 @@ class TaskJob(Job):
 class Judge(Job):
     """One run of a job's judge, which agrees with the job's exit code. The job's account pays."""
 
-    def __init__(self, job, node, environ):
+    def __init__(self, job, environ):
         script = Script((Sleep(0.5),), (int(environ[EXIT_CODE_VARIABLE] != "0"),))
+        if job.batch.next_judges:
+            script = job.batch.next_judges.pop(0)
         super().__init__(f"{job}'s judge", script, job.home, job.kind, {"account": job.account})
-        self.judged = next(one for one in reversed(job.attempts) if one.node is node)
+        self._job = job
         job.judges.append(self)
 
     def __str__(self):
-        return f"the judge of {self.judged.job}"
+        return f"the judge of {self._job}"
 
     def has_accepted(self, attempt):
         (run,) = self.attempts
-        is_in_place = run.supervisor.cwd == attempt.supervisor.cwd
-        return attempt is self.judged and is_in_place and run.exit_code == 0
+        has_files = all(self.files.get(k, "").endswith(text) for k, text in attempt.files.items())
+        return run.supervisor.stdin == attempt.output and has_files and run.exit_code == 0
+
+    def on_directory(self, directory):
+        self.attempts[-1].supervisor.output_stream = STDERR
+        files = filter(Path.is_file, directory.iterdir())
+        self.files = {path.name: path.read_text() for path in files}
 
 
 class TaskBatch(Job):
@@ -54,6 +64,7 @@ class TaskBatch(Job):
     Attributes:
         failing: replaces `scripts` until the first retry, or on the first step.
         bad_node: the node on which its programs fail at once, if any.
+        next_judges: scripts that replace those of the next judges to start.
         retries: the number of retries that have been sent.
         succeeded: the indexes that any table has shown as succeeded.
     """
@@ -63,6 +74,7 @@ class TaskBatch(Job):
         super().__init__("eval", None, home, kind, options | {"tasks": tasks})
         self.scripts, self.failing, self.origin = scripts, {}, origin
         self.retries, self.succeeded, self.bad_node = 0, set(), None
+        self.next_judges = []
         self.folder = origin.state.parent / "work"
         self.folder.mkdir()
         (self.folder / "input").write_text("input\n")

@@ -216,9 +216,9 @@ class World:
                     return value
                 await asyncio.sleep(interval_s)
 
-    def job_of(self, key, environ, node):
+    def job_of(self, key, environ):
         if key == "-c":  # Only the judge of a `TaskBatch` runs in a shell.
-            return Judge(self.jobs["eval"].member_with(environ), node, environ)
+            return Judge(self.jobs["eval"].member_with(environ), environ)
         job = self.jobs[key]
         return job.member_with(environ) if job.is_batch else job
 

@@ -39,7 +39,8 @@ def followed_up(
         return result
     is_node_fault = bool(config.escalate) and (blames_node or result.cause in _NODE_CAUSES)
     has_declined = declines_score(config, exited) and not blocker_of(exited)
-    if has_declined or (is_node_fault and waiting is not None):
+    has_left_node = bool(exited.node) and exited.cause in _NODE_CAUSES | {"migrated"}
+    if has_declined or (waiting is not None and (is_node_fault or has_left_node)):
         is_first_judge = judged is None and waiting is not None
         return _repeated(result, 0 if is_first_judge else before.repeats)
     if is_node_fault and result.cause != "wrong_answer":

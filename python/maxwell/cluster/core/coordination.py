@@ -7,7 +7,12 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.cluster.core import vm_rows
-from maxwell.cluster.core.job_status import checkpoint_lost_error, encode_error, killed_row
+from maxwell.cluster.core.job_status import (
+    checkpoint_lost_error,
+    encode_error,
+    ended_with_saved_work,
+    killed_row,
+)
 from maxwell.cluster.core.lost_bills import with_lost_bill
 
 if TYPE_CHECKING:
@@ -103,6 +108,8 @@ class Coordination:
             return
         if row.kill_reason is not None:
             actions.append(self._cache.write(killed_row(with_lost_bill(row))))
+        elif (ended := ended_with_saved_work(row)) is not None:
+            actions.append(self._cache.write(ended))
         else:
             # The failed node may have resumed a VM's checkpoint, so no other node may.
             row = vm_rows.restarted(with_lost_bill(row), f"node {row.node} went down")

@@ -135,9 +135,27 @@ def attempt_history(row: JobRow) -> AttemptHistory:
 
 def killed_row(row: JobRow, clock: Clock | None = None) -> JobRow:
     """Ends a job that has a `kill_reason`, and no process that could report its exit."""
+    if (ended := ended_with_saved_work(row)) is not None:
+        return ended
     row = replace(row, state="ended", ending="", refused=(), reason="")
     process = process_of(replace(row, vm=None, overbilled=()), clock)  # Readers apply both.
     return replace(row, ending=_encode(process).decode())
+
+
+def ended_with_saved_work(row: JobRow) -> JobRow | None:
+    """Ends a job that was lost, if its command's work was saved, so that its batch judges that."""
+    saved = row.saved_work
+    if saved is None or saved.fence != row.fence or row.state != "running":
+        return None
+    return replace(
+        row,
+        state="ended",
+        ending=saved.ending,
+        folder=saved.folder,
+        copies=saved.copies,
+        saved_work=None,
+        lost_bills=tuple(bill for bill in row.lost_bills if bill[0] != row.fence),
+    )
 
 
 def with_row_details(process: api.Process, row: JobRow) -> api.Process:
@@ -205,6 +223,7 @@ def listed_row(row: JobRow, bytes_max: int) -> JobRow:
         row,
         work=_encode(work).decode(),
         encrypted_env="",
+        saved_work=None,
         ending=abridge_ending(row.ending, bytes_max),
         warnings=abridge_warnings(row.warnings, bytes_max),
     )

@@ -10,6 +10,7 @@ from maxwell.cluster.core import vm_rows
 from maxwell.cluster.core.actions import Abandon, Action, Amendment, Renew, Start, Stop
 from maxwell.cluster.core.attempts import LocalAttempt
 from maxwell.cluster.core.job_status import (
+    ended_with_saved_work,
     exit_record_of,
     killed_row,
 )
@@ -247,6 +248,10 @@ class OwnedJobs:
     def _finish_or_restart(self, row: JobRow, attempt: LocalAttempt, actions: list[Action]) -> None:
         """Marks a job as ended or reschedules it, according to its restart policy."""
         row = _with_pid(row, attempt)
+        if (ended := ended_with_saved_work(row)) is not None and not _has_result(attempt):
+            actions.append(self._cache.write(ended))
+            return
+        row = replace(row, saved_work=None)
         has_failed = attempt.has_failed and not attempt.is_stopping
         was_interrupted = attempt.is_lost or attempt.is_stopping
         should_restart = {
@@ -291,6 +296,11 @@ class OwnedJobs:
         return rival.id != self._leases.metrics.id or (
             row.state == "reserved" and rival.state != "left"
         )
+
+
+def _has_result(attempt: LocalAttempt) -> bool:
+    ended = exit_record_of(attempt.exit_record)
+    return ended is not None and bool(ended.result_id)
 
 
 def _losses(row: JobRow, attempt: LocalAttempt) -> int:

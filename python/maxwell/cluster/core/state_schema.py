@@ -10,8 +10,8 @@ from typing import Final, Literal, TypeAlias
 import msgspec
 
 from maxwell.config.job_options import JOB_OPTIONS, SCHEMA_MIN
-from maxwell.records.exit_status import ExitStatus
 from maxwell.records.job_usage import NO_USAGE, JobUsage
+from maxwell.records.judging import KeptAttempt
 from maxwell.records.model_bill import ModelBill
 
 JUDGING_SCHEMA: Final = 8
@@ -213,9 +213,18 @@ class JudgedWork(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The finished attempt of a task whose judge a job runs, instead of its command."""
 
     result_id: str
-    command: ExitStatus
+    attempt: KeptAttempt
     other_results: tuple[str, ...] = ()
     """Those of the task's other attempts, whose files the judge must not see."""
+
+
+class SavedWork(msgspec.Struct, frozen=True, gc=False):
+    """The fields with which a job's row ends if its node fails before its judge has finished."""
+
+    fence: int
+    ending: str
+    folder: str
+    copies: tuple[str, ...]
 
 
 class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
@@ -333,6 +342,9 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     overbilled: tuple[ModelBill, ...] = ()
     """By how much those proved too high when their nodes returned."""
     judged: JudgedWork | None = None
+    has_follow_ups: bool = False
+    """Whether its batch, and not `restart`, repeats a command or judge that was not scored."""
+    saved_work: SavedWork | None = None
 
     @property
     def is_placeholder(self) -> bool:

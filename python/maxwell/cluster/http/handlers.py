@@ -32,11 +32,12 @@ from maxwell.cluster.http.job_request_router import JobLocator, with_node_down
 from maxwell.cluster.http.kill import JobKiller
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S
 from maxwell.cluster.http.process_list import ProcessLister
-from maxwell.cluster.http.results import ResultReader, Wanted
+from maxwell.cluster.http.results import ResultReader
 from maxwell.cluster.http.row_updates import local_only_text, update_row
 from maxwell.cluster.http.samples import with_cluster_samples
 from maxwell.cluster.http.submit import PLACEMENT_TIMEOUT_S, SubmissionRouter
 from maxwell.cluster.jobs.name_reservations import NAMES_PATH
+from maxwell.cluster.jobs.result_search import Wanted
 from maxwell.cluster.jobs.spec import is_portable
 from maxwell.cluster.jobs.vms.portability import is_plain_vm
 from maxwell.cluster.node_api_models import NODES

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import tarfile
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final
-from urllib.parse import urlencode
 
 import msgspec
 from starlette.routing import Route
@@ -15,15 +13,15 @@ from maxwell.api.call_log import CALLS_STREAM
 from maxwell.api.log_files import NOTE, STDERR, STDOUT, FrameDecoder
 from maxwell.api.log_reader import LogFormat
 from maxwell.api.models import TAR_TYPE
-from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S
 from maxwell.cluster.jobs.file_transfer import read_blocks
-from maxwell.cluster.jobs.peer_files import Result
+from maxwell.cluster.jobs.peer_files import MISSING, Result
+from maxwell.cluster.jobs.result_search import RESULTS_PATH, ResultSearch, Wanted, find_locally
 from maxwell.daemon.http.job_logs import LogQuery
 from maxwell.daemon.http.responses import ClosingStreamingResponse, json_response
-from maxwell.errors import MaxwellError, NodeError
+from maxwell.errors import NodeError
 from maxwell.file_trees.archive.directory_tarball import END_MARKER
 from maxwell.records.run_directory import file_name
-from maxwell.records.task_results import EMPTY_RESULT, RESULT_DAYS
+from maxwell.records.task_results import RESULT_DAYS
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Mapping
@@ -34,26 +32,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.http.job_request_router import JobLocator
     from maxwell.cluster.member import Member
 
-_PATH: Final = "/v1/cluster/results"
 _LOG_FILES: Final = {"stdout": STDOUT, "stderr": STDERR, "notes": NOTE}
-
-
-class Wanted(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Selects the newest result of a name that matches the fields that are set."""
-
-    name: str
-    """Empty for `EMPTY_RESULT`."""
-    job: str = ""
-    fence: int = 0
-    pid: int = 0
-    node: str = ""
-
-    @classmethod
-    def by_id(cls, name: str, result_id: str) -> Wanted:
-        if result_id == EMPTY_RESULT:
-            return cls("")
-        job, _, fence = result_id.rpartition(".")
-        return cls(name, job, int(fence) if job and fence.isdecimal() and len(fence) < 10 else -1)
 
 
 class ResultReader:
@@ -61,31 +40,11 @@ class ResultReader:
 
     def __init__(self, member: Member, locator: JobLocator) -> None:
         self._member, self._locator, self._store = member, locator, member.results.store
-        self.peer_route: Final = Route(_PATH, self._serve)
+        self.peer_route: Final = Route(RESULTS_PATH, self._serve)
 
     async def find(self, wanted: Wanted) -> tuple[str, Result] | None:
-        """Returns a result and a node that has it. Only one without `job` needs every answer."""
-        found = await self._ask(self._member.name, wanted)
-        peers = [] if found and wanted.job else self._member.results.peers()
-        tasks = [asyncio.create_task(self._ask(node.name, wanted)) for node in peers]
-        try:
-            while not (found and wanted.job) and (pending := [t for t in tasks if not t.done()]):
-                await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
-                found += [copy for task in pending if task.done() for copy in task.result()]
-        finally:
-            for task in tasks:
-                task.cancel()
-        return max(found, key=lambda copy: (copy[1].row.made_at, copy[1].row.fence), default=None)
-
-    async def _ask(self, node: str, wanted: Wanted) -> list[tuple[str, Result]]:
-        result, relay = None, self._member.relay
-        with suppress(MaxwellError):
-            if node == self._member.name:
-                result = await self._local(wanted)
-            elif relay.is_connected:
-                reply = await relay.request(node, "GET", _url(wanted), timeout_s=PEER_TIMEOUT_S)
-                result = msgspec.json.decode(reply.body, type=Result)
-        return [] if result is None else [(node, result)]
+        """Returns a node that has a result, and the result."""
+        return await ResultSearch(self._member, wanted).find()
 
     async def open(self, wanted: Wanted, query: Mapping[str, str]) -> AsyncIterator[bytes]:
         """Returns a result's log, or its archive if `query` has `archive`, the attempt's number.
@@ -101,12 +60,12 @@ class ResultReader:
         query = {k: v for k, v in query.items() if k in ("archive", "from", "text", "stream")}
         if node == self._member.name:
             return await self._read(result, query)
-        url = _url(wanted, read="1", **query)
+        url = wanted.url(read="1", **query)
         _, chunks = await self._member.relay.stream(node, url)
         return self._locator.stream_while_up(node, chunks)
 
     async def _local(self, wanted: Wanted) -> Result:
-        result = await asyncio.to_thread(self._store.latest, *msgspec.structs.astuple(wanted))
+        result = await find_locally(self._member, wanted)
         if result is None:
             raise _missing(wanted)
         return result
@@ -164,13 +123,9 @@ async def _constant(data: bytes) -> AsyncGenerator[bytes]:
     yield data
 
 
-def _url(wanted: Wanted, **query: str) -> str:
-    return f"{_PATH}?{urlencode({'wanted': msgspec.json.encode(wanted), **query})}"
-
-
 def _missing(wanted: Wanted) -> NodeError:
     return NodeError(
         f"the result of {wanted.name!r} has expired, or is on no node that is up",
-        code="MX2032",
+        code=MISSING,
         hint=f"results are kept for {RESULT_DAYS} days; check `maxwell node ls`",
     )

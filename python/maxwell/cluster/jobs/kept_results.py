@@ -80,7 +80,7 @@ class KeptResults:
         member, result, nodes = self._member, None, list[str]()
         paths = {kind: log_path(self._logs / kind, process.pid) for kind in ("", CALLS_STREAM)}
         paths = {kind: path for kind, path in paths.items() if path.exists()}
-        if not (paths or archive):
+        if not (paths or archive or process.judging):  # A later judge needs its `JobRow.sent`.
             return EMPTY_RESULT, []
         process = replace(process, result_id=(result_id := f"{row.id}.{row.fence}"))
         while True:
@@ -88,12 +88,13 @@ class KeptResults:
                 result = result or await self._store(row, process, archive, paths)
                 nodes = [member.name]
                 nodes += await self._copy(result, row.directory_node if archive else "")
-                if len(nodes) < 2 and archive and row.is_task:
+                if len(nodes) < 2 and archive and row.is_task and row.judged is None:
                     self._require_no_absent_peer()
                 break
             except (MaxwellError, OSError) as error:
                 is_success = process.outcome == "finished" and not process.exit_code
-                must_wait = archive or getattr(error, "code", "") == UNREACHABLE
+                has_new_files = archive and row.judged is None
+                must_wait = has_new_files or getattr(error, "code", "") == UNREACHABLE
                 if not (is_success and must_wait and self._is_awaited(row)):
                     break
                 wait = row.batch, f"{row.name} {_WAITING}: {as_job_error(error).message}"

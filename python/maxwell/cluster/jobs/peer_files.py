@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.transport.relay import Relay
 
 UNREACHABLE: Final = "MX2031"
+MISSING: Final = "MX2032"
 FILES_PATH: Final = "/v1/cluster/files/"
 IMAGES_PATH: Final = "/v1/cluster/images/"
 

@@ -24,6 +24,7 @@ from maxwell.cluster.core.job_status import (
     without_results,
 )
 from maxwell.cluster.jobs.error_boundary import as_job_error, log_errors
+from maxwell.cluster.jobs.judge_inputs import JudgeInputs
 from maxwell.cluster.jobs.peer_files import UNREACHABLE, ReplicationRequest
 from maxwell.cluster.jobs.workdir_transfer import (
     RETAIN_DAYS,
@@ -92,6 +93,8 @@ class ResultDelivery:
         member, directory = self._member, directory_name(row.name, row.fence)
         if not row.folder:
             return SavedResults(id=(await member.results.keep(row, process, ""))[0])
+        if row.judged is not None:
+            return await self._save_verdict(row, process)
         if not member.directories.may_be_damaged(directory):
             saved = await asyncio.to_thread(
                 member.directories.save, directory, row.sent, requested_patterns(_process(row))
@@ -132,6 +135,22 @@ class ResultDelivery:
             return add_warnings(row)
 
         return SavedResults(record, error, result_id)
+
+    async def _save_verdict(self, row: JobRow, process: Process) -> SavedResults:
+        """Keeps the logs of a job that ran only a judge, with its attempt's files for downloads.
+
+        The judge's own changes are dropped, so nothing is written back.
+        """
+        member, directory = self._member, directory_name(row.name, row.fence)
+        if member.directories.may_be_damaged(directory):
+            return SavedResults(error="the node crashed, so its judge may have seen damaged files")
+        await asyncio.to_thread(member.directories.discard, directory)
+        try:
+            archive = await JudgeInputs(member, row).archive()
+        except MaxwellError:  # The attempt's own result still has its files and logs.
+            return SavedResults()
+        result_id, _ = await member.results.keep(row, process, archive)
+        return SavedResults(id=result_id)
 
     async def _replicate(self, row: JobRow, digest: str) -> list[str]:
         """Copies an archive to a peer, waiting out a lost connection. Returns warnings."""

@@ -220,11 +220,18 @@ class JobDirectories:
             ) from error
         return directory
 
-    def save(self, name: str, baseline: str = "", patterns: Sequence[str] = ()) -> PackedDirectory:
-        """Archives an exited job's working directory. The digest is empty on failure.
+    def save(
+        self,
+        name: str,
+        baseline: str = "",
+        patterns: Sequence[str] = (),
+        *,
+        is_in_use: bool = False,
+    ) -> PackedDirectory:
+        """Archives a job's working directory. The digest is empty on failure.
 
         With `baseline`, the submitted archive, only changes are stored. If there are none, the
-        digest is `baseline`.
+        digest is `baseline`. Unless it `is_in_use`, the directory is set aside after a failure.
         """
         directory, changes = self._root / name, None
         rules, report = IgnoreRules(patterns), Report()
@@ -241,7 +248,7 @@ class JobDirectories:
         with suppress(ConfigError, OSError, tarfile.TarError):  # A whole archive also serves.
             self._uploads.discard_if_corrupt(baseline)
             members = members_of(self._uploads.link_as(baseline, ""))
-            if tree := self.trees.in_use.get(directory):
+            if not is_in_use and (tree := self.trees.in_use.get(directory)):
                 untouched = members.keys() - tree.scan()
             elif overlay.exists():
                 untouched = members.keys() - overlay.scan(members)
@@ -251,10 +258,23 @@ class JobDirectories:
             digest, skipped = self._archive(directory, is_excluded, changes=changes)
         except Exception as cause:
             error = f"results not saved: {as_job_error(cause).message}"
-            return PackedDirectory("", [error, *self._retain(directory)], error)
+            retained = [] if is_in_use else self._retain(directory)
+            return PackedDirectory("", [error, *retained], error)
         error = skipped.failure("some results not saved")
-        warnings = skipped.warnings("not saved") + (self._retain(directory) if error else [])
+        warnings = skipped.warnings("not saved")
+        if error and not is_in_use:
+            warnings += self._retain(directory)
         return PackedDirectory(digest or baseline, report.take() + warnings, error)
+
+    def discard(self, name: str) -> None:
+        """Lets the pool reuse the directory of an exited job whose changes are not saved."""
+        if tree := self.trees.in_use.get(self._root / name):
+            with suppress(OSError):
+                tree.scan()
+
+    def kept_logs(self, name: str) -> Path:
+        """Returns a place for the logs that a judge reads, which lasts as long as its directory."""
+        return self._root / "kept-logs" / name
 
     def written_bytes(self, name: str, archives: Iterable[str]) -> int:
         """Returns by how much a working directory exceeds its archives, or raises `OSError`."""
@@ -279,6 +299,7 @@ class JobDirectories:
         """Removes a working directory."""
         self.trees.release(self._root / name)
         remove_tree(self._root / name)
+        remove_tree(self.kept_logs(name))
         remove_tree(damage_mark(self._root / name))
 
     def write_back(

@@ -11,12 +11,14 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.batch.core.cursor import BatchCursor
+from maxwell.batch.core.template import BatchTemplate
 from maxwell.daemon.storage.database import decode_path
 from maxwell.daemon.storage.task_store import BatchRecord
 
 if TYPE_CHECKING:
     from maxwell.daemon.rpc.ledger_messages import Rows
 
+_decode_template: Final = msgspec.json.Decoder(BatchTemplate, dec_hook=decode_path).decode
 _decode_cursor: Final = msgspec.json.Decoder(BatchCursor).decode
 _decode_record: Final = msgspec.json.Decoder(BatchRecord, dec_hook=decode_path).decode
 
@@ -29,6 +31,9 @@ def restricted_keys(before: tuple[str, ...], changes: Rows) -> tuple[str, ...]:
 
 
 def _restricts(key: str, value: bytes) -> bool:
+    if key.startswith("batches/"):
+        template = _decode_template(value)
+        return template.is_portable and bool(template.config.judge_only)
     if key.startswith("cursors/"):
         cursor = _decode_cursor(value)
         return cursor.is_portable and _is_misread(cursor)
@@ -44,7 +49,7 @@ def _is_misread(cursor: BatchCursor) -> bool:
 
 
 def _is_record_misread(record: BatchRecord) -> bool:
-    """Returns whether a portable batch hides a column, or has finished with work left."""
+    """Returns whether a batch has finished with work left, which a `retry` would get wrong."""
     cursor = record.cursor
     if cursor is None or cursor.scores is None:
         return False

@@ -172,6 +172,8 @@ class ClusterBatch(msgspec.Struct, frozen=True):
     """`Batch.job_number` for each of `active`, unless it is 0."""
     avoided_nodes: tuple[str, ...] = ()
     is_paused: bool = False
+    has_follow_ups: bool = False
+    """Whether it has a judge or escalates."""
 
 
 class ClusterBatches(msgspec.Struct, frozen=True, tag="batches"):

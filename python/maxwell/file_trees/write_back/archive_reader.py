@@ -84,6 +84,16 @@ def extract_merged(baseline: Path, changes: Path, deleted: Iterable[str], root: 
         writer.commit()
 
 
+def extract_members(source: Path, paths: Collection[str], root: Path) -> None:
+    """Like `extract_all`, for some paths. Only directories among them may exist already."""
+    writer = WriteBack(str(root), Baseline(), Policy("new", applies_deletions=False), Report())
+    with tarfile.open(source, "r:") as archive:
+        for path, member in _members(archive):
+            if path in paths:
+                _put(archive, member, path, writer)
+        writer.commit()
+
+
 def extract_changes(
     source: Path,
     before: Path | Manifest,

@@ -12,7 +12,9 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api import models as api
+from maxwell.batch.core.attempts import kept_attempt
 from maxwell.cluster.core.job_status import funding_wait
+from maxwell.cluster.core.state_schema import JudgedWork
 from maxwell.cluster.jobs.spec import SPEC_BYTES_MAX
 from maxwell.config.account_names import split_account
 from maxwell.config.batches import INDEX_VARIABLE, member_name
@@ -69,7 +71,10 @@ class PortableBatch:
         spec = encryption.submission_of(self.template)
         process = dict(spec.process or {})
         escalate = str(process.pop("escalate", ""))
-        tasks = self.tasks.for_attempt(escalate, result.next_attempt, result.next_step)
+        if (judged := result.judged_next) is not None:
+            tasks = self.tasks.for_attempt(escalate, judged.number, judged.step)
+        else:
+            tasks = self.tasks.for_attempt(escalate, result.next_attempt, result.next_step)
         for key in process.keys() & {"command", "args"}:
             process[key] = tasks.fill(cast("list[str]", process[key]), values)
         env = cast("dict[str, str]", process.get("env", {}))
@@ -89,6 +94,37 @@ class PortableBatch:
             restart = "lost" if row.restart == "never" else row.restart
             row = replace(row, restart=restart, failed_on=nodes)
         return replace(row, warnings=tuple(dict.fromkeys(row.warnings)))
+
+
+def retry_input(template: JobRow, earlier: JobRow | None) -> JobRow:
+    """Returns `BatchRecord.carried`, given that of the batch's previous run.
+
+    Its `files` keep the directories of the first and the previous run, for `JudgeInputs`.
+    """
+    process = msgspec.json.decode(template.work)["process"]
+    files: dict[str, str] = {}
+    if earlier is not None and "judge" in process:
+        kept = msgspec.json.decode(earlier.work, type=api.Submission).files
+        files = {"first": kept.get("first", earlier.sent), "previous": earlier.sent}
+    spec = {"process": {"exclude": process.get("exclude", [])}, "files": files}
+    work = msgspec.json.encode(spec).decode()
+    return replace(template, id=f"{template.id}.retry", work=work, encrypted_env="")
+
+
+def for_judge(row: JobRow, result: TaskResult, holder: str) -> JobRow:
+    """Makes a task's job run only the judge of its `judged_next`."""
+    attempt = result.judged_next
+    assert attempt is not None, "BUG: there is nothing to judge"
+    assert row.folder, "BUG: only a command has a judge, and it is portable only with --carry"
+    others = tuple(one.result_id for one in result.history if one.number != attempt.number)
+    return replace(
+        row,
+        judged=JudgedWork(attempt.result_id, kept_attempt(attempt), others),
+        restart="lost",
+        retries=0,
+        result_streams=(),
+        origin=holder,  # It returns no files, and the directory's node may not support its schema.
+    )
 
 
 class BatchJob:
@@ -131,6 +167,7 @@ class BatchJob:
             id=self.id,
             batch=self.batch.state.name,
             is_task=self.batch.tasks is not None,
+            has_follow_ups=self.batch.state.has_follow_ups,
             grants=(share,),
             avoided=self.batch.state.avoided_nodes,
             has_daily_limit=self.batch.state.has_daily_limit,

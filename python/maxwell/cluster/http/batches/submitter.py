@@ -24,7 +24,7 @@ from maxwell.cluster.http.batches.corrections import (
     is_settled,
 )
 from maxwell.cluster.http.batches.held_rows import can_hold_back, held_back, was_held_back
-from maxwell.cluster.http.batches.jobs import BatchJob, PortableBatch
+from maxwell.cluster.http.batches.jobs import BatchJob, PortableBatch, for_judge, retry_input
 from maxwell.cluster.http.batches.window import BatchWindow
 from maxwell.cluster.http.job_registration import cluster_timeout_error
 from maxwell.cluster.http.row_updates import local_only_text, update_row
@@ -116,9 +116,8 @@ class BatchSubmitter:
         """Stores a batch in the engine and returns its name."""
         request = replace(request, cluster_job=msgspec.json.encode(template).decode())
         if template.folder_at:
-            exclude = msgspec.json.decode(template.work)["process"].get("exclude", [])
-            work = msgspec.json.encode({"process": {"exclude": exclude}}).decode()
-            carried = replace(template, id=f"{template.id}.retry", work=work, encrypted_env="")
+            earlier = self._member.files.retry_inputs.get(request.processes[0].name)
+            carried = retry_input(template, earlier if request.is_retry else None)
             request = replace(request, carried=msgspec.json.encode(carried).decode())
         try:
             return (await self._engine.request(request, messages.SubmitResult)).names
@@ -476,12 +475,16 @@ class BatchSubmitter:
 
     async def _template_of(self, job: BatchJob) -> JobRow:
         """Returns the batch's template, filled with the job's task if it has one."""
-        if job.batch.tasks is None:
-            return job.batch.template
-        request = GetTasks(job.batch.state.name, job.index - 1, count_max=1)
+        batch, row = job.batch, job.batch.template
+        if batch.tasks is None and not batch.state.has_follow_ups:
+            return row
+        request = GetTasks(batch.state.name, job.index - 1, count_max=1)
         (task,) = (await self._engine.request(request, TaskPage)).tasks
-        values = [task.values[column] for column in job.batch.tasks.columns]
-        row = job.batch.filled(values, task.result, self._member.env)
+        if batch.tasks is not None:
+            values = [task.values[column] for column in batch.tasks.columns]
+            row = batch.filled(values, task.result, self._member.env)
+        if task.result.judged_next is not None:
+            row = for_judge(row, task.result, self._member.name)
         check_new_job(row, self._member.relay.payload_bytes_max)
         return row
 

@@ -180,6 +180,11 @@ class LocalVms:
         row = action.row
         try:
             status = await self._refresh(row.name, vm)
+            if status.judging and row.has_follow_ups:
+                reason = "its judge was stopped to run again on another node"
+                kill = messages.Kill(row.name, reason, "migrated", is_binding=True)
+                await self._engine.request(kill, messages.ProcessList)
+                return
             if status.paused and not status.paused_by_user:  # The latter stays on disk.
                 raise NodeError("it is paused, and cannot pay for a restore until it is funded")
             await self.sender.send(row, action.target)
@@ -213,6 +218,10 @@ class LocalVms:
             self._mark_resumed(row)
             return VmExit()
         checkpoint_id = await asyncio.to_thread(self._final_checkpoint, row, process.pid)
+        if checkpoint_id and process.judging and row.has_follow_ups:
+            # A peer would resume the judge as if it were the job's command.
+            await asyncio.to_thread(self.store.remove, checkpoint_id)
+            checkpoint_id = ""
         if not checkpoint_id:
             return VmExit(is_lost=process.cause == "migrated")
         holders, cause = (here,), "the node stopped"

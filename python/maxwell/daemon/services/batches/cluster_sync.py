@@ -177,6 +177,7 @@ class ClusterSync:
             has_daily_limit=self._engine.economy.ledger.has_daily_limit(core.config.account),
             cancellation=core.cursor.cancellation,
             avoided_nodes=tuple(avoided_nodes(core.cursor.nodes)),
+            has_follow_ups=bool(core.config.judge or core.config.escalate),
             is_paused=core.cursor.paused_by is not None and core.results.is_recorded(),
         )
 

@@ -1,0 +1,237 @@
+"""A portable batch pays once for each finished attempt, whichever node judges or holds it."""
+
+import asyncio
+import zlib
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from maxwell.client import requests
+from maxwell.cluster.core import leases
+from maxwell.cluster.jobs import local, result_store
+from maxwell.cluster.ledger.store import Head
+from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS
+from maxwell.config.job_options import SCHEMA_MIN
+from simulation.jobs import PROVIDER_KEY
+from simulation.machine.programs import Call, Script, Sleep, Write
+from simulation.scenario import simulated
+from simulation.steps import IDLE, await_holder, drain, funded_cluster, join, retire, stored_rows
+from simulation.tasks import STEPS, TaskBatch
+
+AGENT = Script((Call(), Write("{MAXWELL_TASK_ID}")))
+BROKEN = Script(exit_codes=(127,))
+NOT_SCORED = Script(exit_codes=(75,))
+extended = pytest.mark.extended
+
+
+def define(world, home, count=1, judges=(), **options):
+    options = {"parallel": count, "judge": "simulated-judge", "funds": "10 J"} | options
+    scripts = dict.fromkeys(range(1, count + 1), AGENT)
+    batch = world.jobs["eval"] = TaskBatch(scripts, home, home, "carried", options)
+    batch.next_judges = list(judges)
+    return batch
+
+
+async def finish(batch, via=None):
+    return (await batch.home.world.wait(batch, via)).batch
+
+
+async def resume(batch, via, **fields):
+    batch.retries += 1
+    work = await via.client.ask(requests.retry_submission(batch.name, resume=True))
+    work = replace(work, process=work.process | {"env": PROVIDER_KEY}, **fields)
+    await via.client.ask(requests.submit(work))
+    return await finish(batch, via)
+
+
+def agent_runs(batch):
+    return [attempt for job in batch.members.values() for attempt in job.attempts]
+
+
+def assert_judged_on(batch, node):
+    """Checks that the only task's agent ran once, and that a node has accepted its work."""
+    (attempt,) = agent_runs(batch)
+    judge = attempt.job.judges[-1]
+    assert judge.has_accepted(attempt)
+    assert judge.attempts[0].node is node
+
+
+async def start_long_judge(world, batch, worker):
+    others = [node for node in world.nodes.values() if node is not worker]
+    batch.next_judges = [IDLE]
+    await drain(*others)
+    await world.send(batch)
+    await world.until(lambda: not batch.next_judges)
+    await drain(*others, on=False)
+
+
+@pytest.mark.parametrize("restart", ["on-failure", pytest.param("never", marks=extended)])
+@simulated
+async def test_judge_that_does_not_score_is_repeated_alone(world, restart):
+    a, b = await funded_cluster(world, "ab")
+    await drain(a)
+    batch = await world.send(define(world, a, judges=[NOT_SCORED], restart=restart))
+    assert (await finish(batch)).succeeded == 1
+    assert_judged_on(batch, b)
+
+
+@extended
+@simulated
+async def test_command_that_does_not_score_is_repeated_twice_without_a_judge(world):
+    a, b = await funded_cluster(world, "ab")
+    await drain(a)
+    terms = {"count": 1, "parallel": 1, "judge": "simulated-judge", "restart": "on-failure"}
+    batch = await world.submit(a, "j", NOT_SCORED, kind="carried", **terms)
+    for _ in range(3):  # To the invariants, each repeat is a job of its own.
+        await world.until(lambda: 1 in batch.members and batch.members[1].stored_result)
+        job = batch.members.pop(1)
+        job.name += " before a repeat"
+        batch.members[job] = job
+    assert (await finish(batch)).scores.unscored.count == 1
+    assert [attempt.node for attempt in agent_runs(batch)] == [b] * 3
+
+
+@simulated
+async def test_new_judge_sees_a_repair_but_not_the_files_of_a_later_attempt(world):
+    (a,) = await funded_cluster(world, "a")
+    batch = define(world, a, escalate=f"model={','.join(STEPS)}")
+    batch.failing[1] = Script((Write("t1.first"),), (1,))
+    batch.scripts[1] = Script((Write("t1.second"), Write("input")))
+    await finish(await world.send(batch))
+    (batch.folder / "check").write_text("repaired")
+    before = {path: path.read_text() for path in batch.folder.iterdir()}
+    assert (await resume(batch, a, has_new_judge=True)).succeeded == 1
+    assert len(agent_runs(batch)) == 2
+    for job in batch.jobs_of(1):
+        old, new = job.judges
+        assert new.files == old.files | {"check": "repaired"}
+    assert {path: path.read_text() for path in batch.folder.iterdir()} == before
+
+
+@extended
+@simulated
+async def test_adopter_judges_work_that_ran_on_the_lost_home(world):
+    a, b = await funded_cluster(world, "ab")
+    await drain(b)
+    batch = await world.send(define(world, a, judges=[BROKEN]))
+    assert (await finish(batch)).scores.unscored.count == 1
+    await drain(b, on=False)
+    await retire(a, b)
+    await await_holder(b)
+    assert (await resume(batch, b)).succeeded == 1
+    assert_judged_on(batch, b)
+
+
+@extended
+@pytest.mark.parametrize("fault", ["drain", "stop", "destroy", "lose_power"])
+@simulated
+async def test_judge_that_loses_its_node_runs_again_alone(world, fault):
+    a, b = await funded_cluster(world, "ab")
+    batch = define(world, a, restart="lost")
+    await start_long_judge(world, batch, b)
+    if fault == "drain":
+        await drain(b)
+    elif fault == "stop":
+        await b.stop()
+    else:
+        await world.until(lambda: stored_rows(world)["eval-1"].saved_work)
+        getattr(b, fault)()
+    assert (await finish(batch)).succeeded == 1
+    assert_judged_on(batch, a)
+
+
+@extended
+@pytest.mark.parametrize("fault", ["crash", "lose_power"])
+@simulated
+async def test_node_that_restarts_at_once_repeats_only_the_judge(world, fault):
+    a, b = await funded_cluster(world, "ab")
+    batch = define(world, a)
+    await start_long_judge(world, batch, b)
+    await drain(a)
+    if fault == "lose_power":
+        await world.until(lambda: stored_rows(world)["eval-1"].saved_work)
+    getattr(b, fault)()
+    await join(b)
+    assert (await finish(batch)).succeeded == 1
+    assert_judged_on(batch, b)
+
+
+@extended
+@simulated
+async def test_killed_judge_is_resumed_alone(world):
+    a, b = await funded_cluster(world, "ab")
+    batch = define(world, a)
+    await start_long_judge(world, batch, b)
+    await a.client.ask(requests.kill(batch.name))
+    assert (await finish(batch)).scores.unscored.count == 1
+    await drain(b)
+    assert (await resume(batch, a)).succeeded == 1
+    assert_judged_on(batch, a)
+
+
+@extended
+@simulated
+async def test_work_is_gone_only_once_every_member_lacks_it(world, monkeypatch):
+    monkeypatch.setattr(local, "START_RETRY_S", 1)
+    a, b = await funded_cluster(world, "ab")
+    batch = await world.send(define(world, a, judges=[BROKEN]))
+    await finish(batch)
+    await b.stop()
+    with monkeypatch.context() as patch:
+        patch.setattr(result_store, "RESULT_DAYS", -1)
+        await a.stop()
+        await join(a)
+    scores = (await resume(batch, a)).scores
+    assert (scores.unscored.count, scores.not_judged_again.count) == (1, 0)
+    assert len(agent_runs(batch)) == 1
+    await a.client.remove(b)
+    progress = await resume(batch, a)
+    assert (progress.succeeded, progress.scores.not_judged_again.count) == (1, 1)
+    assert len(agent_runs(batch)) == 2
+
+
+@pytest.mark.parametrize("is_adopted", [False, pytest.param(True, marks=extended)])
+@simulated
+async def test_pause_holds_back_the_rows_that_wait(world, is_adopted):
+    a, b = await funded_cluster(world, "ab")
+    await drain(a)
+    batch = define(world, a, 3)
+    batch.scripts = dict.fromkeys(batch.scripts, Script((Sleep(8 if is_adopted else 1),)))
+    await world.send(batch)
+    await world.until(lambda: batch.members)
+    await b.client.ask(requests.pause(batch.name))
+    if is_adopted:
+        await retire(a, b)
+        await await_holder(b)
+    progress = await finish(batch, b)
+    assert progress.cancelled > 0
+    assert progress.succeeded == len(agent_runs(batch)) == 3 - progress.cancelled
+    assert (await resume(batch, b if is_adopted else a)).succeeded == len(agent_runs(batch)) == 3
+
+
+def is_readable_by_0_4_0(world, home):
+    """Looks for a ledger's first chunk where that release does."""
+    stored = world.nats.last(STREAM, f"{SUBJECTS}ledger.>")
+    subject = f"{SUBJECTS}ledger.{home.name}"
+    head = msgspec.msgpack.decode(zlib.decompress(stored[subject]), type=Head)
+    return f"{subject}.{head.version.generation}.0" in stored
+
+
+@extended
+@simulated
+async def test_ledger_with_unjudged_work_passes_over_a_node_of_0_4_0(world, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(leases, "SCHEMA_VERSION", SCHEMA_MIN)
+        await funded_cluster(world, "b")
+    a, c = await funded_cluster(world, "ac")
+    batch = await world.send(define(world, a, judges=[BROKEN]))
+    assert is_readable_by_0_4_0(world, a)
+    await finish(batch)
+    await retire(a, c)
+    assert not is_readable_by_0_4_0(world, a)
+    await await_holder(c)
+    assert (await resume(batch, c)).succeeded == 1
+    assert_judged_on(batch, c)
+    await asyncio.sleep(1)
+    assert is_readable_by_0_4_0(world, a)
