@@ -14,15 +14,18 @@ from maxwell.config.schema import SandboxConfig
 from maxwell.daemon.services.sandbox_keeper import SandboxKeeper
 from maxwell.daemon.storage.backups import RollbackFence
 from maxwell.daemon.storage.database import Store
+from maxwell.daemon.storage.recovery import unstarted_judge
 from maxwell.daemon.storage.state import PersistentState
 from maxwell.engine.core.job import NEW_JOB, Job
 from maxwell.engine.core.prepared_workload import AdmittedVm
 from maxwell.engine.core.process_reports import process_record
 from maxwell.engine.drivers.vm.launch_setup import admitted_image
+from maxwell.errors import ConfigError
 from maxwell.gateway.shared.conversation_state import SavedConversations
 from maxwell.records.attempts import NO_ATTEMPTS
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.job_usage import JobUsage
+from maxwell.records.judging import CLEAN_EXIT, KeptAttempt
 from maxwell.records.model_bill import ModelBill
 
 JOB = Job(
@@ -36,12 +39,21 @@ JOB = Job(
     epoch=3,
     replicates_usage=True,
     conversations=SavedConversations(),
+    command_conversations=SavedConversations(),
+    usage_before_judge=JobUsage(50),
     may_reserve_more=True,
     bid_reasons=("urgent",),
     fleet_warnings=("unused account",),
 )
 CALLS = (ModelBill(provider="openai", model="gpt-5", calls=1, energy_uj=20),)
-UNSTORED = {"conversations", "may_reserve_more", "stop_reason", "bid_reasons", "fleet_warnings"}
+UNSTORED = {
+    "conversations",
+    "may_reserve_more",
+    "stop_reason",
+    "bid_reasons",
+    "fleet_warnings",
+    "command_conversations",
+}
 
 
 def differing_fields(one, other):
@@ -81,9 +93,29 @@ def test_resumed_sandbox_keeps_its_number_disk_and_job(processes):
 
 def test_database_keeps_the_stored_fields_of_a_job(persistent, processes):
     _, entry = processes
-    entry.job = replace(entry.job, kill_reason="enough", bid_reasons=("urgent",))
+    kept = KeptAttempt(number=1, command=CLEAN_EXIT)
+    entry.job = replace(entry.job, kill_reason="enough", bid_reasons=("urgent",), kept=kept)
     assert differing_fields(entry.job, NEW_JOB) == set(Job.__struct_fields__), "set new fields too"
     persistent.save_process(entry, now_ns=0)
     persistent.store.commit()
     row = persistent.processes.load()[entry.number]
     assert differing_fields(row.job, entry.job) == UNSTORED
+
+
+def test_restart_after_a_judge_continues_the_conversations_of_the_command(processes):
+    _, entry = processes
+    state = replace(entry.job.continuation, judged_exit=CLEAN_EXIT)
+    judge = JOB.for_judge(JobUsage(200), state).for_judge(JobUsage(300), state)
+    assert (judge.conversations, judge.command_usage) == (None, JobUsage(200))
+    assert judge.for_restart(JobUsage(400), 8, has_failed=True).conversations is JOB.conversations
+
+
+def test_judge_that_a_boot_cannot_start_reports_the_work_of_its_command(persistent, processes):
+    _, entry = processes
+    entry.config = replace(entry.config, judge="true")
+    entry.job = Job(kept=KeptAttempt(number=1, command=CLEAN_EXIT))
+    persistent.save_process(entry, now_ns=0)
+    row = persistent.processes.get(entry.number)
+    status = unstarted_judge(entry.number, row, ConfigError("its image is gone")).process
+    assert (status.cause, status.judging.command) == ("judge_failed", CLEAN_EXIT)
+    assert not status.judging.has_verdict

@@ -81,6 +81,16 @@ def test_rejection_does_not_restart_the_command(node):
     assert Path("ran").read_text() == "42\n"
 
 
+def test_batch_without_a_judge_can_be_given_one(node):
+    batch = node.client.submit(["sh", "-c", "echo $MAXWELL_INDEX | tee -a ran; false"], count=2)
+    batch.wait()
+    node.client.submit(["echo", "other"], name=f"{batch.name}-2").wait()
+    batch.resume(judge="grep -q 2")
+    batch.wait()
+    assert [task.result.score for task in batch.tasks()] == ["unsolved", "solved"]
+    assert sorted(Path("ran").read_text().split()) == ["1", "2"]
+
+
 def test_empty_output_is_judged(node):
     batch = node.client.submit(["true"], tasks=["a"], judge=BROKEN)
     batch.wait()
@@ -175,3 +185,20 @@ def test_restart_of_the_node_repeats_only_the_judge(tmp_path, number, options):
         assert log_of(node.client.process("b-1")).count("42\n") == 1
     assert Path("ran").read_text() == "42\n"
     assert_audit_passes(node)
+
+
+@pytest.mark.extended
+def test_crash_before_the_last_reply_keeps_the_work(tmp_path):
+    call = [sys.executable, "-IS", "-c", CALL, json.dumps(one_cent_call(hold=True)[-1])]
+    script = '"$@" & until test -e called; do sleep 0.1; done; echo 42 | tee -a ran'
+    with serving() as provider, DaemonProcess(tmp_path / "node") as node:
+        terms = {"env": provider.environ("openai"), "spend_max": "1USD", "judge": "grep -q 42"}
+        node.client.submit(["sh", "-c", script, "sh", *call], name="b", tasks=["a"], **terms)
+        await_true("the provider has the call", lambda: provider.requests)
+        Path("called").touch()
+        await_true("the command has ended", lambda: node.client.process("b-1").info().judging)
+        node.stop(signal.SIGKILL)
+        provider.release.set()
+    with node:
+        assert result_of(node.client.process("b")).outcome == "succeeded"
+    assert Path("ran").read_text() == "42\n"

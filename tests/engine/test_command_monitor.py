@@ -40,6 +40,13 @@ def test_sigkill_follows_one_sigterm_after_the_grace_period(monitor, on_cell):
     assert finish(monitor, -SIGKILL) == ("bankrupt", "budget_exhausted", None)
 
 
+def test_finished_task_keeps_its_status_while_its_orphans_are_killed(monitor):
+    monitor.on_report(("ended", 3))
+    monitor.request_stop_unless_finished(ExitStatus("killed", "kill_requested", ""), 0)
+    assert monitor.take_signals() == [SIGKILL]
+    assert finish(monitor, 3) == ("finished", "exited", 3)
+
+
 def test_budget_does_not_change_the_status_of_an_exited_command(monitor):
     monitor.on_report(("ended", 3))
     monitor.terminate(LOW, 0)

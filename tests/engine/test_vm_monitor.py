@@ -42,6 +42,18 @@ def test_command_may_exit_with_the_runners_code():
     assert (status.outcome, status.exit_code) == ("finished", 125)
 
 
+@pytest.mark.parametrize(("kills", "cause"), [(1, "exited"), (2, "kill_requested")])
+def test_finished_task_keeps_its_status_while_its_files_are_copied(kills, cause):
+    monitor = VmMonitor(64 << 20, on_cell=True)
+    monitor.on_report(RUNNING)
+    monitor.on_report(("vm", "exited"))
+    for _ in range(kills):
+        monitor.request_stop_unless_finished(KILLED, 0)
+    assert not monitor.take_signals()
+    monitor.on_report(("gone", 0, 0, 0, 0))
+    assert monitor.exit_status().cause == cause
+
+
 def test_guest_memory_limit_is_out_of_memory():
     status = exited(RUNNING, ("vm", "out_of_memory"), code=-signal.SIGKILL).exit_status()
     assert status.outcome == "out_of_memory"

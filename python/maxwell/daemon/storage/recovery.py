@@ -160,6 +160,9 @@ def recover(persistent: PersistentState, meters: MeterFiles, state: Path) -> Rec
     for number, row in rows.items():
         if row.kill_reason is not None:
             del persistent.processes[number]
+        elif row.unjudged_exit is not None and number in lost_by_number:
+            row = _first_judge(row, lost_by_number[number].exited)
+            waiting[number] = persistent.processes[number] = row
         elif number in paused or (row.job.judged_exit and number in lost_by_number):
             row = _continued(row, paused.get(number), lost_by_number[number].exited)
             waiting[number] = persistent.processes[number] = row
@@ -230,6 +233,13 @@ def _continued(row: ProcessRow, saved: PausedVm | None, exited: ExitedProcess) -
     state = replace(state, judged_exit=row.job.judged_exit)
     usage = JobUsage(exited.process.used_uj, exited.process.models)
     return replace(row.with_job(row.job.for_resume(usage, state)), models=())
+
+
+def _first_judge(row: ProcessRow, exited: ExitedProcess) -> ProcessRow:
+    """Returns the row of the judge that was about to follow a finished command."""
+    state = judge_continuation(row.config, exited.total, row.unjudged_exit)
+    usage = JobUsage(exited.process.used_uj, exited.process.models)
+    return replace(row.with_job(row.job.for_judge(usage, state)), models=(), unjudged_exit=None)
 
 
 def _restarted_sandbox(row: ProcessRow, exited: ExitedProcess, state: Path) -> ProcessRow:
@@ -363,6 +373,7 @@ def _exit_record(
     began_s = row.taken_in_s if row.paused_vm is None else row.paused_vm.launched_s
     entry.ended_ns = meter.born_ns + max(0, int((ended_s - began_s) * 1e9))
     entry.update_meter(entry.ended_ns, meter)
+    entry.judge.unjudged_exit = row.unjudged_exit
     entry.exit_status = NODE_CRASH
     if row.kill_reason is not None:
         entry.exit_status = ExitStatus("killed", "kill_requested", row.kill_reason)

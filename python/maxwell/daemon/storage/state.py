@@ -38,6 +38,7 @@ from maxwell.market.grant_limits import Allowance
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
 from maxwell.records.call_approvals import CallUsage
 from maxwell.records.energy_cost_pair import NOTHING, Amount
+from maxwell.records.exit_status import ExitStatus
 from maxwell.records.gpu_bill import GpuBill
 from maxwell.records.job_usage import NO_SANDBOXES, NO_USAGE, JobUsage, SandboxBill
 from maxwell.records.judging import KeptAttempt
@@ -132,6 +133,8 @@ class ProcessRow(msgspec.Struct, frozen=True):
     """Their usage since the latest restart, counted like `models`."""
     usage_before_judge: JobUsage | None = None
     kept: KeptAttempt | None = None
+    unjudged_exit: ExitStatus | None = None
+    """How the command ended, while its judge waits for the replies to its last model calls."""
 
     @property
     def job(self) -> Job:
@@ -366,6 +369,7 @@ class PersistentState:
             sandboxes=NO_SANDBOXES
             if entry.exit_status
             else entry.sandboxes.bill(is_worst_case=True),
+            unjudged_exit=entry.judge.unjudged_exit if entry.exit_status is None else None,
             is_moved_vm=bool(job.epoch and entry.vm and entry.vm.checkpoint),
             paused_vm=paused_vm_of(entry, now_ns, self.store.clock.wall_s()),
         )

@@ -47,6 +47,7 @@ def apply_judge(entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | 
     if not entry.config.judge:
         return status
     command = entry.job.judged_exit
+    entry.judge.unjudged_exit = None  # A limit may have changed the status since it was set.
     if _needs_judge(entry, status):
         entry.judge.unjudged_exit = command or status
         if entry.job.kill_reason is not None:

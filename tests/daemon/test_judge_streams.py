@@ -1,0 +1,73 @@
+"""A judge's input comes from a log, its output is summarised, and its errors are no verdicts."""
+
+import io
+
+import pytest
+
+from maxwell.api.log_files import NOTE, STDERR, STDOUT, LogWriter
+from maxwell.batch.core.judge import judged_task_status
+from maxwell.daemon.storage.judge_input import OutputLostError, copy_kept_stdout
+from maxwell.engine.core.judge_output import TAIL_LENGTH_MAX, JudgeOutput
+from maxwell.records.exit_status import ExitStatus
+from maxwell.records.judging import CLEAN_EXIT, KeptAttempt
+from maxwell.records.model_bill import ModelBill
+
+SEGMENT = b"x" * 1_000
+
+
+def input_from_copy(directory, *frames):
+    logs = LogWriter(directory, bytes_max=len(SEGMENT))
+    for stream, data in frames:
+        logs.write(1, stream, data)
+    logs.begin_with(2, logs.path(1))
+    size = sum(len(data) for _, data in frames)
+    kept = KeptAttempt(number=1, command=CLEAN_EXIT, log=str(logs.path(2)), log_bytes=size)
+    copy_kept_stdout(kept, target := io.BytesIO())
+    return target.getvalue()
+
+
+def test_rotated_log_gives_what_the_first_judge_read(tmp_path):
+    assert input_from_copy(tmp_path, *[(STDOUT, SEGMENT)] * 3, (STDOUT, b"42")) == SEGMENT + b"42"
+
+
+@pytest.mark.parametrize("later", [[(STDERR, SEGMENT)] * 3, [(NOTE, b"full disk")]])
+def test_displaced_or_incomplete_output_is_lost(tmp_path, later):
+    with pytest.raises(OutputLostError):
+        input_from_copy(tmp_path, (STDOUT, b"42"), *later)
+
+
+def test_digest_depends_neither_on_the_directory_nor_on_the_chunks():
+    whole, split = JudgeOutput(["/runs/a"]), JudgeOutput(["/runs/long"])
+    whole.add(b"no /runs/a/x\nin /runs/a")
+    for byte in b"no /runs/long/x\nin /runs/long":
+        split.add(bytes([byte]))
+    assert whole.digest() == split.digest()
+    split.add(b"!")
+    assert whole.digest() != split.digest()
+
+
+def test_tail_is_short_and_printable():
+    output = JudgeOutput([])
+    output.add(b"x" * 100_000 + b"\x1b\nend\n")
+    assert output.tail() == "…" + "x" * (TAIL_LENGTH_MAX - 5) + " end"
+
+
+@pytest.mark.parametrize(
+    ("command", "judge", "calls", "expected"),
+    [
+        (0, 1, {}, ("wrong_answer", 1)),
+        (3, 1, {}, ("exited", 3)),
+        (3, 75, {}, ("judge_failed", 75)),
+        (0, 1, {"last_error": "503"}, ("judge_failed", 1)),
+        (0, 1, {"error": "503"}, ("wrong_answer", 1)),
+        (0, 1, {"last_error": "400"}, ("wrong_answer", 1)),
+        (0, 1, {"truncated": 1}, ("judge_failed", 1)),
+        (0, 1, {"refused": 1}, ("judge_failed", 1)),
+        (3, 0, {"truncated": 1}, ("exited", 0)),
+    ],
+)
+def test_error_in_a_task_is_no_wrong_answer(command, judge, calls, expected):
+    exits = [ExitStatus("finished", "exited", "", code) for code in (command, judge)]
+    bill = ModelBill(provider="openai", model="gpt-5", calls=1, **calls)
+    status = judged_task_status(*exits, [bill])
+    assert (status.cause, status.exit_code) == expected
