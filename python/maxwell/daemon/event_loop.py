@@ -57,6 +57,8 @@ class DaemonLoop:
         self.engine: Final = engine
         self.services: Final = services
         self.api_process: Final = api_process
+        self.skips_replies = False
+        """Whether `drain_without_batches` bills the worst case instead of awaiting replies."""
         self._lifecycle = lifecycle
         self._stores = stores
         self._clock = engine.clock.source
@@ -162,6 +164,8 @@ class DaemonLoop:
         # Draining sooner would cut the jobs' grace period short, and store their VMs.
         if all(job.call_status.awaits_replies for job in jobs) or now_ns > self._kill_deadline_ns:
             self.drain()
+        if self.skips_replies and (replies := self.last_replies) is not None:
+            replies.skip()
 
     def drain(self) -> None:
         """Begins or continues a graceful shutdown. Call it before each further step."""
@@ -177,9 +181,7 @@ class DaemonLoop:
     @property
     def last_replies(self) -> LastReplies | None:
         """The model replies for which a shutdown is waiting, if it is."""
-        if self._drain_deadline_ns is None and self._kill_deadline_ns is None:
-            return None
-        calls = self.engine.model_calls
+        calls = None if self._drain_deadline_ns is None else self.engine.model_calls
         return calls.last_replies if calls is not None and calls.last_replies.is_waiting else None
 
     @property

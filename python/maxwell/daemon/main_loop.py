@@ -148,7 +148,7 @@ class Daemon:
             loop = self.boot(stack, base)
             loop.engine.cell_pool.watch(wakeup.fileno())
             drain = loop.drain_without_batches if self._cancels_batches else loop.drain
-            with _signals(self.stop, loop, ignores_late_sigterm=self._cancels_batches):
+            with _signals(self.stop, loop, is_private=self._cancels_batches):
                 self._on_ready(loop.api_process.announce_ready())
                 self._notifier.ready()
                 while not loop.is_drained:
@@ -283,19 +283,19 @@ def _orphan_marker(state: Path) -> Generator[None]:
 
 
 @contextmanager
-def _signals(
-    stop: Callable[[], None], loop: DaemonLoop, *, ignores_late_sigterm: bool
-) -> Generator[None]:
+def _signals(stop: Callable[[], None], loop: DaemonLoop, *, is_private: bool) -> Generator[None]:
     """Calls `stop` on SIGINT, SIGTERM or SIGHUP.
 
-    A further SIGINT skips the wait for model replies, or else aborts immediately. With
-    `ignores_late_sigterm`, the death of a private node's parent cannot cut the last commit short.
+    A further SIGINT skips the wait for model replies, or else aborts immediately. For the private
+    node of a run, which has no terminal, any SIGINT skips that wait.
     """
     count = 0
 
     def on_signal(number: int, frame: FrameType | None) -> None:
         nonlocal count
         del frame
+        if is_private and number == signal.SIGINT:
+            loop.skips_replies = True
         if number == signal.SIGINT and (replies := loop.last_replies) and replies.skip():
             return
         count += number == signal.SIGINT
@@ -307,7 +307,7 @@ def _signals(
     if signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:
         numbers.append(signal.SIGHUP)
     before = {number: signal.signal(number, on_signal) for number in numbers}
-    if ignores_late_sigterm:
+    if is_private:  # The death of its parent must not cut the last commit short.
         before[signal.SIGTERM] = signal.SIG_IGN
     try:
         yield
