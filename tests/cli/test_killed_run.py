@@ -8,6 +8,7 @@ import csv
 import json
 import os
 import re
+import secrets
 import shlex
 import shutil
 import signal
@@ -18,9 +19,15 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
+import msgspec
 import pytest
 
+from maxwell.cli.batch_run import BatchRun
+from maxwell.cli.run_node_state import RunNodeState
 from maxwell.client.temporary_node import STOP_TIMEOUT_S
+from maxwell.errors import ConfigError
+from maxwell.records.batch_run import BatchRunFile
+from maxwell.records.run_directory import RunDirectory
 from support.program import (
     CODE,
     HANG_S,
@@ -203,12 +210,22 @@ def test_resume_waits_for_the_last_replies(user, number):
     user.assert_billed_as_invoiced(user.report())
 
 
+def test_run_that_was_killed_before_its_batch_started_frees_its_directory(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    run_dir = RunDirectory(tmp_path / "out")
+    run_dir.path.mkdir()
+    file = BatchRunFile("e", node_id=secrets.token_hex(6))
+    run_dir.batch.write_bytes(msgspec.json.encode(file))
+    RunNodeState(file.node_id).path.mkdir(parents=True)
+    with pytest.raises(ConfigError, match="before its batch started"):
+        BatchRun(run_dir).is_running()
+    assert not list(run_dir.path.iterdir())
+
+
 @pytest.mark.slow
 def test_advised_signal_skips_the_wait(user):
     run = user.start_run()
-    running = task_processes(run.pid)
     end(run, [signal.SIGKILL])
-    await_exits(running)
     report = user.start_waiting("report --run out --json")
     (pid,) = re.findall(r"`kill -INT (\d+)`", report.errors())
     os.kill(int(pid), signal.SIGINT)
@@ -248,6 +265,7 @@ def test_hint_after_a_crash_of_the_node_finishes_the_run(user, total):
     (node,) = children_of(run.pid, b"local_node_main")
     os.kill(node, signal.SIGKILL)
     assert run.wait(HANG_S) != 0
+    assert "`maxwell why e --run out`" in run.errors()
     user.provider.release.set()
     why = output_of(user.start("why e --run out"))
     (hint,) = re.findall(r"`maxwell (resume [^`]*)`", why)

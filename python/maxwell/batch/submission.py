@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 import msgspec
 from msgspec.structs import replace
 
+from maxwell.batch.redaction import SECRET_NAME, SECRET_VALUE
 from maxwell.config.batches import COUNT_MAX
 from maxwell.config.escalation import parse_escalation
 from maxwell.config.tasks import TaskTemplate, check_tasks, split_folder, task_template
@@ -22,14 +23,6 @@ if TYPE_CHECKING:
     from maxwell.api.models import Submission
     from maxwell.batch.core.template import BatchTemplate
 
-_SECRET_NAME: Final = re.compile(
-    r"(?i)(?:(?:^|_)(?:keys?|(?:ssh)?pass|auth|grant|cookie|pat|headers|dsn|webhook)"
-    r"|_pwd|apikeys?|token|secrets?|pass(?:word|wd|phrase)|credentials?)(?:_|$)"
-)
-_SECRET_VALUE: Final = re.compile(
-    r"://[^/\s]*@|^sk-|PRIVATE KEY-----|(?i:(?:password|accountkey|accesskey)=)"
-)
-"""Matches a URL or a connection string with credentials, and most providers' and private keys."""
 _COLUMN: Final = re.compile(r"\{([\w .-]+)\}")
 
 
@@ -176,13 +169,13 @@ def _is_secret(
         tasks = TaskTemplate(_COLUMN.findall(value))
     elif tasks is not None and tasks.variables is not None and name not in tasks.variables:
         tasks = None
-    if tasks is not None and tasks.is_in(value) and not _SECRET_VALUE.search(value):
+    if tasks is not None and tasks.is_in(value) and not SECRET_VALUE.search(value):
         return False
     return bool(
         name in servers
         or is_provider_variable(name)
-        or _SECRET_NAME.search(name)
-        or _SECRET_VALUE.search(value)
+        or SECRET_NAME.search(name)
+        or SECRET_VALUE.search(value)
     )
 
 

@@ -22,6 +22,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api import state_dir
+from maxwell.cli.run_history import RecordingNode
 from maxwell.cli.run_node_state import RunNodeState
 from maxwell.cli.ui.advised_commands import select_node
 from maxwell.cli.ui.console import print_note
@@ -30,6 +31,7 @@ from maxwell.client.sync import SyncNode
 from maxwell.client.temporary_node import LocalNode
 from maxwell.errors import ConfigError, NodeError
 from maxwell.records.batch_run import read_batch_run
+from maxwell.records.run_directory import HISTORY_FILE
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -112,10 +114,18 @@ class BatchRun:
         may_be_active = False
         is_exported = False
         try:
-            with private as node:
+            with private, RecordingNode(state, self._write_history) as node:
                 may_be_active = True
                 try:
                     yield node
+                except NodeError as error:
+                    if error.code != "MX2001":
+                        raise
+                    raise NodeError(
+                        f"the private node of {self._dir.path} has stopped unexpectedly",
+                        code="MX2001",
+                        hint=f"{self._why} shows the results so far, and how to continue",
+                    ) from error
                 finally:
                     state.leave()
                     try:
@@ -247,13 +257,20 @@ class BatchRun:
         state = self._state.path
         with self._writing():
             if self._is_new:  # The batch was never accepted.
+                self._dir.history.unlink(missing_ok=True)
                 self._dir.batch.unlink()
                 self._dir.remove_unused()
             else:
+                if (state / HISTORY_FILE).exists():  # A job may have altered the copy.
+                    self._write(self._dir.history, (state / HISTORY_FILE).read_bytes())
                 save_state(state, self._dir.node)
                 self._file = replace(self._file, node_id="")
                 self._write_file()
         shutil.rmtree(state, ignore_errors=True)
+
+    def _write_history(self, data: bytes) -> None:
+        self._write(self._state.path / HISTORY_FILE, data)
+        self._write(self._dir.history, data)
 
     def _write_file(self) -> None:
         self._write(self._dir.batch, msgspec.json.encode(self._file) + b"\n")

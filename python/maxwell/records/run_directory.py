@@ -12,7 +12,8 @@ A run directory contains:
 A race writes `race.json`, `race.svg`, `trials.csv`, `curves.csv`, `journal.jsonl` and `output`. A
 local race adds its node's `records`, then `records-2` and so on each time it is resumed.
 
-A batch writes `batch.json`, `results.csv`, `solved.svg` and its private node's state, `node`.
+A batch writes `batch.json`, `history.json`, `results.csv`, `solved.svg` and its private node's
+state, `node`.
 """
 
 from __future__ import annotations
@@ -42,6 +43,7 @@ JOURNAL_FILE: Final = "journal.jsonl"
 TRIALS_FILE: Final = "trials.csv"
 CURVES_FILE: Final = "curves.csv"
 BATCH_FILE: Final = "batch.json"
+HISTORY_FILE: Final = "history.json"
 NODE_DIR: Final = "node"
 RECORDS_DIR: Final = "records"
 RACE_RECORDS: Final = re.compile(rf"{RECORDS_DIR}(?:-([1-9][0-9]*))?")
@@ -125,6 +127,10 @@ class RunDirectory:
     @property
     def batch(self) -> Path:
         return self.path / BATCH_FILE
+
+    @property
+    def history(self) -> Path:
+        return self.path / HISTORY_FILE
 
     @property
     def node(self) -> Path:

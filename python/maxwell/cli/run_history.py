@@ -1,0 +1,136 @@
+"""Records the settings of a batch's first run, and of each resume and retry, for people to read.
+
+The original is in the node's state, which is sealed. Maxwell never reads the copy in the run
+directory, because jobs can write to it.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from maxwell.batch.redaction import Redactor
+from maxwell.client.sync import SyncNode
+from maxwell.config.job_options import JOB_OPTIONS, LIMITS
+from maxwell.errors import MaxwellError
+from maxwell.records.run_directory import HISTORY_FILE
+from maxwell.version import __version__
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping, Sequence
+
+    from maxwell.api.models import Submission
+    from maxwell.cli.run_node_state import RunNodeState
+    from maxwell.client.sync import SyncProcess
+
+_SCHEMA: Final = "maxwell.batch-history/1"
+_LIMITS: Final = frozenset(
+    {option.key for option in JOB_OPTIONS if option.flag and option.flag.heading == LIMITS}
+    | {"total_spend_max", "funds", "parallel", "failures_max", "tasks_max"}
+)
+_OMITTED: Final = frozenset({"name", "count", "env", "env_only"})
+
+
+class RecordingNode(SyncNode):
+    """A client of a run's private node that passes the history to `store` for each submission."""
+
+    def __init__(self, state: RunNodeState, store: Callable[[bytes], None]) -> None:
+        super().__init__(state.address)
+        self._original = state.path / HISTORY_FILE
+        self._store = store
+
+    def send(self, work: Submission) -> list[SyncProcess]:
+        """Records a run before its first job can start, and takes that back if none will."""
+        earlier: list[object] = []
+        if self._original.exists():  # Release 0.4.0 kept no history.
+            earlier = json.loads(self._original.read_bytes())["runs"]
+        self._record([*earlier, describe_run(work) | {"tasks": self._tasks(work)}])
+        try:
+            processes = super().send(work)
+        except MaxwellError as error:
+            if error.code != "MX2001":  # A node that has crashed may have accepted it.
+                self._record(earlier)
+            raise
+        if not processes:
+            self._record(earlier)
+        return processes
+
+    def _tasks(self, work: Submission) -> dict[str, object]:
+        if work.tasks is not None:
+            return describe_tasks(work.tasks.columns, work.tasks.rows)
+        batch = self.process(str((work.process or {})["name"]))
+        progress = batch.info().batch
+        columns = progress.columns if progress else ()
+        rows = ([task.values[column] for column in columns] for task in batch.tasks())
+        return describe_tasks(columns, rows)
+
+    def _record(self, runs: list[object]) -> None:
+        text = json.dumps({"schema": _SCHEMA, "runs": runs}, indent=2, ensure_ascii=False)
+        self._store(f"{text}\n".encode(errors="backslashreplace"))
+
+
+def describe_run(work: Submission) -> dict[str, object]:
+    """Returns the entry of a submission, except for its task list."""
+    options = _redacted_options(work)
+    command = options.pop("command", None)
+    if command is None:
+        command = [options.pop("module", ""), *options.pop("args", ())]
+    judge = options.pop("judge", None)
+    steps = options.pop("escalate", None)
+    return {
+        "action": _action(work),
+        "started_at": datetime.now(UTC).isoformat(timespec="seconds"),
+        "version": __version__,
+        "command": command,
+        "judge": judge,
+        "steps": steps,
+        "limits": {key: value for key, value in options.items() if key in _LIMITS},
+        "options": {key: value for key, value in options.items() if key not in _LIMITS},
+    }
+
+
+def describe_tasks(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> dict[str, object]:
+    """Identifies a task list without its values, whatever the format of its file."""
+    digest = hashlib.sha256(_json_line(columns))
+    count = 0
+    for row in rows:
+        digest.update(_json_line(row))
+        count += 1
+    return {"count": count, "sha256": digest.hexdigest()}
+
+
+def _json_line(values: Sequence[str]) -> bytes:
+    return f"{json.dumps(values)}\n".encode()
+
+
+def _action(work: Submission) -> str:
+    if work.is_resume:
+        return "resume"
+    return "retry" if work.is_retry else "run"
+
+
+def _redacted_options(work: Submission) -> dict[str, Any]:
+    process = work.process or {}
+    env = cast("Mapping[str, str]", process.get("env", {}))
+    redactor = Redactor([*os.environ.items(), *env.items()])
+    options = {key: _redacted(process[key], redactor) for key in sorted(process.keys() - _OMITTED)}
+    if work.has_default_parallel:
+        options.pop("parallel", None)
+    if work.tasks_max is not None:
+        options["tasks_max"] = work.tasks_max
+    if work.task_ids:  # The IDs are values of the list.
+        options["chosen_tasks"] = len(work.task_ids)
+    if work.has_new_judge:
+        options["has_new_judge"] = True
+    return options
+
+
+def _redacted(value: object, redactor: Redactor) -> object:
+    if isinstance(value, int | float | None):
+        return value
+    if isinstance(value, list | tuple):
+        return redactor.words(map(str, cast("Sequence[object]", value)))
+    return redactor.text(str(value))
