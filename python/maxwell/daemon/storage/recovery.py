@@ -163,7 +163,7 @@ def recover(persistent: PersistentState, meters: MeterFiles, state: Path) -> Rec
         elif row.unjudged_exit is not None and number in lost_by_number:
             row = _first_judge(row, lost_by_number[number].exited)
             waiting[number] = persistent.processes[number] = row
-        elif number in paused or (row.job.judged_exit and number in lost_by_number):
+        elif number in paused or (_repeats_judge(row) and number in lost_by_number):
             row = _continued(row, paused.get(number), lost_by_number[number].exited)
             waiting[number] = persistent.processes[number] = row
         elif row.config.sandbox is not None and not row.is_attached:
@@ -222,6 +222,11 @@ def _recover_vms(
         elif pid in disks:
             notes[pid] = crash_warning(disks[pid])
     return notes, paused
+
+
+def _repeats_judge(row: ProcessRow) -> bool:
+    """Returns whether this node runs a judge again. A portable batch does that on any node."""
+    return row.job.judged_exit is not None and not row.config.cluster_batch
 
 
 def _continued(row: ProcessRow, saved: PausedVm | None, exited: ExitedProcess) -> ProcessRow:

@@ -52,6 +52,8 @@ def apply_judge(entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | 
         entry.judge.unjudged_exit = command or status
         if entry.job.kill_reason is not None:
             return ExitStatus("killed", "kill_requested", entry.job.kill_reason)
+        if status.cause == "node_shutdown":  # A shutdown's grace period precedes `stopping`.
+            stopping = status
         if entry.config.cluster_batch and stopping is not None:
             return stopping  # Another node can judge it before this one starts again.
         entry.awaits_judge = True
