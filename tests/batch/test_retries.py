@@ -122,3 +122,14 @@ def test_interrupted_escalation_gives_the_answers_of_a_plain_loop(seed):
         batch.end_attempt(index, billed(SOLVED if step == solving_step[index] else WRONG))
     assert answers == expected
     assert batch.cursor.succeeded == sum(step < 3 for step in solving_step.values())
+
+
+def test_wrong_answer_that_arrives_after_the_end_leaves_its_next_step_unscored():
+    batch = new_batch(1, escalate="m=a,b")
+    lose_next(batch)
+    batch = Batch(batch.template, batch.cursor, batch.results, has_finished=True)
+    correct(batch, 1, WRONG)
+    assert (batch.cursor.scores.unscored.count, batch.cursor.scores.unsolved.count) == (1, 0)
+    batch = retried(batch)
+    run(batch, WRONG)
+    assert (batch.cursor.scores.unscored.count, batch.cursor.scores.unsolved.count) == (0, 1)

@@ -136,6 +136,8 @@ class TaskResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """How often in a row its command or its judge was repeated because it was not scored."""
     follow_ups: int = 0
     """Counts such repeats and the jobs that ran only its judge, which need IDs of their own."""
+    has_step_left: bool = False
+    """Whether its last attempt was counted too late for its batch to start the next step."""
 
     @property
     def next_attempt(self) -> int:
@@ -182,7 +184,7 @@ class TaskResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """`unscored` until it has succeeded, or failed its last attempt after a full chance."""
         if self.outcome == "succeeded":
             return "solved"
-        if self.outcome != "failed" or self.judged_next is not None:
+        if self.outcome != "failed" or self.judged_next is not None or self.has_step_left:
             return "unscored"
         if not self.history:  # A release before 0.4.0 ran it.
             return "unsolved" if self.cause in {"exited", "trap", "timeout"} else "unscored"

@@ -14,6 +14,7 @@ from maxwell.batch.core.results import NOT_RUN, stored
 from maxwell.batch.core.scores import changed, recounted
 from maxwell.batch.core.step_totals import rebuilt_curve
 from maxwell.batch.core.stop_rules import after_failure
+from maxwell.batch.core.template import step_count
 from maxwell.batch.core.total import describe_shortfall
 from maxwell.batch.core.verdicts import blocker_of
 from maxwell.records.exit_causes import Cancellation
@@ -226,10 +227,12 @@ class Batch:
     ) -> TaskResult:
         """The part of `end_attempt` that a correction repeats: stores and counts the result."""
         before = self.result(index)
-        result = after_job(self.template, before, exited, problem)
+        result = after_job(self.template, replace(before, has_step_left=False), exited, problem)
         queued = followed_up(self.config, before, result, exited, blames_node=blames_node)
         if queued.outcome != "queued" or self._may_requeue(index):
             result = queued
+        elif result.score == "unsolved":
+            result = replace(result, has_step_left=result.next_step < step_count(self.config))
         self._record(index, exited, before, result)
         return result
 

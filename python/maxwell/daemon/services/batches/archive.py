@@ -50,9 +50,9 @@ class BatchArchive:
             if status.batch and status.batch.total_spend_max_microusd is not None:
                 totals.set_limit(name, status.batch.total_spend_max_microusd)
         for status in list(self.statuses.values()):
-            self._add_scores(status)
+            self.add_scores(status)
 
-    def _add_scores(self, status: api.Process) -> None:
+    def add_scores(self, status: api.Process) -> None:
         """Stages the scores of a batch that a release up to 0.4.0 has finished."""
         if not status.batch or status.batch.scores is not None:
             return

@@ -6,10 +6,8 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from maxwell.batch.core.scores import recounted
 from maxwell.config.account_names import join_account, split_account
-from maxwell.daemon.services.batches.status import taken_over, with_scores
-from maxwell.daemon.storage.task_store import StoredResults
+from maxwell.daemon.services.batches.status import taken_over
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -107,22 +105,12 @@ class BatchTakeover:
             return
         self._tasks.put(name, record, rows, results, provisional)
         if batch is None:
-            self._complete_scores(name, record)
+            self._archive.add_scores(self._archive.statuses[name])
             self._archive.limit_provisional_jobs(name)
         else:
             batch.core.cursor.scores = None  # They may have been counted from outdated results.
             batch.core.reload_queue()
             self._registry.save(batch)
-
-    def _complete_scores(self, name: str, record: BatchRecord) -> None:
-        """Counts the scores of a finished batch that comes from a node of 0.4.0."""
-        status = self._archive.statuses[name]
-        if record.cursor is None or record.cursor.scores is not None or not status.batch:
-            return
-        results = StoredResults(self._tasks, name, record.submitted_s)
-        scores = recounted(results, record.cursor, record.count)
-        self._tasks.save(name, replace(record, cursor=replace(record.cursor, scores=scores)))
-        self._archive.update(replace(status, batch=with_scores(status.batch, scores)))
 
     def drop(self, name: str) -> None:
         """Forgets a batch that another node now holds. Its jobs keep running."""
