@@ -10,9 +10,11 @@ from msgspec.structs import replace
 from maxwell.client import requests
 from maxwell.cluster.core import leases
 from maxwell.cluster.jobs import local, result_store
+from maxwell.cluster.jobs.file_transfer import JobFiles
 from maxwell.cluster.ledger.store import Head
 from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS
 from maxwell.config.job_options import SCHEMA_MIN
+from maxwell.records.task_results import TaskList
 from simulation.jobs import PROVIDER_KEY
 from simulation.machine.programs import Call, Script, Sleep, Write
 from simulation.scenario import simulated
@@ -210,6 +212,25 @@ async def test_pause_holds_back_the_rows_that_wait(world, is_adopted):
     assert (await resume(batch, b if is_adopted else a)).succeeded == len(agent_runs(batch)) == 3
 
 
+@extended
+@simulated
+async def test_only_the_latest_solved_batches_keep_their_directories(world, monkeypatch):
+    services, retain = [], JobFiles.retain
+
+    async def recorded_retain(files):
+        services.append(files)
+        await retain(files)
+
+    monkeypatch.setattr(JobFiles, "retain", recorded_retain)
+    (a,) = await funded_cluster(world, "a")
+    for name in ("failed", "first", "second", "third"):
+        script = BROKEN if name == "failed" else Script()
+        terms = {"kind": "carried", "tasks": TaskList(["id"], [["t1"]]), "parallel": 1}
+        await finish(await world.submit(a, name, script, **terms))
+    await asyncio.sleep(1)
+    assert services[0].retry_inputs.keys() == {"failed", "second", "third"}
+
+
 def is_readable_by_0_4_0(world, home):
     """Looks for a ledger's first chunk where that release does."""
     stored = world.nats.last(STREAM, f"{SUBJECTS}ledger.>")
@@ -235,3 +256,15 @@ async def test_ledger_with_unjudged_work_passes_over_a_node_of_0_4_0(world, monk
     assert_judged_on(batch, c)
     await asyncio.sleep(1)
     assert is_readable_by_0_4_0(world, a)
+
+
+@extended
+@simulated
+async def test_ledger_with_a_hidden_column_is_closed_to_0_4_0(world):
+    (a,) = await funded_cluster(world, "a")
+    batch = define(world, a, judge_only=["answer"])
+    batch.options["tasks"] = TaskList(["id", "answer"], [["t1", "42"]])
+    await world.send(batch)
+    assert not is_readable_by_0_4_0(world, a)
+    await finish(batch)
+    assert stored_rows(world)["eval-1"].schema > SCHEMA_MIN
