@@ -88,7 +88,8 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "A process's `dirs` or `stdin` setting is invalid. Each host path must exist, and each "
         'guest path must be absolute and unique. Write `dirs` as a table, `dirs = {"/work" = '
         '"data"}`, or as a list, `dirs = ["data:/work:ro"]`. Host paths are relative to the fleet '
-        "file, the cache directory (`cache:path`) or an installed package (`pypi:package/path`)."
+        "file, the cache directory (`cache:path`) or an installed package (`pypi:package/path`). "
+        "In a batch, a task's directory cannot be created, or another batch is using it."
     ),
     "MX1016": (
         "A request rule reads a secret header from an environment variable that is not set or "

@@ -205,6 +205,10 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
     """The columns of its task list."""
     task_bytes: int = 0
     """The size of that list."""
+    task_folder: str = ""
+    """Its working directory, from the first component with a placeholder."""
+    run_id: str = ""
+    """The suffix of its attempts' directories, once another batch has renamed them aside."""
     escalate: str = ""
     """The name whose value each of `steps` sets."""
     steps: tuple[StepResult, ...] = ()

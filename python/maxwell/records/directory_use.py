@@ -14,6 +14,8 @@ class DirectoryUse(msgspec.Struct, frozen=True):
     """See `TaskTemplate.run_id`. It becomes part of a file name."""
     index: int
     attempt: int
+    depth: int = 0
+    """The number of components in its `TaskDirectory.path`."""
 
 
 class TaskDirectory(msgspec.Struct, frozen=True):

@@ -19,6 +19,8 @@ from maxwell.batch.core.total import Spending, describe_shortfall
 from maxwell.errors import ConfigError, NodeError
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from maxwell.batch.core.cursor import BatchCursor
     from maxwell.batch.core.results import TaskResults
     from maxwell.config import ProcessConfig
@@ -182,6 +184,13 @@ class NextRun:
     def has_work(self) -> bool:
         """Whether it would start any job."""
         return self.task_count > 0
+
+    def queued(self) -> Iterator[tuple[int, TaskResult]]:
+        """Yields the index and the planned result of each task that it would continue or start."""
+        cursor = self._cursor
+        yield from (item for item in self._changed.items() if item[1].outcome == "queued")
+        for index in range(cursor.last_index + 1, (cursor.index_max or self._config.count) + 1):
+            yield index, NOT_RUN
 
     def shortfall(self) -> str | None:
         """Explains why the total has no room for any job, or returns None. Requires `has_work`."""

@@ -70,14 +70,14 @@ def is_renamed_first(base: Path, directory: TaskDirectory) -> bool:
     return _must_give_way(current_record(_root(base, directory)), directory)
 
 
-def check_unused(base: Path, directory: TaskDirectory) -> None:
-    """Raises the `ConfigError` of `claim` if another run is using an attempt's directory now."""
-    error = None
+def refusal(base: Path, directory: TaskDirectory) -> ConfigError | None:
+    """Returns the error of `claim` if another run is using an attempt's directory now."""
+    if not directory.is_per_attempt:
+        return None
     with suppress(OSError, ConfigError), RecordFile(_root(base, directory)) as file:
         if file.is_locked() and not _is_own(file.read(), directory.use):
-            error = in_use_error(file)
-    if error is not None:
-        raise error
+            return in_use_error(file)
+    return None
 
 
 def in_use_error(file: RecordFile) -> ConfigError:

@@ -43,7 +43,9 @@ def identified(tasks: TaskTemplate | None, batch: str, submitted_s: float) -> Ta
 def task_directory(tasks: TaskTemplate, row: Sequence[str], use: DirectoryUse) -> TaskDirectory:
     """Returns a row's directory. `tasks` has a `folder`, and is the template of the attempt."""
     varying, below = tasks.split_at_last_placeholder()
-    return TaskDirectory(use, tasks.fill([varying], row)[0], below, tasks.has_attempt_folder)
+    (path,) = tasks.fill([varying], row)
+    use = replace(use, depth=len(PurePath(path).parts))
+    return TaskDirectory(use, path, below, tasks.has_attempt_folder)
 
 
 def whole_path(directory: TaskDirectory) -> str:

@@ -14,6 +14,7 @@ import stat
 import struct
 import weakref
 from contextlib import suppress
+from enum import IntEnum
 from typing import TYPE_CHECKING, Final, Self
 
 import msgspec
@@ -28,7 +29,16 @@ RECORDS_DIR: Final = ".maxwell-tasks"
 _RECORD_BYTES: Final = 512
 """A record is padded to one sector, so that a single write replaces it, or else nothing does."""
 _FLOCK: Final = struct.Struct("hhqqi4x")
+_FILE: Final = os.O_NOFOLLOW | os.O_NONBLOCK
 _DIRECTORY: Final = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW
+
+
+class RecordState(IntEnum):
+    """The result of `probe`."""
+
+    MISSING = 0
+    FREE = 1
+    LOCKED = 2
 
 
 class Record(msgspec.Struct, frozen=True):
@@ -100,9 +110,7 @@ class RecordFile:
 
     def is_locked(self) -> bool:
         """Returns whether another holder has the lock, without getting in the way of one."""
-        request = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)
-        kind, *_ = _FLOCK.unpack(fcntl.fcntl(self._fd, fcntl.F_OFD_GETLK, request))
-        return kind != fcntl.F_UNLCK
+        return _is_locked(self._fd)
 
     def move_to(self, target: RecordFile, use: DirectoryUse) -> None:
         """Renames the directory within its parent. It has a current record at every moment."""
@@ -123,6 +131,19 @@ def current_record(path: Path) -> Record | None:
     return None
 
 
+def probe(path: str) -> RecordState:
+    """Looks at a directory's record as cheaply as possible, for a pass over a whole task list."""
+    parent, _, name = path.rpartition("/")
+    try:
+        fd = os.open(f"{parent}/{RECORDS_DIR}/{_file_name(name)}", os.O_RDONLY | _FILE)
+    except OSError:
+        return RecordState.MISSING
+    try:
+        return RecordState.LOCKED if _is_locked(fd) else RecordState.FREE
+    finally:
+        os.close(fd)
+
+
 def directory_id(path: Path) -> str:
     """Identifies a directory across renames and reboots. It is empty for anything else."""
     try:
@@ -140,6 +161,18 @@ def _identity(fd: int) -> str:
     return f"{os.fstat(fd).st_ino}-{birth_time_ns(fd)}"
 
 
+def _is_locked(fd: int) -> bool:
+    try:
+        found = fcntl.fcntl(fd, fcntl.F_OFD_GETLK, _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0))
+    except OSError:  # The file system has no locks.
+        return False
+    return _FLOCK.unpack(found)[0] != fcntl.F_UNLCK
+
+
+def _file_name(directory_name: str) -> str:
+    return hashlib.sha256(os.fsencode(directory_name)).hexdigest()[:32]
+
+
 def _open_record(parent: int, name: str, *, creates: bool) -> int:
     is_new = False
     if creates:
@@ -150,9 +183,8 @@ def _open_record(parent: int, name: str, *, creates: bool) -> int:
     try:
         if is_new and os.access(name, os.F_OK, dir_fd=parent):
             _hide_from_git(records)
-        flags = os.O_NOFOLLOW | os.O_NONBLOCK | (os.O_RDWR | os.O_CREAT if creates else os.O_RDONLY)
-        file_name = hashlib.sha256(os.fsencode(name)).hexdigest()[:32]
-        fd = os.open(file_name, flags, 0o666, dir_fd=records)
+        flags = _FILE | (os.O_RDWR | os.O_CREAT if creates else os.O_RDONLY)
+        fd = os.open(_file_name(name), flags, 0o666, dir_fd=records)
     finally:
         os.close(records)
     if not stat.S_ISREG(os.fstat(fd).st_mode):

@@ -6,8 +6,11 @@ import os
 import re
 from contextlib import suppress
 from functools import lru_cache
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from unicodedata import normalize
+
+from msgspec.structs import replace
 
 from maxwell.batch.task_lists.rows import TEXT_COLUMN, task_error
 from maxwell.config.escalation import ATTEMPT
@@ -18,9 +21,10 @@ from maxwell.config.tasks import (
     TaskTemplate,
     column_variables,
     shell_variable_name,
+    split_folder,
     variable_name,
 )
-from maxwell.errors import choices_hint, near_miss
+from maxwell.errors import ConfigError, choices_hint, near_miss
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -144,15 +148,25 @@ def name_warnings(text: str, columns: Sequence[str], provided: Sequence[str]) ->
 
 
 def directory_warnings(directory: str, template: TaskTemplate, tasks: TaskList) -> Iterator[str]:
-    """A new batch counts attempts from 1 again, so it can meet an earlier batch's solutions."""
+    """A new batch counts attempts from 1 again, so it can meet files that no record explains."""
     if f"{{{ATTEMPT}}}" not in directory or ATTEMPT in tasks.columns:
         return
+    base, folder = split_folder(template, directory)
+    template = replace(template, folder=folder)
     for row in tasks.rows:
-        with suppress(OSError, ValueError):
+        with suppress(OSError, ValueError, ConfigError):
             path = template.fill([directory], row)[0]
-            if os.listdir(path):
+            if os.listdir(path) and not _is_renamed_first(Path(base), template, row):
                 yield f"{path} is not empty, so earlier work may count as this batch's solution"
                 return
+
+
+def _is_renamed_first(base: Path, template: TaskTemplate, row: Sequence[str]) -> bool:
+    from maxwell.batch.directories.claims import is_renamed_first
+    from maxwell.batch.directories.layout import task_directory
+    from maxwell.records.directory_use import DirectoryUse
+
+    return is_renamed_first(base, task_directory(template, row, DirectoryUse("", 0, 1)))
 
 
 def shell_warnings(words: Sequence[str], tasks: TaskList) -> Iterator[str]:

@@ -10,6 +10,7 @@ from typing import Final, Literal, TypeAlias
 import msgspec
 
 from maxwell.config.job_options import JOB_OPTIONS, SCHEMA_MIN
+from maxwell.records.directory_use import TaskDirectory
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.judging import KeptAttempt
 from maxwell.records.model_bill import ModelBill
@@ -327,6 +328,8 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """Whether a node takes the batch's jobs only as its provider has room."""
     is_task: bool = False
     """Whether its batch has a task list, so that conflicting results fail it."""
+    task_directory: TaskDirectory | None = None
+    """The directory that its results claim, with a `path` relative to `folder_at`."""
     has_daily_limit: bool = False
     """Whether its account has a daily limit, so that its models need a price."""
     kill_reason: str | None = None

@@ -16,6 +16,7 @@ from maxwell.batch.submission import retry_submission, without_run_options
 from maxwell.cluster.core.job_status import decode_error, failure_of, name_taken_error
 from maxwell.cluster.core.row_versions import required_schema
 from maxwell.cluster.core.state_schema import JobRow, VmJob
+from maxwell.cluster.http.batches.directories import earlier_attempts
 from maxwell.cluster.http.batches.submitter import BatchSubmitter
 from maxwell.cluster.http.job_registration import JobRegistration, spread_out
 from maxwell.cluster.http.process_list import ProcessLister
@@ -167,15 +168,18 @@ class SubmissionRouter:
                 code="MX1009",
                 hint="remove it from .maxwellignore and --exclude",
             )
+        earlier = await earlier_attempts(submission, path, self._locator)
         if requests_vm(submission.process or {}):
             env = (submission.process or {}).get("env")
             variables = cast("dict[str, object]", env) if isinstance(env, dict) else {}
             servers = str(variables.get(SERVERS_VARIABLE, ""))
             packed, excluded = await asyncio.to_thread(
-                directories.pack_for_vm, path, submission.masked_files, patterns, servers
+                directories.pack_for_vm, path, submission.masked_files, patterns, servers, earlier
             )
         else:
-            packed = await asyncio.to_thread(directories.pack, path, patterns, paths=paths)
+            packed = await asyncio.to_thread(
+                directories.pack, path, patterns, paths=paths, earlier=earlier
+            )
         if any(encodable(name) != name for name in excluded):
             raise ConfigError(f"{path} has a repository or environment whose path is not UTF-8")
         warnings = (*await _exclusion_warnings(submission), *packed.warnings)

@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api.models import Submission
+from maxwell.batch.directories.claims import refusal
 from maxwell.cluster.core.job_status import (
     download_advice,
     exit_record_of,
@@ -204,6 +205,10 @@ class ResultDelivery:
 
     async def _write_back(self, row: JobRow) -> None:
         member = self._member
+        directory = row.task_directory
+        if directory and await asyncio.to_thread(refusal, Path(row.folder_at), directory):
+            self._retry_at_ms[row.id] = member.now_ms() + RETRY_MS  # The results are paid for.
+            return
         try:
             delivery = Delivery([]) if row.folder == row.sent else await self._deliver(row)
         except Exception as cause:
@@ -235,6 +240,7 @@ class ResultDelivery:
             patterns=requested_patterns(_process(row)),
             is_confined=is_enabled(_process(row), "confine"),
             is_task=row.is_task,
+            task_directory=row.task_directory,
         )
         with suppress(InsufficientStorage):
             await member.files.fetch([row.folder], sources, verify=True, is_exhaustive=False)

@@ -10,10 +10,11 @@ import shutil
 import stat
 import tarfile
 import tempfile
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from maxwell.batch.directories.claims import claim
 from maxwell.cluster.jobs.error_boundary import as_job_error
 from maxwell.cluster.jobs.relocation import portable_environment
 from maxwell.cluster.jobs.tree_pool import JOBS_DIR, TreePool
@@ -55,10 +56,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from maxwell.api.models import CarriedPaths
+    from maxwell.batch.directories.carried import EarlierAttempts
     from maxwell.cluster.core.state_schema import VmJob
     from maxwell.cluster.jobs.vms.directory_filter import VmDirectoryFilter
     from maxwell.daemon.storage.uploads import UploadStore
     from maxwell.file_trees.archive.directory_walk import TreeEntry
+    from maxwell.records.directory_use import TaskDirectory
 
 RETAIN_DAYS: Final = 7
 """How long undelivered results are retained."""
@@ -107,6 +110,17 @@ def _is_new_library_bytecode(entry: TreeEntry, carried: Mapping[str, tarfile.Tar
     )
 
 
+def _claim_for_results(claims: ExitStack, root: Path, directory: TaskDirectory | None) -> None:
+    """Without `{attempt}`, the write-back's own rules deal with whatever is in the way."""
+    if directory is None:
+        return
+    try:
+        claims.callback(claim(root, directory).release)
+    except ConfigError:
+        if directory.is_per_attempt:
+            raise
+
+
 class JobDirectories:
     """Manages job directories. All methods block on disk I/O.
 
@@ -130,6 +144,7 @@ class JobDirectories:
         masked_files: Sequence[str],
         patterns: Sequence[str] = (),
         servers: str = "",
+        earlier: EarlierAttempts | None = None,
     ) -> tuple[PackedDirectory, tuple[str, ...]]:
         """Archives the part of a submitted directory that a VM receives.
 
@@ -141,7 +156,8 @@ class JobDirectories:
         from maxwell.cluster.jobs.vms.directory_filter import VmDirectoryFilter
 
         selection = VmDirectoryFilter(directory, masked_files, self._root.parent, patterns, servers)
-        return self.pack(directory, patterns, selection), tuple(sorted(selection.excluded))
+        packed = self.pack(directory, patterns, selection, earlier=earlier)
+        return packed, tuple(sorted(selection.excluded))
 
     def pack(
         self,
@@ -149,8 +165,9 @@ class JobDirectories:
         patterns: Sequence[str] = (),
         selection: VmDirectoryFilter | None = None,
         paths: CarriedPaths | None = None,
+        earlier: EarlierAttempts | None = None,
     ) -> PackedDirectory:
-        """Archives a submitted directory, without the paths that `patterns` exclude.
+        """Archives a submitted directory, without the paths that `patterns` or `earlier` exclude.
 
         Raises:
             ConfigError: MX2022 if it is too large or the disk is full, MX1101 if it is unreadable.
@@ -159,6 +176,8 @@ class JobDirectories:
 
         def is_excluded(entry: TreeEntry) -> bool:
             if rules.is_excluded(entry) or (selection and selection.is_excluded(entry)):
+                return True
+            if earlier is not None and earlier.is_excluded(entry):
                 return True
             if stat.S_ISDIR(entry.status.st_mode) and has_credentials(directory / entry.path):
                 raise OSError(errno.EPERM, "a cluster's credentials")
@@ -313,6 +332,7 @@ class JobDirectories:
         patterns: tuple[str, ...] = (),
         is_confined: bool = False,
         is_task: bool = False,
+        task_directory: TaskDirectory | None = None,
         store: UploadStore | None = None,
     ) -> Delivery:
         """Writes a job's changes to the directory it was submitted from.
@@ -326,6 +346,7 @@ class JobDirectories:
             patterns: the exclusion patterns with which the directory was archived.
             is_confined: protects git's settings and ignore files, as for a VM.
             is_task: makes a conflict an error, and replaces the files of its earlier attempts.
+            task_directory: is claimed while the files are written.
             store: has the archive of changes, if the node's own store had no room.
 
         Raises:
@@ -333,6 +354,7 @@ class JobDirectories:
         """
         source = (store or self._uploads).link_as(digest, "results.tar")
         warnings, failed = list[str](), SkippedPaths()
+        claims = ExitStack()
         try:
             submitted = self._uploads.link_as(baseline, "")
             deleted = deleted_paths(source)
@@ -341,6 +363,7 @@ class JobDirectories:
                     return Delivery([])
                 directory.mkdir(mode=0o700)
                 warnings.append(f"{directory} no longer existed and was recreated for the results")
+            _claim_for_results(claims, directory, task_directory)
             policy = Policy(
                 file_name(job),
                 guards_settings=is_confined or vm is not None,
@@ -377,6 +400,8 @@ class JobDirectories:
             error = f"results not written back: {as_job_error(cause).message}"
             reported = [error]
             is_complete = has_conflicts = False
+        finally:
+            claims.close()
         kept = [] if is_complete else self._retain(source)
         return Delivery(warnings + reported + kept, error, bool(kept), has_conflicts)
 

@@ -20,6 +20,7 @@ from maxwell.config.job_names import unqualified_name
 from maxwell.config.node import PROCESS_NAME_LENGTH_MAX
 from maxwell.daemon.name_generator import NameGenerator
 from maxwell.daemon.rpc import messages
+from maxwell.daemon.services.batches.directory_checks import check_unused
 from maxwell.daemon.services.compile_queue import CompileResult
 from maxwell.daemon.services.conversation_totals import restore_totals
 from maxwell.daemon.services.fleet_resources import LoadedResources, needs_loading, uses_own_models
@@ -470,6 +471,9 @@ class SubmissionManager:
             if pending.resumes_batch:
                 self._batches.control.resume(process.name, compiled.admitted[process.name])
                 return []
+            if pending.previous_number is not None:
+                self._batches.starts.recover(process)
+            check_unused(self._persistent.tasks, process, pending.request, next_run)
         if pending.request.grant:
             self._payers.grants.check(pending.request.grant, pending.processes, compiled.admitted)
         processes = list(pending.processes)

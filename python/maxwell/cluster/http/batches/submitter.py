@@ -23,6 +23,7 @@ from maxwell.cluster.http.batches.corrections import (
     is_provisional,
     is_settled,
 )
+from maxwell.cluster.http.batches.directories import results_directory
 from maxwell.cluster.http.batches.held_rows import can_hold_back, held_back, was_held_back
 from maxwell.cluster.http.batches.jobs import BatchJob, PortableBatch, for_judge, retry_input
 from maxwell.cluster.http.batches.window import BatchWindow
@@ -483,6 +484,7 @@ class BatchSubmitter:
         if batch.tasks is not None:
             values = [task.values[column] for column in batch.tasks.columns]
             row = batch.filled(values, task.result, self._member.env)
+            row = replace(row, task_directory=results_directory(batch.template, batch.tasks, task))
         if task.result.judged_next is not None:
             row = for_judge(row, task.result, self._member.name)
         check_new_job(row, self._member.relay.payload_bytes_max)

@@ -12,6 +12,7 @@ from maxwell.batch.core.template import BatchTemplate, step_values
 from maxwell.batch.directories.layout import identified
 from maxwell.batch.submission import has_job_limit
 from maxwell.config.account_names import split_account
+from maxwell.daemon.services.batches.directory_checks import shared_directory_warnings
 from maxwell.daemon.services.batches.retries import judge_digest, paused_by_owner
 from maxwell.daemon.services.job_limits import check_raise
 from maxwell.daemon.storage.task_store import BatchRecord
@@ -60,14 +61,15 @@ class BatchControl:
         """Queues a validated batch, or the `next_run` of the finished batch of its name."""
         store = self._persistent.tasks
         template = self._template(config, admitted, request)
+        ended = None if next_run is None else store.record(config.name)
+        tasks = identified(template.tasks, config.name, (ended or template).submitted_s)
+        template = replace(template, tasks=tasks)
         if next_run is not None:
             known_count = config.count - len(request.task_rows)
             store.add_rows(config.name, request.task_rows, after=known_count)
             cursor = next_run.start()
             cursor.has_charges = cursor.has_charges and template.is_portable
         else:
-            tasks = identified(template.tasks, config.name, template.submitted_s)
-            template = replace(template, tasks=tasks)
             store.forget(config.name)
             store.add_rows(config.name, request.task_rows)
             cursor = BatchCursor.for_steps(step_values(config))
@@ -101,6 +103,7 @@ class BatchControl:
                 *self._engine.driver_of(config).start_warnings(config),
                 *admitted.warnings,
                 *request.warnings,
+                *shared_directory_warnings(config, request),
             ),
             fleet_warnings=request.fleet_warnings,
             vm_backend="" if admitted.vm is None else admitted.vm.backend,

@@ -53,6 +53,18 @@ class TaskDirectories:
         self._claims[batch.config.name, index] = held
         return held.path
 
+    def reenter(self, batch: Batch, index: int, folder: Path | None) -> None:
+        """Claims a recovered job's directory, which another run may have taken in the meantime.
+
+        Raises:
+            ConfigError: MX1015 if the job cannot have it back now.
+        """
+        tasks = batch.template.tasks
+        if tasks is None or not tasks.has_attempt_folder or not (folder and os.path.isdir(folder)):
+            return
+        if self.enter(batch, index) != folder:
+            raise ConfigError(f"another run has taken {folder}", code="MX1015")
+
     def leave(self, batch: str, index: int) -> None:
         """Releases the directory of a task whose job has ended."""
         if (held := self._claims.pop((batch, index), None)) is not None:

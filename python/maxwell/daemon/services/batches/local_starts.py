@@ -79,6 +79,14 @@ class LocalStarts:
         awaits_credits = entry.waits.for_credits and not entry.placed
         return entry if entry.waits.for_resources or awaits_credits else None
 
+    def recover(self, job: ProcessConfig) -> None:
+        """Gives a job of the previous boot its directory again, or raises `ConfigError`."""
+        batch = self._registry.active.get(job.batch)
+        if batch is None or batch.core.template.is_portable:
+            return
+        if job.index in batch.core.cursor.active:
+            self._registry.directories.reenter(batch.core, job.index, job.folder)
+
     def poll(self, *, may_start: bool) -> None:
         """Starts the jobs that are due, unless the node cannot start jobs now."""
         self.needs_poll = False

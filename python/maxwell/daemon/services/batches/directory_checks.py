@@ -1,0 +1,77 @@
+"""Checks a batch's working directories at its submission."""
+
+from __future__ import annotations
+
+import os
+from functools import cache, partial
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+from maxwell.batch.core.results import NOT_RUN
+from maxwell.batch.core.template import step_count
+from maxwell.batch.directories.claims import refusal
+from maxwell.batch.directories.layout import task_directory
+from maxwell.batch.directories.records import RecordState, probe
+from maxwell.records.directory_use import DirectoryUse
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from maxwell.batch.core.next_run import NextRun
+    from maxwell.config import ProcessConfig
+    from maxwell.daemon.rpc.messages import Submit
+    from maxwell.daemon.storage.task_store import TaskStore
+    from maxwell.records.task_results import TaskResult
+
+_CHECKED_TASKS_MAX: Final = 10_000
+"""At 35 µs each, they hold up the engine for 0.35 s. Every task is checked again when it starts."""
+
+
+def check_unused(
+    store: TaskStore, config: ProcessConfig, request: Submit, next_run: NextRun | None
+) -> None:
+    """Raises `ConfigError` (MX1015) if another run is using the directory of a coming attempt."""
+    base, tasks = config.folder, request.tasks
+    if base is None or tasks is None or not tasks.has_attempt_folder:
+        return
+    varying, below = tasks.split_at_last_placeholder()
+    suffixes = ["/".join(("", *below[:depth])) for depth in range(len(below) + 1)]
+    template_of = cache(partial(tasks.for_attempt, config.escalate))
+    steps = step_count(config)
+    coming = _coming_tasks(store, config, request, next_run)
+    for index, row, result in islice(coming, _CHECKED_TASKS_MAX):
+        for number, step in enumerate(range(result.next_step, steps), result.next_attempt):
+            template = template_of(number, step)
+            path = os.path.normpath(f"{base}/{template.fill([varying], row)[0]}")
+            state = max(probe(path + suffix) for suffix in suffixes)
+            if state is RecordState.MISSING:
+                break  # No run has come this far with the task.
+            if state is RecordState.LOCKED:
+                directory = task_directory(template, row, DirectoryUse(tasks.run_id, index, number))
+                if (error := refusal(base, directory)) is not None:
+                    raise error
+
+
+def _coming_tasks(
+    store: TaskStore, config: ProcessConfig, request: Submit, next_run: NextRun | None
+) -> Iterator[tuple[int, list[str], TaskResult]]:
+    if next_run is None:
+        for index, row in enumerate(request.task_rows[: request.tasks_max], start=1):
+            yield index, row, NOT_RUN
+        return
+    known = config.count - len(request.task_rows)
+    for index, result in next_run.queued():
+        is_added = index > known
+        row = request.task_rows[index - known - 1] if is_added else store.row(config.name, index)
+        if row is not None and result.judged_next is None:
+            yield index, row, result
+
+
+def shared_directory_warnings(config: ProcessConfig, request: Submit) -> Iterator[str]:
+    """Warns if a new judge cannot see each attempt's own files. A cluster keeps those."""
+    has_own_files = request.cluster_job or (request.tasks and request.tasks.folder)
+    if request.is_resume and request.has_new_judge and config.command and not has_own_files:
+        yield (
+            "the tasks share one directory, so the judge sees its files as they are now, "
+            "not as each attempt left them"
+        )

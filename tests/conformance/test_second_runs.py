@@ -1,0 +1,150 @@
+"""A second run in the same `{attempt}` directories neither sees nor spoils the first one's work."""
+
+import csv
+import io
+import signal
+from contextlib import ExitStack
+from functools import cache
+
+import pytest
+
+from conformance.deployment import cli, deploy
+from support.program import await_true
+
+pytestmark = pytest.mark.extended
+MODES = {
+    "run": (None, ()),
+    "node": ("node", ()),
+    "confined": ("node", ("--confine",)),
+    "carry": ("cluster", ("--carry",)),
+    "forwarded": ("cluster", ("--carry", "--account=default@worker")),
+    "vm": ("node", ("--vm",)),
+    "carried-vm": ("cluster", ("--vm", "--carry")),
+}
+SLOW = ("run", "node", "forwarded", "vm", "carried-vm")
+GOOD = 'test -z "$(ls -A)" && echo "$0" > result.txt'
+JUDGE = "--judge=grep -qx {answer} result.txt"
+
+
+class User:
+    """Runs the batches of one mode from one directory."""
+
+    def __init__(self, directory, daemon, flags=()):
+        self.directory = directory
+        self.daemon = daemon
+        self.flags = flags
+        (directory / "tasks.csv").write_text("id,answer\na,11\nb,22\n")
+
+    def start(self, name, script, *flags):
+        verb = ("submit", "--node", self.daemon.state) if self.daemon else ("run",)
+        batch = (f"--name={name}", "--tasks=tasks.csv", "--workdir=work/{id}/{attempt}", JUDGE)
+        command = ("sh", "-c", script, "{answer}")
+        return cli(*verb, *batch, *self.flags, *flags, "--", *command, cwd=self.directory)
+
+    def ask(self, verb, name, *flags):
+        place = ("--node", self.daemon.state) if self.daemon else ("--run", f"runs/{name}-1")
+        return cli(verb, name, *place, *flags, cwd=self.directory)
+
+    def tasks(self, name):
+        if self.daemon:
+            self.ask("wait", name)
+        return list(csv.DictReader(io.StringIO(self.ask("report", name, "--csv").out.decode())))
+
+    def scores(self, name):
+        return [task["score"] for task in self.tasks(name)]
+
+    def results(self, pattern):
+        paths = self.directory.glob(f"work/{pattern}/result.txt*")
+        return sorted(path.read_text().strip() for path in paths)
+
+
+@pytest.fixture(scope="module")
+def daemon_of(tmp_path_factory):
+    with ExitStack() as stack:
+        yield cache(
+            lambda kind: stack.enter_context(deploy(kind, tmp_path_factory.mktemp(kind))).home
+        )
+
+
+@pytest.mark.parametrize(
+    "mode", [pytest.param(mode, marks=[pytest.mark.slow] if mode in SLOW else []) for mode in MODES]
+)
+def test_idle_agent_solves_nothing_after_a_good_one(mode, daemon_of, tmp_path, request):
+    kind, flags = MODES[mode]
+    if "--vm" in flags:
+        request.getfixturevalue("vm_environment")
+    user = User(tmp_path, kind and daemon_of(kind), flags)
+    good, idle = f"good-{mode}", f"idle-{mode}"
+    user.start(good, GOOD)
+    assert user.scores(good) == ["solved", "solved"]
+
+    started = user.start(idle, "true", "--tasks-max=1")
+    assert "not empty" not in started.err
+    assert user.scores(idle) == ["unsolved", "unscored"]
+    user.ask("resume", idle)
+    assert user.scores(idle) == ["unsolved", "unsolved"]
+    assert user.results("*/1") == []
+    assert user.results("*/1.good-*") == ["11", "22"]
+
+    judged = user.ask("resume", good, "--judge=grep -qx 22 result.txt")
+    assert user.scores(good) == ["unsolved", "solved"], judged.err
+    assert "as they are now" not in judged.err
+    assert user.results("*/*") == ["11", "22"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", ["node", "carry"])
+def test_batch_of_the_same_name_is_another_run(mode, daemon_of, tmp_path):
+    kind, flags = MODES[mode]
+    user = User(tmp_path, daemon_of(kind), flags)
+    for _ in range(2):
+        user.start("same", GOOD)
+        assert user.scores("same") == ["solved", "solved"]
+    assert user.results("*/1") == user.results("*/1.same-*") == ["11", "22"]
+
+
+def held_until(gate):
+    return f"{GOOD}; until [ -e {gate} ]; do sleep 0.05; done"
+
+
+def test_directory_in_use_is_refused_and_costs_no_chance(daemon_of, tmp_path):
+    user = User(tmp_path, daemon_of("node"))
+    user.start("early", held_until(tmp_path / "first"), "--parallel=1")
+    await_true("a runs", lambda: user.results("a/1") == ["11"])
+    refused = User(tmp_path, None).start("refused", GOOD)
+    assert refused.code == 2
+    assert "work/a/1 is in use by another run, batch 'early'" in refused.err
+
+    (tmp_path / "tasks.csv").write_text("id,answer\nb,22\n")
+    user.start("late", held_until(tmp_path / "second"))
+    await_true("b runs", lambda: user.results("b/1") == ["22"])
+    (tmp_path / "first").touch()
+    assert user.scores("early") == ["solved", "unscored"]
+    (tmp_path / "second").touch()
+    assert user.scores("late") == ["solved"]
+    user.ask("resume", "early")
+    assert [task["solved_without_extra_tries"] for task in user.tasks("early")] == ["1", "1"]
+
+
+def test_new_judge_in_a_shared_directory_gets_a_warning(daemon_of, tmp_path):
+    user = User(tmp_path, daemon_of("node"))
+    user.start("shared", "touch $0", "--workdir=.")
+    assert "as they are now" not in user.ask("wait", "shared").err
+    judged = user.ask("resume", "shared", "--judge=test -e {answer}")
+    assert "as they are now" in judged.err
+    assert user.scores("shared") == ["solved", "solved"]
+
+
+@pytest.mark.slow
+def test_job_that_restarts_with_its_node_gets_its_directory_back(tmp_path):
+    with deploy("node", tmp_path) as deployment:
+        user = User(tmp_path, deployment.home)
+        user.start("held", held_until(tmp_path / "gate"), "--restart=lost")
+        await_true("both run", lambda: user.results("*/1") == ["11", "22"])
+        user.daemon.stop(signal.SIGKILL)
+        User(tmp_path, None).start("wrong", "echo 0 > result.txt")
+        (tmp_path / "gate").touch()
+        user.daemon.start()
+        user.daemon.await_ready()
+        assert user.scores("held") == ["solved", "solved"]
+        assert user.results("*/1.wrong-*") == ["0", "0"]
