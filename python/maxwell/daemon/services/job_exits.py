@@ -102,7 +102,7 @@ class JobExits:
         self._sandboxes.owners.on_exit(entry)
         is_kept = self._keeper.settle(entry)
         exited = exited_process(entry)
-        continues = is_kept or entry.awaits_judge
+        continues = is_kept or entry.judge.is_next
         if not continues:
             self.count += 1
         self._checkpoints.forget(entry)
@@ -114,7 +114,7 @@ class JobExits:
         if self._vms.store(entry):  # To its clients, the VM has not exited.
             self._engine.forget(entry)
             return
-        if entry.awaits_judge:
+        if entry.judge.is_next:
             start_judge(self._engine, self._persistent, entry, is_deferred=self._shutdown.has_begun)
             return
         self._exited.add(exited)

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 def start_judge(
     engine: AuctionEngine, persistent: PersistentState, entry: ProcessEntry, *, is_deferred: bool
 ) -> None:
-    """Replaces a process that has `awaits_judge` set. A deferred judge runs in the next boot."""
+    """Replaces a process that has `judge.is_next` set. A deferred judge runs in the next boot."""
     job = persistent.save_for_judge(entry)
     engine.forget(entry)
     if not is_deferred:

@@ -202,7 +202,7 @@ class DaemonJournal(Journal):
         del t_ns
         self.flush()
         entry = None if self._process_table is None else self._process_table.by_name.get(process)
-        if entry is not None and not entry.awaits_judge:
+        if entry is not None and not entry.judge.is_next:
             self.copy_kept_logs(entry)
             self.logs.forget(entry.number)
             self.calls.forget(entry.number)

@@ -342,7 +342,7 @@ class PersistentState:
         self.processes[entry.number] = self._row_of(entry, job, now_ns)
 
     def save_for_judge(self, entry: ProcessEntry) -> Job:
-        """Stages the judge of a process that has `awaits_judge` set; returns the judge's `Job`."""
+        """Stages the judge of a process that has `judge.is_next` set; returns the judge's `Job`."""
         self._unsaved.pop(entry.number, None)
         job = entry.job
         if entry.placed or job.judged_exit is None:  # A judge that has not started stays as it is.
@@ -470,7 +470,7 @@ class PersistentState:
         self._stage_ledger()
         for entry in self._process_table.unreaped:
             # A paid call commits before exits are reaped. Without a lease, a row looks unstarted.
-            if entry.awaits_judge:
+            if entry.judge.is_next:
                 self.save_for_judge(entry)
             elif is_final_exit(entry):
                 self.ended[entry.number] = exited_process(entry)

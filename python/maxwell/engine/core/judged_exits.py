@@ -21,6 +21,8 @@ class JudgeState:
     """The facts about a judge that its job's exit status does not have."""
 
     def __init__(self) -> None:
+        self.is_next = False
+        """Whether the process has exited, and its job continues with its judge."""
         self.unjudged_exit: ExitStatus | None = None
         """How the command ended, if a judge was due after this process."""
         self.answer_digest = ""
@@ -40,7 +42,7 @@ def is_judged_next(entry: ProcessEntry, status: ExitStatus) -> bool:
 
 
 def apply_judge(entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | None) -> ExitStatus:
-    """Returns the exit status of a job or of its judge, and sets `awaits_judge` and `judge`.
+    """Returns the exit status of a job or of its judge, and updates `entry.judge`.
 
     `stopping` is `Engine.stopping`.
     """
@@ -56,7 +58,7 @@ def apply_judge(entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | 
             stopping = status
         if entry.config.cluster_batch and stopping is not None:
             return stopping  # Another node can judge it before this one starts again.
-        entry.awaits_judge = True
+        entry.judge.is_next = True
         return status
     if command is None or rules.is_ended_from_outside(status):
         return status
