@@ -181,6 +181,17 @@ def test_retry_stays_within_its_grant(daemon, provider, work):
     assert 15_000 < provider.invoice.total_microusd <= 25_000, done.err
 
 
+def test_tenant_grows_its_batch_but_cannot_give_it_a_judge(daemon, work):
+    module = guests.write(work, "probe", guests.wasm(PROBE_MODULE))
+    with Tenant.issue(daemon).connect() as node:
+        batch = node.submit(module, tasks=["a"], memory_max="256MiB", funds="100J")
+        batch.wait()
+        with pytest.raises(ConfigError, match=r"not permitted.*judge"):
+            batch.resume(judge="true")
+        batch.resume(tasks=["a", "b"])
+        assert batch.wait().batch.succeeded == 2
+
+
 def test_tenant_cannot_read_the_environment_of_the_owners_batch(daemon, work):
     tenant = Tenant.issue(daemon)
     with maxwell.connect_sync(daemon.state, grant=tenant.grant) as node:
