@@ -8,6 +8,8 @@ import pytest
 
 from conformance.deployment import cli, deploy
 from maxwell import connect_sync
+from maxwell.errors import ConfigError
+from support.program import await_true
 
 LIST = "id,answer\na,secret-a\nb,secret-b\n"
 VARIABLES = "env; cat notes.txt"
@@ -60,6 +62,33 @@ def test_run_hides_the_answers(project):
     assert "--judge-only" not in done.err
 
 
+@pytest.mark.slow
+def test_resumed_run_hides_its_own_results(project):
+    options = ("--tasks", "tasks.csv", "--confine", "--judge", JUDGE, "--judge-only", "answer")
+    pilot = ("--out", "out", "--tasks-max", "1")
+    done = cli("run", *options, *pilot, "--", "sh", "-c", EVERYTHING, cwd=project)
+    assert done.code == 0, done.err
+    assert "secret-b" in Path("out/results.csv").read_text()
+    done = cli("resume", "sh", "--run", "out", cwd=project)
+    assert done.code == 0, done.err
+
+
+@pytest.mark.slow
+def test_judge_has_the_answer_after_its_node_restarts(project, tmp_path):
+    mark = tmp_path / "judging"
+    terms = {"judge": f"mkdir {mark} && sleep 600; {JUDGE}", "judge_only": ["answer"]}
+    with deploy("node", tmp_path) as deployment:
+        daemon = deployment.home
+        with connect_sync(daemon.state) as client:
+            client.submit(["sh", "-c", VARIABLES], name="e", tasks="tasks.csv", parallel=1, **terms)
+        await_true("the judge runs", mark.exists)
+        daemon.stop()
+        daemon.start()
+        daemon.await_ready()
+        with connect_sync(daemon.state) as client:
+            assert client.process("e").wait().batch.succeeded == 2
+
+
 @pytest.mark.parametrize(
     ("kind", "mode"),
     [
@@ -71,7 +100,7 @@ def test_run_hides_the_answers(project):
         pytest.param("cluster", "vm", marks=pytest.mark.slow),
     ],
 )
-def test_node_hides_the_answers_also_in_a_retry(project, kind, mode, request):
+def test_node_hides_the_answers_in_every_run(project, kind, mode, request):
     if mode == "vm":
         request.getfixturevalue("vm_environment")
     subprocess.run(["git", "init", "-q"], check=True)
@@ -79,8 +108,15 @@ def test_node_hides_the_answers_also_in_a_retry(project, kind, mode, request):
     terms = {"tasks": "tasks.csv", "judge_only": ["answer"], "carry": kind == "cluster"}
     terms |= {} if mode == "plain" else {mode: True}
     agent = ["sh", "-c", VARIABLES if mode == "plain" else EVERYTHING]
-    judge = JUDGE + "; test {id}{attempt} != b1"
+    judge = JUDGE + "; test {id} != b"
     with connect_sync(request.getfixturevalue(kind).home.state) as client:
         batch = client.submit(agent, judge=judge, **terms)
         assert batch.wait().batch.failed_indexes == (2,), [*batch.tasks()]
-        assert batch.retry().wait().exit_code == 0, [*batch.tasks()]
+        with pytest.raises(ConfigError, match="is not a column"):
+            batch.resume(judge="grep {anwser}")
+        assert batch.retry(env={"HINT": "{answer}"}).wait().batch.failed_indexes == (2,), [
+            *batch.tasks()
+        ]
+        Path("more.csv").write_text(LIST + "c,secret-c\n")
+        batch.resume(judge=JUDGE, tasks="more.csv")
+        assert batch.wait().batch.succeeded == 3, [*batch.tasks()]

@@ -78,6 +78,7 @@ def _run(
     work = submit.build_work(target, options | {"carry": False}, Address(socket="private"))
     run_dir = select_run_directory(out, name)
     _claim(run_dir, settings)
+    _hide_results(run_dir, work.process or {})
     _warn_if_exposed(run_dir, work.process or {})
     with BatchRun(run_dir, BatchRunFile(name, flags)).running(settings) as node:
         if not settings.quiet:
@@ -88,8 +89,19 @@ def _run(
     return code
 
 
+def _hide_results(run_dir: RunDirectory, job: dict[str, Any]) -> None:
+    """The node searches only the job's own directories, but a sandbox also shows those in /opt."""
+    if job.get("judge_only"):
+        from maxwell.executor.judge_only import RUN_ENTRIES
+
+        paths = (str(run_dir.path.resolve() / name) for name in RUN_ENTRIES)
+        job["judge_only_files"] = [*job.get("judge_only_files", ()), *paths]
+
+
 def _warn_if_exposed(run_dir: RunDirectory, job: Mapping[str, object]) -> None:
     folder = Path(str(job.get("folder", ""))).resolve()
+    if job.get("judge_only") and run_dir.path.resolve() != folder:
+        return  # The sandbox hides it.
     if is_enabled(job, "confine") and run_dir.path.resolve().is_relative_to(folder):
         print_warning(
             f"sandboxed jobs can alter {run_dir.path} and lose the results; set --workdir or --out "

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from maxwell.config.schema import ProcessConfig
 
-_RUN_ENTRIES: Final = ("results.csv", "history.json", NODE_DIR)
+RUN_ENTRIES: Final = ("results.csv", "history.json", NODE_DIR)
 """The parts of a run directory that reveal its list."""
 _DATABASE: Final = "node.db"
 _DOWNLOADED_LOGS: Final = "maxwell-logs"
@@ -65,9 +65,9 @@ def hidden_paths(job: ProcessConfig) -> tuple[str, ...]:
     """
     if not job.judge_only:
         return ()
-    paths = {_real(name) for name in job.judge_only_files}
+    paths = {_reachable_part(_real(name)) for name in job.judge_only_files}
     for root in _visible_roots(job):
-        paths.update(_find_records(root, is_bounded=True))
+        paths.update(map(_real, _find_records(root, is_bounded=True)))
     paths |= tracking_repositories(paths)
     return tuple(str(path) for path in sorted(paths) if os.path.exists(path))
 
@@ -76,16 +76,19 @@ def tracking_repositories(paths: Iterable[str | Path]) -> set[Path]:
     """Returns the git directories from which `git show` could print one of the paths."""
     found: set[Path] = set()
     for path in map(_real, paths):
-        root = next((one for one in path.parents if os.path.lexists(one / ".git")), None)
-        if root is None or (repository := find_repository(root)) is None:
-            continue
-        entry = bytes(path.relative_to(root)) + (b"/" if os.path.isdir(path) else b"\0")
-        indexes = [repository / "index", *repository.glob("sharedindex.*")]
-        if repository != root / ".git":
-            indexes += repository.glob("worktrees/*/index")
-        if any(_may_list(index, entry) for index in indexes):
-            found.add(repository)
+        # The nearest repository may be one that a job has created.
+        for root in (one for one in path.parents if os.path.lexists(one / ".git")):
+            if (repository := find_repository(root)) and _tracks(repository, root, path):
+                found.add(repository)
     return found
+
+
+def _tracks(repository: Path, root: Path, path: Path) -> bool:
+    entry = bytes(path.relative_to(root)) + (b"/" if os.path.isdir(path) else b"\0")
+    indexes = [repository / "index", *repository.glob("sharedindex.*")]
+    if repository != root / ".git":
+        indexes += repository.glob("worktrees/*/index")
+    return any(_may_list(index, entry) for index in indexes)
 
 
 def _may_list(index: Path, entry: bytes) -> bool:
@@ -98,6 +101,12 @@ def _may_list(index: Path, entry: bytes) -> bool:
     ):
         return data[: len(_COMPRESSED_INDEX)] == _COMPRESSED_INDEX or data.find(entry) >= 0
     return False
+
+
+def _reachable_part(path: Path) -> Path:
+    """Stops at a directory that an earlier job has closed, and the next could open with chmod."""
+    closed = (one for one in path.parents if os.path.isdir(one) and not os.access(one, os.X_OK))
+    return next(closed, path)
 
 
 def _visible_roots(job: ProcessConfig) -> set[Path]:
@@ -114,7 +123,7 @@ def _find_records(root: Path, *, is_bounded: bool) -> Iterator[Path]:
     if _is_state(root):
         yield from root.glob("*")
     elif _is_run(root):
-        yield from (root / name for name in _RUN_ENTRIES)
+        yield from (root / name for name in RUN_ENTRIES)
     queue = deque([root])
     directory_count = 0
     entry_count = 0
@@ -123,7 +132,7 @@ def _find_records(root: Path, *, is_bounded: bool) -> Iterator[Path]:
         directory_count += 1
         if is_bounded and (directory_count > DIRECTORIES_MAX or entry_count > ENTRIES_MAX):
             return
-        if directory != root and _is_record(directory):
+        if directory != root and _may_be_record(directory):
             yield directory
             continue
         with suppress(OSError), os.scandir(directory) as entries:
@@ -133,7 +142,9 @@ def _find_records(root: Path, *, is_bounded: bool) -> Iterator[Path]:
                     queue.append(Path(entry.path))
 
 
-def _is_record(directory: Path) -> bool:
+def _may_be_record(directory: Path) -> bool:
+    if not os.access(directory, os.R_OK | os.X_OK):  # A job could open it with chmod.
+        return True
     return directory.name == _DOWNLOADED_LOGS or _is_run(directory) or _is_state(directory)
 
 

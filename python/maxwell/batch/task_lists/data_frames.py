@@ -110,7 +110,7 @@ def _text(value: object) -> str:
         return ""
     if isinstance(value, str):
         return str.__str__(value)
-    if isinstance(value, Real) and not isinstance(value, bool):
+    if not isinstance(value, bool) and isinstance(value, Real):
         return str(value)
     text = json.dumps(value, ensure_ascii=False, default=_plain)
     return json.loads(text) if text.startswith('"') else text

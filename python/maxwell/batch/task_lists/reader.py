@@ -134,7 +134,7 @@ def judge_only_files(terms: TaskTerms) -> list[str]:
     paths = [given] if isinstance(given, str | os.PathLike) else list(given)
     source = terms.get("tasks")
     if terms.get("judge_only") and isinstance(source, str | os.PathLike):
-        path = "/dev/stdin" if source == "-" else source
+        path = "/dev/stdin" if source == "-" else os.fspath(source)
         if os.path.isfile(path):
             paths.append(path)
     return list(dict.fromkeys(os.path.realpath(path) for path in paths))
