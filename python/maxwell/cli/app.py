@@ -322,7 +322,8 @@ def run_command_line(arguments: Sequence[str], *, is_program: bool = False) -> i
         return _report_usage_error(error, arguments)
     except MaxwellError as error:
         subcommand = _subcommand_of(arguments)
-        _mention_standalone_runs(error, subcommand)
+        if subcommand == "exec" or not any(word.split("=")[0] == "--run" for word in arguments):
+            _mention_standalone_runs(error, subcommand)
         status = _report_error(error, settings)
         # A script would take a low status of `exec` for its command's answer.
         return EXIT_INTERNAL if subcommand == "exec" and error.code != "MX1019" else status
