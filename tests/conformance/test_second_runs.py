@@ -2,6 +2,7 @@
 
 import csv
 import io
+import shutil
 import signal
 from contextlib import ExitStack
 from functools import cache
@@ -9,6 +10,7 @@ from functools import cache
 import pytest
 
 from conformance.deployment import cli, deploy
+from maxwell.batch.directories.records import RECORDS_DIR
 from support.program import await_true
 
 pytestmark = pytest.mark.extended
@@ -148,3 +150,40 @@ def test_job_that_restarts_with_its_node_gets_its_directory_back(tmp_path):
         user.daemon.await_ready()
         assert user.scores("held") == ["solved", "solved"]
         assert user.results("*/1.wrong-*") == ["0", "0"]
+
+
+@pytest.mark.slow
+def test_judge_with_an_absolute_path_reads_its_own_run(daemon_of, tmp_path):
+    user = User(tmp_path, daemon_of("node"))
+    user.start("blank", "true", "--wait", f"--env=OUT={tmp_path}/work/{{id}}/{{attempt}}")
+    user.start("filled", GOOD, "--wait")
+    user.ask("resume", "blank", '--judge=test ! -e "$OUT/result.txt"')
+    assert user.scores("blank") == ["solved", "solved"]
+    assert user.results("*/1.filled-*") == ["11", "22"]
+
+
+@pytest.mark.slow
+def test_history_shows_the_reuse_of_a_directory_without_a_record(daemon_of, tmp_path):
+    user = User(tmp_path, daemon_of("node"))
+    user.start("bare", "true", "--wait", "--workdir=work/{id}", "--escalate=model=x,y")
+    shutil.rmtree(tmp_path / "work" / RECORDS_DIR)
+    user.ask("resume", "bare", "--judge=printenv MAXWELL_TASK_ATTEMPT >> result.txt")
+    assert user.scores("bare") == ["solved", "solved"]
+    assert user.results("*") == ["2", "2"]
+
+
+@pytest.mark.slow
+def test_carried_results_wait_for_a_directory_in_use(daemon_of, tmp_path):
+    remote = User(tmp_path, daemon_of("cluster"), ("--carry",))
+    local = User(tmp_path, daemon_of("node"))
+    remote.start("far", held_until(tmp_path / "gates/far"), "--exclude=gates")
+    (tmp_path / "gates").mkdir()
+    (tmp_path / "tasks.csv").write_text("id,answer\na,0\n")
+    local.start("near", held_until(tmp_path / "gates/near"))
+    await_true("a runs here", lambda: local.results("a/1") == ["0"])
+    (tmp_path / "gates/far").touch()
+    await_true("b is written back", lambda: remote.results("b/1") == ["22"])
+    (tmp_path / "gates/near").touch()
+    assert local.scores("near") == ["solved"]
+    assert remote.scores("far") == ["solved", "solved"]
+    assert (remote.results("a/1"), local.results("a/1.near-*")) == (["11"], ["0"])

@@ -89,6 +89,6 @@ def _claim_for_judge(
         if _directory(batch, index, row, later.number, later.step).path == directory.path:
             return REUSED_BY_ATTEMPT
     # A judge that spells out the directory's path would otherwise read another run's files.
-    judge = batch.config.judge
-    needs_path = f"{{{ATTEMPT}}}" in judge or variable_name(ATTEMPT) in judge
+    text = "\n".join((batch.config.judge, *(value for _, value in batch.config.env)))
+    needs_path = f"{{{ATTEMPT}}}" in text or variable_name(ATTEMPT) in text
     return claim_kept(base, directory, needs_path=needs_path)
