@@ -26,6 +26,7 @@ from typing import Any, Final, NamedTuple
 from harness import REPOSITORY, emit, emit_machine, percentile
 from maxwell.config import ProcessConfig
 from maxwell.config.batches import COUNT_MAX
+from maxwell.daemon.rpc.messages import Submit
 from maxwell.daemon.services.batches.service import BatchServices
 from maxwell.daemon.storage.database import Store
 from maxwell.daemon.storage.task_store import TaskStore
@@ -126,17 +127,7 @@ def replay(runs: list[list[list[int]]], provider: str, parallel: int | None) -> 
         parallel=parallel or COUNT_MAX,
         has_default_parallel=parallel is None,
     )
-    request: Any = Stub(
-        cluster_job="",
-        folder="/",
-        warnings=(),
-        fleet_warnings=(),
-        tasks_max=None,
-        carried="",
-        tasks=None,
-        task_rows=[],
-        retry_submission="",
-    )
+    request = Submit("", (config,))
     workload: Any = Stub(vm=None, warnings=())
     with TemporaryDirectory() as folder, closing(Store(Path(folder, "node.db"))) as store:
         batches = batch_services(crowd, agents, store)

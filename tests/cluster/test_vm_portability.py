@@ -38,7 +38,7 @@ class Router(SubmissionRouter):
         self.reconciler = Reconciler("a", "id", rng=Random(0))
         node = NodeRow(name="a", id="id", epoch=1, cells=1, schema_max=7, runs_vms=True)
         self.reconciler.metrics = self.reconciler.nodes["a"] = node
-        self._engine = None
+        self._engine = self._locator = None
         self._uploads = job.uploads
         self._member = SimpleNamespace(
             clock=SYSTEM_CLOCK,
