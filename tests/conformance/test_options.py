@@ -188,6 +188,7 @@ OPTIONS = {
         "--count": Option("2", SINGLE, lambda probe: "batch" in probe.process),
         "--parallel": Option("2", "", None),
         "--tasks": Option("variables", SINGLE, lambda probe: "batch" in probe.process),
+        "--tasks-max": Option("1", "", None),
         "--total-spend-max": Option("1USD", "", None),
         "--failures-max": Option("1", "", None),
         "--escalate": Option("m=a,b", "", None),
