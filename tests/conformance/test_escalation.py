@@ -91,7 +91,7 @@ def test_each_attempt_has_its_directory_and_its_log(daemon, tmp_path, isolation)
     )
     done = on(daemon, "submit", *isolation, *flags, *command, cwd=tmp_path)
     assert done.code == 0, done.err
-    assert "column" not in done.err
+    assert "column" not in done.err.replace("only the judge names the column", "")
     assert sorted(tmp_path.rglob("dirt")) == [tmp_path / "r/a/1/dirt", tmp_path / "r/b/2/dirt"]
     logs = [on(daemon, "logs", f"{name}-1", flag).out for flag in ("-p", "--attempt=2")]
     assert logs == [b"a1\n", b"b2\n"]
@@ -170,9 +170,14 @@ def test_interruption_is_not_a_wrong_answer(node, provider, calls, terms, histor
     batch.wait()
     assert histories(batch) == [history]
     if history == "0i":
+        is_judge_to_blame = calls == [{}]
         batch = batch.retry(env=env, total_spend_max="1USD")
         batch.wait()
-        assert histories(batch)[0].startswith("0i 0")
+        if is_judge_to_blame:
+            (task,) = batch.tasks()
+            assert (histories(batch), task.result.calls) == (["0i"], 3)  # Only the judge ran again.
+        else:
+            assert histories(batch)[0].startswith("0i 0")
 
 
 @pytest.mark.parametrize(

@@ -19,11 +19,26 @@ from support.provider import serving
 BROKEN = "exit 127"
 AGENT = ["sh", "-c", "echo 42 | tee -a ran"]
 WAITS_ONCE = "test -e on || { touch on; sleep 999; }; grep -q 42"
+REWARD = """
+[[sponsor]]
+name = "lab"
+escrow = "1 kJ"
+
+[[reward]]
+name = "score"
+sponsor = "lab"
+resolver = "regex"
+pattern = "score=([0-9]+)"
+direction = "up"
+pays = "1 J"
+"""
 
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    with DaemonProcess(tmp_path_factory.mktemp("judge") / "node", "--budget", "1MJ") as daemon:
+    directory = tmp_path_factory.mktemp("judge")
+    (config := directory / "node.toml").write_text(REWARD)
+    with DaemonProcess(directory / "node", str(config), "--budget", "1MJ") as daemon:
         yield daemon
 
 
@@ -89,6 +104,15 @@ def test_batch_without_a_judge_can_be_given_one(node):
     batch.wait()
     assert [task.result.score for task in batch.tasks()] == ["unsolved", "solved"]
     assert sorted(Path("ran").read_text().split()) == ["1", "2"]
+
+
+def test_new_judge_earns_no_reward_again(node):
+    judge = "echo score=2"
+    batch = node.client.submit(["echo", "score=1"], tasks=["a"], judge=judge, rewards=["score"])
+    assert batch.wait().earned_credits == 2_000_000
+    batch.resume(judge=f"{judge}; false")
+    assert result_of(batch).score == "unsolved"
+    assert node.client.process(f"{batch.name}-1").info().earned_credits == 0
 
 
 def test_empty_output_is_judged(node):

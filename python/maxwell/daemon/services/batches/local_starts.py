@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 
 STARTS_PER_POLL_MAX: Final = 16
 """Maximum number of jobs started per event-loop iteration, to keep the daemon responsive."""
+_JUDGED_BYTES_PER_POLL_MAX: Final = 4 << 20
+"""An iteration starts no more jobs once it has copied this much of earlier attempts' output."""
 _REFUSED: Final = Wait(
     "provider_credit", "starting no job while the provider's credit or quota may be exhausted"
 )
@@ -67,6 +69,7 @@ class LocalStarts:
         self._pacing = pacing
         self._publish_job = publish_job
         self._find_kept = find_kept
+        self._judged_bytes = 0
         self.needs_poll = False
 
     def waiting_job(self, name: str) -> ProcessEntry | None:
@@ -95,13 +98,14 @@ class LocalStarts:
         if are_all_portable or not may_start:
             return
         starts = 0
+        self._judged_bytes = 0
         for batch in list(batches.values()):
             if batch.core.template.is_portable:
                 continue
             self._gate.advance(batch)
             while self._gate.is_due(batch) and self._try_start(batch):
                 starts += 1
-                if starts == STARTS_PER_POLL_MAX:
+                if starts == STARTS_PER_POLL_MAX or self._judged_bytes > _JUDGED_BYTES_PER_POLL_MAX:
                     self._move_to_back(batch)
                     self.needs_poll = True
                     return
@@ -167,6 +171,8 @@ class LocalStarts:
             self._registry.save_exit(batch, index)
             return
         config, job = prepared
+        if job.kept is not None:
+            self._judged_bytes += job.kept.log_bytes
         # A task list's results are worth more than the job's name.
         if not self._archive.has_task_list(config.name):
             self._archive.forget(config.name)
