@@ -91,7 +91,7 @@ def test_each_attempt_has_its_directory_and_its_log(daemon, tmp_path, isolation)
     )
     done = on(daemon, "submit", *isolation, *flags, *command, cwd=tmp_path)
     assert done.code == 0, done.err
-    assert "is not a column" not in done.err.replace("only the judge names the column", "")
+    assert "is not a column" not in done.err
     assert sorted(tmp_path.rglob("dirt")) == [tmp_path / "r/a/1/dirt", tmp_path / "r/b/2/dirt"]
     logs = [on(daemon, "logs", f"{name}-1", flag).out for flag in ("-p", "--attempt=2")]
     assert logs == [b"a1\n", b"b2\n"]
