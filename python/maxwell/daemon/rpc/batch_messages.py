@@ -173,7 +173,7 @@ class ClusterBatch(msgspec.Struct, frozen=True):
     avoided_nodes: tuple[str, ...] = ()
     is_paused: bool = False
     has_follow_ups: bool = False
-    """Whether it has a judge or escalates."""
+    """See `JobRow.has_follow_ups`."""
 
 
 class ClusterBatches(msgspec.Struct, frozen=True, tag="batches"):

@@ -165,6 +165,7 @@ class ClusterSync:
     def _state(self, batch: ActiveBatch) -> ClusterBatch:
         """Returns a batch's report without its template and its jobs."""
         core = batch.core
+        is_scored = bool(core.config.judge or core.config.escalate)
         return ClusterBatch(
             name=batch.name,
             number=batch.number,
@@ -177,7 +178,7 @@ class ClusterSync:
             has_daily_limit=self._engine.economy.ledger.has_daily_limit(core.config.account),
             cancellation=core.cursor.cancellation,
             avoided_nodes=tuple(avoided_nodes(core.cursor.nodes)),
-            has_follow_ups=bool(core.config.judge or core.config.escalate),
+            has_follow_ups=is_scored and core.results.is_recorded(),
             is_paused=core.cursor.paused_by is not None and core.results.is_recorded(),
         )
 
