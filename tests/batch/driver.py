@@ -50,6 +50,9 @@ class MemoryResults:
     def get(self, index):
         return self.results.get(index)
 
+    def all(self):
+        return dict(sorted(self.results.items()))
+
     def set(self, index, result):
         self.results[index] = result
 

@@ -54,7 +54,7 @@ def pass_delay(batch):
 
 
 def scores(batch):
-    assert batch.cursor.scores == recounted(batch.results, batch.cursor, batch.config.count)
+    assert batch.cursor.scores == recounted(batch.results, batch.cursor)
     return batch.cursor.scores
 
 

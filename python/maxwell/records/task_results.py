@@ -165,6 +165,8 @@ class TaskResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def extra_tries(self) -> list[TaskAttempt]:
         """The attempts that it would not have had with one chance on each step."""
+        if len(self.history) <= 1 and not self.first_extra:
+            return []
         extra: list[TaskAttempt] = []
         tried_steps: set[int] = set()
         for attempt in self.history:

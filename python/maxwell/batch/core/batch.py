@@ -10,7 +10,7 @@ from maxwell.batch.core.agenda import Agenda
 from maxwell.batch.core.attempts import after_job, given_up, with_attempt
 from maxwell.batch.core.charges import apply_charges
 from maxwell.batch.core.follow_ups import after_verdict, followed_up
-from maxwell.batch.core.results import NOT_RUN, stored
+from maxwell.batch.core.results import NOT_RUN
 from maxwell.batch.core.scores import changed, recounted
 from maxwell.batch.core.step_totals import rebuilt_curve
 from maxwell.batch.core.stop_rules import after_failure
@@ -59,11 +59,13 @@ class Batch:
     def _load(self) -> Agenda:
         cursor = self.cursor
         if cursor.scores is None and self.results.is_recorded():
-            cursor.scores = recounted(self.results, cursor, self.config.count)
-        indexes = sorted(cursor.active)
+            cursor.scores = recounted(self.results, cursor)
         if cursor.requeued and not self.has_finished:
-            indexes = range(1, cursor.last_index + 1)
-        return Agenda(cursor, self.results, ((index, self.result(index)) for index in indexes))
+            known = self.results.all()
+            tasks = ((n, known.get(n, NOT_RUN)) for n in range(1, cursor.last_index + 1))
+        else:
+            tasks = ((n, self.result(n)) for n in sorted(cursor.active))
+        return Agenda(cursor, self.results, tasks)
 
     def reload_queue(self) -> None:
         """Takes up results that were changed other than by `end_attempt`."""
@@ -284,8 +286,7 @@ class Batch:
             self._stop_for_judge(cursor.new_judge_check.cancellation())
             cursor.new_judge_check = None
             if cursor.curve:
-                results = stored(self.results, cursor.last_index)
-                cursor.curve = rebuilt_curve(result for _, result in results)
+                cursor.curve = rebuilt_curve(self.results.all().values())
             has_concluded = True
         if cursor.first_step_check is not None and self.queued and self._is_idle():
             self._stop_for_judge(cursor.first_step_check.cancellation())

@@ -12,8 +12,8 @@ from maxwell.batch.core.attempts import withdrawn
 from maxwell.batch.core.cursor import OMITTED, cancelled
 from maxwell.batch.core.judge_checks import NewJudgeCheck
 from maxwell.batch.core.old_attempts import completed
-from maxwell.batch.core.results import NOT_RUN, Command, stored
-from maxwell.batch.core.scores import changed
+from maxwell.batch.core.results import NOT_RUN, Command
+from maxwell.batch.core.scores import scores_of
 from maxwell.batch.core.template import step_count
 from maxwell.batch.core.total import Spending, describe_shortfall
 from maxwell.errors import ConfigError, NodeError
@@ -106,11 +106,12 @@ class NextRun:
         self._plan_checks(ended)
 
         # A retry by an earlier release began again at index 1, and may have stopped early.
-        known = dict(stored(results, config.count))
+        known = results.all()
         self._cursor.last_index = max((0, *known, *request.chosen))
         self._plan_extent(ended)
         for index in range(1, self._cursor.last_index + 1):
             self._plan_task(index, known.get(index, NOT_RUN))
+        self._cursor.scores = scores_of(results, (known | self._changed).items())
         self._cursor.earlier_successes = self._cursor.succeeded
         self._cursor.earlier_failures = self._cursor.failed
 
@@ -156,8 +157,6 @@ class NextRun:
         if new != old or new.outcome == "queued":
             self._changed[index] = new
             cursor.change_steps(old, new)
-        assert cursor.scores is not None
-        cursor.scores = changed(cursor.scores, self._results, index, NOT_RUN, new)
 
     def _next_result(self, index: int, result: TaskResult) -> TaskResult:
         request = self._request

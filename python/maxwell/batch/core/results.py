@@ -10,7 +10,7 @@ from maxwell.api.models import Process
 from maxwell.records.task_results import TaskResult
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable
 
     from maxwell.records.call_approvals import CallUsage
 
@@ -31,13 +31,17 @@ class ProvisionalResult(msgspec.Struct, frozen=True):
 
 
 class TaskResults(Protocol):
-    """The results of one batch by index. The driver owns them, so they need not fit in memory."""
+    """The results of one batch by index. The driver owns them, and need not keep them in memory."""
 
     def is_recorded(self) -> bool:
         """Returns False if the batch has only counts, because some of its results are missing."""
         ...
 
     def get(self, index: int) -> TaskResult | None: ...
+
+    def all(self) -> dict[int, TaskResult]:
+        """Reads every result at once, in index order."""
+        ...
 
     def set(self, index: int, result: TaskResult) -> None: ...
 
@@ -58,10 +62,3 @@ class TaskResults(Protocol):
 
 def has_succeeded(results: TaskResults, index: int) -> bool:
     return (results.get(index) or NOT_RUN).outcome == "succeeded"
-
-
-def stored(results: TaskResults, last_index: int) -> Iterator[tuple[int, TaskResult]]:
-    """Yields the results up to `last_index`, with their indexes."""
-    for index in range(1, last_index + 1):
-        if (result := results.get(index)) is not None:
-            yield index, result

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from typing import TYPE_CHECKING, Final
 
-from maxwell.batch.core.results import NOT_RUN, stored
 from maxwell.records.old_scores import obstacle_of_old_reason
 from maxwell.records.task_results import Scores, TaskGroup
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Iterable
 
     from maxwell.batch.core.cursor import BatchCursor
     from maxwell.batch.core.results import TaskResults
@@ -22,55 +20,83 @@ _NAME_LENGTH_MAX: Final = 64
 _CAUSES_MAX: Final = 20
 
 
-def recounted(results: TaskResults, cursor: BatchCursor, count: int) -> Scores:
-    """Returns the scores of a batch that has `count` tasks, by reading all of their results."""
-    scores = Scores()
-    for index, result in stored(results, count):
-        scores = changed(scores, results, index, NOT_RUN, cursor.current(index, result))
-    return scores
+def recounted(results: TaskResults, cursor: BatchCursor) -> Scores:
+    """Returns a batch's scores, by reading all of its results."""
+    stored = results.all().items()
+    return scores_of(results, ((index, cursor.current(index, result)) for index, result in stored))
+
+
+def scores_of(results: TaskResults, tasks: Iterable[tuple[int, TaskResult]]) -> Scores:
+    """Returns the scores of some tasks. `results` provides only their names."""
+    tally = _Tally(Scores(), results)
+    for index, result in tasks:
+        tally.count(index, result, 1)
+    return tally.scores()
 
 
 def changed(
     scores: Scores, results: TaskResults, index: int, old: TaskResult, new: TaskResult
 ) -> Scores:
     """Returns the scores after one task's result has changed."""
-
-    def regrouped(group: TaskGroup, cause_of: Callable[[TaskResult], str | None]) -> TaskGroup:
-        """`cause_of` returns None for a task that is not in the group."""
-        old_cause, new_cause = cause_of(old), cause_of(new)
-        if old_cause == new_cause:
-            return group
-        count = group.count
-        names = dict(group.names)
-        causes = Counter(group.causes)
-        if old_cause is not None:
-            count -= 1
-            names.pop(index, None)
-            causes -= Counter([old_cause])
-        if new_cause is not None:
-            count += 1
-            if len(names) < NAMES_MAX:
-                names[index] = results.name(index)[:_NAME_LENGTH_MAX]
-            if new_cause in causes or len(causes) < _CAUSES_MAX:
-                causes[new_cause] += 1
-        return TaskGroup(count, names, dict(causes))
-
-    gained = new.is_solved_by_extra_try - old.is_solved_by_extra_try
-    return Scores(
-        unsolved=regrouped(scores.unsolved, _unsolved_cause),
-        unscored=regrouped(scores.unscored, _unscored_cause),
-        not_judged_again=regrouped(scores.not_judged_again, _loss),
-        extra_tries=scores.extra_tries + len(new.extra_tries) - len(old.extra_tries),
-        solved_by_extra_tries=scores.solved_by_extra_tries + gained,
-    )
+    tally = _Tally(scores, results)
+    tally.count(index, old, -1)
+    tally.count(index, new, 1)
+    return tally.scores()
 
 
-def _unsolved_cause(result: TaskResult) -> str | None:
-    return _cause(result) if result.score == "unsolved" else None
+class _GroupTally:
+    """A `TaskGroup` that can change."""
+
+    def __init__(self, group: TaskGroup, results: TaskResults) -> None:
+        self._results = results
+        self._count = group.count
+        self._names = dict(group.names)
+        self._causes = dict(group.causes)
+
+    def count(self, index: int, cause: str, sign: int) -> None:
+        self._count += sign
+        if sign < 0:
+            self._names.pop(index, None)
+        elif len(self._names) < NAMES_MAX:
+            self._names[index] = self._results.name(index)[:_NAME_LENGTH_MAX]
+        if (tasks := self._causes.get(cause, 0) + sign) <= 0:
+            self._causes.pop(cause, None)
+        elif cause in self._causes or len(self._causes) < _CAUSES_MAX:
+            self._causes[cause] = tasks
+
+    def group(self) -> TaskGroup:
+        return TaskGroup(self._count, self._names, self._causes)
 
 
-def _unscored_cause(result: TaskResult) -> str | None:
-    return _cause(result) if result.outcome == "failed" and result.score == "unscored" else None
+class _Tally:
+    """`Scores` that can change."""
+
+    def __init__(self, scores: Scores, results: TaskResults) -> None:
+        self._unsolved = _GroupTally(scores.unsolved, results)
+        self._unscored = _GroupTally(scores.unscored, results)
+        self._not_judged_again = _GroupTally(scores.not_judged_again, results)
+        self._extra_tries = scores.extra_tries
+        self._solved_by_extra_tries = scores.solved_by_extra_tries
+
+    def count(self, index: int, result: TaskResult, sign: int) -> None:
+        """Adds a task, or subtracts it."""
+        if result.outcome == "failed":
+            group = self._unsolved if result.score == "unsolved" else self._unscored
+            group.count(index, _cause(result), sign)
+        if loss := _loss(result):
+            self._not_judged_again.count(index, loss, sign)
+        if extra_tries := result.extra_tries:
+            self._extra_tries += sign * len(extra_tries)
+            self._solved_by_extra_tries += sign * result.is_solved_by_extra_try
+
+    def scores(self) -> Scores:
+        return Scores(
+            unsolved=self._unsolved.group(),
+            unscored=self._unscored.group(),
+            not_judged_again=self._not_judged_again.group(),
+            extra_tries=self._extra_tries,
+            solved_by_extra_tries=self._solved_by_extra_tries,
+        )
 
 
 def _cause(result: TaskResult) -> str:
@@ -79,6 +105,8 @@ def _cause(result: TaskResult) -> str:
     return (result.judged_next or result.history[-1]).obstacle or result.cause
 
 
-def _loss(result: TaskResult) -> str | None:
-    losses = (attempt.work.loss for attempt in result.history if attempt.work is not None)
-    return next(filter(None, losses), None)
+def _loss(result: TaskResult) -> str:
+    for attempt in result.history:
+        if attempt.work is not None and attempt.work.loss:
+            return attempt.work.loss
+    return ""

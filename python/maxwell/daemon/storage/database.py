@@ -161,11 +161,22 @@ class Table(Generic[K, T]):
             return None
         return next((self._decode(*row) for row in self._store.rows(self._name, key)), None)
 
+    def with_prefix(self, start: str) -> dict[str, T]:
+        """Returns what `get` would for each key that has the prefix `start`, in any order."""
+        deleted = tuple(self._deleted_prefixes)
+        rows = {
+            key: self._decode(key, value)
+            for key, value in self.encoded(start)
+            if not (key in self._changed or key in self._dropped or key.startswith(deleted))
+        }
+        staged = {str(key): row for key, row in self._changed.items() if str(key).startswith(start)}
+        return rows | staged
+
     def encoded(self, start: str) -> list[tuple[str, bytes]]:
         """Returns the committed rows whose key has the prefix `start`, in order and as JSON."""
         return self._store.rows_with_prefix(self._name, start)
 
-    def _decode(self, key: K, value: bytes) -> T:
+    def _decode(self, key: K | str, value: bytes) -> T:
         try:
             return self._decoder.decode(value)
         except msgspec.MsgspecError as error:

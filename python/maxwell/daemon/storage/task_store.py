@@ -124,6 +124,11 @@ class TaskStore:
     def result(self, batch: str, index: int) -> TaskResult | None:
         return self._results.get(_key(batch, index))
 
+    def results(self, batch: str) -> dict[int, TaskResult]:
+        """Returns all results of a batch, in index order."""
+        rows = self._results.with_prefix(batch + _SEPARATOR)
+        return {_index(key): rows[key] for key in sorted(rows)}
+
     def set_result(self, batch: str, index: int, result: TaskResult) -> None:
         self._results[_key(batch, index)] = result
         self._note_result(batch, index)
@@ -210,6 +215,9 @@ class StoredResults:
 
     def get(self, index: int) -> TaskResult | None:
         return self._store.result(self._batch, index)
+
+    def all(self) -> dict[int, TaskResult]:
+        return self._store.results(self._batch)
 
     def set(self, index: int, result: TaskResult) -> None:
         self._store.set_result(self._batch, index, result)

@@ -60,7 +60,7 @@ class BatchArchive:
         if record is None or record.cursor is None:
             return
         results = StoredResults(self._tasks, status.name, record.submitted_s)
-        scores = recounted(results, record.cursor, record.count)
+        scores = recounted(results, record.cursor)
         self.update(replace(status, batch=with_scores(status.batch, scores)))
 
     def save_record(self, batch: Batch) -> None:
