@@ -425,8 +425,9 @@ class ModelCalls(PurseOwner):
             entry.warnings.append(f"no model call could be served: {self.gateway.failure.strerror}")
         else:
             is_killed = entry.kill_status is not None
+            is_judge = entry.job.judged_exit is not None
             entry.warnings += exit_warnings(
-                entry.config, entry.bill.usage.models, is_killed=is_killed
+                entry.config, entry.bill.usage.models, is_killed=is_killed, is_judge=is_judge
             )
 
     def _record(self, step: CallStep) -> None:

@@ -66,7 +66,11 @@ def fleet_wide(warnings: Iterable[tuple[str, Sequence[str]]]) -> list[str]:
 
 
 def exit_warnings(
-    config: ProcessConfig, models: Sequence[ModelBill], *, is_killed: bool = False
+    config: ProcessConfig,
+    models: Sequence[ModelBill],
+    *,
+    is_killed: bool = False,
+    is_judge: bool = False,
 ) -> list[str]:
     """Returns warnings about missing energy estimates, or calls that bypassed the gateway.
 
@@ -74,6 +78,7 @@ def exit_warnings(
         config: the command.
         models: its bill over all attempts.
         is_killed: whether a kill request ended it.
+        is_judge: whether it is a judge, which need not call a model.
     """
     warnings: list[str] = []
     served = [model for model in models if model.calls > model.failed]
@@ -89,6 +94,6 @@ def exit_warnings(
         )
     if is_killed and config.batch_name:
         return warnings  # A killed batch usually has jobs that have not yet made their first call.
-    if not models and (warning := no_calls_warning(config)):
+    if not (models or is_judge) and (warning := no_calls_warning(config)):
         warnings.append(warning)
     return warnings
