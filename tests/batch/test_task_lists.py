@@ -16,7 +16,9 @@ from pathlib import Path
 import openpyxl
 import pytest
 
+from maxwell.api.node_address import Address
 from maxwell.batch.task_lists.reader import read_task_list
+from maxwell.client.submission import client_submission
 from maxwell.config.tasks import TaskTemplate, check_tasks
 from maxwell.errors import ConfigError
 
@@ -279,7 +281,7 @@ def test_workbook_cells_become_text():
 
 
 @pytest.mark.parametrize("header", [["ID", "User Prompt"], ["id", "USER_PROMPT"]])
-def test_header_in_another_case_fills_the_placeholders(header):
+def test_header_in_another_case_is_recognized_and_kept(header):
     row, words = ["a1", "Fix it"], ["{id}", "--user_prompt={user_prompt}"]
     record = dict(zip(header, row, strict=True))
     text = f"{','.join(header)}\n{','.join(row)}"
@@ -293,16 +295,35 @@ def test_header_in_another_case_fills_the_placeholders(header):
     }
     lists = [read(name, content, *words) for name, content in files.items()]
     lists.append(read_task_list(words, {"tasks": [record]}, pytest.fail))
-    assert [table(tasks) for tasks in lists] == [[["id", "user_prompt"], row]] * len(lists)
+    assert [table(tasks) for tasks in lists] == [[header, row]] * len(lists)
+
+
+def submitted(*words, **terms):
+    terms["tasks"] = [{"ID": "1", "Name": "a", "Attempt": "b"}]
+    work = client_submission(["agent", *words], terms, Address(socket="unused"), lambda _: None)
+    assert work.tasks.columns == ["ID", "Name", "Attempt"]
+    return work.process
+
+
+def test_placeholders_take_the_spelling_of_their_columns():
+    job = submitted("id=task-{id}", args=["{name}"], cwd="work/{id}", env={"A": "{name}"})
+    assert job["command"] == ["agent", "id=task-{ID}", "{Name}"]
+    assert (Path(job["folder"]).name, job["env"]) == ("{ID}", {"A": "{Name}"})
 
 
 @pytest.mark.parametrize(
-    "word", ["{Name} {name}", "name = 1; print(f'{name}')", "[f'{name}' for name in x]", "${name}"]
+    "word",
+    [
+        "{Name} {name}",
+        "name = 1; print(f'{name}')",
+        "[f'{name}' for name in x]",
+        "${name}",
+        "get $MAXWELL_TASK_NAME | jq '{name}'",
+        "{attempt}",
+    ],
 )
-def test_braces_that_are_not_a_placeholder_leave_the_header_alone(word):
-    content, words = "id,Name,Attempt\n1,a,b", ["{id}", "{attempt}", word]
-    tasks = read("t.csv", content, *words, judge="grep {name}", on_warning=lambda _: None)
-    assert tasks.columns == ["id", "Name", "Attempt"]
+def test_braces_that_are_not_a_placeholder_keep_their_spelling(word):
+    assert submitted("{ID}", word, judge="grep {name}")["command"] == ["agent", "{ID}", word]
 
 
 def test_case_is_ignored_only_where_that_leaves_one_reading():
@@ -310,6 +331,12 @@ def test_case_is_ignored_only_where_that_leaves_one_reading():
     assert read("t.xlsx", workbook([["ID"], [1]], [["id"], [2]]), "{id}").rows == [["2"]]
     with pytest.raises(ConfigError, match="only nearly match the column 'Id'"):
         read("t.csv", "Id\n1", "{id}", "{ID}")
+
+
+def test_value_of_a_step_does_not_make_a_table_of_one_task():
+    task = json.dumps({"id": 1, "earlier": [{"model": "x"}]})
+    terms = {"escalate": "model=a,b", "on_warning": lambda _: None}
+    assert read("t.jsonl", task, "{id}", "{model}", **terms).columns == ["id", "earlier"]
 
 
 RECORDS = [{"id": 1, "prompt": "café"}, {"id": 2, "prompt": "two"}]

@@ -88,6 +88,19 @@ def test_pilot_grows_with_its_default_parallel(node, tmp_path):
         assert (progress.succeeded, progress.parallel, ran(tmp_path)) == (3, 3, "abc")
 
 
+def test_resume_reads_placeholders_as_the_submission_did(node, tmp_path):
+    path = tmp_path / "tasks.txt"
+    path.write_text("ID\na\n")
+    command = ["sh", "-c", 'echo "$WORD" >> ../ran']
+    batch = node.submit(command, tasks=path, cwd=tmp_path / "{id}", env={"WORD": "x"})
+    batch.wait()
+    for row, word in [("b", "y"), ("c", "{id}")]:
+        path.write_text(f"ID\n{row}\n")
+        batch.resume(tasks=path, env={"WORD": word})
+        assert batch.wait().batch.columns == ("ID",)
+    assert ran(tmp_path) == "xyc"
+
+
 def test_added_row_cannot_leave_the_working_directory(node, tmp_path):
     batch = submit(node, tmp_path / "{id}", "a")
     ended = batch.wait()

@@ -115,15 +115,17 @@ class NextRunRequest:
         """Reads any task list, and returns the submission; see `retry_submission`."""
         batch = self._status.batch
         assert batch, "BUG: not a batch"
-        terms = cast("RetryTerms", self._terms)
+        terms = cast("RetryTerms", dict(self._terms))
+        if batch.columns and (env := terms.get("env")):
+            terms["env"] = _respelled_variables(env, batch.columns)
         work = retry_submission(kept, terms, address, on_warning, inherits=inherits)
         process = work.process or {}
         tasks = None
         if self._tasks is not None:
-            tasks = _read_tasks(process, self._tasks, on_warning)
+            tasks = _read_tasks(process, batch.task_folder, self._tasks, on_warning)
             process = _with_hidden_list(process, self._tasks)
-        elif self._judge and batch.columns:
-            _read_tasks(process, TaskList(list(batch.columns)), on_warning)  # Checks the judge.
+        elif self._judge and batch.columns:  # An empty list suffices to check the judge.
+            _read_tasks(process, batch.task_folder, TaskList(list(batch.columns)), on_warning)
         # A node of 0.4.0, which reports no scores, would reject the field.
         is_understood = self._is_resume or batch.scores is not None
         return replace(
@@ -137,13 +139,23 @@ class NextRunRequest:
         )
 
 
+def _respelled_variables(
+    env: Mapping[str, str], columns: Sequence[str]
+) -> Mapping[str, str] | None:
+    from maxwell.batch.task_lists.reader import TaskTerms, respelled_job
+
+    _, terms = respelled_job([], TaskTerms(env=env), TaskList(list(columns), variables=list(env)))
+    return terms.get("env")
+
+
 def _read_tasks(
-    job: Mapping[str, Any], source: _Tasks, on_warning: Callable[[str], None]
+    job: Mapping[str, Any], task_folder: str, source: _Tasks, on_warning: Callable[[str], None]
 ) -> TaskList:
     """Reads a list, and checks a job's placeholders against it, as at submission."""
     from maxwell.batch.task_lists.reader import TaskTerms, read_task_list
 
-    words = [*job.get("command", ()), *job.get("args", ())]
+    # As `cwd`, the directory would get a warning about the batch's own files.
+    words = [*job.get("command", ()), *job.get("args", ()), task_folder]
     terms = TaskTerms(
         tasks=source,
         env=job.get("env"),

@@ -167,13 +167,22 @@ def client_submission(
             judge_only_files,
             make_base_directory,
             read_task_list,
+            respelled_job,
         )
 
-        words = [*(target if is_command else [target]), *terms.get("args", ())]
-        tasks = read_task_list([*map(str, words)], terms, on_warning)
-        terms = {**terms, "tasks": tasks, "judge_only_files": judge_only_files(terms)}
+        program = target if is_command else [os.fspath(target)]
+        words = [str(word) for word in (*program, *terms.get("args", ()))]
+        tasks = read_task_list(words, terms, on_warning)
+        words, terms = respelled_job(words, terms, tasks)
+        target = words[: len(program)] if is_command else words[0]
+        terms = {
+            **terms,
+            "args": words[len(program) :],
+            "tasks": tasks,
+            "judge_only_files": judge_only_files(terms),
+        }
         if terms.get("judge"):
-            _warn_of_exposed_columns([*map(str, words)], terms, tasks, on_warning)
+            _warn_of_exposed_columns(words, terms, tasks, on_warning)
         if is_command and not address.requires_upload:
             make_base_directory(tasks, terms)
     if is_command:
@@ -186,10 +195,9 @@ def _warn_of_exposed_columns(
 ) -> None:
     """The node adds the same warnings to the batch's status, which a program may never read."""
     from maxwell.batch.task_lists.judge_columns import exposure_warnings
+    from maxwell.batch.task_lists.reader import job_text
 
-    env = terms.get("env") or {}
-    values = [str(env.get(name, "")) for name in tasks.variables or ()]
-    text = "\0".join([*words, os.fspath(terms.get("cwd") or ""), *values])
+    text = job_text(words, terms, tasks.variables or ())
     hidden = [str(column) for column in terms.get("judge_only") or ()]
     for warning in exposure_warnings(str(terms.get("judge")), text, tasks.columns, hidden):
         on_warning(warning)

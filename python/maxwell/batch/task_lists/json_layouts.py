@@ -40,7 +40,7 @@ def check_layout(text: str, name: str, reading: Reading, *, is_json: bool) -> No
     layouts.sort(key=lambda one: not any(map(reading.is_used, one.columns[:COLUMNS_MAX])))
     spans_lines = "\n" in text.strip()
     for layout in layouts:
-        used = set(filter(reading.is_used, layout.columns[:COLUMNS_MAX]))
+        used = set(filter(reading.is_used, layout.columns[:COLUMNS_MAX])) - {*reading.provided}
         if is_json:
             is_table = layout.is_certain or spans_lines or used - whole.keys()
         else:

@@ -27,7 +27,7 @@ from maxwell.config.tasks import (
 from maxwell.errors import ConfigError, choices_hint, near_miss
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
     from maxwell.records.task_results import TaskList
 
@@ -47,7 +47,12 @@ def is_used(column: str, text: str) -> bool:
 
 def is_named(column: str, text: str) -> bool:
     """Like `is_used`, but also accepts a placeholder that differs in case or punctuation."""
-    return is_used(column, text) or variable_name(column) in _spellings(text)
+    return is_used(column, text) or has_placeholder(column, text)
+
+
+def has_placeholder(column: str, text: str) -> bool:
+    """Returns whether a text has a column's name in braces, in any case or punctuation."""
+    return variable_name(column) in _spellings(text)
 
 
 @lru_cache(maxsize=8)
@@ -62,28 +67,36 @@ def _spellings(text: str) -> dict[str, list[str]]:
 def other_spellings(column: str, text: str, provided: Sequence[str]) -> list[str]:
     """Returns a job's placeholders that differ from a column only in case or punctuation.
 
-    There are none if the job also has the exact one, because it then tells them apart.
+    There are none if the job also has the exact one or its variable, and so tells them apart.
     """
     names = _spellings(text).get(variable_name(column), [])
-    if column in names:
+    if not names or is_used(column, text):
         return []
     words = (name for name in names if NAME_IN_BRACES.fullmatch(f"{{{name}}}"))
     return [name for name in words if name not in provided and not is_assigned(name, text)]
 
 
-def respelled(column: str, text: str, provided: Sequence[str]) -> str:
-    """Returns a column's name as the job spells it, or raises `ConfigError` if that varies."""
-    names = other_spellings(column, text, provided)
-    if len(names) > 1:
-        problem = f"{{{names[0]}}} and {{{names[1]}}} only nearly match the column {column!r}"
-        raise task_error("tasks", problem, f"write {{{column}}}")
-    return names[0] if names else column
+def meant_columns(columns: Sequence[str], text: str, provided: Sequence[str]) -> dict[str, str]:
+    """Maps `other_spellings` to their columns, or raises `ConfigError` if a column has several."""
+    meant: dict[str, str] = {}
+    for column in columns:
+        names = other_spellings(column, text, provided)
+        if len(names) > 1:
+            problem = f"{{{names[0]}}} and {{{names[1]}}} only nearly match the column {column!r}"
+            raise task_error("tasks", problem, f"write {{{column}}}")
+        meant |= dict.fromkeys(names, column)
+    return meant
+
+
+def respelled(text: str, meant: Mapping[str, str]) -> str:
+    """Returns a text whose placeholders are spelt like their `meant_columns`."""
+    return PLACEHOLDER.sub(lambda found: f"{{{meant.get(found[1], found[1])}}}", text)
 
 
 def is_assigned(name: str, text: str) -> bool:
     """Returns whether a script sets a variable, so that `{name}` may be part of its own code."""
     word = re.escape(name)
-    assignment = rf"""(?<![\w-]){word}(, ?\w+)* ?:?=(?!=| ?["']?\{{{word}\}})"""
+    assignment = rf"""(?<![\w-]){word}(, ?\w+)* ?:?=(?!=| ?["']?[\w ./:-]*\{{{word}\}})"""
     binding = rf"\bfor (\w+, ?)*{word}(, ?\w+)* in\b|\b(as|lambda) {word}:"
     return re.search(f"{assignment}|{binding}", text) is not None
 

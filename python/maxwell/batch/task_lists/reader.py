@@ -6,8 +6,9 @@ import json
 import os
 import re
 from collections.abc import Mapping
+from copy import copy
 from itertools import chain
-from typing import TYPE_CHECKING, TypedDict, cast
+from typing import TYPE_CHECKING, TypedDict, TypeVar, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -18,6 +19,7 @@ from maxwell.batch.task_lists.placeholders import (
     check_names,
     directory_warnings,
     is_used,
+    meant_columns,
     name_warnings,
     other_spellings,
     respelled,
@@ -61,6 +63,9 @@ class TaskTerms(TypedDict, total=False):
     carry: bool
 
 
+_Terms = TypeVar("_Terms", bound=TaskTerms)
+
+
 def read_task_list(
     words: Sequence[str],
     terms: TaskTerms,
@@ -68,6 +73,8 @@ def read_task_list(
     variables: Iterable[str] | None = None,
 ) -> TaskList:
     """Reads the `tasks` of a job, and warns about placeholders that are probably mistakes.
+
+    The job must then go through `respelled_job`, because a node fills only exact placeholders.
 
     Args:
         words: the command, or the module and its arguments.
@@ -89,10 +96,8 @@ def read_task_list(
     names = list(variables)
     directory = os.fspath(terms.get("cwd") or "")
     judge = terms.get("judge") or ""
-    env_values = [str(env.get(name, "")) for name in names]
-    text = "\0".join([*words, directory, *env_values])
     provided = [*task_template([], terms.get("escalate")).provided]
-    reading = _reading(text, judge, provided, on_warning)
+    reading = _reading(job_text(words, terms, names), judge, provided, on_warning)
     if isinstance(source, TaskList):
         tasks = source
     elif isinstance(source, str | os.PathLike):
@@ -104,9 +109,43 @@ def read_task_list(
         _warn_about_values(tasks, reading)
     else:
         tasks = _collect(_python_rows(source, reading), "tasks", directory)
-    tasks = replace(tasks, columns=[respelled(name, text, provided) for name in tasks.columns])
+    tasks = replace(tasks, variables=names)
+    words, terms = respelled_job(words, terms, tasks)
+    _check_job(words, terms, tasks, on_warning)
+    return tasks
+
+
+def job_text(words: Sequence[str], terms: TaskTerms, variables: Iterable[str]) -> str:
+    """Joins the parts of a job that may have placeholders, except for its judge."""
+    env = terms.get("env") or {}
+    values = [str(env.get(name, "")) for name in variables]
+    return "\0".join([*words, os.fspath(terms.get("cwd") or ""), *values])
+
+
+def respelled_job(words: Sequence[str], terms: _Terms, tasks: TaskList) -> tuple[list[str], _Terms]:
+    """Returns a job's words and options, with `{task_id}` spelt like a column `Task ID`."""
+    variables = tasks.variables or ()
+    provided = [*task_template([], terms.get("escalate")).provided]
+    meant = meant_columns(tasks.columns, job_text(words, terms, variables), provided)
+    if not meant:
+        return list(words), terms
+    terms = copy(terms)
+    if directory := terms.get("cwd"):
+        terms["cwd"] = respelled(os.fspath(directory), meant)
+    if env := terms.get("env"):
+        filled = {name: respelled(str(env[name]), meant) for name in env.keys() & variables}
+        terms["env"] = {**env, **filled}
+    return [respelled(word, meant) for word in words], terms
+
+
+def _check_job(
+    words: Sequence[str], terms: TaskTerms, tasks: TaskList, on_warning: Callable[[str], None]
+) -> None:
+    text = job_text(words, terms, tasks.variables or ())
+    directory = os.fspath(terms.get("cwd") or "")
     template = task_template(tasks.columns, terms.get("escalate"))
-    check_names(text, judge, tasks.columns, provided)
+    provided = [*template.provided]
+    check_names(text, terms.get("judge") or "", tasks.columns, provided)
     for warning in chain(
         name_warnings(text, tasks.columns, provided),
         shell_warnings(words, tasks),
@@ -115,7 +154,6 @@ def read_task_list(
         on_warning(warning)
     if terms.get("carry") and terms.get("escalate") and f"{{{ATTEMPT}}}" not in text:
         on_warning("with --carry, the files of attempts can conflict; put {attempt} in --workdir")
-    return replace(tasks, variables=names)
 
 
 def _reading(text: str, judge: str, provided: list[str], warn: Callable[[str], None]) -> Reading:

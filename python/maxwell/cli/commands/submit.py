@@ -144,11 +144,13 @@ def build_work(target: str, options: dict[str, Any], address: Address) -> Submis
     options["env"] = read_variables(options["env"], env_files)
     terms = cast("Terms", options)
     if options["tasks"] is not None:
-        from maxwell.batch.task_lists.reader import judge_only_files, read_task_list
+        from maxwell.batch.task_lists.reader import judge_only_files, read_task_list, respelled_job
 
         words = [target, *options["args"]]
         terms["judge_only_files"] = judge_only_files(terms)
-        terms["tasks"] = read_task_list(words, terms, print_warning, assigned)
+        tasks = read_task_list(words, terms, print_warning, assigned)
+        (target, *args), terms = respelled_job(words, terms, tasks)
+        terms.update({"tasks": tasks, "args": args})
     if is_command or is_script:
         words = _script_command(target, terms, address) if is_script else [target]
         return _command_submission(words, terms, env_files, address)
