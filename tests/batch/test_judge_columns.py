@@ -1,6 +1,7 @@
 """A node checks a judge's columns, and finds the files to hide, before it starts a job."""
 
 import asyncio
+import subprocess
 
 import pytest
 
@@ -30,7 +31,6 @@ def submit(tmp_path):
     [
         ({"judge_only": ["anwser"]}, "'anwser' is not a column"),
         ({"command": ["agent", "{Answer}"]}, "the command names"),
-        ({"command": ["sh", "-c", "echo $MAXWELL_TASK_ANSWER"]}, "the command names"),
         ({"env": {"A": "x{Answer}"}}, "a variable names"),
         ({"folder": "{ID}/{Answer}"}, "the working directory names"),
         ({"stdin": __file__, "judge_only_files": [__file__]}, "as input"),
@@ -43,12 +43,18 @@ def test_column_that_cannot_be_hidden_is_refused(submit, keys, message):
         submit(**{"judge_only": ["answer"], **keys})
 
 
+def test_command_may_look_for_a_hidden_variable(submit):
+    command = ["printenv", "MAXWELL_TASK_ANSWER"]
+    (warning,) = submit(command=command, judge_only=["answer"]).warnings
+    assert "MAXWELL_TASK_ANSWER is not set" in warning
+
+
 @pytest.mark.parametrize(
     "judge",
     [
         "grep -qx {anwser}",
         "check {id} --want={expected}",
-        'test "$(cat)" = "{expected}"',
+        'test "$(cat)" = "{anwser}"',
         "grep -q '^{anwser}$'",
         "awk -v a={anwser} '{print}'",
         'grep -q "$MAXWELL_TASK_ANWSER"',
@@ -57,6 +63,22 @@ def test_column_that_cannot_be_hidden_is_refused(submit, keys, message):
 def test_judge_that_names_no_column_is_refused(submit, judge):
     with pytest.raises(ConfigError, match=r"^judge: .*(not a column|do not set)"):
         submit(judge=judge)
+
+
+@pytest.mark.parametrize("judge", ['grep -qF "{done}"', "grep -q flag{secret} {id}"])
+def test_judge_that_may_look_for_literal_braces_gets_a_warning(submit, judge):
+    (warning,) = submit(judge=judge).warnings
+    assert "stays as it is" in warning
+
+
+@pytest.mark.parametrize("quote", ["", "'", '"'])
+def test_advised_spelling_gives_literal_braces(submit, quote):
+    with pytest.raises(ConfigError) as refusal:
+        submit(judge=f"printf %s {quote}{{answers}}{quote}")
+    spelling = refusal.value.hint.removesuffix(")").split()[-1]
+    judge = f"printf %s {quote}{spelling}{quote}"
+    assert submit(judge=judge).warnings == ()
+    assert subprocess.check_output(["sh", "-c", judge]) == b"{answers}"
 
 
 @pytest.mark.parametrize(

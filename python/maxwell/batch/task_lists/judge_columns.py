@@ -11,7 +11,13 @@ import shlex
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from maxwell.batch.task_lists.placeholders import NAME_IN_BRACES, VARIABLE, is_assigned, is_named
+from maxwell.batch.task_lists.placeholders import (
+    NAME_IN_BRACES,
+    VARIABLE,
+    has_placeholder,
+    is_assigned,
+    is_named,
+)
 from maxwell.batch.task_lists.rows import task_error
 from maxwell.config.tasks import VARIABLE_PREFIX, column_variables, variable_name
 from maxwell.errors import ConfigError, choices_hint, near_miss
@@ -35,7 +41,7 @@ def check_judge_columns(job: ProcessConfig, tasks: TaskTemplate) -> list[str]:
     """Checks a batch's template against its columns, and returns warnings.
 
     Raises:
-        ConfigError: MX1006 for an unknown column, MX1009 if the job uses a hidden one.
+        ConfigError: MX1006 for an unknown column, MX1009 if the job has a hidden one in braces.
     """
     if not job.judge:
         return []
@@ -51,7 +57,9 @@ def check_judge_columns(job: ProcessConfig, tasks: TaskTemplate) -> list[str]:
     if job.stdin is not None and os.path.realpath(job.stdin) in hidden_files:
         raise ConfigError(f"judge_only: the job would read {job.stdin} as input", code="MX1009")
     job_text = "\0".join(uses.values())
+    unset = [variable_name(column) for column in job.judge_only if is_named(column, job_text)]
     return [
+        *(f"{name} is not set for the job, because only the judge gets it" for name in unset),
         *_check_placeholders(job.judge, tasks),
         *_check_variables(job.judge, tasks),
         *exposure_warnings(job.judge, job_text, tasks.columns, job.judge_only),
@@ -68,8 +76,8 @@ def exposure_warnings(
         if variable not in harmless and is_named(column, judge) and not is_named(column, job_text):
             yield (
                 f"only the judge names the column {column!r}, but the job can read it in "
-                f"{variable}; hide it with --judge-only {shlex.quote(column)}, and the list's "
-                "file with --confine or --vm"
+                f"{variable}; to hide it, start the batch with --judge-only {shlex.quote(column)}, "
+                "and with --confine or --vm for the list's file"
             )
 
 
@@ -78,7 +86,7 @@ def _check_hidden(column: str, columns: Sequence[str], uses: dict[str, str]) -> 
         problem = f"{column[:80]!r} is not a column of the tasks"
         raise task_error("judge_only", problem, choices_hint(column, columns))
     for place, text in uses.items():
-        if is_named(column, text):
+        if has_placeholder(column, text):
             raise ConfigError(
                 f"judge_only: {place} names the column {column!r}, which only the judge gets",
                 code="MX1009",
@@ -104,9 +112,13 @@ def _check_placeholders(judge: str, tasks: TaskTemplate) -> Iterator[str]:
         is_close = near_miss(name, known) is not None
         problem = f"{found[0]} is not a column of the tasks"
         hint = choices_hint(name, known if is_close else tasks.columns)
-        if is_shell_word or (is_close and not has_values and not is_assigned(name, judge)):
-            raise task_error("judge", problem, f"{hint} (for literal braces, write \\{{{name}\\}})")
-        if is_close or not has_values:
+        # A judge may well look for "{done}" or flag{x} in the output.
+        is_bare = is_shell_word and is_unquoted and not before[-1:].isalnum()
+        is_only_value = not has_values and not is_assigned(name, judge)
+        if is_bare or (is_close and (is_shell_word or is_only_value)):
+            literal = f"\\{{{name}\\}}" if is_unquoted else f"{{{name}{construct * 2}}}"
+            raise task_error("judge", problem, f"{hint} (for literal braces, write {literal})")
+        if is_shell_word or is_close or not has_values:
             yield f"judge: {problem}, and stays as it is; {hint}"
 
 
