@@ -58,6 +58,7 @@ def test_wrong_answers_are_a_result_and_extra_tries_are_counted_apart():
     assert batch_summary(status(batch)).endswith(score)
     assert batch_lines([status(batch)], None)[-1] == f"b: {score}"
     assert advised(batch) == ["resume b"]
+    assert "1 of them is unscored; to continue" in ending_hint(status(batch))
     run(batch := resumed(batch), ACCEPTED)
     assert advised(batch) == []
     run(batch := retried(batch), ACCEPTED)

@@ -126,6 +126,8 @@ def _failure_text(batch: Process) -> str:
     if failures and not batch.reason:  # The outcome line has the reason.
         more = "; …" if len(failures) > _FAILURES_SHOWN else ""
         text += f" ({'; '.join(failures[:_FAILURES_SHOWN])}{more})"
+    if 0 < (unscored := _unscored(progress) - progress.omitted) < count:
+        text += f", and {unscored:,} of them {'is' if unscored == 1 else 'are'} unscored"
     return text if progress.retryable else f"{text} on any step"
 
 
