@@ -46,6 +46,15 @@ def test_digest_depends_neither_on_the_directory_nor_on_the_chunks():
     assert whole.digest() != split.digest()
 
 
+def test_digest_ignores_the_duration_of_a_test_run_but_not_its_counts():
+    def digest(text):
+        (output := JudgeOutput([])).add(text)
+        return output.digest()
+
+    assert digest(b"1 error in 0.01s\n") == digest(b"1 error in 12.34s\n")
+    assert digest(b"1 failed in 0.01s\n") != digest(b"2 failed in 0.01s\n")
+
+
 def test_tail_is_short_and_printable():
     output = JudgeOutput([])
     output.add(b"x" * 100_000 + b"\x1b\nend\n")

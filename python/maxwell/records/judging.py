@@ -39,7 +39,7 @@ class Judging(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     output: str = ""
     """The end of the output of a judge that did not accept the work."""
     output_digest: str = ""
-    """Identifies all of that output, without the path of the job's directory."""
+    """Identifies all of that output, without durations and the path of the job's directory."""
 
 
 class Judgement(msgspec.Struct, frozen=True, omit_defaults=True):

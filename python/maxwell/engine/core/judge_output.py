@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
@@ -15,10 +16,12 @@ DIGEST_LENGTH: Final = 16
 _TAIL_BYTES_MAX: Final = 4 << 10
 _LINE_BYTES_MAX: Final = 64 << 10
 """A longer line is digested in parts, so a path that spans two of them is not ignored."""
+_DURATION: Final = re.compile(rb" in \d+\.\d+s\b")
+"""As pytest and unittest print it, even if they could not run any test."""
 
 
 class JudgeOutput:
-    """The end of the output, and a digest of all of it without the paths of `directories`."""
+    """The end of the output, and a digest of all of it except for `directories` and durations."""
 
     def __init__(self, directories: Iterable[Path | str]) -> None:
         paths = {os.fsencode(directory) for directory in directories}
@@ -34,7 +37,7 @@ class JudgeOutput:
         end = pending.rfind(b"\n") + 1
         if len(pending) - end > _LINE_BYTES_MAX:
             end = len(pending)
-        self._hash.update(self._without_paths(pending[:end]))
+        self._hash.update(self._normalized(pending[:end]))
         self._open_line = pending[end:]
 
     def tail(self) -> str:
@@ -46,10 +49,10 @@ class JudgeOutput:
 
     def digest(self) -> str:
         whole = self._hash.copy()
-        whole.update(self._without_paths(self._open_line))
+        whole.update(self._normalized(self._open_line))
         return whole.hexdigest()[:DIGEST_LENGTH]
 
-    def _without_paths(self, data: bytes) -> bytes:
+    def _normalized(self, data: bytes) -> bytes:
         for path in self._paths:
             data = data.replace(path, b"\0")
-        return data
+        return _DURATION.sub(b"\0", data)
