@@ -220,3 +220,22 @@ def test_attempt_that_an_earlier_release_left_without_a_verdict_is_only_judged()
     batch = resumed(batch)
     run(batch, ACCEPTED)
     assert history(batch, 1) == [(0, "solved")]
+
+
+def test_attempts_that_break_a_working_judge_do_not_stop_every_resume():
+    batch = new_batch(7, judge="j")
+    run(batch, *[ACCEPTED, judged(127)] * 3)
+    batch.pause("owner")
+    batch = resumed(batch)
+    assert run(batch, *[judged(127)] * 3, ACCEPTED) == [2, 4, 6, 7]
+
+
+def test_new_judge_is_still_checked_if_its_first_run_gave_no_verdict():
+    batch = new_batch(1, judge="j", escalate=STEPS)
+    run(batch, ACCEPTED)
+    batch = resumed(batch, has_new_judge=True)
+    run(batch, judged(127))
+    batch = resumed(batch)
+    run(batch, REJECTED)
+    assert outcomes(batch) == ["cancelled"]
+    assert run(resumed(batch), ACCEPTED) == [1]

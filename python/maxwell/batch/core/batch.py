@@ -218,11 +218,20 @@ class Batch:
         self._check_judge(attempt, exited)
         if judged is not None and not attempt.awaits_judge:
             self.cursor.failures_in_row = 0  # The judge works, and no command has run.
-        elif not (blames_node or result.repeats):
+        elif not (blames_node or result.repeats or self._blames_work(judged, attempt)):
             self.cursor.count_in_row(result)
             if result.outcome != "succeeded" and self.queued > 0:
                 self._apply_stop_rules(exited, result)
         self._conclude_judge_checks()
+
+    def _blames_work(self, judged: TaskAttempt | None, attempt: TaskAttempt) -> bool:
+        """Returns whether a judge that accepts other work has failed on the same attempt again.
+
+        Such attempts come first in each run, which would never get past them if they could stop it.
+        """
+        if judged is None or attempt.obstacle or not self.cursor.earlier_successes:
+            return False
+        return judged.cause == attempt.cause == "judge_failed"
 
     def record_attempt(
         self, index: int, exited: Process | None, problem: str = "", *, blames_node: bool = False

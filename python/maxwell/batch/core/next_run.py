@@ -103,7 +103,6 @@ class NextRun:
             request.command == "resume" or (ended.is_judge_suspect and not request.chosen)
         )
         self._provisional = dict(results.all_provisional()) if ended.provisional else {}
-        self._plan_checks(ended)
 
         # A retry by an earlier release began again at index 1, and may have stopped early.
         known = results.all()
@@ -114,6 +113,7 @@ class NextRun:
         self._cursor.scores = scores_of(results, (known | self._changed).items())
         self._cursor.earlier_successes = self._cursor.succeeded
         self._cursor.earlier_failures = self._cursor.failed
+        self._plan_checks(ended)
 
     def _plan_checks(self, ended: BatchCursor) -> None:
         cursor = self._cursor
@@ -122,6 +122,12 @@ class NextRun:
             cursor.new_judge_check = NewJudgeCheck()
         elif ended.is_judge_suspect:  # The user overrules it.
             cursor.first_step_check = None
+        elif cursor.new_judge_check is None and not cursor.succeeded and self._awaits_new_judge():
+            cursor.new_judge_check = NewJudgeCheck()  # The last one ended without these verdicts.
+
+    def _awaits_new_judge(self) -> bool:
+        waiting = (one.judged_next for one in self._changed.values() if one.outcome == "queued")
+        return any(attempt and attempt.work and attempt.work.replaced for attempt in waiting)
 
     def _plan_extent(self, ended: BatchCursor) -> None:
         cursor, request, count = self._cursor, self._request, self._config.count
