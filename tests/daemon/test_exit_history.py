@@ -5,6 +5,7 @@ import signal
 import sqlite3
 from contextlib import closing
 from itertools import islice
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
@@ -14,6 +15,7 @@ from maxwell import connect_sync
 from maxwell.api.log_files import STDOUT, LogWriter, log_path
 from maxwell.api.models import NewGrant
 from maxwell.daemon.name_generator import NameGenerator
+from maxwell.daemon.services.batches.attempt_logs import find_kept_attempt
 from maxwell.daemon.storage import exit_history
 from maxwell.daemon.storage.backups import RollbackFence
 from maxwell.daemon.storage.database import Store
@@ -22,7 +24,9 @@ from maxwell.daemon.storage.exit_history import ExitHistory
 from maxwell.daemon.storage.process_status_views import ExitedProcess
 from maxwell.daemon.storage.state import PersistentState
 from maxwell.errors import NodeError
+from maxwell.records.judging import AttemptWork
 from maxwell.records.segments import RetentionPolicy
+from maxwell.records.task_results import TaskAttempt
 
 HELLO = "samples:hello.wasm"
 
@@ -126,6 +130,25 @@ def test_records_and_logs_expire_together_by_size_and_age(node):
     node.run([13], seconds=2 * 86_400)
     assert node.logged == [11, 12, 13]
     assert "job-10" not in node.history
+
+
+def test_copies_for_a_new_judge_do_not_displace_the_logs_that_it_has_yet_to_read(node):
+    node.stop()
+    node.start(total_bytes=230_000)
+    node.run(range(1, 5))
+    node.history.is_judging_again = lambda: True
+    node.run(range(5, 8))
+    assert node.logged == list(range(1, 8))
+    node.history.is_judging_again = lambda: False
+    node.run([8])
+    assert node.logged == [5, 6, 7, 8]
+
+
+def test_attempt_on_another_node_does_not_get_the_log_of_a_local_process(node):
+    node.logs.write(7, STDOUT, b"still running")
+    attempt = TaskAttempt(number=1, verdict="unsolved", pid=7, node="other", work=AttemptWork())
+    journal = SimpleNamespace(logs=node.logs, calls=LogWriter(node.state / "calls"))
+    assert find_kept_attempt(node.history, journal, "b-1", attempt) is None
 
 
 def test_exits_wait_for_an_unwritable_archive(node):

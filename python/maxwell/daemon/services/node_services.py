@@ -127,6 +127,7 @@ class NodeServices:
             kill=kill,
         )
         self.checkpoints.on_charged = self.batches.charges.charge
+        self.exited.is_judging_again = self.batches.queries.is_judging_again
         self.remote_calls: Final = RemoteCallManager(
             ledger,
             calls.scheduler,

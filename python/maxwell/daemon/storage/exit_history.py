@@ -58,6 +58,8 @@ class ExitHistory:
     Attributes:
         recent: the latest exits by PID, oldest first.
         recent_names: the PID of the latest process of each name in `recent`, oldest first.
+        is_judging_again: returns whether a new judge is copying the logs of a batch. The size limit
+            is then doubled, so that the copies do not displace the logs that it has yet to read.
     """
 
     def __init__(
@@ -67,6 +69,7 @@ class ExitHistory:
         self._logs, self._retention = logs, retention
         self._path = persistent.store.path.with_name(ARCHIVE_FILE)
         self._archive: ExitArchive | None = None
+        self.is_judging_again: Callable[[], bool] = lambda: False
         self._due_ns = 0
         self._is_failing = self._is_closed = False
         stored: dict[int, ExitedProcess] = self._table.load()
@@ -199,9 +202,12 @@ class ExitHistory:
 
     def _sweep(self, archive: ExitArchive, count_max: int) -> bool:
         """Deletes the oldest processes that exceed the policy; returns whether there were any."""
+        excess_bytes = archive.size_bytes - self._retention.total_bytes
+        if excess_bytes > 0 and self.is_judging_again():
+            excess_bytes -= self._retention.total_bytes
         pids = archive.oldest(
             before_ns=self._clock.steady_ns() - self._retention.age_ns,
-            excess_bytes=archive.size_bytes - self._retention.total_bytes,
+            excess_bytes=excess_bytes,
             count_max=count_max,
         )
         for pid in pids:

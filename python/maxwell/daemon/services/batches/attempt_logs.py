@@ -30,6 +30,8 @@ def find_kept_attempt(
         record = exited.get(pid)
         if record is not None and record.process.name != job_name:
             continue  # The number is that of another node, or of a restored database.
+        if record is None and attempt.node:
+            continue  # A process that is running here may have the same number.
         kept = replace(kept_attempt(attempt), pid=pid, call_log=str(journal.calls.path(pid)))
         log_bytes = 0 if record is None else record.total.stdout_bytes
         if journal.logs.disk_bytes(pid):

@@ -56,6 +56,10 @@ class BatchQueries:
         """Returns whether an unfinished batch has this name."""
         return name in self._active
 
+    def is_judging_again(self) -> bool:
+        """Returns whether any batch is passing its kept attempts to a new judge."""
+        return any(batch.core.cursor.new_judge_check is not None for batch in self._active.values())
+
     def is_portable(self, name: str) -> bool:
         """Returns whether an unfinished batch, which may be adopted, has cluster jobs."""
         return name in self._active and self._active[name].core.template.is_portable
