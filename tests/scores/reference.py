@@ -1,0 +1,71 @@
+"""The plain loop that runs each attempt once and judges it. It knows nothing of faults."""
+
+from scores.scenario import WORKING_JUDGES, Attempt
+
+
+class Reference:
+    """The expected results of a scenario.
+
+    Attributes:
+        verdicts: `solved`, `unsolved` or None for each attempt that has run, oldest first.
+        lost: the attempts whose output is gone.
+    """
+
+    def __init__(self, scenario):
+        self._scenario = scenario
+        self._judge = scenario.phases[0].judge
+        self.verdicts = {}
+        self.lost = set()
+
+    def run(self, tasks, *, repeat=0, only=None):
+        """Runs the loop. If the user did not let it end, it got through `only` some attempts."""
+        for task in tasks:
+            for step in range(self._scenario.steps or 1):
+                attempt = Attempt(task, step, repeat)
+                if only is not None and attempt not in only:
+                    break
+                if attempt not in self.verdicts:
+                    self.verdicts[attempt] = self._verdict(attempt)
+                if self.verdicts[attempt] != "unsolved":
+                    break
+
+    def replace_judge(self, judge):
+        self._judge = judge
+        for attempt in self.verdicts.keys() - self.lost:
+            self.verdicts[attempt] = self._verdict(attempt)
+
+    def _verdict(self, attempt):
+        answer = self._scenario.answer(attempt)
+        if self._judge == "missing":
+            return None
+        if self._judge:
+            is_accepted = answer.quality in WORKING_JUDGES.get(self._judge, ())
+        else:
+            is_accepted = answer.exit_code == 0
+        return "solved" if is_accepted else "unsolved"
+
+    def attempts(self, task):
+        return [attempt for attempt in self.verdicts if attempt.task == task]
+
+    def solution(self, task):
+        return next((one for one in self.attempts(task) if self.verdicts[one] == "solved"), None)
+
+    def counts(self, attempt):
+        """Returns False for an attempt that only an earlier judge had made necessary."""
+        attempts, solution = self.attempts(attempt.task), self.solution(attempt.task)
+        return solution is None or attempts.index(attempt) <= attempts.index(solution)
+
+    def row(self, task):
+        """Returns the columns of the export that give a task's score."""
+        attempts, solution = self.attempts(task), self.solution(task)
+        score = "solved" if solution else "unsolved"
+        is_first_try = solution is not None and not self._extra_tries(solution)
+        return {
+            "id": task,
+            "score": score if attempts else "unscored",
+            "extra_tries": sum(map(self._extra_tries, attempts)),
+            "solved_without_extra_tries": int(is_first_try),
+        }
+
+    def _extra_tries(self, attempt):
+        return attempt.repeat + self._scenario.errors("agent", attempt).count("75 after a reply")

@@ -1,0 +1,183 @@
+"""Takes a batch through a scenario by following Maxwell's hints, and checks each result."""
+
+import csv
+import re
+import shlex
+from collections import Counter
+from pathlib import Path
+from random import Random
+
+from scores.reference import Reference
+from scores.scenario import MODELS, task_ids
+
+BATCH = "eval"
+COMMANDS_MAX = 30
+"""Hints that need more commands than this for one phase go round in circles."""
+_HINT = re.compile(r"`maxwell (resume [^`]*)`")
+
+
+def hint_in(text):
+    """Returns the first advised `resume` that needs no new judge, or None."""
+    commands = map(shlex.split, _HINT.findall(text))
+    return next((words for words in commands if "--judge" not in words), None)
+
+
+class User:
+    """Works in the current directory, on a machine of `simulated` or `real`."""
+
+    def __init__(self, scenario, programs, machine):
+        self._scenario, self._programs, self._machine = scenario, programs, machine
+        self._reference = Reference(scenario)
+        self._rng = Random(f"user {scenario.seed}")
+        self._printed = ""
+
+    def play(self):
+        for phase in self._scenario.phases:
+            if phase.change == "retry":
+                self._retry(phase)
+            else:
+                self._continue(phase)
+
+    def _continue(self, phase):
+        tasks = task_ids(phase.rows)
+        Path("tasks.csv").write_text("\n".join(("id", *tasks, "")))
+        is_pilot = phase.change == "start" and self._scenario.pilot > 0
+        if is_pilot:
+            tasks = tasks[: self._scenario.pilot]
+        if phase.change == "lose outputs" and self._machine.logs is not None:
+            self._lose_outputs()
+        if phase.change in ("replace judge", "lose outputs"):
+            self._reference.replace_judge(phase.judge)
+        self._follow(self._first_command(phase), phase, is_pilot=is_pilot)
+        self._reference.run(tasks, only=None if phase.follows_hints else self._programs.finished)
+        self._check(phase)
+        if (phase.change, phase.judge) == ("start", "misspelt"):
+            self._check_early_stop(tasks)
+
+    def _retry(self, phase):
+        tasks = [task for task in task_ids(phase.rows) if not self._reference.solution(task)]
+        if not tasks:
+            return
+        words = ["retry", BATCH, *self._machine.selector]
+        if self._scenario.steps or self._rng.random() < 0.5:
+            tasks = self._rng.sample(tasks, self._rng.randint(1, len(tasks)))
+            words += [f"--task={task}" for task in tasks]
+        self._follow(words, phase)
+        self._reference.run(tasks, repeat=1)
+        self._check(phase)
+
+    def _first_command(self, phase):
+        resume = ["resume", BATCH, *self._machine.selector]
+        if phase.change == "start":
+            return self._submission(phase)
+        if phase.change == "add rows":
+            return [*resume, "--tasks=tasks.csv"]
+        if phase.change == "grow":
+            assert hint_in(self._printed), "no hint continues the pilot"
+            return hint_in(self._printed)
+        return [*resume, f"--judge={self._judge_command(phase)}"]
+
+    def _judge_command(self, phase):
+        return shlex.join([*self._machine.program, phase.judge])
+
+    def _submission(self, phase):
+        scenario = self._scenario
+        words = [*self._machine.submit, f"--name={BATCH}", "--tasks=tasks.csv"]
+        words.append(f"--parallel={scenario.parallel}")
+        if phase.judge:
+            words.append(f"--judge={self._judge_command(phase)}")
+        if scenario.steps:
+            words.append(f"--escalate=model={','.join(MODELS[: scenario.steps])}")
+        if scenario.total_cents:
+            words.append(f"--total-spend-max={scenario.total_cents / 100}USD")
+        if scenario.pilot:
+            words.append(f"--tasks-max={scenario.pilot}")
+        if scenario.has_directories:
+            words.append("--workdir=runs/{id}/{attempt}")
+        placeholders = ["{id}", "{model}"] if scenario.steps else ["{id}"]
+        return [*words, "--", *self._machine.program, "agent", *placeholders]
+
+    def _lose_outputs(self):
+        kept = sorted(self._programs.finished.keys() - self._reference.lost)
+        kept = [attempt for attempt in kept if self._reference.counts(attempt)]
+        for attempt in self._rng.sample(kept, min(2, len(kept))):
+            output = self._programs.output(attempt).encode()
+            files = [path for path in self._machine.logs.rglob("*") if path.is_file()]
+            copies = [path for path in files if output in path.read_bytes()]
+            assert copies, f"the output of {attempt} was not kept"
+            self._machine.delete(copies)
+            self._reference.lost.add(attempt)
+
+    def _follow(self, words, phase, *, is_pilot=False):
+        """Runs a command, and then each hint, until the batch or its pilot is complete."""
+        faults = iter(phase.faults)
+        for number in range(COMMANDS_MAX):
+            fault = next(faults, None)
+            self._printed = self._machine.run_batch(words, fault)
+            if number == 0 and "[MX1006]" in self._printed:  # The total has no room for the change.
+                total = re.search(r"hint: .*(--total-spend-max) ([^ `]+)", self._printed)
+                assert total, "the hint gives no total"
+                self._printed = self._machine.run_batch([*words, *total.groups()], fault)
+            assert not re.search("^error: ", self._printed, re.MULTILINE)
+            words = hint_in(self._printed)
+            if not phase.follows_hints or words is None:
+                return
+            if is_pilot and "--tasks-max" not in words:
+                return
+        raise AssertionError(f"{COMMANDS_MAX} hints did not complete the batch")
+
+    # Checks.
+
+    def _check(self, phase):
+        assert not self._programs.problems
+        assert sorted(self._programs.finished) == sorted(self._reference.verdicts)
+        if phase.follows_hints:
+            rows = [self._reference.row(task) for task in task_ids(phase.rows)]
+            self._check_verdicts()
+            self._check_export(rows)
+            self._check_summary(rows)
+
+    def _check_early_stop(self, tasks):
+        """Errors can leave too few verdicts on the first step to make the judge suspect."""
+        first_step = [one for one in self._programs.finished if one.step == 0]
+        if len(first_step) == len(tasks) >= 3:
+            assert list(self._programs.finished) == first_step
+
+    def _check_verdicts(self):
+        recorded = {
+            (task.values["id"], attempt.number): attempt.verdict
+            for task in self._machine.tasks()
+            for attempt in task.result.history
+            if attempt.verdict != "interrupted"
+        }
+        expected = {}
+        for attempt, verdict in self._reference.verdicts.items():
+            key = attempt.task, self._programs.finished[attempt]
+            # A judge that fails is not repeated once the task is solved.
+            if self._reference.counts(attempt) or key in recorded:
+                expected[key] = verdict
+        assert recorded == expected
+
+    def _check_export(self, rows):
+        exported = csv.DictReader(self._machine.export().splitlines())
+        expected = [{key: str(value) for key, value in row.items()} for row in rows]
+        assert [{key: row[key] for key in rows[0]} for row in exported] == expected
+
+    def _check_summary(self, rows):
+        assert "no model call was counted" not in self._printed
+        counts = Counter(row["score"] for row in rows)
+        if counts["solved"] == len(rows):
+            assert f"{len(rows)} succeeded" in self._printed
+        else:
+            unsolved = ", ".join(row["id"] for row in rows if row["score"] == "unsolved")
+            names = f" ({unsolved})" if unsolved else ""
+            text = f"score: {counts['solved']} solved, {counts['unsolved']} unsolved{names}"
+            assert f"{text}, {counts['unscored']} unscored" in self._printed
+        if any(row["extra_tries"] for row in rows):
+            solved = sum(row["solved_without_extra_tries"] for row in rows)
+            assert f"; {solved} solved without the" in self._printed
+        else:
+            assert "solved without the" not in self._printed
+        named = re.search(r"\(([^()]*)\) could not be judged again", self._printed)
+        lost = {attempt.task for attempt in self._reference.lost}
+        assert set(named[1].split(", ") if named else ()) == lost
