@@ -57,9 +57,9 @@ def two_runs(base, pattern="{id}/{attempt}"):
     return Run(base, "old", pattern), Run(base, "new", pattern)
 
 
-def warnings_of(cwd):
+def warnings_of(cwd, **terms):
     warnings = []
-    read_task_list(["echo", "{id}"], {"tasks": [{"id": "a"}], "cwd": cwd}, warnings.append)
+    read_task_list(["echo", "{id}"], {"tasks": [{"id": "a"}], "cwd": cwd, **terms}, warnings.append)
     return warnings
 
 
@@ -162,6 +162,15 @@ def test_directory_without_the_attempt_is_shared_and_its_reuse_is_noticed(tmp_pa
     assert old.judged(attempt=2) == kept_work.REUSED_BY_RUN
     shutil.rmtree(tmp_path / "a")
     assert new.judged() == kept_work.GONE
+
+
+def test_judged_batch_is_warned_of_files_that_another_left_in_its_directories(tmp_path):
+    (tmp_path / "a/input").mkdir(parents=True)
+    assert warnings_of(tmp_path / "{id}", judge="check") == []
+    Run(tmp_path, "old", "{id}").work()
+    (warning,) = warnings_of(tmp_path / "{id}", judge="check")
+    assert "an earlier batch" in warning
+    assert warnings_of(tmp_path / "{id}") == []
 
 
 def test_directory_without_a_record_is_judged_until_a_run_reuses_it(tmp_path):

@@ -174,6 +174,24 @@ def directory_warnings(directory: str, template: TaskTemplate, tasks: TaskList) 
                 return
 
 
+def reuse_warnings(directory: str, template: TaskTemplate, tasks: TaskList) -> Iterator[str]:
+    """Without `{attempt}`, a judge sees the files of an earlier batch in a task's directory."""
+    template = replace(template, folder=split_folder(template, directory)[1])
+    if not template.folder or template.has_attempt_folder:
+        return
+    from maxwell.batch.directories.records import current_record
+
+    for row in tasks.rows:
+        with suppress(OSError, ValueError, ConfigError):
+            path = template.fill([directory], row)[0]
+            if os.listdir(path) and current_record(Path(os.path.realpath(path))) is not None:
+                yield (
+                    f"an earlier batch has used {path}, so its work may count as this batch's "
+                    "solution; with {attempt} in --workdir, each attempt starts empty"
+                )
+                return
+
+
 def _is_renamed_first(base: Path, template: TaskTemplate, row: Sequence[str]) -> bool:
     from maxwell.batch.directories.claims import is_renamed_first
     from maxwell.batch.directories.layout import task_directory

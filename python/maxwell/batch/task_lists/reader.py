@@ -23,6 +23,7 @@ from maxwell.batch.task_lists.placeholders import (
     name_warnings,
     other_spellings,
     respelled,
+    reuse_warnings,
     shell_warnings,
 )
 from maxwell.batch.task_lists.rows import (
@@ -150,6 +151,7 @@ def _check_job(
         name_warnings(text, tasks.columns, provided),
         shell_warnings(words, tasks),
         directory_warnings(directory, template, tasks),
+        reuse_warnings(directory, template, tasks) if terms.get("judge") else (),
     ):
         on_warning(warning)
     if terms.get("carry") and terms.get("escalate") and f"{{{ATTEMPT}}}" not in text:
