@@ -7,6 +7,7 @@ import signal
 import stat
 import sys
 import threading
+import time
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from typing import TYPE_CHECKING, Final
 
@@ -48,6 +49,7 @@ class InterruptHandler:
         self._on_interrupt = on_interrupt
         self._processes: list[SyncProcess] | None = None
         self._done = threading.Event()
+        self._interrupted_s = 0.0
         self.interrupted = False
 
     def watch(self, processes: list[SyncProcess]) -> None:
@@ -72,9 +74,14 @@ class InterruptHandler:
                 signal.signal(number, before[number])
 
     def _on_signal(self, number: int, frame: FrameType | None) -> None:
-        del number, frame
+        del frame
+        now_s = time.monotonic()
         if self.interrupted:
+            # `timeout` signals its child and then its group, before the kill can have been sent.
+            if number != signal.SIGINT and now_s - self._interrupted_s < _NOTICE_AFTER_S:
+                return
             raise KeyboardInterrupt
+        self._interrupted_s = now_s
         self.interrupted = True
         if self._on_interrupt is not None:
             self._on_interrupt()
