@@ -1,4 +1,4 @@
-"""Runs seeds on each kind of machine. CI runs the first few, and `make test-slow` the others."""
+"""Runs seeds on each kind of machine. CI runs a few, and `make test-slow` the others."""
 
 import pytest
 
@@ -50,13 +50,13 @@ def test_simulated_cluster(scenario):
         User(scenario, programs, machine).play()
 
 
-@seeds(range(1, 4))
+@seeds((1, 2, 3, 43))
 def test_processes_without_a_node(scenario, server):
     with serving() as provider:
         User(scenario, server.programs, StandaloneMachine(server, provider)).play()
 
 
-@seeds(range(4, 9))
+@seeds((2, 11, 23, 44), extended=(2,))
 def test_processes_on_a_node(scenario, server, tmp_path):
     with serving() as provider, deploy("node", tmp_path) as deployment:
         User(scenario, server.programs, NodeMachine(server, provider, deployment.home)).play()

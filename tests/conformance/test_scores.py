@@ -1,0 +1,192 @@
+"""In every mode, no interruption or repair changes a score or runs a finished agent again."""
+
+import itertools
+from contextlib import closing
+from pathlib import Path
+
+import httpx2
+import pytest
+
+from conformance.batch_interfaces import CommandLine, PlainHttp, PythonClient
+from maxwell import connect_sync
+from maxwell.api.state_dir import SOCKET_FILE
+from support.program import HANG_S, await_true
+
+WAYS = ("standalone", "node", "confine", "vm", "carry", "http", "python")
+TASKS = "id,answer\na,11\nb,22\nc,33\n"
+JUDGE = "grep -qx {answer}"
+ANSWER = 'echo "$MAXWELL_TASK_ANSWER"'
+ALL_SOLVED = ["solved"] * 3
+_BATCH_NUMBERS = itertools.count()
+
+
+def every_way(*extended):
+    """Runs a test in each of `WAYS`. It is `slow`, except in those that are named."""
+    marks = {way: pytest.mark.extended if way in extended else pytest.mark.slow for way in WAYS}
+    return pytest.mark.parametrize("way", [pytest.param(way, marks=marks[way]) for way in WAYS])
+
+
+@pytest.fixture
+def batch(way, shared_deployment, tmp_path, monkeypatch, request):
+    if way == "vm":
+        request.getfixturevalue("vm_environment")
+    work = tmp_path / "work"
+    work.mkdir()
+    daemon = None
+    if way != "standalone":
+        daemon = shared_deployment("cluster" if way == "carry" else "node").home
+    monkeypatch.chdir(work)
+    Path("tasks.csv").write_text(TASKS)
+    with closing(open_interface(way, f"scored{next(_BATCH_NUMBERS)}", daemon)) as interface:
+        yield interface
+        if way == "carry":
+            assert set(" ".join(column(interface, "attempt_nodes")).split()) == {"worker"}
+
+
+def open_interface(way, name, daemon):
+    if way == "python":
+        return PythonClient(name, connect_sync(daemon.state))
+    if way == "http":
+        transport = httpx2.HTTPTransport(uds=str(daemon.state / SOCKET_FILE))
+        client = httpx2.Client(transport=transport, base_url="http://localhost", timeout=HANG_S)
+        return PlainHttp(name, client)
+    if way in ("standalone", "node"):
+        return CommandLine(name, daemon)
+    return CommandLine(name, daemon, f"--{way}")
+
+
+def agent(script=ANSWER):
+    """Returns a command that leaves a file for `agent_runs` once `script` has ended."""
+    record = 'echo $MAXWELL_TASK_ID $MAXWELL_TASK_MODEL >> "$0.ran"'
+    return ["sh", "-c", f"{script}; code=$?; {record}; exit $code", "{id}{attempt}"]
+
+
+def agent_runs():
+    return sorted(line for path in Path().rglob("*.ran") for line in path.read_text().splitlines())
+
+
+def column(batch, name):
+    return [row[name] for row in batch.rows()]
+
+
+def assert_printed(batch, text):
+    if isinstance(batch, CommandLine):
+        assert text in batch.printed
+
+
+@every_way("standalone", "http", "python")
+def test_resume_keeps_a_wrong_answer_and_retry_counts_its_extra_try(batch):
+    script = f"case $0 in a1) echo wrong;; b1) echo stalled; exec sleep 600;; *) {ANSWER};; esac"
+    batch.start(agent(script), tasks="tasks.csv", judge=JUDGE, parallel=1)
+    await_true("task b runs", lambda: b"stalled" in batch.output(2))
+    batch.interrupt()
+    assert batch.wait() != 0
+    assert column(batch, "score") == ["unsolved", "unscored", "unscored"]
+    assert_printed(batch, f"to continue, run `maxwell resume {batch.name}")
+
+    batch.resume()
+    assert batch.wait() == 1
+    assert column(batch, "cause") == ["wrong_answer", "", ""]
+    assert agent_runs() == ["a", "b", "c"]
+    assert_printed(batch, "2 solved, 1 unsolved (a), 0 unscored")
+
+    batch.retry()
+    assert batch.wait() == 0
+    assert column(batch, "solved_without_extra_tries") == ["0", "1", "1"]
+
+
+@every_way("node", "confine", "http", "python")
+def test_corrected_judge_reads_the_saved_outputs(batch):
+    batch.start(agent(), tasks="tasks.csv", judge="grpe -qx {answer}")
+    assert batch.wait() == 1
+    assert column(batch, "score") == ["unscored"] * 3
+
+    batch.retry(judge=JUDGE)
+    assert batch.wait() == 0
+    assert column(batch, "solved_without_extra_tries") == ["1"] * 3
+
+    batch.resume(judge="grep -qx 22")
+    assert batch.wait() == 1
+    assert column(batch, "score") == ["unsolved", "solved", "unsolved"]
+    assert agent_runs() == ["a", "b", "c"]
+
+
+@every_way("vm", "carry")
+def test_new_judge_sees_the_files_and_the_output_of_an_attempt(batch):
+    Path("runs").mkdir()
+    Path("one.csv").write_text("id,answer\na,11\n")
+    batch.start(agent(), tasks="one.csv", cwd="runs/{id}/{attempt}", judge="false")
+    assert batch.wait() == 1
+
+    batch.resume(judge=f"{JUDGE} && test -s a1.ran")
+    assert batch.wait() == 0
+    assert agent_runs() == ["a"]
+
+
+@every_way("node", "confine", "http", "python")
+def test_broken_judge_stops_before_the_second_step(batch, way):
+    options = {"escalate": "model=small,medium,large", "judge": "python3 misspelt.py {answer}"}
+    if way in ("confine", "vm"):  # A sandboxed job must not be able to create the script.
+        options |= {"cwd": "runs/{id}", "judge": "python3 ../../misspelt.py {answer}"}
+    batch.start(agent(), tasks="tasks.csv", **options)
+    assert batch.wait() == 1
+    assert_printed(batch, "can't open file")
+
+    batch.resume(judge=JUDGE)
+    assert batch.wait() == 0
+    assert column(batch, "score") == ALL_SOLVED
+    assert agent_runs() == ["a small", "b small", "c small"]
+
+
+@every_way("node", "http", "python")
+def test_failed_setup_has_its_own_cause_and_is_retried_after_a_repair(batch):
+    command = agent(f"cat checkout.txt >&2 && {ANSWER}")
+    batch.start(command, tasks="tasks.csv", judge=JUDGE, escalate="model=small,large")
+    assert batch.wait() == 1
+    assert column(batch, "cause") == ["exited"] * 3
+    assert_printed(batch, "--task ID")
+    before = agent_runs()
+
+    Path("checkout.txt").touch()
+    batch.retry(task=["a", "c"])
+    batch.wait()
+    assert [
+        (row["score"], row["extra_tries"], row["solved_without_extra_tries"])
+        for row in batch.rows()
+    ] == [("solved", "1", "0"), ("unsolved", "0", "0"), ("solved", "1", "0")]
+    assert agent_runs() == sorted([*before, "a small", "c small"])
+
+
+@every_way("python")
+def test_exit_code_75_leaves_a_task_on_its_step(batch):
+    """It comes from the judge of task a, and from the command of task b."""
+    command = agent('test "$MAXWELL_TASK_ID$REPAIRED" != b || (exit 75)')
+    judge = 'test {id}"$REPAIRED" != a || exit 75'
+    options = {"escalate": "model=small,large", "parallel": 1}
+    batch.start(command, tasks="tasks.csv", judge=judge, **options)
+    assert batch.wait() == 1
+    assert column(batch, "score") == ["unscored", "unscored", "solved"]
+    assert agent_runs() == ["a small", *["b small"] * 3, "c small"]
+
+    batch.resume(env={"REPAIRED": "yes"})
+    assert batch.wait() == 0
+    assert column(batch, "solved_without_extra_tries") == ["1"] * 3
+    assert agent_runs() == ["a small", *["b small"] * 4, "c small"]
+
+
+@every_way("node", "http", "python")
+def test_pilot_grows_to_its_list_and_then_by_added_rows(batch):
+    Path("tasks.csv").write_text(TASKS.removesuffix("c,33\n"))
+    batch.start(agent(), tasks="tasks.csv", tasks_max=1)
+    assert batch.wait() == 0
+    assert agent_runs() == ["a"]
+
+    batch.resume()
+    assert batch.wait() == 0
+    assert agent_runs() == ["a", "b"]
+
+    Path("tasks.csv").write_text(TASKS)
+    batch.resume(tasks="tasks.csv")
+    assert batch.wait() == 0
+    assert column(batch, "score") == ALL_SOLVED
+    assert agent_runs() == ["a", "b", "c"]
