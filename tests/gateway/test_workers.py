@@ -31,13 +31,15 @@ class Reports:
         read = worker_handle.WorkerHandle.read
 
         def replaced(worker):
+            if worker in self.injected:  # Real messages must stay for the engine to read.
+                return self.injected.pop(worker)
             messages = read(worker)
             if messages is None:
                 return None
             real = [(n, m) for n, m in messages if not isinstance(m, Load)]
             if len(real) < len(messages) and worker.load.reported_at is None:
                 real.append((0, Load(0)))
-            return real + self.injected.pop(worker, [])
+            return real
 
         monkeypatch.setattr(worker_handle.WorkerHandle, "read", replaced)
 
@@ -49,8 +51,8 @@ class Reports:
 
     def send(self, engine, percent, count=1):
         pool = engine.process.workers
-        self.injected[pool.serving[0]] = [(0, Load(percent, 5, 300))] * count
         engine.process.poll()
+        self.injected[pool.serving[0]] = [(0, Load(percent, 5, 300))] * count
         assert pool.read(pool.serving[0]) == []
 
     def split(self, engine):
