@@ -93,7 +93,7 @@ def test_resumed_sandbox_keeps_its_number_disk_and_job(processes):
 
 def test_database_keeps_the_stored_fields_of_a_job(persistent, processes):
     _, entry = processes
-    kept = KeptAttempt(number=1, command=CLEAN_EXIT)
+    kept = KeptAttempt(number=1, command_exit=CLEAN_EXIT)
     entry.job = replace(entry.job, kill_reason="enough", bid_reasons=("urgent",), kept=kept)
     assert differing_fields(entry.job, NEW_JOB) == set(Job.__struct_fields__), "set new fields too"
     persistent.save_process(entry, now_ns=0)
@@ -113,7 +113,7 @@ def test_restart_after_a_judge_continues_the_conversations_of_the_command(proces
 def test_judge_that_a_boot_cannot_start_reports_the_work_of_its_command(persistent, processes):
     _, entry = processes
     entry.config = replace(entry.config, judge="true")
-    entry.job = Job(kept=KeptAttempt(number=1, command=CLEAN_EXIT))
+    entry.job = Job(kept=KeptAttempt(number=1, command_exit=CLEAN_EXIT))
     persistent.save_process(entry, now_ns=0)
     row = persistent.processes.get(entry.number)
     status = unstarted_judge(entry.number, row, ConfigError("its image is gone")).process

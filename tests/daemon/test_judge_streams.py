@@ -21,7 +21,7 @@ def input_from_copy(directory, *frames):
         logs.write(1, stream, data)
     logs.begin_with(2, logs.path(1))
     size = sum(len(data) for _, data in frames)
-    kept = KeptAttempt(number=1, command=CLEAN_EXIT, log=str(logs.path(2)), log_bytes=size)
+    kept = KeptAttempt(number=1, command_exit=CLEAN_EXIT, log=str(logs.path(2)), log_bytes=size)
     copy_kept_stdout(kept, target := io.BytesIO())
     return target.getvalue()
 

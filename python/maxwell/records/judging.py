@@ -75,7 +75,7 @@ class KeptAttempt(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     """A finished attempt, as a job that runs only its judge needs it."""
 
     number: int
-    command: ExitStatus
+    command_exit: ExitStatus
     cost_microusd: int = 0
     energy_uj: int = 0
     """Like the cost, this counts against the job's own limit, but is not billed again."""

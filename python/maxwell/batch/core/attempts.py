@@ -115,7 +115,7 @@ def kept_attempt(attempt: TaskAttempt) -> KeptAttempt:
     assert attempt.work is not None, "BUG: there is nothing to judge"
     return KeptAttempt(
         number=attempt.number,
-        command=attempt.work.command,
+        command_exit=attempt.work.command,
         cost_microusd=attempt.cost_microusd,
         energy_uj=attempt.energy_uj,
     )

@@ -55,6 +55,8 @@ class Capabilities(NamedTuple):
     """A workload can be written to disk. Its driver manages its pause reserve."""
     enterable: bool = False
     """If a workload is confined, clients can run commands in its sandbox and reach its ports."""
+    copies_files_back: bool = False
+    """A workload writes to a copy of its directory, which is complete on the host if it exits."""
     always_taxed: bool = False
     """A workload pays the erasure tax even if the node does not set `command_erasure_tax`."""
     needs_cell: bool = True
@@ -85,6 +87,7 @@ CAPABILITIES: Final = {
         graceful_stop=True,
         model_gateway=True,
         suspendable=True,
+        copies_files_back=True,
         enterable=True,
         always_taxed=True,
         tasks=16,

@@ -140,7 +140,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def judged_exit(self) -> ExitStatus | None:
         """How the job's command ended, if the process is its judge."""
         if self.kept is not None:
-            return self.kept.command
+            return self.kept.command_exit
         return None if self.continuation is None else self.continuation.judged_exit
 
     @property
