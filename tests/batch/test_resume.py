@@ -239,3 +239,10 @@ def test_new_judge_is_still_checked_if_its_first_run_gave_no_verdict():
     run(batch, REJECTED)
     assert outcomes(batch) == ["cancelled"]
     assert run(resumed(batch), ACCEPTED) == [1]
+
+
+def test_reason_for_a_kill_does_not_make_its_job_a_finished_attempt():
+    batch = new_batch(1, judge="j")
+    reason = "its judge gave no verdict last time"
+    run(batch, replace(LOST, outcome="killed", cause="kill_requested", reason=reason))
+    assert batch.result(1).history[0].work is None

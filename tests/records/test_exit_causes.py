@@ -137,6 +137,8 @@ EXEMPT = {
     "engine/drivers/process/result_socket.py",
     # Released reports state that events were lost only in a warning, which is signed.
     "audit/verify_run_events.py",
+    # The attempts of released versions state only in their reasons whether they were judged.
+    "batch/core/old_attempts.py",
     # Omits a warning that repeats the bill's own text.
     "observe/explain_linux_process.py",
 }

@@ -54,7 +54,7 @@ def added_rows(batch: str, known: TaskList, given: TaskList) -> list[list[str]]:
 
 
 def _column_order(known: Sequence[str], given: Sequence[str]) -> list[int]:
-    """Finds each known column by its variable, because a reader may have respelt its name."""
+    """Finds each known column by its variable, so that case and punctuation may differ."""
     positions = {variable_name(column): position for position, column in enumerate(given)}
     variables = [variable_name(column) for column in known]
     changes: list[str] = []

@@ -13,6 +13,8 @@ from maxwell.records.judging import CLEAN_EXIT, AttemptWork, Judgement
 if TYPE_CHECKING:
     from maxwell.records.task_results import TaskAttempt, TaskResult
 
+_UNJUDGED_CAUSES: Final = frozenset({"energy_max", "kill_requested"})
+"""No judge follows these, and the reason for a kill is the user's own text."""
 _NO_VERDICT: Final = "its judge gave no verdict"
 _REJECTED: Final = "its judge rejected it"
 _COMMAND_CODE: Final = re.compile(r"(?:^|after the job's )exit code (\d+)")
@@ -20,6 +22,8 @@ _COMMAND_CODE: Final = re.compile(r"(?:^|after the job's )exit code (\d+)")
 
 def inferred_work(attempt: TaskAttempt) -> AttemptWork | None:
     """Returns the work of a job whose status had no `judging`. An unknown exit code becomes 0."""
+    if attempt.cause in _UNJUDGED_CAUSES:
+        return None
     reason = attempt.reason
     command = CLEAN_EXIT
     if found := _COMMAND_CODE.search(reason):
@@ -30,8 +34,6 @@ def inferred_work(attempt: TaskAttempt) -> AttemptWork | None:
     if attempt.verdict == "interrupted":
         hindrance = Judgement("interrupted", attempt.cause, reason, attempt.exit_code)
         return AttemptWork(command=command, hindrance=hindrance) if is_answer else None
-    if attempt.cause == "energy_max":  # No judge follows it.
-        return None
     if attempt.verdict == "unsolved" and not is_answer:  # A signal or a limit ended it.
         command = ExitStatus("finished", "exited", reason, attempt.exit_code or 1)
     return AttemptWork(command=command)
