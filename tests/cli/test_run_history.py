@@ -63,12 +63,12 @@ def test_value_of_a_secret_variable_is_hidden_in_every_option(monkeypatch):
         "args": [SECRET],
         "judge": "grade from-the-shell",
         "escalate": f"route=free,{SECRET}",
-        "folder": f"/work/{SECRET}",
+        "folder": f"/srv/{SECRET}",
         "env": {"MY_KEY": SECRET},
     }
     run = describe_run(Submission(process=process))
     assert (run["command"], run["judge"]) == (["agent.wasm", "***"], "grade ***")
-    assert (run["steps"], run["options"]) == ("route=free,***", {"folder": "/work/***"})
+    assert (run["steps"], run["options"]) == ("route=free,***", {"folder": "/srv/***"})
 
 
 @pytest.mark.extended

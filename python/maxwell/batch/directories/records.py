@@ -1,7 +1,7 @@
-"""Stores who last used a directory, in a file that is locked while a job runs there.
+"""Stores a directory's last use, in a file that is locked while a job runs there.
 
-The file is in `RECORDS_DIR` beside the directory. So the directory starts empty, its job cannot
-clean the record away, and whoever could forge the record could also rename the directory.
+The file is in `RECORDS_DIR` beside the directory. So the directory starts empty, and cleaning it
+does not delete the record. A process that can replace the record can also rename the directory.
 """
 
 from __future__ import annotations
