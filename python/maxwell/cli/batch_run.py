@@ -24,6 +24,7 @@ from msgspec.structs import replace
 from maxwell.api import state_dir
 from maxwell.cli.run_history import RecordingNode
 from maxwell.cli.run_node_state import RunNodeState
+from maxwell.cli.run_sandboxes import SANDBOXES_FILE, read_sandboxes
 from maxwell.cli.ui.advised_commands import select_node
 from maxwell.cli.ui.console import print_note
 from maxwell.client.saved_state import restore_state, save_state
@@ -39,6 +40,7 @@ if TYPE_CHECKING:
 
     from maxwell.api.models import Process
     from maxwell.cli.options.output_flags import Settings
+    from maxwell.cli.run_sandboxes import RunSandboxes
     from maxwell.records.batch_run import BatchRunFile
     from maxwell.records.run_directory import RunDirectory
 
@@ -82,7 +84,9 @@ class BatchRun:
             yield node
 
     @contextmanager
-    def running(self, settings: Settings) -> Generator[SyncNode]:
+    def running(
+        self, settings: Settings, sandboxes: RunSandboxes | None = None
+    ) -> Generator[SyncNode]:
         """Yields a node on which to submit and await the batch, and then saves the run."""
         while not (self._try_lock() or self._state.is_attended):
             self._wait_for_other_command()
@@ -94,6 +98,8 @@ class BatchRun:
         state.path.mkdir(mode=0o700, parents=True)
         if not self._is_new:
             self._restore(state.path)
+        if sandboxes is not None:
+            self._write(state.path / SANDBOXES_FILE, msgspec.json.encode(sandboxes))
         state.attend()
         settings.on_interrupt = state.leave
         self._write_file()
@@ -154,7 +160,9 @@ class BatchRun:
         return f"`maxwell why {shlex.quote(self.name)}`"
 
     def _node(self) -> LocalNode:
-        flags = (f"{flag}={value}" for flag, value in self._file.node_flags.items())
+        flags = [f"{flag}={value}" for flag, value in self._file.node_flags.items()]
+        if (sandboxes := read_sandboxes(self._state.path)) is not None:
+            flags += sandboxes.node_options()
         return LocalNode([*_NODE_OPTIONS, *flags], state=self._state.path)
 
     def _restore(self, state: Path) -> None:

@@ -14,6 +14,7 @@ from maxwell.cli.commands import submit
 from maxwell.cli.daemon_connection import print_json
 from maxwell.cli.options.workload_argument import HintedUsage, TargetCommand
 from maxwell.cli.run_fleet import claim_run_directory, select_run_directory
+from maxwell.cli.run_sandboxes import take_sandbox_options
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.config import parse_node, process_name
 from maxwell.config.job_options import HEADINGS
@@ -40,7 +41,7 @@ _SUBMIT_ONLY: Final = {"node", "wait", "carry", "account", "requests", "models",
 def tasks_command(run: click.Command, flags: Collection[str]) -> click.Command:
     """Returns the command that replaces `run`; raises a usage error if it lacks one of `flags`."""
     params = [p for p in submit.command.params if p.name not in _SUBMIT_ONLY]
-    params += [p for p in run.params if p.name in {"out", *_NODE_FLAGS}]
+    params += [p for p in run.params if p.name in {"out", "sandboxes", *_NODE_FLAGS}]
     # For `submit`, --budget is the old name of --funds, and applies to each job.
     known = {flag for p in params for flag in p.opts} - {"--budget"}
     for flag in (flag for p in run.params for flag in p.opts if flag.startswith("-")):
@@ -74,13 +75,14 @@ def _run(
     flags: dict[NodeFlag, str] = {
         flag: str(value) for key, flag in _NODE_FLAGS.items() if (value := options.pop(key))
     }
+    sandboxes = take_sandbox_options(options)
     name = options["name"] = options["name"] or process_name(Path(target).name)
     work = submit.build_work(target, options | {"carry": False}, Address(socket="private"))
     run_dir = select_run_directory(out, name)
     _claim(run_dir, settings)
     _hide_results(run_dir, work.process or {})
     _warn_if_exposed(run_dir, work.process or {})
-    with BatchRun(run_dir, BatchRunFile(name, flags)).running(settings) as node:
+    with BatchRun(run_dir, BatchRunFile(name, flags)).running(settings, sandboxes) as node:
         if not settings.quiet:
             print_note(f"maxwell: running {name} in {run_dir.path}")
         code = submit.send_work(node, work, settings, wait=True, json=False)

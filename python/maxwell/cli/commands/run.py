@@ -83,6 +83,14 @@ class _RunCommand(TargetCommand):
     help="Run one job for each task in the file, on a private node, with the job options of "
     "`maxwell submit`. Add --help to list them.",
 )
+@click.option(
+    "--sandboxes",
+    cls=Option,
+    heading=ISOLATION,
+    is_flag=True,
+    help="Serve E2B's API to the command, and bill its sandboxes to it. They and their templates' "
+    "builds can connect to the hosts of --allow-host.",
+)
 @job_flags("run")
 @click.option(
     "--timeout",
@@ -222,6 +230,7 @@ def command(
     out: Path | None,
     json: bool,
     prometheus: Path | None,
+    sandboxes: bool,
     wasm: bool,
     interactive: bool,
     tty: bool,
@@ -252,6 +261,8 @@ def command(
       maxwell run fleet.toml --power 12W
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     start_logging(settings)
+    if sandboxes:
+        raise click.UsageError("--sandboxes requires --tasks")
     if budget is not None and power is not None:
         raise click.UsageError("--budget and --power are mutually exclusive")
     context = click.get_current_context()

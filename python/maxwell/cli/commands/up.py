@@ -273,7 +273,9 @@ def command(
         None if tls_cert is None or tls_key is None else (tls_cert, tls_key),
         None
         if e2b_address is None
-        else _e2b(e2b_address, fleet.node, allow_tenant_builds, settings),
+        else _e2b(
+            e2b_address, fleet.node, allow_tenant_builds, settings, is_private=cancel_batches
+        ),
     )
     state_dir = StateDirectory(state or default_state_dir())
     with closing(state_dir), ExitStack() as stack:
@@ -334,7 +336,7 @@ def command(
 
 
 def _e2b(
-    text: str, node: NodeConfig, allows_builds: bool, settings: Settings
+    text: str, node: NodeConfig, allows_builds: bool, settings: Settings, *, is_private: bool
 ) -> tuple[BindAddress, E2bSettings]:
     """Returns the endpoint's address and settings, or raises `MaxwellError`."""
     from maxwell.config.schema import tenant_disk_bytes
@@ -349,6 +351,7 @@ def _e2b(
         allows_tenant_ports=node.tenant_ports_max > 0,
         allows_tenant_builds=allows_builds,
         is_quiet=settings.quiet,
+        is_private=is_private,
         tenant_disk_bytes=tenant_disk_bytes(node),
     )
 

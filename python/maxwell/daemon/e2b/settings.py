@@ -14,5 +14,7 @@ class E2bSettings(msgspec.Struct, frozen=True, kw_only=True):
     allows_tenant_ports: bool = False
     allows_tenant_builds: bool = False
     is_quiet: bool = False
+    is_private: bool = False
+    """Whether the node serves one run, and so prepares only the templates that it uses."""
     tenant_disk_bytes: int = 0
     """The limit on one grant's templates, snapshots and cached steps."""

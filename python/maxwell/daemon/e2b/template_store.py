@@ -73,6 +73,8 @@ class TemplateStore:
         """Builds and boots the built-in templates that need it, ahead of the first request."""
         with suppress(MaxwellError):
             await in_background(remove_names, ())
+        if self._settings.is_private:
+            return
         for name in ("default", INTERPRETER):
             with suppress(MaxwellError):  # A request tries again, and reports the error.
                 await self._built_in(name)
