@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
 import msgspec
 
+from maxwell.daemon.e2b.build_shell import shell_command, step_command
 from maxwell.daemon.e2b.errors import invalid, unsupported
 from maxwell.daemon.e2b.guest_commands import AGENT
 from maxwell.daemon.e2b.template_store import DEFAULT_USER
@@ -32,7 +33,6 @@ _IDLE_COMMAND: Final = re.compile(
     r"((/usr(/local)?)?/bin/)?(sleep \w+|tail -[fF] /dev/null|bash|sh|python3?|node|true)"
 )
 """Only keeps a container alive, or is a prompt that exits because it has no input."""
-_ANY_SHELL: Final = '[ -x /bin/bash ] && exec /bin/bash -l -c "$0"; exec /bin/sh -c "$0"'
 
 
 class Step(msgspec.Struct, frozen=True, rename="camel"):
@@ -113,7 +113,8 @@ class Settings:
             raise invalid(f"{kind}: missing or unexpected arguments")
         first, second, third, fourth = [*step.args, "", "", ""][:4]
         if kind == "RUN":
-            return self.shell(first, second)
+            action = self.shell(first, second)
+            return action._replace(command=step_command(first, action.env))
         if kind == "COPY":
             return self._copy(first, second, third, fourth, step.files_hash or "")
         if kind == "USER":
@@ -124,7 +125,7 @@ class Settings:
         return Action([AGENT, "build", "workdir", self.workdir, self.user or DEFAULT_USER])
 
     def shell(self, script: str, user: str = "") -> Action:
-        command = ["/bin/sh", "-c", _ANY_SHELL, script]
+        command = shell_command(script)
         user = user or self.user or DEFAULT_USER
         return Action(command, user, self.workdir or "~", self._arguments | self.env)
 
