@@ -51,6 +51,7 @@ class Internet:
 def net(monkeypatch):
     with ExitStack() as stack:
         net = Internet(stack)
+        monkeypatch.setenv("no_proxy", "*")
         monkeypatch.setattr(socket, "getaddrinfo", net.resolve)
         monkeypatch.setattr(socket, "create_connection", net.dial)
         monkeypatch.setattr(address_filter, "_is_host_address", lambda _: False)

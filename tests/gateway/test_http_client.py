@@ -24,8 +24,8 @@ from maxwell.gateway.worker.http_client.pool import IdleLimits, UpstreamPool
 from maxwell.gateway.worker.http_client.tls import TlsSession
 from maxwell.gateway.worker.serving import load_meter
 from maxwell.gateway.worker.serving.connections import DescriptorPool
-from maxwell.gateway.worker.serving.http_helpers import find_proxy
 from maxwell.util.fdio import wait_readable
+from maxwell.util.proxy_variables import find_proxy
 from maxwell.util.tls_context import provider_context
 from support.certificates import server_tls_context
 from support.program import HANG_S

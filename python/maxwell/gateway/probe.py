@@ -10,7 +10,7 @@ from yarl import URL
 
 from maxwell.gateway.worker.http_client.dial import Dialer
 from maxwell.gateway.worker.http_client.errors import NotSent
-from maxwell.gateway.worker.serving.http_helpers import find_proxy
+from maxwell.util.proxy_variables import find_proxy
 from maxwell.util.tls_context import provider_context
 
 _DIALER: Final = Dialer(cache(provider_context))

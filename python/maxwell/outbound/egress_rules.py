@@ -14,6 +14,8 @@ if TYPE_CHECKING:
 
 ALL_TRAFFIC: Final = "0.0.0.0/0"
 """As in E2B, this also stands for all names and IPv6 addresses."""
+UNKNOWN_ADDRESS: Final = ""
+"""The address of a name that only an upstream proxy resolves. It may be in any denied range."""
 Rule = str | IPv4Network | IPv6Network
 
 
@@ -52,4 +54,6 @@ class EgressRules:
             any(matches_rule(rule, alias) for rule in rules for alias in aliases)
             for rules in self._lists
         )
+        if UNKNOWN_ADDRESS in aliases:
+            is_denied |= any(not isinstance(rule, str) for rule in self._lists[1])
         return is_allowed or not is_denied

@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from maxwell.outbound.address_filter import destination, is_local, is_same_host, resolve
+from maxwell.outbound.egress_rules import UNKNOWN_ADDRESS
 from maxwell.outbound.errors import EACCES, OutboundError
 from maxwell.util.host_port import PROVIDER_DOMAINS, Endpoint, matches_host
 from maxwell.util.ip_classification import parse_ip
@@ -33,8 +34,10 @@ class HostFilter(NamedTuple):
     """Other providers, and upstream proxies. Listing a private address overrides these."""
     advice: str
 
-    def addresses(self, target: Endpoint, rules: EgressRules) -> list[str]:
+    def addresses(self, target: Endpoint, rules: EgressRules, *, has_upstream: bool) -> list[str]:
         """Returns the addresses to connect to for a target.
+
+        If the target `has_upstream` proxy, the only address may be `UNKNOWN_ADDRESS`.
 
         Raises:
             OutboundError: the target is not allowed or cannot be resolved.
@@ -46,7 +49,13 @@ class HostFilter(NamedTuple):
             self.check_name(target.host)
             if not rules.permits(target.host):
                 raise ClosedByClientError
-        addresses = resolve(target, local=True)
+        try:
+            addresses = resolve(target, local=True)
+        except OutboundError:
+            if not has_upstream:
+                raise
+            self._check_unresolved(target, rules)
+            return [UNKNOWN_ADDRESS]
         for address in addresses:
             endpoint, is_private = Endpoint(address, target.port), is_local(address)
             entry = target if target.host == "localhost" else endpoint
@@ -55,15 +64,28 @@ class HostFilter(NamedTuple):
                 raise OutboundError(EACCES, f"{reason}; {self.advice.format(entry)}")
             if self._is_provider(target, address, is_private):
                 raise _provider_error(target.host)
-        if addresses := [one for one in addresses if rules.permits(target.host, one)]:
-            return addresses
-        raise ClosedByClientError
+        permitted = [one for one in addresses if rules.permits(target.host, one)]
+        # An upstream proxy may choose any of the addresses.
+        if not permitted or (has_upstream and permitted != addresses):
+            raise ClosedByClientError
+        return permitted
 
     def check_name(self, host: str) -> None:
         """Raises `OutboundError` if a name is that of a model provider."""
         names = {one.host for one in (*self.providers, *self.reserved)} - {"localhost"}
         if parse_ip(host) is None and (host in names or PROVIDER_DOMAINS.fullmatch(host)):
             raise _provider_error(host)
+
+    def _check_unresolved(self, target: Endpoint, rules: EgressRules) -> None:
+        """A name without a known address may be private, so `*` does not include it."""
+        named = (host for host, port in self.allowed if port == target.port and host != "*")
+        if not any(matches_host(host, target.host) for host in named):
+            reason = f"this machine cannot resolve {target.host} to check that it is public"
+            raise OutboundError(EACCES, f"{reason}; {self.advice.format(target)}")
+        if target in (*self.providers, *self.reserved):
+            raise _provider_error(target.host)
+        if not rules.permits(target.host, UNKNOWN_ADDRESS):
+            raise ClosedByClientError
 
     def _is_provider(self, target: Endpoint, address: str, is_private: bool) -> bool:
         # Unrelated sites share the addresses of a CDN. The TLS server name tells them apart.

@@ -21,11 +21,14 @@ from typing import TYPE_CHECKING, Final
 from maxwell.executor.confine.engine_link import EngineLink
 from maxwell.executor.confine.host_filter import ClosedByClientError, HostFilter
 from maxwell.executor.confine.init import Flow
+from maxwell.executor.confine.upstream_proxy import UpstreamError, UpstreamProxy
+from maxwell.executor.confine.upstream_request import UpstreamRequest
+from maxwell.outbound.address_filter import is_same_host
 from maxwell.outbound.errors import EACCES, ECONNREFUSED, EINVAL, OutboundError
 from maxwell.util.host_port import SANDBOX_LOOPBACK, Endpoint, parse_endpoint
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
 
 CONNECTIONS_MAX: Final = 256
 """Each connection uses a thread and two descriptors. Further ones wait in the listen backlog."""
@@ -46,20 +49,29 @@ _STATUS: Final = {EINVAL: 400, EACCES: 403}
 
 
 class HttpProxy:
-    """Relays a sandbox's connections to `hosts`, up to `connections_max` at once."""
+    """Relays a sandbox's connections to `hosts`, up to `connections_max` at once.
 
-    def __init__(self, hosts: HostFilter, link: EngineLink, connections_max: int | None) -> None:
-        self._hosts, self._link = hosts, link
+    `proxies` are the machine's own, in the format of `urllib.request.getproxies`.
+    """
+
+    def __init__(
+        self,
+        hosts: HostFilter,
+        link: EngineLink,
+        proxies: Mapping[str, str],
+        connections_max: int | None,
+    ) -> None:
+        self._hosts, self._link, self._proxies = hosts, link, proxies
         self._forwarded = {e.port: e for e in hosts.allowed if e.host in SANDBOX_LOOPBACK}
         self._slots = threading.Semaphore(connections_max or CONNECTIONS_MAX)
 
     @classmethod
     def from_json(cls, text: str, connections_max: int | None = None) -> HttpProxy:
         """Creates a proxy from the settings that `NetworkPolicy` encodes."""
-        *lists, advice, link = json.loads(text)
+        *lists, advice, link, proxies = json.loads(text)
         allowed, providers, reserved = ([*map(Endpoint._make, one)] for one in lists)
         hosts = HostFilter(allowed, providers, reserved, advice)
-        return cls(hosts, EngineLink(*link), connections_max)
+        return cls(hosts, EngineLink(*link), proxies, connections_max)
 
     def start(self, descriptors: Sequence[int]) -> None:
         """Serves the listening sockets in the background until this process exits."""
@@ -108,30 +120,51 @@ class HttpProxy:
             self._slots.release()
 
     def _handle(self, client: socket.socket, target: Endpoint | None) -> None:
-        request = reply = b""
+        head = body = reply = b""
         if target is None:
             head, body = _read_head(client)
-            target, request = parse_request(head)
-            reply = b"" if request else b"HTTP/1.1 200 Connection established\r\n\r\n"
-            request += body
+            target, head = parse_request(head)
+            reply = b"" if head else b"HTTP/1.1 200 Connection established\r\n\r\n"
         server = None
         try:
-            addresses = self._hosts.addresses(target, self._link.rules())
-            server, address = _connect(target, addresses)
-            with server, self._link.guard((server, client), target.host, address):
+            addresses, upstream = self._route(target, "http" if head else "https")
+            if upstream and upstream.speaks_http and head:
+                request = UpstreamRequest(client, head, body)
+                proxy = upstream.connect(None)
+                with proxy, self._link.guard((proxy, client), target.host, *addresses):
+                    request.forward(proxy, upstream.authorization)
+                return
+            if upstream:
+                server = upstream.connect(target)
+            else:
+                server, *addresses = _connect(target, addresses)
+            with server, self._link.guard((server, client), target.host, *addresses):
                 client.sendall(reply)
                 if reply:
-                    request, name = _read_server_name(client, server, request)
+                    body, name = _read_server_name(client, server, body)
                     if name != target.host:
                         self._hosts.check_name(name)
-                server.sendall(request)
+                server.sendall(head + body)
                 _relay(client, server)
         except OutboundError as error:
-            if error.errno == EACCES:
+            if error.errno == EACCES or isinstance(error, UpstreamError):
                 self._link.report(f"{target}: {error.reason}")
             # A client that has closed its network expects requests to fail, not to be answered.
             if server is None and (reply or not isinstance(error, ClosedByClientError)):
                 raise
+
+    def _route(self, target: Endpoint, scheme: str) -> tuple[list[str], UpstreamProxy | None]:
+        """Returns a target's validated addresses, and the proxy that leads to it, if any."""
+        url = None
+        if self._proxies and target.host.rpartition(".")[2] != "localhost":
+            from maxwell.util.proxy_variables import find_proxy  # It is slow to import.
+
+            url = find_proxy(f"{scheme}://{target}", self._proxies)
+        addresses = self._hosts.addresses(target, self._link.rules(), has_upstream=bool(url))
+        # To a proxy elsewhere, a loopback address would mean another machine.
+        if not url or any(one and is_same_host(one, "127.0.0.1") for one in addresses):
+            return addresses, None
+        return addresses, UpstreamProxy(url)
 
 
 def _read_server_name(

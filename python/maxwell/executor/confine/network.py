@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
 _PROXY_PORT: Final = 3128
+_PROXY_VARIABLES: Final = ("http_proxy", "https_proxy", "all_proxy")
 
 
 class NetworkPolicy:
@@ -49,7 +50,8 @@ class NetworkPolicy:
             reserved.update(_configured_providers(os.environ))
             reserved.update(_upstream_proxies(os.environ), _upstream_proxies(environ))
         advice = advice or "add --allow-host {0}"
-        self._settings = [self._allowed, self._providers, sorted(reserved), advice, link]
+        proxies = _machine_proxies()
+        self._settings = [self._allowed, self._providers, sorted(reserved), advice, link, proxies]
         loopback_ports = {port for host, port in self._providers if is_loopback(host)}
         for endpoint in self._allowed:
             if (
@@ -76,10 +78,19 @@ class NetworkPolicy:
         return [port, *sorted(forwarded - {gateway_port})], variables
 
 
+def _machine_proxies() -> dict[str, str]:
+    """Returns Maxwell's own proxy settings. A job's would let it connect to any address."""
+    if not any(name.lower() in _PROXY_VARIABLES for name in os.environ):
+        return {}
+    from urllib.request import getproxies  # It is slow to import.
+
+    return getproxies()
+
+
 def _upstream_proxies(environ: Mapping[str, str]) -> Iterator[Endpoint]:
     """Yields the host's own proxies, which would connect to the hosts that this one refuses."""
     for name, value in environ.items():
-        if value and name.lower() in {"http_proxy", "https_proxy", "all_proxy"}:
+        if value and name.lower() in _PROXY_VARIABLES:
             with suppress(ValueError):
                 url = urlsplit(value if "://" in value else f"//{value}")
                 yield parse_endpoint(

@@ -5,10 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 from io import BytesIO
-from ipaddress import ip_address, ip_network
 from typing import TYPE_CHECKING, Final
-from urllib.parse import urlsplit
-from urllib.request import getproxies, proxy_bypass
 
 from multidict import CIMultiDict
 
@@ -58,25 +55,6 @@ _TRACEPARENT: Final = re.compile(
     r"((?!ff)[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2})(-[^,]*)?"
 )
 """Only later versions than 00 may have further fields."""
-
-
-def find_proxy(address: str) -> str | None:
-    """Returns the proxy that the environment configures for a URL, if any."""
-    parts, proxies = urlsplit(address), getproxies()
-    proxy = proxies.get(parts.scheme) or proxies.get("all")
-    if not proxy or proxy_bypass(parts.netloc):
-        return None
-    exempt = proxies.get("no", "").replace(",", " ").split()
-    if "*" in exempt or any(_is_in_network(parts.hostname or "", entry) for entry in exempt):
-        return None
-    return proxy if "://" in proxy else f"http://{proxy}"
-
-
-def _is_in_network(host: str, network: str) -> bool:
-    try:
-        return ip_address(host) in ip_network(network.strip("[]"), strict=False)
-    except ValueError:  # One of them is a name.
-        return False
 
 
 def upstream_headers(

@@ -36,12 +36,13 @@ from maxwell.gateway.worker.serving.connections import (
     connection_of,
 )
 from maxwell.gateway.worker.serving.control_channel import ControlChannel
-from maxwell.gateway.worker.serving.http_helpers import KEY_HEADERS, find_proxy, refusal_response
+from maxwell.gateway.worker.serving.http_helpers import KEY_HEADERS, refusal_response
 from maxwell.gateway.worker.serving.job_limits import BufferPool
 from maxwell.gateway.worker.serving.job_server import JobServer, Shared, invalid_key
 from maxwell.gateway.worker.serving.load_meter import WINDOW_S, LoadMeter
 from maxwell.gateway.worker.serving.routes import find_route
 from maxwell.gateway.worker.serving.turns import Turns
+from maxwell.util.proxy_variables import find_proxy
 from maxwell.util.tls_context import provider_context
 
 if TYPE_CHECKING:
