@@ -366,6 +366,21 @@ $(HARNESSES_STAMP): | $(BASE_STAMP)
 	@$(INSTALL) $(FRAMEWORKS)/harnesses --requirement requirements/harnesses.txt
 	@mkdir -p $(@D) && touch $@
 
+# Harbor needs a newer Python than Maxwell does.
+HARBOR_PYTHON := $(or $(shell python3.12 -c 'import sys; print(sys.executable)' 2>/dev/null),$(FRAMEWORKS)/python/bin/python)
+$(FRAMEWORKS)/python/bin/python:
+	@if ! command -v micromamba >/dev/null; then \
+		printf 'error: python3.12 is not on PATH\n\nhint: install it, or micromamba to have it installed\n' >&2; exit 1; fi
+	micromamba create --quiet --yes --prefix '$(CURDIR)/$(FRAMEWORKS)/python' --channel conda-forge python=3.12
+
+HARBOR_STAMP := build/stamps/harbor-$(call pins,requirements/harbor.txt)
+$(HARBOR_STAMP): | $(BASE_STAMP) $(HARBOR_PYTHON)
+	@rm -f build/stamps/harbor-*
+	@echo "Installing Harbor into $(FRAMEWORKS)"
+	@$(HARBOR_PYTHON) -m venv --clear --without-pip $(FRAMEWORKS)/harbor
+	@$(INSTALL) $(FRAMEWORKS)/harbor --requirement requirements/harbor.txt
+	@mkdir -p $(@D) && touch $@
+
 $(FRAMEWORKS)/model.gguf: tests/frameworks/prepare_model.py | $(FRAMEWORKS_STAMP)
 	HF_HUB_DISABLE_TELEMETRY=1 $(FRAMEWORKS)/venv/bin/python $< $@
 
@@ -382,7 +397,7 @@ pytest_offline = PATH="$$PATH:/usr/sbin:/sbin" MAXWELL_TEST_FRAMEWORKS='$(CURDIR
 
 PYTEST_ARGS ?=
 .PHONY: test-frameworks
-test-frameworks: $(DEV_STAMP) build $(FRAMEWORKS_STAMP) $(HARNESSES_STAMP) $(FRAMEWORKS)/model.gguf $(LLAMA_SERVER) ## Runs real agent frameworks and llama.cpp through the gateway, on loopback only.
+test-frameworks: $(DEV_STAMP) build $(FRAMEWORKS_STAMP) $(HARNESSES_STAMP) $(HARBOR_STAMP) $(FRAMEWORKS)/model.gguf $(LLAMA_SERVER) ## Runs real agent frameworks and llama.cpp through the gateway, on loopback only.
 	@.ci/system-packages bwrap ip
 	$(call pytest_offline,$(FRAMEWORKS)) -o faulthandler_timeout=1500 tests/frameworks $(PYTEST_ARGS)
 

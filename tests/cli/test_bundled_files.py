@@ -130,6 +130,7 @@ def test_examples_never_overwrite_files(maxwell: Maxwell, here: Path) -> None:
         "agents/escalate.sh",
         "agents/run.sh",
         *sorted(file.name for file in (REPOSITORY / "examples").glob("*.toml")),
+        "harbor/run.py",
         "race/agents.sh",
         "race/sweep.sh",
         "sandbox.py",

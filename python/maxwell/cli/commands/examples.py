@@ -39,7 +39,8 @@ def command(settings: Settings, *, directory: Path | None, inputs: bool) -> int:
             script = shlex.quote(str(directory / "agents/escalate.sh"))
             print_note(f"copied the examples to {directory}; try `sh {script}`")
     elif not inputs:
-        for pattern in ("agents/*.toml", "agents/*.sh", "*.toml", "race/*.sh", "*.py"):
+        patterns = ("agents/*.toml", "agents/*.sh", "*.toml", "harbor/run.py", "race/*.sh", "*.py")
+        for pattern in patterns:
             for example in sorted(source.glob(pattern)):
                 click.echo(f"{example.relative_to(source)!s:18} {headline(example)}")
     if inputs:
