@@ -49,6 +49,11 @@ class Build:
         self._clock, self._log_bytes = clock, 0
 
     def log(self, message: str, level: str = "info") -> None:
+        """Logs the build's progress, which a wait may report many times."""
+        if not self.entries or self.entries[-1]["message"] != message:
+            self._append(message, level)
+
+    def _append(self, message: str, level: str) -> None:
         time = timestamp(int(self._clock.wall_s() * 1_000))
         entry = {"timestamp": time, "level": level, "message": message, "step": self.step}
         self.entries.append(entry)
@@ -57,7 +62,7 @@ class Build:
         """Logs a line from the guest, unless the log is full."""
         self.tail.append(line)
         if self._log_bytes < LOG_BYTES_MAX:
-            self.log(line)
+            self._append(line, "info")
             self._log_bytes += len(line) + _ENTRY_BYTES
             if self._log_bytes >= LOG_BYTES_MAX:
                 self.log("the log is full, so further output is omitted", "warn")

@@ -8,7 +8,7 @@ import re
 import shutil
 import tarfile
 import zlib
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
@@ -20,6 +20,7 @@ from maxwell.vm.images.import_source import Source, parse_source
 from maxwell.vm.images.layer_attributes import LayerAttributes
 from maxwell.vm.images.names import DEFAULT_NAME, require_name
 from maxwell.vm.images.oci_config import RunConfig
+from maxwell.vm.images.registry import SKOPEO, pull
 from maxwell.vm.images.staging import (
     disk_full_error,
     no_progress,
@@ -30,12 +31,11 @@ from maxwell.vm.images.store import Image, add_image
 from maxwell.vm.images.tools import IMPORT_TOOLS, require_tools, require_x86_64, run_tool
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Generator, Sequence
     from pathlib import Path
 
     from maxwell.vm.spec import Progress
 
-_SKOPEO: Final = ("skopeo", "--override-os=linux", "--override-arch=amd64", "--tmpdir=.")
 _GZIP_MAGIC: Final = b"\x1f\x8b"
 _Document = TypeVar("_Document")
 
@@ -92,19 +92,37 @@ def import_image(
             return add_image(staging / "image", names=names)
 
 
+@contextmanager
+def staged_pull(reference: str, progress: Progress) -> Generator[tuple[Path, str]]:
+    """Yields a registry's image as a file for `add_image`, and its digest in the registry."""
+    require_x86_64()
+    action = f"import {reference}"
+    source = parse_source(f"docker://{reference.removeprefix('docker://')}")
+    with translate_os_errors(action), staging_directory() as staging:
+        digest = _convert(source, staging, action, insecure=False, progress=progress)
+        remove_tree(staging / "root")
+        yield staging / "image", digest
+
+
 def _convert(
     source: Source, staging: Path, action: str, *, insecure: bool, progress: Progress
-) -> None:
+) -> str:
+    """Writes `staging/image`, and returns its digest in the registry if it is from one."""
     require_tools(IMPORT_TOOLS, action)
-    progress(f"pulling {source.reference}" if source.path is None else "reading the image")
+    pulled = staging / "pulled"
+    if source.transport == "docker":
+        is_verified = not (insecure or source.is_loopback_registry)
+        digest = pull(source.reference, pulled, is_verified=is_verified, progress=progress)
+        name = f"dir:{pulled.name}"
+    else:
+        progress("reading the image")
+        digest, name = "", _skopeo_source(source, staging)
     # Older versions of umoci cannot read zstd layers. Layers that are already gzip are not changed.
-    copy = [*_SKOPEO, "copy", "--quiet", "--remove-signatures"]
+    copy = [*SKOPEO, "copy", "--quiet", "--remove-signatures"]
     copy += ["--dest-compress-format=gzip", "--dest-compress-level=1"]
-    is_verified = not (insecure or source.is_loopback_registry)
-    copy += [] if is_verified else ["--src-tls-verify=false"]
-    name = _skopeo_source(source, staging)
     run_tool([*copy, name, "oci:layout:image"], action, cwd=staging, hint=_hint(source))
-    original = _original_settings(name, staging, action, is_verified=is_verified)
+    original = _original_settings(name, staging, action)
+    remove_tree(pulled)
     (staging / "source").unlink(missing_ok=True)
     layout = staging / "layout"
     (entry,) = _read_json(layout / "index.json", _Index, action).manifests
@@ -128,6 +146,7 @@ def _convert(
     image_config = settings.image_config(attributes.describe_losses())
     pack_image(staging / "root", staging / "image", settings.environment(), image_config, progress)
     attributes.apply(staging / "image")
+    return digest
 
 
 def unpack_layout(staging: Path, layers: Sequence[Path], action: str) -> None:
@@ -143,10 +162,9 @@ def unpack_layout(staging: Path, layers: Sequence[Path], action: str) -> None:
         raise
 
 
-def _original_settings(name: str, staging: Path, action: str, *, is_verified: bool) -> RunConfig:
+def _original_settings(name: str, staging: Path, action: str) -> RunConfig:
     """Reads the source's settings. Converting a Docker image to OCI drops its HEALTHCHECK."""
-    argv = [*_SKOPEO, "inspect", "--config", "--raw"]
-    argv += [] if is_verified else ["--tls-verify=false"]
+    argv = [*SKOPEO, "inspect", "--config", "--raw"]
     output = "".join(run_tool([*argv, name], action, cwd=staging, check=False))
     with suppress(msgspec.DecodeError, RecursionError):
         return msgspec.json.decode(output, type=_Config).config or RunConfig()
@@ -169,9 +187,7 @@ def read_attributes(layers: Sequence[Path], action: str) -> LayerAttributes:
 
 def _skopeo_source(source: Source, staging: Path) -> str:
     if source.path is None:
-        return (
-            f"{source.transport}:{'//' if source.transport == 'docker' else ''}{source.reference}"
-        )
+        return f"{source.transport}:{source.reference}"
     # skopeo cannot name a path that contains a colon.
     (staging / "source").symlink_to(source.path.absolute())
     if source.path.is_file():
@@ -206,7 +222,7 @@ def _gzip_size(path: Path) -> int:
 def _hint(source: Source) -> str:
     if source.path is not None:
         return f"if it contains several images, select one with `{source.transport}:PATH:NAME`"
-    return "check the name; a private image needs `skopeo login`, and plain HTTP needs --insecure"
+    return "check the name, and that it is a container image"
 
 
 def _blob_path(layout: Path, descriptor: _Descriptor) -> Path:

@@ -1,0 +1,116 @@
+"""Imports share their downloads and wait out rate limits, with the real skopeo."""
+
+import gzip
+import hashlib
+import json
+import threading
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+
+from maxwell.vm.images.importer import import_image, staged_pull
+from maxwell.vm.images.staging import no_progress
+from vm.images.samples import corrupt, debris, tar
+
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("store")]
+DOCKER = "application/vnd.docker."
+MANIFEST = f"{DOCKER}distribution.manifest.v2+json"
+LAYER = tar([("shared", 0o644, b"data")])
+BLOB = gzip.compress(LAYER)
+
+
+def digest_of(data):
+    return f"sha256:{hashlib.sha256(data).hexdigest()}"
+
+
+class Handler(BaseHTTPRequestHandler):
+    def do_GET(self):
+        name = self.path.rpartition("/")[2]
+        self.server.requests[name] += 1
+        status, headers, body = 200, {"Content-Type": MANIFEST}, self.server.files.get(name, b"")
+        if refusals := self.server.refusals.get(name):
+            status, headers, body = 429, {"Retry-After": refusals.pop()}, b""
+        self.send_response(status)
+        for header in (headers | {"Content-Length": len(body)}).items():
+            self.send_header(*header)
+        self.end_headers()
+        self.wfile.write(body)
+
+
+class Registry(ThreadingHTTPServer):
+    """Counts requests, and answers with 429 once for each `Retry-After` in `refusals`."""
+
+    def __init__(self):
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.files, self.refusals, self.requests = {}, {}, Counter()
+
+    def publish(self, tag):
+        config = {
+            "architecture": "amd64",
+            "os": "linux",
+            "config": {"Env": [f"TAG={tag}"], "Healthcheck": {"Test": ["CMD", "true"]}},
+            "rootfs": {"type": "layers", "diff_ids": [digest_of(LAYER)]},
+        }
+        manifest = {
+            "schemaVersion": 2,
+            "mediaType": MANIFEST,
+            "config": self.add_blob("container.image.v1+json", json.dumps(config).encode()),
+            "layers": [self.add_blob("image.rootfs.diff.tar.gzip", BLOB)],
+        }
+        self.files[tag] = json.dumps(manifest).encode()
+        return f"127.0.0.1:{self.server_port}/task:{tag}"
+
+    def add_blob(self, kind, data):
+        self.files[digest_of(data)] = data
+        return {"mediaType": DOCKER + kind, "digest": digest_of(data), "size": len(data)}
+
+
+@pytest.fixture
+def registry():
+    with Registry() as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        yield server
+        server.shutdown()
+
+
+def test_shared_layer_and_each_manifest_are_requested_once(registry):
+    with ThreadPoolExecutor() as pool:
+        images = list(pool.map(import_image, map(registry.publish, "ab")))
+    with staged_pull(registry.publish("c"), no_progress) as (_, digest):
+        assert digest == digest_of(registry.files["c"])
+    assert [image.env["TAG"] for image in images] == ["a", "b"]
+    assert images[0].config.unapplied == ("HEALTHCHECK",)
+    assert {registry.requests[name] for name in registry.files} == {1}
+
+
+def test_corrupt_cached_layer_is_downloaded_again(registry, store):
+    image = import_image(registry.publish("a"))
+    corrupt(store / "layers/downloads" / digest_of(BLOB).removeprefix("sha256:"))
+    assert import_image(registry.publish("a")).digest == image.digest
+
+
+def test_rate_limit_that_outlasts_skopeos_attempts_is_waited_out(registry):
+    registry.refusals["a"] = ["1", "1", "0", "0", "0"]
+    assert import_image(registry.publish("a")).env == {"TAG": "a"}
+
+
+@pytest.mark.parametrize(
+    ("name", "headers", "delay_s"),
+    [
+        ("a", ["7200"], 7_200),
+        ("a", ["Fri, 01 Jan 2999 00:00:00 GMT"], 21_600),
+        (digest_of(BLOB), ["0"] * 5, 15),
+    ],
+    ids=["seconds", "date", "backoff"],
+)
+def test_wait_is_reported_and_can_be_cancelled(registry, store, name, headers, delay_s):
+    def progress(text):
+        if text.startswith(f"waiting {delay_s} s"):
+            raise KeyboardInterrupt
+
+    registry.refusals[name] = list(headers)
+    with pytest.raises(KeyboardInterrupt):
+        import_image(registry.publish("a"), progress=progress)
+    assert debris(store) == []
