@@ -27,8 +27,9 @@ sys.tracebacklimit = 0
 from e2b import Sandbox, Template
 PATIENT = dict(timeout=3_600, request_timeout={HANG_S})
 CALL = {CALL_MODEL!r} + " -o /dev/null -w '%{{http_code}} '"
-def call(box, count=1):
-    return box.commands.run(f"{{CALL}} & " * count + "wait", **PATIENT).stdout.split()
+def call(box, count=1, **envs):
+    return box.commands.run(f"{{CALL}} & " * count + "wait", envs=envs, **PATIENT).stdout.split()
+KEY, URL = ({{name: os.environ[name]}} for name in ("OPENAI_API_KEY", "OPENAI_BASE_URL"))
 """
 WITHOUT_SDK = """
 ask() { curl -s -H "x-api-key: $E2B_API_KEY" "$E2B_API_URL$@"; echo; }

@@ -7,7 +7,7 @@ from maxwell.engine.drivers.model_calls.warnings import exit_warnings
 
 
 def test_default_energy_names_the_extra_only_if_it_is_missing(monkeypatch):
-    config = SimpleNamespace(model_servers=())
+    config = SimpleNamespace(sandbox=None, model_servers=())
     models = [SimpleNamespace(model="gpt-4o", calls=1, failed=0, energy_kind="default_estimate")]
     assert exit_warnings(config, models) == []
     monkeypatch.setitem(sys.modules, "ecologits", None)
@@ -15,8 +15,18 @@ def test_default_energy_names_the_extra_only_if_it_is_missing(monkeypatch):
 
 
 def test_a_task_killed_before_its_first_call_is_not_said_to_bypass_the_gateway():
-    config = SimpleNamespace(model_servers=(), limits_cost=True, confine=False, batch_name="b")
+    config = SimpleNamespace(
+        sandbox=None, model_servers=(), limits_cost=True, confine=False, batch_name="b"
+    )
     assert exit_warnings(config, [], is_killed=True) == []
     assert "bypass" in exit_warnings(config, [])[0]
     config.batch_name = ""
     assert "bypass" in exit_warnings(config, [], is_killed=True)[0]
+
+
+def test_a_jobs_sandbox_without_calls_is_not_said_to_bypass_the_gateway():
+    sandbox = SimpleNamespace(owner="agent")
+    config = SimpleNamespace(sandbox=sandbox, model_servers=(), limits_cost=True, confine=True)
+    assert exit_warnings(config, []) == []
+    sandbox.owner = ""
+    assert "gateway" in exit_warnings(config, [])[0]

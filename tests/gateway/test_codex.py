@@ -26,6 +26,9 @@ from .conftest import GatewayHarness, ThreadGateway
         ("codex exec -c openai_base_url=http://real.invalid hi", True),
         (f"{RECIPE} hi", False),
         ("python agent.py --model gpt-5-codex --fast", False),
+        ("harbor run -a codex -e e2b", False),
+        ("sh -c 'harbor run --agent codex -e e2b'", False),
+        ("harbor run --agent=codex -e e2b", False),
         ("grep codex README.md", False),
     ],
 )

@@ -60,14 +60,16 @@ def guest(tmp_path, monkeypatch):
     monkeypatch.setattr(session_module, "StandardInput", StalledOutput)
     monkeypatch.setattr(session_module, "StandardOutput", StalledOutput)
     (tmp_path / "work").mkdir()
-    command = GuestCommand(argv=("true",), environ={}, cwd="/work", memory_max_bytes=1 << 20)
+    command = GuestCommand(
+        argv=("true",), environ={}, cwd="/work", memory_max_bytes=1 << 20, gateway_port=40_001
+    )
     spec = SimpleNamespace(
         services=Services(),
         shares=(Share(host=str(tmp_path / "work"), guest="/work"),),
         machine=SimpleNamespace(memory_mib=1, disk_bytes=0),
     )
 
-    def play(data, *, has_clients=False):
+    def play(data, *, has_clients=False, added_port=0):
         host, agent = socket.socketpair()
         console, console_writer = socket.socketpair()
         with host, agent, console, console_writer, contextlib.ExitStack() as stack:
@@ -81,6 +83,8 @@ def guest(tmp_path, monkeypatch):
                 session.inbound.accept(listeners)
                 for start in range(0, len(data), 32_768):
                     agent.sendall(data[start : start + 32_768])
+                    if added_port:
+                        session.add_gateway_port(added_port)
                     session.poll(0)
                     session.poll(0)
             finally:
@@ -90,6 +94,12 @@ def guest(tmp_path, monkeypatch):
         return session
 
     return play
+
+
+@pytest.mark.parametrize(("kinds", "added"), [([Kind.RESET, Kind.EOF], (80,)), ([Kind.EOF], ())])
+def test_gateway_port_is_added_only_if_the_guest_has_no_server_there(guest, kinds, added):
+    answer = b"".join(encode(kind, FIRST_INBOUND + 2) for kind in kinds)
+    assert guest(RUNNING + answer, added_port=80).state.added_gateway_ports == added
 
 
 def test_rust_agent_uses_the_same_frame_numbers():

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.executor.job_listeners import EXEC_SERVICE
 from maxwell.vm.endpoints import Connection, Refusal
 from maxwell.vm.protocol import EXITED, FIRST_INBOUND, STDERR, WINDOW_BYTES, Kind, encode
-from maxwell.vm.streams import StreamState
+from maxwell.vm.streams import Endpoint, StreamState
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Mapping
@@ -94,6 +94,13 @@ class Inbound:
                 pass
             except OSError:  # Without free descriptors, the listener stays readable.
                 self._retry_at_s = time.monotonic() + _RETRY_S
+
+    def probe(self, port: int) -> StreamState:
+        """Opens an empty connection to a port. The guest resets it only if nothing listens."""
+        number, state = self._next_number(is_exec=False), StreamState()
+        self._streams.add(number, Endpoint(), state)
+        self._send(Kind.CONNECT, number, port.to_bytes(2, "little"))
+        return state
 
     def _open(self, connection: socket.socket, service: int) -> None:
         is_exec = service == EXEC_SERVICE

@@ -188,6 +188,7 @@ def wrap(
     listeners: ListenerSpec = NO_LISTENERS,
     checkpoint: Path | None = None,
     is_dormant: bool = False,
+    owner_ports: tuple[int, ...] = (),
 ) -> VmLaunch:
     """Returns the runner for a command. The arguments are those of `Confinement.wrap`.
 
@@ -217,6 +218,7 @@ def wrap(
     proxy_ports, proxy = network.proxy_settings(gateway_port) if network else ([], {})
     services = Services(
         gateway=str(gateway_address.socket) if gateway_address else "",
+        gateway_ports=owner_ports,
         guest_api=sockets.get(API_VARIABLE, ""),
         reports=sockets.get(REPORT_VARIABLE, ""),
         proxy=proxy.pop(NETWORK_VARIABLE, ""),

@@ -159,6 +159,8 @@ class Runner:
         self._wait_until(lambda: state.start_errno is not None, timeout)
         if state.start_errno:
             raise _exec_error(self._command.argv[0], state.start_errno)
+        for port in spec.services.gateway_ports:
+            self._session.add_gateway_port(port)
         self.report("running")
 
     def _restore_template(self, state: SessionState) -> bool:

@@ -36,6 +36,7 @@ from maxwell.vm.protocol import (
 from maxwell.vm.services import CONNECTIONS_MAX, ServiceConnector
 from maxwell.vm.spec import BASE
 from maxwell.vm.streams import Endpoint, Streams, StreamState
+from maxwell.vm.timeout import STEP_S, ActiveTimeout
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
@@ -44,6 +45,9 @@ if TYPE_CHECKING:
     from maxwell.vm.protocol import Frame
     from maxwell.vm.spec import GuestCommand, RunnerSpec
 
+_ADDED_PORTS_MAX: Final = 100
+"""The agent cannot close a listener, and each takes one of its descriptors."""
+_PROBE_TIMEOUT_S: Final = 10
 _READABLE: Final = select.POLLIN | select.POLLHUP | select.POLLERR
 _WRITABLE: Final = select.POLLOUT | select.POLLHUP | select.POLLERR
 
@@ -73,6 +77,8 @@ class SessionState(msgspec.Struct):
     accepts_inbound: bool = False
     """Whether the agent knows CONNECT. The one in a version 1 checkpoint would exit."""
     inbound_count: int = 0
+    added_gateway_ports: tuple[int, ...] = ()
+    """The ports that lead to the model gateway, besides the command's own."""
 
 
 class Session:
@@ -159,6 +165,20 @@ class Session:
                 endpoint = Connection(socket.socket(fileno=inherited[number]))
             self._streams.add(number, endpoint, state)
         self.resize()
+
+    def add_gateway_port(self, port: int) -> None:
+        """Makes a further port lead to the gateway, unless the guest uses it. It must be awake."""
+        added = self.state.added_gateway_ports
+        known = (self._command.gateway_port, *self._command.proxy_ports, *added)
+        if not self._command.gateway_port or port in known or len(added) >= _ADDED_PORTS_MAX:
+            return
+        # The agent exits if it cannot listen.
+        probe, timeout = self.inbound.probe(port), ActiveTimeout(_PROBE_TIMEOUT_S, "respond")
+        while probe.is_writing and not timeout.has_expired():
+            self.poll(STEP_S)
+        if probe.is_reset:
+            self.channel.send(Kind.LISTEN, 0, port.to_bytes(2, "little"))
+            self.state.added_gateway_ports += (port,)
 
     def snapshot(self) -> SessionState:
         """Returns the state to store with the VM. The agent must be quiescent."""
@@ -284,6 +304,8 @@ class Session:
             raise protocol_error(f"stream {number} is already open")
         if number >= FIRST_INBOUND:
             raise protocol_error(f"stream {number} is reserved for the host")
+        if service in self.state.added_gateway_ports:
+            service = self._command.gateway_port
         if len(self._streams.states) - len(self.inbound.numbers) < CONNECTIONS_MAX:
             self._streams.add(number, self._services.connect(service), StreamState())
         else:

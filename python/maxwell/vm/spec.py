@@ -99,6 +99,8 @@ class Services(msgspec.Struct, frozen=True, kw_only=True):
 
     gateway: str = ""
     """The model gateway's Unix socket."""
+    gateway_ports: tuple[int, ...] = ()
+    """The ports in the gateway URLs that a sandbox may get from its job."""
     guest_api: str = ""
     reports: str = ""
     """The datagram socket for results."""

@@ -201,6 +201,7 @@ class SandboxOwners:
             owner.sandboxes.add(entry)
         if entry.calls is not None:
             entry.calls.on_owner_changed()
+            entry.calls.accept_owner_key()
         self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
 
     def _detach(self, entry: ProcessEntry) -> None:

@@ -37,6 +37,7 @@ from maxwell.gateway.shared.billing_ipc import (
     Extend,
     Granted,
     Join,
+    OwnerKeys,
     Refused,
     Reserve,
     ServedTransformer,
@@ -112,6 +113,7 @@ class Gateway:
         port: TCP port on 127.0.0.1.
         socket_path: Unix socket for programs without network access.
         key: API key that is valid only for this budget.
+        owner_keys: The keys of a sandbox's job; see `set_owner_keys`.
         providers: Names of the configured providers.
         warnings: Tariff entries and limits that conflict or may have no effect.
         failure: The error if a worker could not be spawned.
@@ -168,6 +170,7 @@ class Gateway:
         self._guest_port = guest_port
         self.is_key_restored = bool(key)
         self.key = key or new_key()
+        self.owner_keys: tuple[str, ...] = ()
         self.providers: tuple[str, ...] = ()
         self.warnings: list[str] = []
         self.failure: OSError | None = None
@@ -274,6 +277,12 @@ class Gateway:
         self.calls.policy.turns = JobCalls(scheduler, self.number, bidder, self._resume)
         self.calls.policy.trials.history = scheduler.replies
 
+    def set_owner_keys(self, keys: tuple[str, ...]) -> None:
+        """Makes the Unix socket accept `keys` in place of `key`, with the same rights and bill."""
+        if keys != self.owner_keys:
+            self.owner_keys = keys
+            self._send(OwnerKeys(keys))
+
     def setup(self) -> Setup | None:
         """Returns the message that announces the job to a new worker; None if the job is over."""
         if self._close_by is not None or self.failure is not None:
@@ -281,6 +290,7 @@ class Gateway:
         accounts = {s.key: Account(n, s.requires) for n, s in self._sub_budget_keys.items()}
         return msgspec.structs.replace(
             self._setup,
+            owner_keys=self.owner_keys,
             sub_budgets=accounts,
             conversations=self.conversations.states.values(),
             last_conversation=self.conversations.last_number,

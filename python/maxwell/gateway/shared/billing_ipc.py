@@ -149,6 +149,8 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
     """Gateway API key that spends from the run's root budget."""
     is_key_restored: bool = False
     """Whether the key comes from a checkpoint. Another job may have the same one."""
+    owner_keys: tuple[str, ...] = ()
+    """See `OwnerKeys`."""
     sub_budgets: dict[str, Account] = {}
     """The keys that an earlier gateway process issued."""
     variables: dict[str, str]
@@ -186,6 +188,12 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
     def is_key_or_tenant(self) -> bool:
         """Whether the caller is a holder without access to the rest of the provider's account."""
         return self.object_owner is not None and not self.object_owner.is_local
+
+
+class OwnerKeys(msgspec.Struct, tag="owner_keys"):
+    """Replaces the keys of a sandbox's job, which stand for the sandbox's on its Unix socket."""
+
+    keys: tuple[str, ...]
 
 
 class Elsewhere(msgspec.Struct, tag="elsewhere"):
@@ -407,7 +415,7 @@ class Load(msgspec.Struct, tag="load", frozen=True):
     longest_wait_ms: int = 0
 
 
-Instruction: TypeAlias = Setup | Close | Elsewhere | Retire | Handover
+Instruction: TypeAlias = Setup | OwnerKeys | Close | Elsewhere | Retire | Handover
 ToGateway: TypeAlias = Instruction | Granted
 ToOwner: TypeAlias = (
     Reserve

@@ -231,11 +231,19 @@ class ModelCalls(PurseOwner):
         self._join_queues()
         self._join_payer()
 
+    def accept_owner_key(self) -> None:
+        """Lets a sandbox's programs use its job's key, once the job has started and has one."""
+        owner, keys = self._entry.owner, self.gateway.owner_keys
+        if owner is not None and owner.calls is not None and owner.calls.gateway.key not in keys:
+            # A program that got the command's key may still run when the judge starts.
+            self.gateway.set_owner_keys((*keys[-1:], owner.calls.gateway.key))
+
     def on_owner_changed(self) -> None:
         """Moves a sandbox, which has no call in flight, to the limits of another job or of none."""
         if (number := (self._entry.owner or self._entry).number) == self._job_number:
             return  # A judge continues its job.
         self._job_number, self._has_stale_queues = number, True
+        self.gateway.set_owner_keys(())
         self.dollars.limits.reserve(-self.dollars.reserved)
         self.dollars.limits = self._payer_limits()
         self.dollars.limits.reserve(self.dollars.reserved)
@@ -653,4 +661,7 @@ def open_calls(
     entry.warnings += [text for text in calls.gateway.warnings if text not in entry.warnings]
     entry.calls = calls
     calls.join_limits()
+    for process in (entry, *entry.sandboxes.active):
+        if process.calls is not None:
+            process.calls.accept_owner_key()
     return without_keys(environ) | variables

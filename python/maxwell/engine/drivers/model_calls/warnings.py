@@ -94,6 +94,8 @@ def exit_warnings(
         )
     if is_killed and config.batch_name:
         return warnings  # A killed batch usually has jobs that have not yet made their first call.
+    if config.sandbox is not None and config.sandbox.owner:
+        return warnings  # Its job warns if none of its sandboxes has made a call either.
     if not (models or is_judge) and (warning := no_calls_warning(config)):
         warnings.append(warning)
     return warnings

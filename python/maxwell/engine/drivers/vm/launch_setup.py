@@ -104,6 +104,16 @@ def open_vm_services(
     return open_services(entry, calls, environ, cwd=cwd, confinement=confinement)
 
 
+def _owner_ports(entry: ProcessEntry) -> tuple[int, ...]:
+    """Returns the gateway's ports as a sandbox's job sees them. A restored VM has an old one."""
+    if entry.config.sandbox is None or entry.calls is None:
+        return ()
+    owner = entry.owner
+    if owner is not None and owner.vm is not None and owner.vm.gateway_port:
+        return entry.calls.gateway.port, owner.vm.gateway_port
+    return (entry.calls.gateway.port,)
+
+
 def runner_launch(
     entry: ProcessEntry,
     prepared: PreparedVm,
@@ -133,6 +143,7 @@ def runner_launch(
         sockets=services.sockets,
         checkpoint=entry.vm.checkpoint,
         is_dormant=entry.vm.starts_dormant,
+        owner_ports=_owner_ports(entry),
         disk=disk,
         listeners=listeners_of(entry),
     )

@@ -17,7 +17,9 @@ RECIPE: Final = (
 _LENGTH_MAX: Final = 4_096
 _CODEX: Final = re.compile(
     r"^(?:[^\0]*/)?codex(?:\0|$)|@openai/codex\b"
-    r"|(?<![\w.-])codex[\0 ]+(?:-|(?:e|exec|review|resume|app-server)\b)"
+    # A harness that takes the agent's name as an option, as Harbor does, sets the URL itself.
+    r"|(?<![\0 ]-a[\0 ])(?<!-agent[\0 =])"
+    r"(?<![\w.-])codex[\0 ]+(?:-|(?:e|exec|review|resume|app-server)\b)"
 )
 _ROUTED: Final = re.compile(r"base_url\s*=[\s\\\"']*\$\{?\w+_(?:BASE_URL|API_BASE)")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hmac
 import time
 from contextlib import nullcontext, suppress
 from functools import cached_property, partial
@@ -104,12 +105,27 @@ class JobServer:
         self._upstreams: dict[str, Upstream] = {}
         self._transformers: TransformerService | None = None
         self._tasks: set[asyncio.Task[object]] = set()
+        self.owner_keys = setup.owner_keys
         self.key_prefix = job_prefix(setup.key)
         self.connections = ConnectionGroup(shared.descriptors)
 
     def accepts(self, key: str) -> bool:
         """Returns whether a key is the job's, or that of one of its sub-budgets."""
         return self._sub_budgets.find(key) is not None
+
+    def translate_owner_key(self, request: Request, route: Route, key: str) -> str:
+        """Returns a sandbox's own key for a request that has its job's, and otherwise `key`."""
+        is_owners = key in self.owner_keys if key else self._has_retained_key(request, route)
+        return self._setup.key if is_owners else key
+
+    def _has_retained_key(self, request: Request, route: Route) -> bool:
+        """Returns whether a request has the provider's real key, if that is the one a job gets."""
+        if (provider := self._setup.providers.get(route.provider)) is None:
+            return False
+        spec = provider_spec(route.provider)
+        real = provider.headers.get(spec.key_header, "").encode()
+        given = request.headers.get(spec.key_header, "").encode(errors="replace")
+        return spec.url_in_code and bool(real) and hmac.compare_digest(real, given)
 
     async def handle(self, request: Request, route: Route, key: str) -> ClientResponse:
         """Serves a request and converts rejections to provider-style error responses."""

@@ -1,8 +1,9 @@
 """A gateway worker's HTTP server: finds the job that a request belongs to.
 
 On the TCP listener, the key selects the job. A sandboxed job also has its own Unix socket, which
-accepts no other job's keys. Jobs share only the published rates, the engine's proxy and certificate
-settings and what is in `Shared`; everything else is in a `JobServer`.
+selects the job itself, and accepts only its keys and its `OwnerKeys`. Jobs share only the published
+rates, the engine's proxy and certificate settings and what is in `Shared`; everything else is in a
+`JobServer`.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from maxwell.gateway.shared.billing_ipc import (
     Elsewhere,
     Handover,
     Load,
+    OwnerKeys,
     Retire,
     Setup,
 )
@@ -121,6 +123,9 @@ class Server:
         match message:
             case Setup():
                 self._open(number, message)
+            case OwnerKeys(keys=keys):
+                if (job := self._jobs.get(number)) is not None:
+                    job.owner_keys = keys
             case Elsewhere(prefix=prefix):
                 self._announce(number, prefix)
             case Close(reads_replies=reads_replies):
@@ -177,7 +182,10 @@ class Server:
                 self._hand_over(number, connection)
             if connection.is_aborted:
                 return ClientResponse()  # It is not sent.
-            if (job := self._jobs.get(number)) is None or not job.accepts(key):
+            job = self._jobs.get(number)
+            if job is not None and job.owner_keys and owner is not None:
+                key = job.translate_owner_key(request, route, key)
+            if job is None or not job.accepts(key):
                 raise invalid_key()
             job.connections.adopt(connection)
         except Refusal as refusal:
