@@ -358,6 +358,11 @@ def _report_usage_error(error: click.ClickException, arguments: Sequence[str]) -
         return EXIT_USAGE
     message = message.rstrip(".")
     hint = getattr(error, "hint", None)
+    if isinstance(error, click.NoSuchOption):
+        from maxwell.cli.options.sandbox_hints import sandbox_hint
+
+        if hint := sandbox_hint(_subcommand_of(arguments) or "", error.option_name):
+            message = f"no such option {error.option_name!r}"
     if hint is None:
         subcommand = _subcommand_of(arguments)
         hint = f"run `{' '.join(filter(None, ('maxwell', subcommand, '--help')))}` for usage"

@@ -1,4 +1,4 @@
-"""Runs, saves and reopens the private node of `maxwell run --tasks`.
+"""Runs, saves and reopens the private node of `maxwell run --tasks` and `--sandboxes`.
 
 A running node's state has keys and a socket, which a sandboxed job must not find in its working
 directory. It therefore lives beside the user's default node, where it also survives a reboot, and
@@ -24,7 +24,7 @@ from msgspec.structs import replace
 from maxwell.api import state_dir
 from maxwell.cli.run_history import RecordingNode
 from maxwell.cli.run_node_state import RunNodeState
-from maxwell.cli.run_sandboxes import SANDBOXES_FILE, read_sandboxes
+from maxwell.cli.run_sandboxes import SANDBOXES_FILE, read_sandboxes, warn_of_kept_disks
 from maxwell.cli.ui.advised_commands import select_node
 from maxwell.cli.ui.console import print_note
 from maxwell.client.saved_state import restore_state, save_state
@@ -33,6 +33,7 @@ from maxwell.client.temporary_node import LocalNode
 from maxwell.errors import ConfigError, NodeError
 from maxwell.records.batch_run import read_batch_run
 from maxwell.records.run_directory import HISTORY_FILE
+from maxwell.vm.images.cache_limit import set_limit
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -49,7 +50,7 @@ _POLL_INTERVAL_S: Final = 0.05
 
 
 class BatchRun:
-    """The run directory of a batch. Pass `file` for a new run."""
+    """The run directory of a batch, or of one job with sandboxes. Pass `file` for a new run."""
 
     def __init__(self, run_dir: RunDirectory, file: BatchRunFile | None = None) -> None:
         self._dir = run_dir
@@ -57,6 +58,8 @@ class BatchRun:
         self._is_new = file is not None
         self._file = file or read_batch_run(run_dir.batch)
         self._has_announced_wait = False
+        self._job_names: set[str] = set()
+        """The node's jobs, if it serves sandboxes."""
         self.name: Final = self._file.name
 
     def is_running(self) -> bool:
@@ -85,15 +88,28 @@ class BatchRun:
 
     @contextmanager
     def running(
-        self, settings: Settings, sandboxes: RunSandboxes | None = None
+        self,
+        settings: Settings,
+        sandboxes: RunSandboxes | None = None,
+        *,
+        image_cache_max: str | None = None,
     ) -> Generator[SyncNode]:
-        """Yields a node on which to submit and await the batch, and then saves the run."""
+        """Yields a node on which to submit and await the batch, and then saves the run.
+
+        A run keeps its `sandboxes` and `image_cache_max` if they are omitted later.
+        """
         while not (self._try_lock() or self._state.is_attended):
             self._wait_for_other_command()
         self._dir.lock()  # Fails if another command runs the batch.
         if not self._is_new:
             self._recover()
-        self._file = replace(self._file, node_id=secrets.token_hex(6))
+            self._require_batch()
+        if image_cache_max is None:
+            image_cache_max = self._file.image_cache_max
+        set_limit(image_cache_max)
+        self._file = replace(
+            self._file, node_id=secrets.token_hex(6), image_cache_max=image_cache_max
+        )
         state = self._state
         state.path.mkdir(mode=0o700, parents=True)
         if not self._is_new:
@@ -158,6 +174,14 @@ class BatchRun:
     @property
     def _why(self) -> str:
         return f"`maxwell why {shlex.quote(self.name)}`"
+
+    def _require_batch(self) -> None:
+        if self._file.is_single:
+            raise ConfigError(
+                f"the run in {self._dir.path} is a single job, and only a batch can continue",
+                code="MX1009",
+                hint="repeat the `maxwell run` command; with --tasks, it can be resumed",
+            )
 
     def _node(self) -> LocalNode:
         flags = [f"{flag}={value}" for flag, value in self._file.node_flags.items()]
@@ -253,7 +277,10 @@ class BatchRun:
             return False
         self._is_new, batch = False, node.process(self.name)
         progress = batch.wait().batch
-        assert progress, "BUG: not a batch"
+        if read_sandboxes(self._state.path) is not None:
+            self._job_names = {job.name for job in node.processes(ended=True)}
+        if not progress:
+            return True
         table = TaskTable(progress.columns, len(progress.steps))
         self._write(self._dir.results, table.csv_header() + table.csv_rows(batch.tasks()))
         self._write(self._dir.solved_plot, solved_svg(progress))
@@ -262,6 +289,8 @@ class BatchRun:
     def _save(self) -> None:
         """Moves the stopped node's state to the run directory. Safe to interrupt and repeat."""
         self._wait_for_node()
+        if self._job_names:
+            warn_of_kept_disks(self._job_names)
         state = self._state.path
         with self._writing():
             if self._is_new:  # The batch was never accepted.

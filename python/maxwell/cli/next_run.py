@@ -23,6 +23,15 @@ wait_option: Final = click.option(
 )
 
 
+def reject_image_cache_max(text: str | None) -> None:
+    """Rejects the option for a batch whose node is already running."""
+    if text is not None:
+        raise click.UsageError(
+            "--image-cache-max requires --run with a run that has stopped; a node takes it from "
+            "`maxwell up`"
+        )
+
+
 class RunStarter:
     """Continues batches with the options of one command line, which it checks first.
 

@@ -58,9 +58,11 @@ class RecordingNode(SyncNode):
             self._record(earlier)
         return processes
 
-    def _tasks(self, work: Submission) -> dict[str, object]:
+    def _tasks(self, work: Submission) -> dict[str, object] | None:
         if work.tasks is not None:
             return describe_tasks(work.tasks.columns, work.tasks.rows)
+        if not (work.is_retry or work.is_resume):
+            return None  # A single job.
         batch = self.process(str((work.process or {})["name"]))
         progress = batch.info().batch
         columns = progress.columns if progress else ()

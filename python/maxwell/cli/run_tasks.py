@@ -1,8 +1,10 @@
-"""`maxwell run --tasks`: `maxwell submit --wait` on a private node."""
+"""`maxwell run --tasks` and `--sandboxes`: `maxwell submit --wait` on a private node."""
 
 from __future__ import annotations
 
 import shlex
+import sys
+from contextlib import nullcontext, redirect_stdout
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -22,6 +24,7 @@ from maxwell.config.job_rules import is_enabled
 from maxwell.config.table_reader import Source
 from maxwell.errors import ConfigError
 from maxwell.records.batch_run import BatchRunFile, read_batch_run
+from maxwell.vm.images.cache_limit import set_limit
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
@@ -36,26 +39,43 @@ _NODE_FLAGS: Final[dict[str, NodeFlag]] = {
     "cells": "--cells",
 }
 _SUBMIT_ONLY: Final = {"node", "wait", "carry", "account", "requests", "models", "rewards"}
+_BATCH_ONLY: Final = {
+    *("tasks", "tasks_max", "count", "parallel", "failures_max"),
+    *("total_spend_max", "escalate", "judge_only"),
+}
+_RUN_OPTIONS: Final = {"out", "sandboxes", "image_cache_max", *_NODE_FLAGS}
+_BATCH_HELP: Final = (
+    "Run a batch on a private node, and save it in a run directory. Limits apply to each job, "
+    "except for --total-spend-max. Exits with 1 unless every task succeeds."
+)
+_SINGLE_HELP: Final = (
+    "Run a command on a private node that serves its sandboxes, and save it in a run directory. "
+    "Its input, output and exit code are passed through."
+)
 
 
-def tasks_command(run: click.Command, flags: Collection[str]) -> click.Command:
+def private_node_command(
+    run: click.Command, flags: Collection[str], *, is_batch: bool
+) -> click.Command:
     """Returns the command that replaces `run`; raises a usage error if it lacks one of `flags`."""
-    params = [p for p in submit.command.params if p.name not in _SUBMIT_ONLY]
-    params += [p for p in run.params if p.name in {"out", "sandboxes", *_NODE_FLAGS}]
+    omitted = _SUBMIT_ONLY if is_batch else _SUBMIT_ONLY | _BATCH_ONLY
+    params = [p for p in submit.command.params if p.name not in omitted]
+    params += [p for p in run.params if p.name in _RUN_OPTIONS]
     # For `submit`, --budget is the old name of --funds, and applies to each job.
     known = {flag for p in params for flag in p.opts} - {"--budget"}
     for flag in (flag for p in run.params for flag in p.opts if flag.startswith("-")):
         if flag in flags and flag not in known:
+            usage = "--tasks FILE" if is_batch else "--sandboxes"
             raise HintedUsage(
-                f"{flag} cannot be used with --tasks", "see `maxwell run --tasks FILE --help`"
+                f"{flag} cannot be used with {usage.split()[0]}",
+                f"see `maxwell run {usage} --help`",
             )
     return TargetCommand(
         run.name,
         params=params,
         callback=_run,
         headings=(*HEADINGS, "Scheduling"),
-        help="Run a batch on a private node, and save it in a run directory. Limits apply to each "
-        "job, except for --total-spend-max. Exits with 1 unless every task succeeds.",
+        help=_BATCH_HELP if is_batch else _SINGLE_HELP,
     )
 
 
@@ -66,6 +86,7 @@ def _run(
     target: str,
     out: Path | None,
     json: bool,
+    image_cache_max: str | None,
     **options: Any,  # noqa: ANN401 - `Terms` has the types
 ) -> int:
     if options["restart"] == "always":
@@ -75,17 +96,26 @@ def _run(
     flags: dict[NodeFlag, str] = {
         flag: str(value) for key, flag in _NODE_FLAGS.items() if (value := options.pop(key))
     }
-    sandboxes = take_sandbox_options(options)
+    set_limit(image_cache_max)
+    sandboxes = take_sandbox_options(target, options)
+    is_single = "tasks" not in options
+    if is_single:
+        options |= {"tasks": None, "cores": options["cores"] or "all"}
     name = options["name"] = options["name"] or process_name(Path(target).name)
     work = submit.build_work(target, options | {"carry": False}, Address(socket="private"))
+    if sandboxes is not None:
+        sandboxes.prepare(settings)
     run_dir = select_run_directory(out, name)
     _claim(run_dir, settings)
     _hide_results(run_dir, work.process or {})
     _warn_if_exposed(run_dir, work.process or {})
-    with BatchRun(run_dir, BatchRunFile(name, flags)).running(settings, sandboxes) as node:
+    file = BatchRunFile(name, flags, is_single=is_single, image_cache_max=image_cache_max)
+    with BatchRun(run_dir, file).running(settings, sandboxes) as node:
         if not settings.quiet:
             print_note(f"maxwell: running {name} in {run_dir.path}")
-        code = submit.send_work(node, work, settings, wait=True, json=False)
+        # With --json, stdout is reserved for the status.
+        with redirect_stdout(sys.stderr) if json else nullcontext():
+            code = submit.send_work(node, work, settings, wait=True, json=False)
         if json:
             print_json(node.process(name).info())
     return code
@@ -113,7 +143,14 @@ def _warn_if_exposed(run_dir: RunDirectory, job: Mapping[str, object]) -> None:
 
 def _claim(run_dir: RunDirectory, settings: Settings) -> None:
     if run_dir.batch.is_file():
-        words = shlex.join([read_batch_run(run_dir.batch).name, "--run", str(run_dir.path)])
+        earlier = read_batch_run(run_dir.batch)
+        if earlier.is_single:
+            raise ConfigError(
+                f"{run_dir.path} already holds a run with sandboxes",
+                code="MX1020",
+                hint="remove it, or choose another `--out`",
+            )
+        words = shlex.join([earlier.name, "--run", str(run_dir.path)])
         raise ConfigError(
             f"{run_dir.path} already holds a batch",
             code="MX1020",

@@ -42,6 +42,8 @@ MAIN_MODULE: Final = "maxwell.cli.local_node_main"
 START_TIMEOUT_S: Final = 600
 """Startup timeout, long enough to calibrate a new machine."""
 STOP_TIMEOUT_S: Final = 30
+KEPT_STOP_TIMEOUT_S: Final = 660
+"""A node whose state is kept must first end its sandboxes, for which it allows ten minutes."""
 _POLL_INTERVAL_S: Final = 0.01
 LOG_FILE: Final = "up.log"
 _PREFIX: Final = "maxwell-private-"
@@ -175,7 +177,7 @@ class LocalNode:
         if child is None:
             return
         child.terminate()
-        wait_or_kill(child, STOP_TIMEOUT_S)
+        wait_or_kill(child, STOP_TIMEOUT_S if self._state is None else KEPT_STOP_TIMEOUT_S)
         _copy_records(self._directory, self.records)
         if self._watchdog is not None:
             shutil.rmtree(self._directory, ignore_errors=True)

@@ -165,15 +165,15 @@ class DaemonLoop:
         return True
 
     def drain_without_batches(self) -> None:
-        """Like `drain`, but first kills the batches, so that no job or key stays in the state."""
+        """Like `drain`, but first kills all work, so that no job or key stays in the state."""
         self.services.batches.gate.quiesce()
         self.services.batches.control.kill_all(_INTERRUPTED)
         now_ns = self._clock.monotonic_ns()
         if self._kill_deadline_ns is None:
             self._kill_deadline_ns = now_ns + KILL_TIMEOUT_NS
-        jobs = (entry for entry in self.engine.processes.current.values() if entry.config.batch)
+        self.services.leftovers.end_all()
         # Draining sooner would cut the jobs' grace period short, and store their VMs.
-        if all(job.call_status.awaits_replies for job in jobs) or now_ns > self._kill_deadline_ns:
+        if self.services.leftovers.is_done or now_ns > self._kill_deadline_ns:
             self.drain()
         if self.skips_replies and (replies := self.last_replies) is not None:
             replies.skip()

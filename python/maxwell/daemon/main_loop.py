@@ -67,7 +67,7 @@ class Daemon:
         audit_retention: retention policy for events and receipts.
         log_retention: retention policy for the logs of exited processes.
         cluster: cluster settings; see `ApiProcess`.
-        cancels_batches: whether to end the previous boot's batches without starting any job, and
+        cancels_batches: whether to end the previous boot's work without starting any job, and
             this boot's at shutdown.
         host: the machine; by default, this one.
 
@@ -218,7 +218,9 @@ class Daemon:
 
             path = self._state.path / TOKEN_FILE
             token = ReloadingToken(load_or_create_token(path), path)
-            engine.extend_launch = partial(with_sandbox_access, url, token)
+            engine.extend_launch = partial(
+                with_sandbox_access, url, token, is_private=self._cancels_batches
+            )
         persistent.track(engine.processes, engine.economy)
         prepare = partial(prepare_with_tenant_checks, self.config, engine.prepare)
         compile_queue = stack.enter_context(
@@ -252,6 +254,8 @@ class Daemon:
         for template in services.batches.queries.templates if self._cancels_batches else ():
             cancellation = Cancellation("killed", "the run was interrupted", "node_lost")
             services.batches.control.cancel(template.config.name, cancellation)
+        if self._cancels_batches:
+            services.leftovers.withhold(row.config for row in startup.recovered.waiting.values())
         services.recovery.resume(startup.recovered.waiting, startup.recovered.previous_pids)
         startup.power_failures.begin()
         lifecycle = NodeLifecycle(engine, journal, api_process.channel, services)

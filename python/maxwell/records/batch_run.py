@@ -1,4 +1,4 @@
-"""`batch.json`, which marks the run directory of `maxwell run --tasks`."""
+"""`batch.json`, which marks the run directory of `maxwell run --tasks` or `--sandboxes`."""
 
 from __future__ import annotations
 
@@ -21,6 +21,9 @@ class BatchRunFile(msgspec.Struct, frozen=True, tag_field="schema", tag="maxwell
     node_flags: dict[NodeFlag, str] = {}
     node_id: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{0,16}\Z")] = ""
     """Identifies the private node whose state has yet to be saved, if there is one."""
+    is_single: bool = False
+    """Whether the run is one job with sandboxes, and not a batch."""
+    image_cache_max: str | None = None
 
 
 def read_batch_run(path: Path) -> BatchRunFile:

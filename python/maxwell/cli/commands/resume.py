@@ -16,8 +16,9 @@ from maxwell.cli.daemon_connection import (
     node_option,
     print_names,
 )
-from maxwell.cli.next_run import RunStarter, wait_option
+from maxwell.cli.next_run import RunStarter, reject_image_cache_max, wait_option
 from maxwell.cli.options.help_layout import Command, Option
+from maxwell.cli.options.image_cache import image_cache_option
 from maxwell.cli.options.job import given_flags, job_flags, tasks_max_option
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.config.job_options import BATCHES, HEADINGS
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
 )
 @tasks_max_option
 @job_flags("retry")
+@image_cache_option
 @wait_option
 @json_option
 @batch_run_option
@@ -50,6 +52,7 @@ def command(
     settings: Settings,
     *,
     names: tuple[str, ...],
+    image_cache_max: str | None,
     wait: bool,
     json: bool,
     run: Path | None,
@@ -92,10 +95,14 @@ def command(
 
     saved = None if run is None else batch_run(run, node)
     is_shared = saved is not None and saved.is_running()
+    if saved is None or is_shared:
+        reject_image_cache_max(image_cache_max)
     if saved is None:
         connection = connect(node)
+    elif is_shared:
+        connection = saved.reading()
     else:
-        connection = saved.reading() if is_shared else saved.running(settings)
+        connection = saved.running(settings, image_cache_max=image_cache_max)
     with connection as client:
         resumed, code = for_each(names, resume)
     if json or not waits:

@@ -15,8 +15,9 @@ from maxwell.cli.daemon_connection import (
     node_option,
     print_json,
 )
-from maxwell.cli.next_run import RunStarter, wait_option
+from maxwell.cli.next_run import RunStarter, reject_image_cache_max, wait_option
 from maxwell.cli.options.help_layout import Command, Option
+from maxwell.cli.options.image_cache import image_cache_option
 from maxwell.cli.options.job import job_flags
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.config.job_options import BATCHES, HEADINGS
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
     "Repeatable.",
 )
 @job_flags("retry")
+@image_cache_option
 @wait_option
 @json_option
 @batch_run_option
@@ -48,6 +50,7 @@ def command(
     *,
     name: str,
     task: tuple[str, ...],
+    image_cache_max: str | None,
     wait: bool,
     json: bool,
     run: Path | None,
@@ -75,7 +78,12 @@ def command(
         )
     waits = wait or run is not None
     starter = RunStarter("retry", options | {"task": task or None}, settings, wait=waits)
-    with connect(node) if run is None else batch_run(run, node).running(settings) as client:
+    if run is None:
+        reject_image_cache_max(image_cache_max)
+        connection = connect(node)
+    else:
+        connection = batch_run(run, node).running(settings, image_cache_max=image_cache_max)
+    with connection as client:
         code = starter.start(client, client.process(name).info())
     if json:
         print_json({"processes": starter.started})

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from maxwell.cli.options.help_layout import Option
+from maxwell.cli.options.image_cache import image_cache_option
 from maxwell.cli.options.job import (
     check_flags,
     check_values,
@@ -56,7 +57,7 @@ _SCHEDULING: Final = "Scheduling"
 
 
 class _RunCommand(TargetCommand):
-    """Hands a command line with `--tasks` to the command that has the options of a batch."""
+    """Hands a command line with `--tasks` or `--sandboxes` to the command for a private node."""
 
     def make_context(
         self,
@@ -66,12 +67,15 @@ class _RunCommand(TargetCommand):
         **extra: Any,  # noqa: ANN401 - the arguments of `click.Context`
     ) -> click.Context:
         flags = {word.partition("=")[0] for word in takewhile("--".__ne__, args)}
-        if "--tasks" not in flags:
+        if flags.isdisjoint(("--tasks", "--sandboxes")):
             return super().make_context(info_name, args, parent, **extra)
-        from maxwell.cli.run_tasks import tasks_command
+        from maxwell.cli.run_tasks import private_node_command
 
+        if not flags.isdisjoint(("-it", "-ti")):
+            flags.add("--tty")
         checked = () if extra.get("resilient_parsing") else flags
-        return tasks_command(self, checked).make_context(info_name, args, parent, **extra)
+        private = private_node_command(self, checked, is_batch="--tasks" in flags)
+        return private.make_context(info_name, args, parent, **extra)
 
 
 @click.command(cls=_RunCommand, headings=(*HEADINGS, _SCHEDULING))
@@ -92,6 +96,7 @@ class _RunCommand(TargetCommand):
     "builds can connect to the hosts of --allow-host.",
 )
 @job_flags("run")
+@image_cache_option
 @click.option(
     "--timeout",
     "--duration",
@@ -231,6 +236,7 @@ def command(
     json: bool,
     prometheus: Path | None,
     sandboxes: bool,
+    image_cache_max: str | None,
     wasm: bool,
     interactive: bool,
     tty: bool,
@@ -254,6 +260,7 @@ def command(
       maxwell run --energy-max 50J -- python train.py
       maxwell run --spend-max 0.50USD -- python agent.py
       maxwell run --tasks tasks.csv --total-spend-max 50USD -- agent {prompt}
+      maxwell run --sandboxes --allow-host pypi.org -- python harness.py
       maxwell run --vm --energy-max 50J -- python agent.py
       maxwell run --vm -it --energy-max 5kJ
       maxwell run agent.py --energy-max 50J
@@ -261,8 +268,11 @@ def command(
       maxwell run fleet.toml --power 12W
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     start_logging(settings)
-    if sandboxes:
-        raise click.UsageError("--sandboxes requires --tasks")
+    del sandboxes  # `_RunCommand` hands it to another command.
+    if image_cache_max is not None:
+        from maxwell.vm.images.cache_limit import set_limit
+
+        set_limit(image_cache_max)
     if budget is not None and power is not None:
         raise click.UsageError("--budget and --power are mutually exclusive")
     context = click.get_current_context()

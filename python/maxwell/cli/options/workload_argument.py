@@ -26,6 +26,7 @@ _BATCH_FLAGS: Final = (
     "--judge-only",
     "--total-spend-max",
     "--failures-max",
+    "--tasks-max",
 )
 _SOFT_AMOUNT: Final = re.compile(r"--soft-limit=\$?(\d*\.?\d+) ?(?:USD)?", re.IGNORECASE)
 _WASM_MAGIC: Final = b"\0asm"

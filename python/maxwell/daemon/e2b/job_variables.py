@@ -18,9 +18,17 @@ if TYPE_CHECKING:
 
 
 def with_sandbox_access(
-    url: str, token: ReloadingToken, entry: ProcessEntry, config: ProcessConfig
+    url: str,
+    token: ReloadingToken,
+    entry: ProcessEntry,
+    config: ProcessConfig,
+    *,
+    is_private: bool = False,
 ) -> ProcessConfig:
-    """Implements `Launch.extend_config` for the endpoint at `url`."""
+    """Implements `Launch.extend_config` for the endpoint at `url`.
+
+    The private node of `maxwell run --sandboxes` also replaces the variables of another service.
+    """
     if config.sandbox or (config.is_tenant and not config.tenant_grant):
         return config
     given = dict(config.env + config.guest_env) if config.confine else command_environment(config)
@@ -30,7 +38,7 @@ def with_sandbox_access(
         return config  # The key names another payer.
     # A carried job may have the variables of its home node, whose key only that node can open.
     is_home = bool(config.home_account) and address == given.get("E2B_SANDBOX_URL")
-    is_ours = parent or grant is not None or address == url or is_home
+    is_ours = is_private or parent or grant is not None or address == url or is_home
     if not is_ours and (key or address or given.get("E2B_DOMAIN") or given.get("E2B_SANDBOX_URL")):
         return config
     is_trusted = not config.confine or grant is not None or bool(parent and parent.is_trusted)

@@ -40,6 +40,7 @@ class NodeLifecycle:
         services.grants.poll()
         services.remote_calls.poll()
         services.submissions.poll()
+        services.leftovers.poll()
         if not services.shutdown.has_begun:
             services.sandboxes.poll()
             services.keeper.poll()

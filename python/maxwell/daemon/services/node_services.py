@@ -33,6 +33,7 @@ from maxwell.daemon.services.remote_calls import RemoteCallManager
 from maxwell.daemon.services.reservations import ReservationManager
 from maxwell.daemon.services.responder import Responder
 from maxwell.daemon.services.reward_funding import SponsorManager
+from maxwell.daemon.services.run_leftovers import RunLeftovers
 from maxwell.daemon.services.sandbox_keeper import SandboxKeeper
 from maxwell.daemon.services.sandboxes import Sandboxes
 from maxwell.daemon.services.shutdown_state import ShutdownState
@@ -225,6 +226,7 @@ class NodeServices:
             sponsors=self.sponsors,
             rewards=self.rewards,
         )
+        self.leftovers: Final = RunLeftovers(engine, self.submissions, kill)
         self.recovery: Final = BootRecovery(
             engine,
             resources=self.resources,
