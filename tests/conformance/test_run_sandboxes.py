@@ -7,8 +7,10 @@ import sys
 
 import pytest
 
+from maxwell import local_node
 from maxwell.cli import main
 from maxwell.cli.run_node_state import RunNodeState
+from maxwell.errors import ConfigError
 from maxwell.records.batch_run import read_batch_run
 from maxwell.vm.kept_disks import kept_disks
 from support.program import HANG_S, assert_refused, await_true, maxwell, started
@@ -153,3 +155,20 @@ if not os.path.exists("ids"):
     assert_recovers(paused, tmp_path)
     limit = json.loads((tmp_path / "run/batch.json").read_text())["image_cache_max"]
     assert limit == ("999GiB" if raised else "900GiB")
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("vm_environment")
+def test_local_node_serves_more_sandboxes_than_it_has_cores():
+    source = """
+boxes = [create(network=dict(allow_out=["a.test"])) for _ in range(2)]
+assert [box.commands.run("printf ok", timeout=0).stdout for box in boxes] == ["ok", "ok"]
+"""
+    with local_node(cells=1, sandboxes=True, allow_hosts=["a.test"]) as node:
+        assert node.submit(list(python(source)[1:])).wait().exit_code == 0
+
+
+@pytest.mark.parametrize(("sandboxes", "hosts"), [(False, ["a.test"]), (True, "a.test")])
+def test_local_node_rejects_hosts_that_would_not_apply(sandboxes, hosts):
+    with pytest.raises(ConfigError, match="allow_hosts"):
+        local_node(sandboxes=sandboxes, allow_hosts=hosts)

@@ -29,7 +29,7 @@ from maxwell.cli.ui.advised_commands import select_node
 from maxwell.cli.ui.console import print_note
 from maxwell.client.saved_state import restore_state, save_state
 from maxwell.client.sync import SyncNode
-from maxwell.client.temporary_node import LocalNode
+from maxwell.client.temporary_node import LocalNode, sandbox_options
 from maxwell.errors import ConfigError, NodeError
 from maxwell.records.batch_run import read_batch_run
 from maxwell.records.run_directory import HISTORY_FILE
@@ -186,7 +186,7 @@ class BatchRun:
     def _node(self) -> LocalNode:
         flags = [f"{flag}={value}" for flag, value in self._file.node_flags.items()]
         if (sandboxes := read_sandboxes(self._state.path)) is not None:
-            flags += sandboxes.node_options()
+            flags += sandbox_options(sandboxes.hosts)
         return LocalNode([*_NODE_OPTIONS, *flags], state=self._state.path)
 
     def _restore(self, state: Path) -> None:

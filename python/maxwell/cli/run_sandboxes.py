@@ -30,10 +30,6 @@ class RunSandboxes(msgspec.Struct, frozen=True):
     hosts: tuple[str, ...] = ()
     """The hosts that sandboxes and builds may connect to."""
 
-    def node_options(self) -> list[str]:
-        """Returns the options of `maxwell up`."""
-        return ["--e2b=0", *(f"--tenant-host={host}" for host in self.hosts)]
-
     def prepare(self, settings: Settings) -> None:
         """Fetches the guest kernel; raises `MaxwellError` if no sandbox could start."""
         from maxwell.cli.ui.step_progress import step_progress

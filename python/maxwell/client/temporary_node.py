@@ -30,7 +30,7 @@ from maxwell.api.state_dir import (
 from maxwell.client.aio import AsyncNode
 from maxwell.client.sync import SyncNode
 from maxwell.engine.core.temp_dirs import child_environment
-from maxwell.errors import NodeError
+from maxwell.errors import ConfigError, NodeError
 from maxwell.records.run_directory import RECORDS_DIR
 from maxwell.util.child_process import wait_or_kill
 from maxwell.util.watchdog import Watchdog
@@ -211,6 +211,11 @@ def _copy_records(state: Path, records: Path | None) -> None:
             shutil.copytree(state / RECORDS_DIR, records, dirs_exist_ok=True)
 
 
+def sandbox_options(hosts: Sequence[str]) -> list[str]:
+    """Returns the options of `maxwell up` that serve sandboxes on a free port."""
+    return ["--e2b=0", *(f"--tenant-host={host}" for host in hosts)]
+
+
 def local_node(
     *,
     power: str | None = None,
@@ -218,6 +223,9 @@ def local_node(
     model_power: str | None = None,
     cells: int | None = None,
     scheduler: str | None = None,
+    sandboxes: bool = False,
+    allow_hosts: Sequence[str] = (),
+    image_cache_max: str | None = None,
 ) -> LocalNode:
     """Returns a temporary node that runs for the duration of a `with` or `async with` block.
 
@@ -230,13 +238,24 @@ def local_node(
         model_power: a cap on the estimated average power of model calls, such as `2 kW`.
         cells: the number of cores that run workloads.
         scheduler: `freezer` (the default) or `kernel`; see `maxwell up --scheduler`.
+        sandboxes: whether jobs get E2B's API, as with `maxwell run --sandboxes`. Sandboxes end
+            with the block, and `maxwell recover` lists the disks of paused and staying ones.
+        allow_hosts: the hosts that sandboxes and builds may connect to, each as `"NAME[:PORT]"`.
+        image_cache_max: the disk space for VM images, such as `50 GiB`.
     """
+    if allow_hosts and not sandboxes:
+        raise ConfigError("allow_hosts requires sandboxes=True", code="MX1009")
+    if isinstance(allow_hosts, str):
+        raise ConfigError("allow_hosts: expected a list of hosts", code="MX1006")
     settings = {
         "--power": power,
         "--budget": budget,
         "--model-power": model_power,
         "--cells": cells,
         "--scheduler": scheduler,
+        "--image-cache-max": image_cache_max,
     }
     options = [[name, str(value)] for name, value in settings.items() if value is not None]
+    if sandboxes:
+        options.append(["--cancel-batches", *sandbox_options(allow_hosts)])
     return LocalNode([word for pair in options for word in pair])

@@ -51,7 +51,8 @@ def read_rules(rules: NetworkRules, permitted: Sequence[str]) -> api.Network:
             raise E2bError(
                 _FORBIDDEN,
                 f"allow_out: this sandbox may not connect to {text[:80]}; the node's operator "
-                "can add a host, '*.DOMAIN' or '*' with `maxwell up --tenant-host`",
+                "can add a host, '*.DOMAIN' or '*' with `maxwell up --tenant-host` or "
+                "`maxwell run --allow-host`",
             )
     denied = [ALL_TRAFFIC] if rules.allow_internet_access is False else rules.deny_out
     return api.Network(allow_out=tuple(rules.allow_out or ()), deny_out=tuple(denied or ()))

@@ -24,7 +24,7 @@ TIMEOUT_S_MAX: Final = 365 * 86_400
 _UMASK: Final = 0o022
 _NO_INTERNET: Final = (
     "its client asked for internet access, but a sandbox reaches only the hosts of "
-    "`maxwell up --tenant-host`"
+    "`maxwell up --tenant-host` or `maxwell run --allow-host`"
 )
 _EXCLUDED_KEYS: Final = (
     *("folder", "dirs", "exclude", "env_file", "model_servers"),

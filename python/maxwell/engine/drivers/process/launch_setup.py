@@ -197,6 +197,7 @@ def _network_policy(
         advice = f"{advice}, and the job --allow-host" if spec.is_tenant else ""
     elif spec.sandbox.owner:
         advice += ", and the sandbox's job --allow-host if it is confined"
+        advice += "; `maxwell run --sandboxes` needs only --allow-host {0}"
     return NetworkPolicy(spec.allow_hosts, environ, advice, (link, pid, spec.sandbox is not None))
 
 
