@@ -4,6 +4,7 @@ import json
 import shutil
 import signal
 import uuid
+from pathlib import Path
 
 import httpx
 import pytest
@@ -132,6 +133,32 @@ def test_unchanged_template_is_rebuilt_without_a_vm_and_can_be_tagged(app, optio
     (listed,) = Template.list(**options).next_items()
     assert listed.template_id == Template.get_info(NAME, **options).template_id
     assert f"{listed.template_id}:latest" in image_names(environ)
+
+
+def test_small_changes_need_little_space_and_settings_need_no_vm(options, environ, tmp_path):
+    store, dockerfile = Path(environ["MAXWELL_VM_DIR"]), "FROM imported:1\nENV A=b\nENV C=${A}c"
+
+    def stored_bytes():
+        return sum(
+            x.stat().st_size for y in ("images/*.erofs", "layers/*/*") for x in store.glob(y)
+        )
+
+    before = stored_bytes()
+    log = build(Template().from_dockerfile(dockerfile), "settings", options, memory_mb=200)
+    assert "sandbox" not in log
+    assert "VM" not in log
+    command = ("run", "--image", "settings", "--user", "user", "--", "sh", "-c", "echo $C; id -u")
+    assert output_of(*command, environ=environ, cwd=tmp_path).split() == ["bc", "1000"]
+    template = Template().from_dockerfile(dockerfile).run_cmd("echo $C > note")
+    assert "restoring" not in build(template, "files", options)
+    assert "sandbox" not in build(template.set_workdir("/srv/new"), "files", options)
+    assert stored_bytes() - before < 1 << 20
+    with Sandbox.create("files", timeout=3_600, **options) as box:
+        box.pause()
+        box.connect()
+        output = box.commands.run("cat ~/note; pwd; stat -c %U .", **PATIENT).stdout
+        assert output.split() == ["bc", "/srv/new", "user"]
+    assert all(Template.delete(name, **options) for name in ("settings", "files"))
 
 
 def test_invalid_requests_are_refused(options):

@@ -13,6 +13,7 @@ from e2b_code_interpreter import Sandbox as Interpreter
 from conformance.deployment import AMPLE_SUPPLY, deploy
 from conformance.sandbox_clients import E2B, PATIENT, operator_of, refused
 from e2b import PtySize, Sandbox, SandboxQuery, Template
+from maxwell.vm.images.store import find_image
 from maxwell.vm.storage import vm_directory
 from support.program import HANG_S, await_true
 
@@ -105,8 +106,10 @@ def test_built_template_needs_no_boot_and_an_abandoned_creation_is_killed(node):
             await_true("it is gone", lambda: not listed())
             retried = http.post("/sandboxes", json=body).raise_for_status().json()["sandboxID"]
             (job,) = json.loads(node.request("ps", "--json", retried))
-            used = list(vm_directory().glob(f"templates/{job['image'].removeprefix('sha256:')}-*"))
-            assert [path.name in booted for path in used] == [True]
+            base = find_image(job["image"]).base.removeprefix("sha256:")
+            used = {path.name for path in vm_directory().glob(f"templates/{base}-*")}
+            assert used
+            assert used <= booted
             assert Sandbox.kill(retried, **options)
         finally:
             http.delete(f"/templates/{name}")

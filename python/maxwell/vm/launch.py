@@ -23,8 +23,9 @@ from maxwell.units import format_bytes
 from maxwell.vm.checkpoint import encode_json, incompatibility, verify_snapshot
 from maxwell.vm.files.shares import plan_shares, share_warnings
 from maxwell.vm.images.boot_files import boot_files
+from maxwell.vm.images.delta import file_system_of, read_delta
 from maxwell.vm.images.process import interactive_command, process_variables, resolve_process
-from maxwell.vm.images.store import resolve_image
+from maxwell.vm.images.store import make_whole, resolve_image
 from maxwell.vm.images.usage import pin_image
 from maxwell.vm.monitors.selection import backend_for_checkpoint, select_backend
 from maxwell.vm.spec import GUEST_RUNTIME, GuestCommand, Launch, Machine, RunnerSpec, Services
@@ -108,7 +109,11 @@ def prepare_vm(
     resolve_process(image, _command(image, spec), spec.user)  # Fails before a template is built.
     disk_bytes = spec.disk_max_bytes >> 20 << 20
     machine = _machine(backend, image, memory_mib, min(vcpus, VCPUS_MAX), disk_bytes, progress)
-    template = ensure_template(machine, sandbox, progress)
+    # Images that differ only in their settings boot alike.
+    booted = msgspec.structs.replace(
+        machine, image_digest=f"sha256:{file_system_of(image.path).stem}"
+    )
+    template = ensure_template(booted, sandbox, progress)
     excluded = tuple(path for share in shares for path in share.excluded)
     warnings = share_warnings(shares, spec)
     return PreparedVm(machine, image, str(template), sandbox, excluded, warnings)
@@ -150,6 +155,8 @@ def _machine(
     progress: Progress | None,
 ) -> Machine:
     boot = boot_files(progress)
+    if image.base and backend.monitor != "qemu" and read_delta(root := file_system_of(image.path)):
+        make_whole(root)  # The monitor has changed since the build.
     return Machine(
         backend=backend,
         kernel=str(boot.kernel),

@@ -7,6 +7,7 @@ import tarfile
 import pytest
 
 from maxwell.errors import VmError
+from maxwell.vm.images.delta import open_image
 from maxwell.vm.images.erofs import pack_image
 from maxwell.vm.images.erofs_inodes import Inodes
 from maxwell.vm.images.image_file import ImageConfig, Metadata, TemplateInfo, append_metadata
@@ -92,7 +93,7 @@ def test_tenants_image_is_layered_limited_and_removed(tmp_path):
     images = TemplateImages(GRANT, 3 << 20)
     metadata = Metadata(template=TemplateInfo(name="a", grant_id=GRANT))
     image, hold = images.add(base, layers, metadata, ["a"])
-    with hold, image.path.open("rb") as file:
+    with hold, open_image(image.path) as file:
         inodes = Inodes(file)
         assert inodes.read_file("/kept") == (root / "kept").read_bytes()
         assert inodes.find("/gone") is None

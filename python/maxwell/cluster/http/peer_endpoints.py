@@ -16,7 +16,7 @@ from maxwell.cluster.jobs.file_transfer import read_blocks
 from maxwell.cluster.jobs.peer_files import FILES_PATH, IMAGES_PATH, ReplicationRequest
 from maxwell.cluster.jobs.remote_top_up import EXTEND_PATH
 from maxwell.cluster.jobs.rewards import PAY_PATH, VERIFY_PATH
-from maxwell.cluster.jobs.vms.images import local_image
+from maxwell.cluster.jobs.vms.images import image_blocks, local_image
 from maxwell.cluster.jobs.vms.receiver import CHECKPOINTS_PATH, TRANSFERS_PATH, VmTransfer
 from maxwell.cluster.node_api_models import NODES, Drain
 from maxwell.daemon.http.responses import ClosingStreamingResponse, json_response
@@ -151,12 +151,12 @@ class PeerHandlers:
 
     async def image_size(self, request: Request) -> Response:
         """Returns the size of a VM image in bytes."""
-        return Response(str((await local_image(request.path_params["digest"])).size_bytes))
+        return Response(str((await local_image(request.path_params["digest"])).whole_bytes))
 
     async def image(self, request: Request) -> Response:
         """Streams a VM image by digest."""
         image = await local_image(request.path_params["digest"])
-        return ClosingStreamingResponse(read_blocks(image.path), _FILE_TYPE, lambda: None)
+        return ClosingStreamingResponse(image_blocks(image), _FILE_TYPE, lambda: None)
 
     async def replicate_image(self, request: Request) -> Response:
         """Starts downloading an image, so that a job can restart if its node fails."""

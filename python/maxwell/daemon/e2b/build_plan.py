@@ -91,6 +91,11 @@ class Action(NamedTuple):
     files_hash: str = ""
     """Selects the upload that it needs at `ARCHIVE`."""
 
+    @property
+    def is_setting(self) -> bool:
+        """Whether it only creates the user or directory of a step, if that is missing."""
+        return self.command[:3] in ([AGENT, "build", "user"], [AGENT, "build", "workdir"])
+
 
 class Settings:
     """The variables, user and directory that the steps so far have selected."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import secrets
 from contextlib import AsyncExitStack
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -11,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from maxwell.daemon.e2b.build_on_host import run_on_host
 from maxwell.daemon.e2b.build_plan import Settings
 from maxwell.daemon.e2b.build_vm import build_sandbox, run_action, send_archive, try_start
 from maxwell.daemon.e2b.errors import E2bError, as_e2b_error, invalid
@@ -68,6 +70,12 @@ class _Work(NamedTuple):
         parts = [_FORMAT_VERSION, self.base.digest, [x.hex_digest for x in self.layers], inputs]
         return hashlib.sha256(msgspec.json.encode(parts, order="sorted")).hexdigest()
 
+    def group_key(self, group: list[_Task]) -> str:
+        return self.key([task.action for task in group] if group[1:] else group[0].action)
+
+    def new_path(self) -> Path:
+        return self.directory / secrets.token_hex(8)
+
     def begin(self, task: _Task, note: str = "") -> None:
         self.build.step = str(task.number)
         self.build.tail.clear()
@@ -120,10 +128,18 @@ class Builder:
                 env=settings.env, description=description, config=config, template=template
             )
 
-        async def boot(image: Image) -> None:
-            await self._templates.boot(image, build.log)
+        has_commands = not all(task.action.is_setting for task in tasks)
+        has_start = bool(info.start_command or info.ready_command)
+        tries_start = has_start and bool(
+            has_commands or definition.start_cmd or definition.ready_cmd
+        )
+        tasks = await _skip_without_vm(work, tasks)
+        boots = has_commands or tries_start or bool(tasks)
 
-        tasks = await _skip_cached(work, tasks)
+        async def boot(image: Image) -> None:
+            if boots:
+                await self._templates.boot(image, build.log)
+
         build.step = _FINALIZE
         if not tasks and not definition.force:
             wanted = metadata().template
@@ -136,7 +152,7 @@ class Builder:
         build.log("waiting for a turn to build")
         async with self._slots.take(work.caller.grant_id):
             # A sandbox also proves that a tenant may use the machine that `boot` starts.
-            if tasks or info.start_command or info.ready_command or info.grant_id:
+            if tasks or tries_start or (boots and info.grant_id):
                 try:
                     async with asyncio.timeout(BUILD_S_MAX):
                         await self._run_in_vm(work, tasks, settings, info)
@@ -166,12 +182,15 @@ class Builder:
             sandbox = await stack.enter_async_context(
                 build_sandbox(self._factory, work.caller, machine, build.id)
             )
+            group_ends = {group[-1].number: group for group in _groups(tasks)}
             for index, task in enumerate(tasks):
                 for later in filter(None, (x.action.files_hash for x in tasks[index:])):
                     await self._uploads.has(info.grant_id, later)
                 work.begin(task)
                 try:
                     await self._run_task(work, sandbox, task.action)
+                    if group := group_ends.get(task.number):
+                        await _save_layer(work, sandbox, group)
                 except (E2bError, MaxwellError) as error:
                     raise _failure(build, f"step {task.number} ({task.title})", error) from None
             build.step = _FINALIZE
@@ -191,11 +210,14 @@ class Builder:
             if any(_CANNOT_RUN in line for line in work.build.tail):
                 raise invalid("RUN needs an image that has /bin/sh")
             raise invalid(f"exit status {status}")
-        key, path = work.key(action), work.directory / str(len(work.layers))
-        used_bytes = work.base.size_bytes + sum(layer.disk_bytes for layer in work.layers)
-        layer = await receive_layer(sandbox, "layer", path, work.images, used_bytes)
-        await in_background(work.images.cache.add, key, layer)
-        work.layers.append(layer)
+
+
+async def _save_layer(work: _Work, sandbox: Sandbox, group: list[_Task]) -> None:
+    key, path = work.group_key(group), work.new_path()
+    used_bytes = work.base.whole_bytes + sum(layer.disk_bytes for layer in work.layers)
+    layer = await receive_layer(sandbox, "layer", path, work.images, used_bytes)
+    await in_background(work.images.cache.add, key, layer)
+    work.layers.append(layer)
 
 
 async def store_image(
@@ -248,15 +270,48 @@ def _template_info(work: _Work, definition: Definition) -> TemplateInfo:
     )
 
 
-async def _skip_cached(work: _Work, tasks: list[_Task]) -> list[_Task]:
-    """Adds the cached layers to `work`, and returns the tasks that remain."""
-    for index, task in enumerate(tasks):
-        key, link = work.key(task.action), work.directory / str(index)
-        if task.is_forced or not (layer := await in_background(work.images.cache.find, key, link)):
-            return tasks[index:]
-        work.begin(task, " (cached)")
-        work.layers.append(layer)
+def _groups(tasks: list[_Task]) -> list[list[_Task]]:
+    """Returns the tasks of each layer. USER and WORKDIR share that of the next command."""
+    groups: list[list[_Task]] = []
+    for task in tasks:
+        if not groups or not groups[-1][-1].action.is_setting:
+            groups.append([])
+        groups[-1].append(task)
+    return groups
+
+
+async def _skip_without_vm(work: _Work, tasks: list[_Task]) -> list[_Task]:
+    """Adds the layers that need no VM to `work`, and returns the tasks that remain."""
+    for group in _groups(tasks):
+        # Version 0.4.0 cached a layer for each task.
+        singles = [[task] for task in group]
+        is_cached = await _add_cached(work, [group]) or await _add_cached(work, singles)
+        if not (is_cached or await _add_from_host(work, group)):
+            return tasks[tasks.index(group[0]) :]
+        for task in group:
+            work.begin(task, " (cached)" if is_cached else "")
     return []
+
+
+async def _add_cached(work: _Work, groups: list[list[_Task]]) -> bool:
+    """Adds the layers of all groups, or none."""
+    count = len(work.layers)
+    for group in groups:
+        layer = await in_background(work.images.cache.find, work.group_key(group), work.new_path())
+        if layer is None or group[-1].is_forced:
+            del work.layers[count:]
+            return False
+        work.layers.append(layer)
+    return True
+
+
+async def _add_from_host(work: _Work, group: list[_Task]) -> bool:
+    if not group[-1].action.is_setting:
+        return False
+    actions = [task.action for task in group]
+    layers = await in_background(run_on_host, work.base.path, work.layers, actions, work.directory)
+    work.layers.extend(layers or ())
+    return layers is not None
 
 
 def _failure(build: Build, subject: str, error: Exception) -> E2bError:

@@ -84,7 +84,7 @@ class SnapshotControl:
                 try:
                     async with asyncio.timeout(TRANSFER_S_MAX):
                         layer = await receive_layer(
-                            sandbox, "snapshot", directory / "layer", images, base.size_bytes
+                            sandbox, "snapshot", directory / "layer", images, base.whole_bytes
                         )
                 except TimeoutError:
                     raise invalid(f"the snapshot took over {TRANSFER_S_MAX} s") from None

@@ -261,7 +261,7 @@ def _summary(name: TemplateName, image: Image) -> dict[str, object]:
         "buildCount": len(build_names(image)),
         "cpuCount": (info and info.cores) or 1,
         "memoryMB": (info and info.memory_mib) or VM_MEMORY_MAX_BYTES >> 20,
-        "diskSizeMB": image.size_bytes >> 20,
+        "diskSizeMB": image.whole_bytes >> 20,
         "envdVersion": ENVD_VERSION,
         "isDefault": bool(built_in_name(name.name)),
         "createdAt": _created_at(image),

@@ -32,6 +32,8 @@ _FILES: Final = {
     "passwd": "root:x:0:0:root:/root:/bin/sh\n",
 }
 """Defaults for files in /etc that container images often lack."""
+DEFAULT_PATHS: Final = (*_DIRECTORIES, *(f"etc/{name}" for name in _FILES))
+"""`pack_image` creates those that are missing."""
 
 
 def pack_image(

@@ -52,7 +52,7 @@ class Inodes:
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
-        self._size_bytes = os.fstat(file.fileno()).st_size
+        self._size_bytes = file.seek(0, os.SEEK_END)
         superblock = self._read(_SUPERBLOCK_OFFSET, _SUPERBLOCK.size)
         magic, self._features, block_bits, root, table_block = _SUPERBLOCK.unpack(superblock)
         if magic != _MAGIC or not 9 <= block_bits <= 16:
@@ -123,18 +123,38 @@ class Inodes:
         mode = inode.mode if stat.S_ISLNK(inode.mode) else stat.S_IFMT(inode.mode) | mode & 0o7777
         if (uid, gid, mode) == (inode.uid, inode.gid, inode.mode):
             return
-        descriptor = self._file.fileno()
-        # The optional checksum includes the first inodes. The image's digest covers them too.
+        changes = [
+            (inode.offset + 4, struct.pack("<H", mode)),
+            (inode.offset + 24, struct.pack("<II", uid, gid)),
+        ]
         if self._features & _HAS_CHECKSUM:
             self._features &= ~_HAS_CHECKSUM
-            os.pwrite(descriptor, struct.pack("<II", 0, self._features), _SUPERBLOCK_OFFSET + 4)
-        os.pwrite(descriptor, struct.pack("<H", mode), inode.offset + 4)
-        os.pwrite(descriptor, struct.pack("<II", uid, gid), inode.offset + 24)
+            changes.append(self._checksum_removal())
+        for offset, data in changes:
+            self._file.seek(offset)
+            self._file.write(data)
+        self._file.flush()
+
+    def number_at(self, offset: int) -> int:
+        """Returns the number of the inode at an offset."""
+        return (offset - self._table_offset) // _INODE_SLOT_BYTES
+
+    def superblock_changes(self, size_bytes: int) -> list[tuple[int, bytes]]:
+        """Returns the offsets and data to write after the file system has changed and grown."""
+        block_count = struct.pack("<I", size_bytes // self._block_bytes)
+        return [self._checksum_removal(), (_SUPERBLOCK_OFFSET + 36, block_count)]
+
+    def _checksum_removal(self) -> tuple[int, bytes]:
+        """The optional checksum includes the first inodes. The image's digest covers them too."""
+        return _SUPERBLOCK_OFFSET + 4, struct.pack("<II", 0, self._features & ~_HAS_CHECKSUM)
 
     def _read(self, offset: int, size_bytes: int) -> bytes:
-        if size_bytes and offset + size_bytes > self._size_bytes:
+        if not size_bytes:
+            return b""
+        if offset + size_bytes > self._size_bytes:
             raise self._malformed("it is truncated")
-        return os.pread(self._file.fileno(), size_bytes, offset)
+        self._file.seek(offset)
+        return self._file.read(size_bytes)
 
     def _malformed(self, reason: str) -> VmError:
         return VmError(

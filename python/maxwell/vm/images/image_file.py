@@ -17,10 +17,11 @@ from maxwell.errors import VmError
 
 if TYPE_CHECKING:
     from pathlib import Path
+    from typing import BinaryIO
 
 _FOOTER: Final = struct.Struct("<Q8s")
 _MAGIC: Final = b"MXIMAGE1"
-_BLOCK_BYTES: Final = 4096
+BLOCK_BYTES: Final = 4096
 METADATA_BYTES_MAX: Final = 1 << 20
 
 
@@ -68,7 +69,7 @@ class Metadata(msgspec.Struct, frozen=True, kw_only=True):
 
 def append_metadata(path: Path, metadata: Metadata) -> None:
     data = msgspec.json.encode(metadata)
-    data += b" " * (-(path.stat().st_size + len(data) + _FOOTER.size) % _BLOCK_BYTES)
+    data += b" " * (-(path.stat().st_size + len(data) + _FOOTER.size) % BLOCK_BYTES)
     if len(data) > METADATA_BYTES_MAX:
         raise VmError(
             f"the image's settings have {len(data)} bytes; the limit is {METADATA_BYTES_MAX}",
@@ -82,9 +83,14 @@ def append_metadata(path: Path, metadata: Metadata) -> None:
 def replace_metadata(path: Path, metadata: Metadata) -> None:
     """Replaces a valid trailer."""
     with path.open("r+b") as file:
-        end = file.seek(-_FOOTER.size, os.SEEK_END)
-        file.truncate(end - _FOOTER.unpack(file.read())[0])
+        file.truncate(trailer_offset(file))
     append_metadata(path, metadata)
+
+
+def trailer_offset(file: BinaryIO) -> int:
+    """Returns the position at which a valid trailer starts."""
+    end = file.seek(-_FOOTER.size, os.SEEK_END)
+    return max(0, end - _FOOTER.unpack(file.read(_FOOTER.size))[0])
 
 
 def read_metadata(path: Path) -> Metadata | None:

@@ -15,6 +15,7 @@ import msgspec
 
 from maxwell.errors import VmError
 from maxwell.file_trees.archive.directory_walk import remove_tree
+from maxwell.vm.images.delta import copy_whole
 from maxwell.vm.images.erofs import pack_image
 from maxwell.vm.images.import_source import Source, parse_source
 from maxwell.vm.images.layer_attributes import LayerAttributes
@@ -86,7 +87,7 @@ def import_image(
         with staging_directory() as staging:
             if source.transport == "maxwell" and source.path is not None:
                 progress("copying the image")
-                shutil.copyfile(source.path, staging / "image")
+                _copy_image(source.path, staging / "image", action)
             else:
                 _convert(source, staging, action, insecure=insecure, progress=progress)
             return add_image(staging / "image", names=names)
@@ -102,6 +103,17 @@ def staged_pull(reference: str, progress: Progress) -> Generator[tuple[Path, str
         digest = _convert(source, staging, action, insecure=False, progress=progress)
         remove_tree(staging / "root")
         yield staging / "image", digest
+
+
+def _copy_image(path: Path, target: Path, action: str) -> None:
+    try:
+        copy_whole(path, target)
+    except FileNotFoundError as error:
+        raise VmError(
+            f"cannot {action}: it needs its base image, {error.filename}",
+            code="MX2104",
+            hint="copy that file too, from the directory that the image came from",
+        ) from None
 
 
 def _convert(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import os
-import shutil
 import stat
 import tarfile
 from typing import TYPE_CHECKING, Final
@@ -13,12 +12,16 @@ import msgspec
 
 from maxwell.errors import VmError
 from maxwell.file_trees.archive.directory_walk import remove_tree
-from maxwell.vm.images.erofs import pack_image
+from maxwell.vm.images.delta import DeltaWriter, file_system_of, open_image, read_delta
+from maxwell.vm.images.erofs import DEFAULT_PATHS, pack_image
 from maxwell.vm.images.erofs_inodes import Inodes
-from maxwell.vm.images.image_file import ImageConfig, replace_metadata
+from maxwell.vm.images.erofs_patch import write_changes
+from maxwell.vm.images.image_file import ImageConfig, append_metadata, replace_metadata
 from maxwell.vm.images.importer import read_attributes, unpack_layout
+from maxwell.vm.images.layered_tree import LayeredTree
 from maxwell.vm.images.staging import no_progress
 from maxwell.vm.images.tools import require_tools
+from maxwell.vm.monitors.selection import select_backend
 from maxwell.vm.storage import file_digest
 
 if TYPE_CHECKING:
@@ -45,9 +48,8 @@ def require_layer_tools() -> None:
 def apply_layers(base: Path, layers: Sequence[Path], metadata: Metadata, staging: Path) -> Path:
     """Writes an image into the empty directory `staging`. `check_layer` has accepted each layer."""
     output = staging / "image"
-    if not layers:
-        shutil.copyfile(base, output)
-        replace_metadata(output, metadata)
+    if (not layers or _suits_delta(base)) and _write_delta(base, layers, output):
+        append_metadata(output, metadata)
         return output
     with (staging / "base").open("wb") as file:
         file.writelines(_as_layer(base))
@@ -62,9 +64,31 @@ def apply_layers(base: Path, layers: Sequence[Path], metadata: Metadata, staging
     return output
 
 
+def _suits_delta(base: Path) -> bool:
+    """Returns whether changes to an image's files should be stored as a delta."""
+    if select_backend().monitor != "qemu":
+        return False
+    # A delta keeps replaced files, so a series of snapshots has to start afresh at times.
+    delta = read_delta(file_system_of(base))
+    return delta is None or delta.size_bytes < 2 * delta.base.stat().st_size
+
+
+def _write_delta(base: Path, layers: Sequence[Path], output: Path) -> bool:
+    """Returns False if the layers delete a file that every image needs."""
+    with open_image(base) as content, output.open("wb") as file:
+        delta = DeltaWriter(file, base, content)
+        if layers:
+            tree = LayeredTree(Inodes(content), layers)
+            if not all(map(tree.find, DEFAULT_PATHS)):
+                return False
+            write_changes(tree, delta)
+        delta.finish()
+    return True
+
+
 def _as_layer(image: Path) -> Iterator[bytes]:
     """Yields an image's files as a tar archive. `fsck.erofs` would lose owners and hard links."""
-    with image.open("rb") as file:
+    with open_image(image) as file:
         inodes = Inodes(file)
         paths: dict[int, str] = {}
         pending = [(".", inodes.root)]

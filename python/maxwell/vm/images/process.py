@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.config.schema import ENTRY_POINT
 from maxwell.errors import ConfigError
+from maxwell.vm.images.delta import open_image
 from maxwell.vm.images.erofs_inodes import Inodes
 from maxwell.vm.images.image_file import ImageConfig
 from maxwell.vm.images.names import DEFAULT_NAME
 from maxwell.vm.images.staging import translate_os_errors
-from maxwell.vm.images.users import Account, resolve_user
+from maxwell.vm.images.users import Account, resolve_user, with_sandbox_user
 from maxwell.vm.protocol import printable
 
 if TYPE_CHECKING:
@@ -79,7 +80,7 @@ def interactive_command(image: Image, command: tuple[str, ...]) -> tuple[str, ..
     """Replaces `ENTRY_POINT` with a shell if the image has no entry point."""
     if command != ENTRY_POINT or (image.config and (image.config.entrypoint or image.config.cmd)):
         return command
-    with translate_os_errors("read the image"), image.path.open("rb") as file:
+    with translate_os_errors("read the image"), open_image(image.path) as file:
         return ("/bin/bash" if Inodes(file).find("/bin/bash") else "/bin/sh",)
 
 
@@ -98,13 +99,16 @@ def is_outdated_default(image: Image) -> bool:
     """
     if image.config is not None or DEFAULT_NAME not in image.names or image.env != BUILT_IMAGE_ENV:
         return False
-    with translate_os_errors("read the image"), image.path.open("rb") as file:
+    with translate_os_errors("read the image"), open_image(image.path) as file:
         return not all(map(Inodes(file).find, ("/usr/bin/git", "/usr/bin/pip")))
 
 
 def _read_account(image: Image, user: str) -> Account:
-    with translate_os_errors("read the image"), image.path.open("rb") as file:
-        return resolve_user(user, *map(Inodes(file).read_file, ("/etc/passwd", "/etc/group")))
+    with translate_os_errors("read the image"), open_image(image.path) as file:
+        passwd, group = map(Inodes(file).read_file, ("/etc/passwd", "/etc/group"))
+    if image.template:  # A build without a VM has not added the user to the files.
+        passwd, group = with_sandbox_user(passwd, group)
+    return resolve_user(user, passwd, group)
 
 
 def _warnings(image: Image, command: Sequence[str], user: str) -> Iterator[str]:

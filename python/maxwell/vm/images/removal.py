@@ -24,7 +24,7 @@ class Removal(msgspec.Struct, frozen=True, kw_only=True):
     digest: str
     untagged: tuple[str, ...]
     deleted: bool
-    """False if the image is kept because it has other names."""
+    """False if the image is kept because it has other names, or is the base of another."""
     warnings: tuple[str, ...] = ()
 
 
@@ -50,17 +50,39 @@ def remove_image(reference: str, *, force: bool = False) -> Removal:
             if name is not None and name in image.names and is_kept:
                 name_link(name).unlink()
                 return Removal(digest=image.digest, untagged=(name,), deleted=False)
+            if dependents := [other for other in list_images() if other.base == image.digest]:
+                return _untag_base(image, dependents)
             return _delete(image, force=force)
 
 
 def remove_untagged(*, only_templates: bool = False) -> list[Removal]:
-    """Deletes the images that have no name and that no VM uses."""
+    """Deletes the images that have no name and that no VM or other image uses."""
     with translate_os_errors("remove images"):
         remove_abandoned_directories()
         with locked("images"):
-            images = [image for image in list_images() if image.template or not only_templates]
-            images = [image for image in images if not image.names and not _users(image)]
-            return [_delete(image, force=False) for image in images]
+            removals: list[Removal] = []
+            while images := [x for x in _unneeded() if x.template or not only_templates]:
+                removals += (_delete(image, force=False) for image in images)
+            return removals
+
+
+def _unneeded() -> list[Image]:
+    images = list_images()
+    bases = {image.base for image in images}
+    return [x for x in images if not (x.names or x.digest in bases or _users(x))]
+
+
+def _untag_base(image: Image, dependents: list[Image]) -> Removal:
+    """Removes the names of an image whose file other images need."""
+    others = f" and {len(dependents) - 1:,} more" if dependents[1:] else ""
+    reason = f"the image {image.label} is the base of {dependents[0].short_digest}{others}"
+    if not image.names:
+        hint = "remove those images first; `maxwell image ls --json` shows the base of each"
+        raise VmError(reason, code="MX2109", hint=hint)
+    for name in image.names:
+        name_link(name).unlink()
+    warnings = (f"{reason}, so its file is kept",)
+    return Removal(digest=image.digest, untagged=image.names, deleted=False, warnings=warnings)
 
 
 def _users(image: Image) -> dict[str, str]:

@@ -16,6 +16,7 @@ import msgspec
 
 from maxwell.errors import VmError
 from maxwell.util.durability import sync_path
+from maxwell.vm.images.delta import copy_whole, read_delta, whole_digest
 from maxwell.vm.images.image_file import ImageConfig, TemplateInfo, read_metadata
 from maxwell.vm.images.names import (
     BUILTIN_NAMES,
@@ -32,7 +33,7 @@ from maxwell.vm.images.staging import (
     subdirectory,
     translate_os_errors,
 )
-from maxwell.vm.storage import cached_digest, file_digest, vm_directory
+from maxwell.vm.storage import file_digest, vm_directory
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -46,9 +47,10 @@ class Image(msgspec.Struct, frozen=True, kw_only=True):
     """A read-only root file system."""
 
     digest: str
-    """`sha256:` and the digest of the file at `path`, which includes `env` and `config`."""
+    """`sha256:` and the digest of the whole image, which includes `env` and `config`."""
     path: Path
     size_bytes: int
+    """The size of the file at `path`."""
     env: dict[str, str]
     """The default environment of commands."""
     names: tuple[str, ...] = ()
@@ -56,6 +58,10 @@ class Image(msgspec.Struct, frozen=True, kw_only=True):
     created_unix_s: int = 0
     config: ImageConfig | None = None
     template: TemplateInfo | None = None
+    base: str = ""
+    """The digest of the image that `path` is a delta of, if it is one."""
+    whole_bytes: int = 0
+    """The size of a copy that needs no base."""
 
     @property
     def grant_id(self) -> str:
@@ -136,7 +142,18 @@ def list_images() -> list[Image]:
 
 
 def is_intact(image: Image) -> bool:
-    return cached_digest(image.path) == image.digest
+    return _has_digest(image.path, image.digest)
+
+
+def make_whole(path: Path) -> None:
+    """Replaces a stored delta with a file that needs no base. The digest stays the same."""
+    with translate_os_errors("copy the image"), staging_directory() as staging:
+        copy_whole(path, staged := staging / "image")
+        staged.chmod(0o444)
+        sync_path(staged)
+        with locked("images"):
+            if read_delta(path):
+                staged.replace(path)
 
 
 def add_image(path: Path, *, digest: str | None = None, names: Sequence[str] = ()) -> Image:
@@ -153,7 +170,7 @@ def add_image(path: Path, *, digest: str | None = None, names: Sequence[str] = (
     """
     names = [require_name(name) for name in names]
     with translate_os_errors("store the image"), staging_directory() as staging:
-        actual = file_digest(path)
+        actual = whole_digest(path) if read_delta(path) else file_digest(path)
         if digest not in (None, actual) or read_metadata(path) is None:
             raise VmError(
                 f"the image file is corrupt: expected {digest or 'an image'}, found {actual}",
@@ -168,7 +185,7 @@ def add_image(path: Path, *, digest: str | None = None, names: Sequence[str] = (
         subdirectory("names")
         with locked("images"):
             # Running VMs hold a lock on the existing file.
-            if not target.exists() or cached_digest(target) != actual:
+            if not _has_digest(target, actual):
                 staged.replace(target)
             link_names(target, names, staging)
             image = _load(hex_digest)
@@ -200,8 +217,9 @@ def not_found_error(reference: str) -> VmError:
 
 
 def corrupt_error(image: Image) -> VmError:
+    files = f"{image.path} with its base {image.base}" if image.base else image.path
     return VmError(
-        f"the image {image.label} is corrupt: {image.path} does not match its digest",
+        f"the image {image.label} is corrupt: {files} does not match its digest",
         code="MX2103",
         hint=f"run `maxwell image rm {image.short_digest}`, then build or import it again",
     )
@@ -218,11 +236,17 @@ def _build_builtin(name: str, progress: Progress) -> Image:
         return build_image([name], progress=progress)
 
 
+def _has_digest(path: Path, digest: str) -> bool:
+    with suppress(FileNotFoundError):
+        return whole_digest(path) == digest
+    return False
+
+
 def _load(hex_digest: str, names: dict[str, list[str]] | None = None) -> Image | None:
     path = vm_directory() / "images" / f"{hex_digest}.erofs"
     try:
         status = path.stat()
-        metadata = read_metadata(path)
+        metadata, delta = read_metadata(path), read_delta(path)
     except (FileNotFoundError, NotADirectoryError):
         return None
     return Image(
@@ -235,6 +259,8 @@ def _load(hex_digest: str, names: dict[str, list[str]] | None = None) -> Image |
         created_unix_s=int(status.st_mtime),
         config=metadata.config if metadata else None,
         template=(metadata and metadata.template) or None,
+        base=f"sha256:{delta.base.stem}" if delta else "",
+        whole_bytes=delta.whole_bytes if delta else status.st_size,
     )
 
 

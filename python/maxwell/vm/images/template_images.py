@@ -15,6 +15,7 @@ from maxwell.file_trees.archive.directory_walk import remove_tree
 from maxwell.file_trees.directory_quota import Usage
 from maxwell.file_trees.tenant_space import tenant_limit
 from maxwell.units import format_bytes
+from maxwell.vm.images.delta import read_delta
 from maxwell.vm.images.layer_cache import LayerCache, cache_directory
 from maxwell.vm.images.layering import ACTION, apply_layers
 from maxwell.vm.images.names import BUILD_ID
@@ -104,7 +105,7 @@ class TemplateImages:
         self.cache.create()  # The directory also marks a grant that has files to delete.
         if not self._grant_id:
             return IMAGE_BYTES_MAX
-        used = self.cache.size_bytes() + sum(image.size_bytes for image in self.list())
+        used = self.cache.size_bytes() + sum(image.whole_bytes for image in self.list())
         limit = tenant_limit(vm_directory(), Usage(0, used), Usage(0, self._bytes_max))
         return max(0, min(IMAGE_BYTES_MAX, limit.size_bytes - used))
 
@@ -130,11 +131,12 @@ class TemplateImages:
         with translate_os_errors(ACTION), _staging_with_late_removal() as staging:
             remove_names(())
             room_bytes = self.room_bytes()
-            if base.size_bytes + sum(layer.disk_bytes for layer in layers) > room_bytes:
+            if base.whole_bytes + sum(layer.disk_bytes for layer in layers) > room_bytes:
                 raise self.too_large(room_bytes)
             path = apply_layers(base.path, [layer.path for layer in layers], metadata, staging)
+            whole_bytes = delta.whole_bytes if (delta := read_delta(path)) else path.stat().st_size
             with locked(_LOCK):
-                if path.stat().st_size > (room_bytes := self.room_bytes()):
+                if whole_bytes > (room_bytes := self.room_bytes()):
                     raise self.too_large(room_bytes)
                 image = add_image(path, names=names)
                 hold = held(image)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from itertools import count
 from typing import Final, NamedTuple
 
 from maxwell.errors import ConfigError
@@ -11,6 +12,8 @@ ID_MAX: Final = 2**31 - 1
 """Docker's limit."""
 GROUPS_MAX: Final = 4_096
 """Keeps a user's groups well within one frame of the agent protocol."""
+SANDBOX_USER: Final = "user"
+SANDBOX_HOME: Final = f"/home/{SANDBOX_USER}"
 
 
 class Account(NamedTuple):
@@ -47,6 +50,24 @@ def resolve_user(text: str, passwd: bytes, group: bytes) -> Account:
             hint="select one group with `--user USER:GROUP`",
         )
     return Account(uid, gid, gids, home)
+
+
+def with_sandbox_user(passwd: bytes, group: bytes) -> tuple[bytes, bytes]:
+    """Returns the account files as they are once the agent has added a sandbox's default user."""
+    uids = {entry[0]: int(entry[2]) for entry in _entries(passwd)}
+    gids = {entry[0]: int(entry[2]) for entry in _entries(group)}
+    if SANDBOX_USER in uids:
+        return passwd, group
+    uid = _free_id(1_000, set(uids.values()))
+    gid = gids.get(SANDBOX_USER, _free_id(uid, set(gids.values())))
+    return (
+        passwd + f"\n{SANDBOX_USER}:x:{uid}:{gid}::{SANDBOX_HOME}:".encode(),
+        group + f"\n{SANDBOX_USER}:x:{gid}:".encode(),
+    )
+
+
+def _free_id(first: int, taken: set[int]) -> int:
+    return next(number for number in count(first) if number not in taken)
 
 
 def _entries(data: bytes) -> list[list[str]]:

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.errors import VmError
 from maxwell.executor.confine.seccomp import seccomp_filter
 from maxwell.util.syscalls import pidfd_open, pidfd_send_signal
+from maxwell.vm.images.delta import file_system_of, read_delta
 from maxwell.vm.protocol import printable
 from maxwell.vm.spec import BASE, DISK
 from maxwell.vm.timeout import STEP_S
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
 KERNEL: Final = "/vm/kernel"
 INITRAMFS: Final = "/vm/initramfs"
 ROOT: Final = "/vm/root"
+ROOT_BASE: Final = "/vm/root-base"
 DISK_DRIVE: Final = "/vm/disk"
 BASE_DRIVE: Final = "/vm/base"
 """Paths in the sandbox. They are the same on every node, because snapshots may record them."""
@@ -194,6 +196,15 @@ def drive_mounts(disk: Path | None) -> list[str]:
     return ["--bind", str(disk / DISK), DISK_DRIVE, "--ro-bind", str(disk / BASE), BASE_DRIVE]
 
 
+def root_files(machine: Machine) -> dict[str, str]:
+    """Returns the host's file for `ROOT`, and for `ROOT_BASE` if the former is a delta."""
+    with suppress(OSError):  # The monitor's start reports a missing file.
+        root = file_system_of(Path(machine.root))
+        delta = read_delta(root)
+        return {ROOT: str(root)} | ({ROOT_BASE: str(delta.base)} if delta else {})
+    return {ROOT: machine.root}
+
+
 def _mounts(machine: Machine) -> list[str]:
     executable = Path(machine.backend.executable)
     paths = [*_SYSTEM_PATHS, str(executable)]
@@ -201,7 +212,7 @@ def _mounts(machine: Machine) -> list[str]:
     if (prefix / "share/qemu").is_dir():
         paths += [str(prefix / name) for name in ("lib", "share/qemu", "share/seabios")]
     arguments = [word for path in paths for word in ("--ro-bind-try", path, path)]
-    files = {KERNEL: machine.kernel, INITRAMFS: machine.initramfs, ROOT: machine.root}
+    files = {KERNEL: machine.kernel, INITRAMFS: machine.initramfs, **root_files(machine)}
     arguments += [word for target, path in files.items() for word in ("--ro-bind", path, target)]
     arguments += ["--proc", "/proc", "--dev", "/dev"]
     if not machine.backend.is_emulated:

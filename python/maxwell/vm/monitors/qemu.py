@@ -18,8 +18,10 @@ from maxwell.vm.monitors.process import (
     INITRAMFS,
     KERNEL,
     ROOT,
+    ROOT_BASE,
     MonitorProcess,
     drive_mounts,
+    root_files,
 )
 from maxwell.vm.protocol import printable
 
@@ -62,6 +64,10 @@ def machine_arguments(machine: Machine, kernel_arguments: str) -> list[str]:
         kernel_arguments += (
             f" no_timer_check tsc=reliable tsc_early_khz={backend.tsc_khz} mitigations=off"
         )
+    root_format = "raw"
+    if ROOT_BASE in root_files(machine):
+        backing = f"backing.file.filename={ROOT_BASE},backing.file.locking=off"
+        root_format = f"qcow2,backing.driver=raw,{backing}"
     return [
         "-M", "microvm,acpi=on,rtc=on",
         # With the default firmware, QEMU 10 loads the initramfs over the ACPI tables.
@@ -74,7 +80,7 @@ def machine_arguments(machine: Machine, kernel_arguments: str) -> list[str]:
         "-sandbox", "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny",
         "-global", "virtio-mmio.force-legacy=false",
         "-kernel", KERNEL, "-initrd", INITRAMFS, "-append", kernel_arguments,
-        "-drive", f"if=none,id=root,format=raw,readonly=on,file={ROOT},file.locking=off",
+        "-drive", f"if=none,id=root,format={root_format},readonly=on,file={ROOT},file.locking=off",
         "-device", "virtio-blk-device,drive=root",
         "-device", "virtio-serial-device,max_ports=2",
         "-device", "virtserialport,chardev=agent,name=maxwell",

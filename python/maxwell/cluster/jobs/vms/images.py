@@ -19,11 +19,12 @@ from maxwell.config.job_rules import requests_vm
 from maxwell.daemon.http.grant_auth import is_tenant, request_grant_id
 from maxwell.errors import MaxwellError, NodeError, VmError
 from maxwell.vm.images import store
+from maxwell.vm.images.delta import open_image
 from maxwell.vm.images.names import DEFAULT_NAME
 from maxwell.vm.images.staging import staging_directory
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import AsyncIterator, Sequence
 
     from maxwell.api.models import Submission
     from maxwell.cluster.jobs.member_interface import MemberContext
@@ -69,6 +70,13 @@ async def local_image(digest: str) -> store.Image:
     if _DIGEST.fullmatch(digest) is None:
         raise store.not_found_error(digest[:80])
     return await asyncio.to_thread(store.resolve_image, digest)
+
+
+async def image_blocks(image: store.Image) -> AsyncIterator[bytes]:
+    """Reads an image for a peer, which needs no base to use it."""
+    with open_image(image.path) as content:
+        while block := await asyncio.to_thread(content.read, 1 << 20):
+            yield block
 
 
 class VmImages:

@@ -72,7 +72,7 @@ class VmSender:
             image=image.digest,
             backend=await backend_for(row),
         )
-        await self._poll(target, request, PREPARE_TIMEOUT_S + transfer_timeout_s(image.size_bytes))
+        await self._poll(target, request, PREPARE_TIMEOUT_S + transfer_timeout_s(image.whole_bytes))
         async with self._slots:
             try:
                 await self._send_checkpoint(target, request)
