@@ -2,7 +2,8 @@
 
 An image is an EROFS file system followed by a trailer that the guest ignores: JSON metadata, padded
 with spaces to a whole block, then its length and a magic number. One digest therefore covers the
-files and the settings, and one file is all that a peer needs.
+files and the settings, and one file is all that a peer needs. The store may hold it as a delta
+of another image; see `delta`.
 """
 
 from __future__ import annotations
