@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 
 # The judge reads the reward that this attempt printed, so it cannot find an earlier attempt's.
-JUDGE = "awk '$1 >= 1' | grep -q ."
+JUDGE = "awk '$1 >= 1' | grep -q '^[0-9]'"
 
 
 def read_reward(trial: Path) -> float:

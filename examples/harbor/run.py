@@ -19,6 +19,7 @@ from pathlib import Path
 
 from capacity import Size, machine_size, parallel_tasks
 from reward import JUDGE
+from trial import HARBOR, read_options
 
 # With any of these files, a directory counts towards the score, even if it is not a valid task.
 TASK_FILES = {"task.toml", "instruction.md", "task.yaml"}
@@ -39,7 +40,6 @@ def find_tasks(root: Path) -> dict[str, Path]:
 def check_tasks(tasks: dict[str, Path], harbor_options: list[str]) -> dict[str, Size]:
     """Names the tasks that cannot run, and returns the sizes of the others."""
     from harbor_task import check_task
-    from trial import HARBOR, read_options
 
     # Harbor rejects an unknown option before it prints its help.
     usage = [*HARBOR, *harbor_options, "--help"]
@@ -50,7 +50,7 @@ def check_tasks(tasks: dict[str, Path], harbor_options: list[str]) -> dict[str, 
     for name, path in tasks.items():
         try:
             sizes[name] = check_task(path, options)
-        except (OSError, ValueError, RuntimeError) as error:
+        except Exception as error:  # The errors of Harbor and the SDK have no other common base.
             print(f"warning: {name!r} cannot run, and stays unscored: {error}", file=sys.stderr)
     return sizes
 

@@ -11,7 +11,6 @@ import sys
 import tempfile
 from pathlib import Path
 
-from harbor_task import check_task, copy_task
 from reward import read_reward
 
 HARBOR = (sys.executable, "-P", "-m", "harbor.cli.main", "trial", "start")
@@ -28,6 +27,8 @@ def read_options(harbor_options: list[str]) -> argparse.Namespace:
 
 def run_trial(task: Path, harbor_options: list[str]) -> float:
     """Runs Harbor on a copy of the task, with a new directory for its results."""
+    from harbor_task import check_task, copy_task  # A failed import must exit with 75 too.
+
     options = read_options(harbor_options)
     check_task(task, options)
     name = f"{task.name}-{os.environ['MAXWELL_TASK_ATTEMPT']}-{secrets.token_hex(4)}"

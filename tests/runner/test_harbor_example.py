@@ -1,0 +1,96 @@
+"""The parts of examples/harbor that need no Harbor. tests/frameworks runs the whole recipe."""
+
+import json
+import runpy
+import subprocess
+import sys
+from types import SimpleNamespace
+
+import pytest
+
+from maxwell.vm.images.import_source import parse_source
+from support.guests import REPOSITORY
+
+EXAMPLE = REPOSITORY / "examples/harbor"
+
+
+def load(name):
+    return SimpleNamespace(**runpy.run_path(str(EXAMPLE / f"{name}.py")))
+
+
+def read_reward(trial, rewards, error, is_valid):
+    result = {
+        "reward_valid": is_valid,
+        "verifier_result": rewards and {"rewards": rewards},
+        "exception_info": error and {"exception_type": error},
+        "step_results": None,
+    }
+    (trial / "result.json").write_text(json.dumps(result))
+    return load("reward").read_reward(trial)
+
+
+@pytest.mark.parametrize(
+    ("rewards", "error", "expected"),
+    [
+        ({"reward": 1, "style": 0}, None, 1),
+        ({"tests": 1, "style": 0.5}, None, 0.5),
+        ({"reward": 0}, "AgentTimeoutError", 0),
+        ({"reward": 1}, "AgentTimeoutError", 1),
+        (None, "AgentTimeoutError", 0),
+    ],
+)
+def test_agents_work_is_scored(tmp_path, rewards, error, expected):
+    assert read_reward(tmp_path, rewards, error, is_valid=bool(rewards)) == expected
+
+
+@pytest.mark.parametrize(
+    ("rewards", "error"),
+    [(None, "SandboxBuildFailedError"), (None, None), ({"reward": 0}, "ApiOverloadedError")],
+)
+def test_other_faults_are_not_scored(tmp_path, rewards, error):
+    with pytest.raises(ValueError, match="no valid reward"):
+        read_reward(tmp_path, rewards, error, is_valid=False)
+
+
+@pytest.mark.parametrize(
+    ("output", "code"), [("1.0\n", 0), ("0.99\n", 1), ("5e-05\n", 1), ("nan\n", 1), ("", 1)]
+)
+def test_judge_accepts_only_a_full_reward(output, code):
+    judge = ["sh", "-c", load("reward").JUDGE]
+    assert subprocess.run(judge, input=output, text=True, check=False).returncode == code
+
+
+def test_attempt_without_harbor_is_not_scored(tmp_path):
+    command = [sys.executable, "-BS", EXAMPLE / "trial.py", tmp_path]
+    done = subprocess.run(command, capture_output=True, check=False)
+    assert (done.returncode, done.stdout) == (75, b"")
+
+
+@pytest.mark.parametrize(
+    ("machine", "expected"),
+    [((64, 64_000), 4), ((64, 12_000), 2), ((6, 64_000), 3), ((1, 1_000), 1)],
+)
+def test_largest_tasks_fit_together(machine, expected):
+    capacity = load("capacity")
+    tasks = [capacity.Size(2, memory_mib) for memory_mib in (512, 8_192, 512, 2_048)]
+    assert capacity.parallel_tasks(tasks, capacity.Size(*machine)) == expected
+
+
+@pytest.mark.parametrize(
+    "image",
+    ["a", "docker.io/library/a:1", "docker.io/b/a", "localhost:5000/a", f"a@sha256:{'1f' * 32}"],
+)
+def test_image_is_looked_up_under_the_nodes_name(image):
+    assert (load("base_image").local_name(image),) == parse_source(f"docker://{image}").names
+
+
+def test_inherited_workdir_precedes_the_tasks_steps():
+    start, rest = "# FROM x\nfrom \\\n  a AS b\n", "RUN cat <<END\nFROM y\nEND\nWORKDIR src\n"
+    assert load("base_image").with_workdir(start + rest, "/app") == f"{start}WORKDIR /app\n{rest}"
+
+
+@pytest.mark.parametrize("text", ["FROM a\nFROM b", "ARG A=a\nFROM $A", "FROM scratch"])
+def test_dockerfile_that_the_sdk_cannot_build_is_rejected(tmp_path, text):
+    (tmp_path / "Dockerfile").write_text(text)
+    with pytest.raises(ValueError):
+        load("base_image").base_of(tmp_path / "Dockerfile")
