@@ -3,6 +3,7 @@
 import gzip
 import hashlib
 import json
+import subprocess
 import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -29,7 +30,9 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
         name = self.path.rpartition("/")[2]
         self.server.requests[name] += 1
-        status, headers, body = 200, {"Content-Type": MANIFEST}, self.server.files.get(name, b"")
+        status, headers, body = 200, {}, self.server.files.get(name, b"")
+        if "/manifests/" in self.path:
+            headers["Content-Type"] = json.loads(body)["mediaType"]
         if refusals := self.server.refusals.get(name):
             status, headers, body = 429, {"Retry-After": refusals.pop()}, b""
         self.send_response(status)
@@ -114,3 +117,19 @@ def test_wait_is_reported_and_can_be_cancelled(registry, store, name, headers, d
     with pytest.raises(KeyboardInterrupt):
         import_image(registry.publish("a"), progress=progress)
     assert debris(store) == []
+
+
+def test_image_with_zstd_layers_is_selected_from_an_index(registry):
+    reference, oci = registry.publish("a"), "application/vnd.oci.image."
+    manifest = json.loads(registry.files["a"]) | {"mediaType": f"{oci}manifest.v1+json"}
+    manifest["config"]["mediaType"] = f"{oci}config.v1+json"
+    layer = registry.add_blob("", subprocess.check_output(["zstd"], input=LAYER))
+    manifest["layers"] = [layer | {"mediaType": f"{oci}layer.v1.tar+zstd"}]
+    entry = registry.add_blob("", json.dumps(manifest).encode())
+    entry["mediaType"] = manifest["mediaType"]
+    entry["platform"] = {"os": "linux", "architecture": "amd64"}
+    index = {"schemaVersion": 2, "mediaType": f"{oci}index.v1+json", "manifests": [entry]}
+    registry.files["a"] = json.dumps(index).encode()
+    with staged_pull(reference, no_progress) as (_, digest):
+        assert import_image(f"{reference}@{digest}").env == {"TAG": "a"}
+    assert registry.requests[layer["digest"]] == 1
