@@ -122,8 +122,9 @@ def test_refused_hosts_are_listed_up_to_a_limit(tmp_path: Path) -> None:
     )
     with ExitStack() as stack:
         hosts = [stack.enter_context(package_index()) for _ in range(13)]
+        allowed = ["*", hosts.pop()]
         command = [sys.executable, "-c", script, *hosts]
-        result = maxwell.run(command, confine=True, allow_hosts=["*"], cwd=tmp_path)
+        result = maxwell.run(command, confine=True, allow_hosts=allowed, cwd=tmp_path)
     assert [text.split()[4] for text in result.report.warnings] == [
         *(f"{host}:" for host in hosts[:10]),
         "further",

@@ -116,7 +116,7 @@ impl Agent {
             frame::ARGUMENT => self.command.add_argument(frame.payload),
             frame::VARIABLE => self.command.add_variable(frame.payload),
             frame::USER => self.command.set_user(frame)?,
-            frame::LISTEN => self.listeners.listen(u16::from_le_bytes(frame.take()?))?,
+            frame::LISTEN => self.listeners.listen(frame, &self.command)?,
             frame::START => self.command.configure(frame, &mut self.streams)?,
             frame::CONNECT => {
                 let outbox = &mut self.channel.outbox;

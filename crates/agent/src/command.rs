@@ -44,7 +44,7 @@ const ALL_PROCESSES: u8 = 2;
 #[derive(Default)]
 pub(crate) struct Command {
     arguments: Vec<OsString>,
-    variables: Vec<(OsString, OsString)>,
+    pub(crate) variables: Vec<(OsString, OsString)>,
     directory: OsString,
     pub(crate) user: User,
     /// The standard streams, until the command starts.

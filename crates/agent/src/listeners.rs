@@ -8,12 +8,16 @@ use std::os::unix::net::{UnixDatagram, UnixListener};
 use nix::sys::socket::{setsockopt, sockopt};
 
 use crate::boot::RUNTIME;
-use crate::frame::{self, Outbox};
+use crate::command::Command;
+use crate::frame::{self, Frame, Outbox};
+use crate::proxy::{Client, Proxy, login};
 use crate::streams::{FIRST_CONNECTION, FIRST_INBOUND, Streams};
 use crate::sys::{self, PollSet};
 
 /// The service number of the guest API. Other services are numbered by their TCP port.
 const GUEST_API: u16 = 0;
+/// The argument of the LISTEN frame for the HTTP proxy's port.
+const IS_PROXY: u32 = 1;
 /// Further connections wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 256;
 /// More than the longest valid result, so that the host can reject a longer one.
@@ -21,6 +25,7 @@ const DATAGRAM_BYTES_MAX: usize = 8 << 10;
 
 pub(crate) struct Listeners {
     services: Vec<(u16, OwnedFd)>,
+    proxy: Proxy,
     results: UnixDatagram,
     next_stream: u32,
 }
@@ -31,10 +36,24 @@ impl Listeners {
         api.set_nonblocking(true)?;
         let results = UnixDatagram::bind(format!("{RUNTIME}/results.sock"))?;
         results.set_nonblocking(true)?;
-        Ok(Self { services: vec![(GUEST_API, api.into())], results, next_stream: FIRST_CONNECTION })
+        Ok(Self {
+            services: vec![(GUEST_API, api.into())],
+            proxy: Proxy::default(),
+            results,
+            next_stream: FIRST_CONNECTION,
+        })
     }
 
-    pub(crate) fn listen(&mut self, port: u16) -> io::Result<()> {
+    /// Applies a LISTEN frame, which follows the command's variables.
+    pub(crate) fn listen(&mut self, mut frame: Frame, command: &Command) -> io::Result<()> {
+        let port = u16::from_le_bytes(frame.take()?);
+        if frame.argument == IS_PROXY {
+            self.proxy.configure(port, &String::from_utf8_lossy(frame.payload));
+            // The command must start even if its disk is full.
+            if let Err(error) = login::install(&command.variables) {
+                eprintln!("failed to set up the proxy for login shells: {error}");
+            }
+        }
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
         listener.set_nonblocking(true)?;
         setsockopt(&listener, sockopt::TcpNoDelay, &true)?;
@@ -47,7 +66,8 @@ impl Listeners {
             return;
         }
         poll.add(&self.results, libc::POLLIN);
-        if streams.connection_count() < CONNECTIONS_MAX {
+        self.proxy.register(poll);
+        if streams.connection_count() + self.proxy.waiting_count() < CONNECTIONS_MAX {
             for (_, listener) in &self.services {
                 poll.add(listener, libc::POLLIN);
             }
@@ -60,14 +80,26 @@ impl Listeners {
         streams: &mut Streams,
         outbox: &mut Outbox,
     ) -> io::Result<()> {
+        let mut clients = Vec::new();
+        if let Some(port) = self.proxy.port {
+            clients.extend(self.proxy.serve(poll).into_iter().map(|client| (port, client)));
+        }
         for (service, listener) in &self.services {
             if poll.is_ready(listener)
                 && let Ok(connection) = sys::accept(listener)
             {
-                streams.add(self.next_stream, connection)?;
-                outbox.push(frame::OPEN, self.next_stream, &service.to_le_bytes());
-                self.next_stream = ((self.next_stream + 1) % FIRST_INBOUND).max(FIRST_CONNECTION);
+                if self.proxy.port == Some(*service) {
+                    self.proxy.add(connection);
+                } else {
+                    clients.push((*service, Client { connection, received: Vec::new() }));
+                }
             }
+        }
+        for (service, client) in clients {
+            streams.add(self.next_stream, client.connection)?;
+            outbox.push(frame::OPEN, self.next_stream, &service.to_le_bytes());
+            streams.send_first(self.next_stream, &client.received, outbox);
+            self.next_stream = ((self.next_stream + 1) % FIRST_INBOUND).max(FIRST_CONNECTION);
         }
         if poll.is_ready(&self.results) {
             while !outbox.is_full() && self.forward_result(outbox) {}

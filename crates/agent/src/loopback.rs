@@ -3,12 +3,13 @@
 use std::fs::File;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 
 use nix::errno::Errno;
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, SockaddrStorage, sockopt};
 
-const ADDRESSES: &[IpAddr] = &[IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
+pub(crate) const ADDRESSES: &[IpAddr] =
+    &[IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
 /// Linux would grow each buffer to several MiB, outside the command's memory limit.
 const BUFFER_BYTES: usize = 128 << 10;
 
@@ -36,13 +37,17 @@ fn start(address: SocketAddr) -> io::Result<File> {
     let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
     let socket = socket::socket(family, SockType::Stream, flags, None)?;
-    socket::setsockopt(&socket, sockopt::TcpNoDelay, &true)?;
-    socket::setsockopt(&socket, sockopt::SndBuf, &BUFFER_BYTES)?;
-    socket::setsockopt(&socket, sockopt::RcvBuf, &BUFFER_BYTES)?;
+    set_options(&socket)?;
     match socket::connect(socket.as_raw_fd(), &SockaddrStorage::from(address)) {
         Ok(()) | Err(Errno::EINPROGRESS) => Ok(socket.into()),
         Err(error) => Err(error.into()),
     }
+}
+
+pub(crate) fn set_options(socket: &impl AsFd) -> nix::Result<()> {
+    socket::setsockopt(socket, sockopt::TcpNoDelay, &true)?;
+    socket::setsockopt(socket, sockopt::SndBuf, &BUFFER_BYTES)?;
+    socket::setsockopt(socket, sockopt::RcvBuf, &BUFFER_BYTES)
 }
 
 /// Returns whether a finished attempt reached a server, which may have closed it since.

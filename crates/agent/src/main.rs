@@ -27,6 +27,7 @@ mod listeners;
 mod loopback;
 mod placeholder;
 mod port;
+mod proxy;
 mod streams;
 mod sys;
 mod thrashing;

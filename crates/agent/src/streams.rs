@@ -77,6 +77,14 @@ impl Streams {
         Ok(())
     }
 
+    /// Sends the bytes that were read before a stream was added. They must fit into one frame.
+    pub(crate) fn send_first(&mut self, id: u32, data: &[u8], outbox: &mut Outbox) {
+        if !data.is_empty() {
+            self.streams.entry(id).and_modify(|stream| stream.credit -= data.len());
+            outbox.push(frame::DATA, id, data);
+        }
+    }
+
     /// Closes standard input once standard output has ended, which hangs up their terminal.
     pub(crate) fn close_input_with_output(&mut self, outbox: &mut Outbox) {
         if !self.streams.contains_key(&STDOUT) && self.streams.remove(&STDIN).is_some() {

@@ -47,7 +47,7 @@ class Kind(IntEnum):
     WAKE = 16  # none; Unix time in ns and a random seed. Follows a boot and each restore.
     ARGUMENT = 17  # none; one argument
     VARIABLE = 18  # none; NAME=VALUE
-    LISTEN = 19  # none; u16 port
+    LISTEN = 19  # 1 for the HTTP proxy; u16 port, then the proxy's comma-separated addresses
     START = 20  # OutputMode flags; memory limit, umask and working directory
     SIGNAL = 21  # signal number; u8 SignalTarget
     RESIZE = 22  # none; u16 rows and columns

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import signal
 import socket
 from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
+from maxwell.util.host_port import SANDBOX_LOOPBACK
+from maxwell.util.ip_classification import parse_ip
 from maxwell.vm.endpoints import Connection
 from maxwell.vm.protocol import GUEST_API
 from maxwell.vm.streams import Endpoint
@@ -37,6 +40,11 @@ class ServiceConnector:
             if service in self._command.proxy_ports and self._services.proxy:
                 return self._connect_proxy(service)
         return Endpoint()
+
+    def listed_addresses(self) -> list[str]:
+        """Returns the allowed addresses, which the guest must not take for its own."""
+        hosts: set[str] = {host for host, _ in json.loads(self._services.proxy or "[[]]")[0]}
+        return sorted(filter(parse_ip, hosts.difference(SANDBOX_LOOPBACK)))
 
     def _connect_proxy(self, port: int) -> Endpoint:
         # The new thread inherits the mask. Signals must stay pending while the runner suspends.

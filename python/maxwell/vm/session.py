@@ -132,7 +132,9 @@ class Session:
         paths = os.fsencode("\0".join(self._share_paths))
         send(Kind.USER, len(command.groups), struct.pack(f"<{len(ids)}I", *ids) + paths)
         for port in filter(None, (command.gateway_port, *command.proxy_ports)):
-            send(Kind.LISTEN, 0, port.to_bytes(2, "little"))
+            is_proxy = port in command.proxy_ports[:1]
+            listed = ",".join(self._services.listed_addresses()) if is_proxy else ""
+            send(Kind.LISTEN, is_proxy, port.to_bytes(2, "little") + listed.encode())
         mode, umask = output_mode(has_terminal=command.has_terminal), os.umask(0o077)
         os.umask(umask)
         settings = protocol.START.pack(command.memory_max_bytes, umask)

@@ -22,7 +22,8 @@ use crate::files::layers::Layers;
 const STORAGE: &str = "/proc/1/cwd";
 /// Holds the path and version of each change that earlier layers include.
 const RECORD: &str = "disk/layers";
-const EXCLUDED: [&str; 5] = ["dev", "etc/hosts", "proc", "run/maxwell", "sys"];
+const EXCLUDED: [&str; 6] =
+    ["dev", "etc/hosts", crate::proxy::login::PROFILE, "proc", "run/maxwell", "sys"];
 const WHITEOUT: &str = ".wh.";
 const DELETED: &str = "deleted";
 

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.executor.confine.engine_link import EngineLink
 from maxwell.executor.confine.host_filter import ClosedByClientError, HostFilter
 from maxwell.executor.confine.init import Flow
+from maxwell.executor.confine.own_names import connect_inside, own_addresses
 from maxwell.executor.confine.upstream_proxy import UpstreamError, UpstreamProxy
 from maxwell.executor.confine.upstream_request import UpstreamRequest
 from maxwell.outbound.address_filter import is_same_host
@@ -28,7 +29,7 @@ from maxwell.outbound.errors import EACCES, ECONNREFUSED, EINVAL, OutboundError
 from maxwell.util.host_port import SANDBOX_LOOPBACK, Endpoint, parse_endpoint
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
 CONNECTIONS_MAX: Final = 256
 """Each connection uses a thread and two descriptors. Further ones wait in the listen backlog."""
@@ -64,6 +65,7 @@ class HttpProxy:
         self._hosts, self._link, self._proxies = hosts, link, proxies
         self._forwarded = {e.port: e for e in hosts.allowed if e.host in SANDBOX_LOOPBACK}
         self._slots = threading.Semaphore(connections_max or CONNECTIONS_MAX)
+        self._ask_init: Callable[[bytes, int], None] | None = None
 
     @classmethod
     def from_json(cls, text: str, connections_max: int | None = None) -> HttpProxy:
@@ -73,8 +75,12 @@ class HttpProxy:
         hosts = HostFilter(allowed, providers, reserved, advice)
         return cls(hosts, EngineLink(*link), proxies, connections_max)
 
-    def start(self, descriptors: Sequence[int]) -> None:
-        """Serves the listening sockets in the background until this process exits."""
+    def start(self, descriptors: Sequence[int], ask_init: Callable[[bytes, int], None]) -> None:
+        """Serves a confined command's listening sockets in the background until this process exits.
+
+        `ask_init` sends a request and a descriptor to the sandbox's init process.
+        """
+        self._ask_init = ask_init
         threading.stack_size(_STACK_BYTES)
         for descriptor in descriptors:
             listener = socket.socket(fileno=descriptor)
@@ -125,6 +131,18 @@ class HttpProxy:
             head, body = _read_head(client)
             target, head = parse_request(head)
             reply = b"" if head else b"HTTP/1.1 200 Connection established\r\n\r\n"
+            if self._ask_init and (own := own_addresses(target.host, self._hosts.allowed)):
+                with connect_inside(client, own, target.port, self._ask_init) as server:
+                    client.sendall(reply)
+                    server.sendall(head + body)
+                    _relay(client, server)
+                return
+        self._handle_outbound(client, target, head, body, reply)
+
+    def _handle_outbound(
+        self, client: socket.socket, target: Endpoint, head: bytes, body: bytes, reply: bytes
+    ) -> None:
+        """A plain request has a `head`, a tunnel a `reply`, and a forwarded port neither."""
         server = None
         try:
             addresses, upstream = self._route(target, "http" if head else "https")

@@ -19,6 +19,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
 _PROXY_PORT: Final = 3128
+_OWN_NAMES: Final = ("::1", "0.0.0.0", "maxwell")  # noqa: S104 - a destination
+"""The last one is every VM's host name."""
 _PROXY_VARIABLES: Final = ("http_proxy", "https_proxy", "all_proxy")
 
 
@@ -72,10 +74,18 @@ class NetworkPolicy:
         forwarded = {port for host, port in self._allowed if host in SANDBOX_LOOPBACK}
         port = next(p for p in count(_PROXY_PORT) if p not in {*forwarded, gateway_port})
         url = f"http://127.0.0.1:{port}"
-        variables = {"http_proxy": url, "https_proxy": url, "no_proxy": ",".join(SANDBOX_LOOPBACK)}
+        variables = {"http_proxy": url, "https_proxy": url, "no_proxy": self._no_proxy()}
         variables |= {name.upper(): value for name, value in variables.items()}
         variables[NETWORK_VARIABLE] = json.dumps(self._settings)
         return [port, *sorted(forwarded - {gateway_port})], variables
+
+    def _no_proxy(self) -> str:
+        """Lists the sandbox's own names, except those that would also match an allowed host."""
+        hosts = {host for host, _ in self._allowed}.difference(SANDBOX_LOOPBACK)
+        names = [name for name in _OWN_NAMES if not any(host.endswith(name) for host in hosts)]
+        if not any(host.startswith("127.") for host in hosts):
+            names.append("127.0.0.0/8")
+        return ",".join([*SANDBOX_LOOPBACK, *names])
 
 
 def _machine_proxies() -> dict[str, str]:

@@ -88,7 +88,7 @@ class PortForwarder:
         """Starts to connect to the first usable address from `first`, or drops the client."""
         for index, (family, host) in enumerate(_LOOPBACK[first:], first):
             with suppress(OSError):
-                server = self._sandbox_socket(family)
+                server = sandbox_socket(family, self._ask_init)
                 if server.connect_ex((host, port)) in {0, errno.EINPROGRESS}:
                     self._connecting[server.fileno()] = client, server, port, index
                     return
@@ -98,7 +98,7 @@ class PortForwarder:
     def _finish_connecting(self, descriptor: int) -> None:
         client, server, port, index = self._connecting.pop(descriptor)
         with suppress(OSError):
-            if _has_connected(server):
+            if has_connected(server):
                 for connection in (client, server):
                     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 self._relay.add(client, server)
@@ -106,21 +106,22 @@ class PortForwarder:
         server.close()
         self._connect(client, port, index + 1)
 
-    def _sandbox_socket(self, family: int) -> socket.socket:
-        """Returns an unconnected socket in the sandbox's network namespace."""
-        own, remote = socket.socketpair()
-        with own:
-            with remote:
-                self._ask_init(bytes([SOCKET_REQUEST, family]), remote.fileno())
-            descriptors = socket.recv_fds(own, 1, 1)[1]
-        if not descriptors:
-            raise ConnectionRefusedError
-        server = socket.socket(family, socket.SOCK_STREAM, 0, descriptors[0])
-        server.setblocking(False)
-        return server
+
+def sandbox_socket(family: int, ask_init: Callable[[bytes, int], None]) -> socket.socket:
+    """Returns an unconnected socket in the sandbox's network namespace."""
+    own, remote = socket.socketpair()
+    with own:
+        with remote:
+            ask_init(bytes([SOCKET_REQUEST, family]), remote.fileno())
+        descriptors = socket.recv_fds(own, 1, 1)[1]
+    if not descriptors:
+        raise ConnectionRefusedError
+    server = socket.socket(family, socket.SOCK_STREAM, 0, descriptors[0])
+    server.setblocking(False)
+    return server
 
 
-def _has_connected(attempt: socket.socket) -> bool:
+def has_connected(attempt: socket.socket) -> bool:
     """Returns whether a finished attempt reached a server, which may have closed it since."""
     if error := attempt.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
         return error in {errno.ECONNRESET, errno.EPIPE}

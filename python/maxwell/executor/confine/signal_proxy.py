@@ -118,7 +118,7 @@ def _run_signal_proxy(argv: Sequence[str], environ: Mapping[str, str], error_fd:
                 # Writing to a closed connection must not terminate the command.
                 signal.signal(signal.SIGPIPE, signal.SIG_IGN)
             if http_proxy:
-                http_proxy.start(listeners)
+                http_proxy.start(listeners, inbound.ask_init)
             inbound.start()
             continue
         if inbound.accept_exec():
@@ -157,7 +157,7 @@ class _InboundConnections:
         if ports:
             from maxwell.executor.confine.port_forwarder import PortForwarder
 
-            self._forwarder = PortForwarder(ports, self._ask_init)
+            self._forwarder = PortForwarder(ports, self.ask_init)
 
     def accept_exec(self) -> bool:
         """Passes an exec connection to init, if one waits. A Unix stream cannot be reconnected."""
@@ -165,7 +165,7 @@ class _InboundConnections:
             if self._exec_listener is not None:
                 connection = int(self._exec_listener._accept()[0])  # type: ignore
                 with suppress(OSError):
-                    self._ask_init(bytes([EXEC_REQUEST, 0]), connection)
+                    self.ask_init(bytes([EXEC_REQUEST, 0]), connection)
                 os.close(connection)
                 return True
         return False
@@ -174,7 +174,7 @@ class _InboundConnections:
         if self._forwarder is not None:
             self._forwarder.drain()
 
-    def _ask_init(self, request: bytes, descriptor: int) -> None:
+    def ask_init(self, request: bytes, descriptor: int) -> None:
         # The socket is writable only while it is mostly empty, which leaves room for signals.
         wait_for_events({self._control.fileno(): select.POLLOUT})
         rights = (socket.SOL_SOCKET, socket.SCM_RIGHTS, descriptor.to_bytes(4, sys.byteorder))
