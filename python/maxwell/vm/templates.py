@@ -30,8 +30,7 @@ if TYPE_CHECKING:
 
     from maxwell.vm.spec import Machine, Progress
 
-TEMPLATES_MAX: Final = 16
-"""The least recently used templates beyond this number are deleted. Each takes about 100 MiB."""
+_TYPICAL_BYTES: Final = 100 << 20
 _REVISION: Final = 2
 """Raise this to replace all templates after a change that leaves checkpoints usable. A template
 keeps the processor features with which it booted."""
@@ -48,22 +47,27 @@ def template_path(machine: Machine) -> Path:
 def ensure_template(machine: Machine, sandbox: Sequence[str], progress: Progress) -> Path:
     """Returns a verified template, booting the machine first if there is none.
 
+    If `--image-cache-max` leaves no room for it, the path does not exist, and the VM boots.
+
     Raises:
         VmError: MX2100 if the machine does not boot; MX2105 if the template cannot be written.
     """
     path = template_path(machine)
     if _is_usable(path):
         return path
+    from maxwell.vm.images.cache import make_room_for_snapshot, trim_cache
+
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with (path.parent / ".lock").open("wb") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            if not _is_usable(path):
+            if not _is_usable(path) and make_room_for_snapshot(_TYPICAL_BYTES):
                 fault = "corrupt" if (path / MANIFEST).exists() else "rejected"
                 problem = f"replacing a {fault}" if path.exists() else "creating a"
                 cores = f"{machine.vcpus} core{'s' * (machine.vcpus > 1)}"
                 progress(f"{problem} VM template with {machine.memory_mib} MiB and {cores}")
                 _build(path, machine, sandbox)
+                trim_cache()
     except OSError as error:
         raise VmError(
             f"failed to write a VM template to {path.parent}: {error.strerror}",
@@ -95,7 +99,7 @@ def _is_usable(path: Path) -> bool:
 def _build(path: Path, machine: Machine, sandbox: Sequence[str]) -> None:
     """Boots and snapshots a machine. The caller holds the lock."""
     draft = path.with_name(".draft")
-    for stale in (draft, path, *_least_recently_used(path.parent)):
+    for stale in (draft, path):
         shutil.rmtree(stale, ignore_errors=True)
     try:
         draft.mkdir(mode=0o700)
@@ -112,11 +116,3 @@ def _build(path: Path, machine: Machine, sandbox: Sequence[str]) -> None:
         draft.rename(path)
     finally:
         shutil.rmtree(draft, ignore_errors=True)
-
-
-def _least_recently_used(directory: Path) -> list[Path]:
-    used_ns: dict[Path, int] = {}
-    for path in directory.glob("[!.]*"):
-        with suppress(FileNotFoundError):  # `maxwell image rm` takes no lock here.
-            used_ns[path] = path.stat().st_mtime_ns
-    return sorted(used_ns, key=used_ns.__getitem__, reverse=True)[TEMPLATES_MAX - 1 :]

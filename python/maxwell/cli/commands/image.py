@@ -85,7 +85,7 @@ def build(
     from maxwell.vm.images.build import build_image, check_build
     from maxwell.vm.images.kernel import ensure_kernel
     from maxwell.vm.images.names import DEFAULT_NAME, require_name
-    from maxwell.vm.images.store import find_image, is_intact
+    from maxwell.vm.images.store import find_image, is_intact, keep_image
     from maxwell.vm.images.tools import require_x86_64
 
     require_x86_64()
@@ -94,6 +94,8 @@ def build(
     if image is None or not set(names) <= set(image.names) or not is_intact(image):
         image = None
         check_build(packages)
+    elif image.is_cached:
+        keep_image(image)
     with _clean_up_on_signals(), step_progress(settings) as progress:
         ensure_kernel(progress, update=update_kernel)
         image = image or build_image(
@@ -129,10 +131,12 @@ def import_(
     or layout, or docker-daemon:NAME:TAG. The image keeps its files' owners and modes, and its ENV.
     Its ENTRYPOINT, CMD, USER and WORKDIR apply to a job without a command. Needs skopeo and umoci.
     """
+    from maxwell.vm.images.cache import trim_cache
     from maxwell.vm.images.importer import import_image
 
     with _clean_up_on_signals(), step_progress(settings) as progress:
         image = import_image(source, names, insecure=insecure, progress=progress)
+        trim_cache()
     if image.config and image.config.unapplied:
         print_warning(printable(image.config.unapplied_warning))
     _print_image(image, settings, json=json)
@@ -145,7 +149,11 @@ def import_(
 @common_options
 @click.pass_obj
 def ls(settings: Settings, *, verify: bool, json: bool) -> int:
-    """List the images, newest first."""
+    """List the images, newest first.
+
+    A cached image was pulled or built on demand, and may be evicted to stay within
+    --image-cache-max. To keep one, import it.
+    """
     from maxwell.vm.images.store import corrupt_error, list_images
     from maxwell.vm.storage import file_digest
 
@@ -334,12 +342,13 @@ def _print_table(images: list[Image]) -> None:
     from maxwell.units import format_bytes
 
     table = Table.grid(padding=(0, 2, 0, 0))
-    for heading in (headings := ("NAME", "DIGEST", "CREATED", "SIZE", "SYSTEM")):
+    for heading in (headings := ("NAME", "DIGEST", "CREATED", "SIZE", "CACHED", "SYSTEM")):
         table.add_column(no_wrap=heading not in ("NAME", "SYSTEM"), overflow="fold")
     table.add_row(*headings, style="bold")
     for image in images:
         created = time.strftime("%Y-%m-%d %H:%M", time.localtime(image.created_unix_s))
         size, system = format_bytes(image.size_bytes), printable(image.description)
+        cached = "yes" if image.is_cached else "no"
         for name in image.names or ["<none>"]:
-            table.add_row(name, image.short_digest, created, size, system)
+            table.add_row(name, image.short_digest, created, size, cached, system)
     print_data(table)

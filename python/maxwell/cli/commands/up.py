@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from maxwell.cli.options.help_layout import Command, Option
+from maxwell.cli.options.image_cache import image_cache_option
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.systemd_grafana_export import is_journal, service_options
 from maxwell.cli.ui.console import print_note
@@ -98,6 +99,7 @@ if TYPE_CHECKING:
 @click.option(
     "--tls-key", type=click.Path(path_type=Path), metavar="FILE", help="Private key for --tls-cert."
 )
+@image_cache_option
 @click.option(
     "--allow-emulated-tenants",
     is_flag=True,
@@ -194,6 +196,7 @@ def command(
     e2b_address: str | None,
     tls_cert: Path | None,
     tls_key: Path | None,
+    image_cache_max: str | None,
     allow_emulated_tenants: bool,
     allow_tenant_builds: bool,
     tenant_memory_max: str | None,
@@ -242,7 +245,9 @@ def command(
     from maxwell.energy.stored_core_power import load_core_power
     from maxwell.records.segments import DAY_NS, RetentionPolicy
     from maxwell.units import parse_bytes
+    from maxwell.vm.images.cache_limit import set_limit
 
+    set_limit(image_cache_max)
     if (tls_cert is None) != (tls_key is None):
         raise click.UsageError("--tls-cert and --tls-key must be used together")
     e2b_host = (e2b_address or "").rpartition(":")[:2]

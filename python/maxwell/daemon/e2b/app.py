@@ -15,7 +15,7 @@ from starlette.routing import Match, Route
 from maxwell.daemon.e2b.build_uploads import UPLOAD_PATH, BuildUploads
 from maxwell.daemon.e2b.builder import Builder
 from maxwell.daemon.e2b.builds import Builds
-from maxwell.daemon.e2b.callers import Callers
+from maxwell.daemon.e2b.callers import Caller, Callers
 from maxwell.daemon.e2b.control import SandboxControl
 from maxwell.daemon.e2b.creation import SandboxFactory
 from maxwell.daemon.e2b.errors import E2bError, as_e2b_error, invalid, unsupported
@@ -61,9 +61,10 @@ class E2bApp:
         self._templates = templates = TemplateStore(settings)
         self._uploads = BuildUploads(uploads, clock)
         factory = SandboxFactory(settings, clock)
-        builds = Builds(Builder(factory, templates, self._uploads), clock)
+        operator = Caller(NodeCalls(node_app))
+        builds = Builds(Builder(factory, templates, self._uploads), templates, operator, clock)
         controls = (
-            SandboxControl(factory, templates, settings, clock),
+            SandboxControl(factory, templates, builds, settings, clock),
             TemplateControl(templates, builds, self._uploads),
             SnapshotControl(templates),
         )

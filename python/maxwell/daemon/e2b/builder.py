@@ -17,14 +17,19 @@ from maxwell.daemon.e2b.build_plan import Settings
 from maxwell.daemon.e2b.build_vm import build_sandbox, run_action, send_archive, try_start
 from maxwell.daemon.e2b.errors import E2bError, as_e2b_error, invalid
 from maxwell.daemon.e2b.guest_layers import receive_layer, temporary_directory
+from maxwell.daemon.e2b.recipes import origin_of
+from maxwell.daemon.e2b.template_leases import claim_stalled_sandboxes
 from maxwell.daemon.e2b.template_store import Template, in_background
 from maxwell.daemon.e2b.work_slots import NamedLocks, WorkSlots
 from maxwell.errors import MaxwellError
+from maxwell.vm.images.cache import trim_cache
 from maxwell.vm.images.image_file import ImageConfig, Metadata, TemplateInfo
 from maxwell.vm.images.layering import ACTION
+from maxwell.vm.images.origins import find_evicted
 from maxwell.vm.images.staging import translate_os_errors
-from maxwell.vm.images.store import resolve_image
-from maxwell.vm.images.template_images import add_names, held, remove_names
+from maxwell.vm.images.store import held, keep_image, resolve_image
+from maxwell.vm.images.template_images import add_names, remove_names
+from maxwell.vm.images.usage import claimed
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -94,24 +99,34 @@ class Builder:
     async def run(self, build: Build, caller: Caller, definition: Definition) -> None:
         """Returns once the template has its names; raises `E2bError` or `MaxwellError`."""
         async with AsyncExitStack() as stack:
+            stack.callback(asyncio.create_task(claim_stalled_sandboxes(caller)).cancel)
+            stack.push_async_callback(in_background, trim_cache)
             # Harnesses request the same template many times at once.
             await stack.enter_async_context(self._names.of(build.name.repository))
+            if build.recipe:  # A newer build may have taken its tags.
+                build.tags = [x for x in build.tags if find_evicted(build.name.image_name(x))]
             base = await self._base(build, definition)
             stack.enter_context(await in_background(held, base))
+            await in_background(resolve_image, base.digest)
             directory = await stack.enter_async_context(temporary_directory())
-            images = self._templates.images_of(caller.grant_id)
             with translate_os_errors(ACTION):
+                if base.is_cached:
+                    stack.enter_context(claimed(base.path, "build"))
+                origin = await origin_of(build, caller, definition, base, self._uploads)
+                images = self._templates.images_of(caller.grant_id, origin, build.log)
                 await self._build(_Work(build, caller, images, base, directory, []), definition)
+            image = await self._templates.lease(f"{build.name.id}:{build.id}", caller)
+            if image and image.is_cached and origin is None:
+                await in_background(keep_image, image)
 
     async def _base(self, build: Build, definition: Definition) -> Image:
         grant_id = build.name.grant_id
         build.log(f"FROM {(definition.from_template or definition.from_image or '')[:300]}")
+        if build.recipe:
+            return await in_background(resolve_image, build.recipe.base_digest, build.log)
         if definition.from_template:
-            image = await self._templates.find_image(definition.from_template, grant_id)
-        else:
-            reference = definition.from_image or ""
-            image = await self._templates.base_image(reference, grant_id, build.log)
-        return await in_background(resolve_image, image.digest)
+            return await self._templates.find_image(definition.from_template, grant_id)
+        return await self._templates.base_image(definition.from_image or "", grant_id, build.log)
 
     async def _build(self, work: _Work, definition: Definition) -> None:
         build = work.build
@@ -144,7 +159,9 @@ class Builder:
         if not tasks and not definition.force:
             wanted = metadata().template
             for image in await in_background(work.images.list):
-                if image.template == wanted:
+                if image.template == wanted and await self._templates.leases.take(
+                    work.caller, image
+                ):
                     build.log("the template is unchanged")
                     await boot(image)
                     await self._templates.require_writable(build.name, build.tags)
@@ -202,10 +219,16 @@ class Builder:
                 except E2bError as error:
                     raise _failure(build, "the template's start", error) from None
 
+    async def _archive(self, work: _Work, files_hash: str) -> Path:
+        if (recipe := work.build.recipe) is None:
+            return await self._uploads.path(work.caller.grant_id, files_hash)
+        path = work.directory / "archive"
+        await asyncio.to_thread(path.write_bytes, recipe.archives[files_hash])
+        return path
+
     async def _run_task(self, work: _Work, sandbox: Sandbox, action: Action) -> None:
         if action.files_hash:
-            archive = await self._uploads.path(work.caller.grant_id, action.files_hash)
-            await send_archive(sandbox, archive)
+            await send_archive(sandbox, await self._archive(work, action.files_hash))
         if status := await run_action(sandbox, action, work.build.log_output):
             if any(_CANNOT_RUN in line for line in work.build.tail):
                 raise invalid("RUN needs an image that has /bin/sh")
@@ -217,6 +240,7 @@ async def _save_layer(work: _Work, sandbox: Sandbox, group: list[_Task]) -> None
     used_bytes = work.base.whole_bytes + sum(layer.disk_bytes for layer in work.layers)
     layer = await receive_layer(sandbox, "layer", path, work.images, used_bytes)
     await in_background(work.images.cache.add, key, layer)
+    await in_background(trim_cache)
     work.layers.append(layer)
 
 

@@ -8,14 +8,19 @@ from collections import deque
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, Literal
 
+import msgspec
+
 from maxwell.daemon.e2b.bodies import timestamp
 from maxwell.daemon.e2b.errors import E2bError, as_e2b_error
+from maxwell.daemon.e2b.recipes import Recipe
+from maxwell.daemon.e2b.template_names import TemplateName, translate_tag
+from maxwell.daemon.e2b.template_store import BUILD_WAIT_S, lookup_evicted
 
 if TYPE_CHECKING:
     from maxwell.daemon.e2b.build_plan import Definition
     from maxwell.daemon.e2b.builder import Builder
     from maxwell.daemon.e2b.callers import Caller
-    from maxwell.daemon.e2b.template_names import TemplateName
+    from maxwell.daemon.e2b.template_store import TemplateStore
     from maxwell.util.clock import Clock
 
 UNFINISHED_MAX: Final = 1_000
@@ -34,6 +39,7 @@ class Build:
     Attributes:
         step: the running or failed step: `base`, a number from 1, or `finalize`.
         tail: the last lines of that step's output.
+        recipe: the inputs of the evicted template that it restores, if any.
     """
 
     def __init__(
@@ -45,6 +51,8 @@ class Build:
         self.step, self.error = "base", ""
         self.entries: list[dict[str, str]] = []
         self.tail = deque[str](maxlen=_TAIL_LINES)
+        self.recipe: Recipe | None = None
+        self.ended: Final = asyncio.Event()
         self.requested_s: Final = clock.monotonic_s()
         self._clock, self._log_bytes = clock, 0
 
@@ -75,8 +83,11 @@ class Build:
 class Builds:
     """The builds that are unfinished, and the latest finished ones."""
 
-    def __init__(self, builder: Builder, clock: Clock) -> None:
+    def __init__(
+        self, builder: Builder, templates: TemplateStore, operator: Caller, clock: Clock
+    ) -> None:
         self._builder, self._clock = builder, clock
+        self._templates, self._operator = templates, operator
         self._builds: dict[str, Build] = {}
         self._finished = deque[str]()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -115,8 +126,43 @@ class Builds:
             build.fail(message)
             self._retire(build)
 
+    async def restore_briefly(self, text: str, caller: Caller) -> None:
+        """Leases a template, and first builds it again if it was evicted; raises `E2bError`."""
+        try:
+            await asyncio.wait_for(self._restore(text, caller), BUILD_WAIT_S)
+        except TimeoutError:
+            message = f"template {text[:200]!r} was evicted, and is being built again; try later"
+            raise E2bError(HTTPStatus.SERVICE_UNAVAILABLE, message) from None
+
+    async def _restore(self, text: str, caller: Caller) -> None:
+        if await self._templates.lease(text, caller):
+            return
+        evicted = await asyncio.to_thread(lookup_evicted, text)
+        if evicted is None or not evicted.origin.recipe:
+            return
+        recipe = msgspec.json.decode(evicted.origin.recipe, type=Recipe)
+        # A client that may not change templates must have no control over the build's sandbox.
+        may_build = not caller.grant_id and (caller.job is None or caller.job.is_trusted)
+        names = await asyncio.to_thread(evicted.names)
+        if not names or (recipe.is_from_job and not may_build):
+            return
+        running = (x for x in self._builds.values() if x.status == "building")
+        if (build := next((x for x in running if x.recipe == recipe), None)) is None:
+            tags = [translate_tag(name.rpartition(":")[2]) for name in names]
+            name = TemplateName(recipe.name, "", "")
+            build = self.request(name, tags, recipe.cores, recipe.memory_mib)
+            build.recipe = recipe
+            self.start(build, caller if may_build else self._operator, recipe.definition)
+        await build.ended.wait()
+        if build.error:
+            message = f"template {text[:200]!r} was evicted, and its build failed: {build.error}"
+            raise E2bError(HTTPStatus.NOT_FOUND, message)
+        await self._templates.lease(text, caller)
+
     async def _run(self, build: Build, caller: Caller, definition: Definition) -> None:
         try:
+            if base := definition.from_template:
+                await self._restore(build.recipe.base_digest if build.recipe else base, caller)
             await self._builder.run(build, caller, definition)
             build.status = "ready"
         except Exception as error:
@@ -124,6 +170,7 @@ class Builds:
         self._retire(build)
 
     def _retire(self, build: Build) -> None:
+        build.ended.set()
         self._finished.append(build.id)
         if len(self._finished) > FINISHED_MAX:
             del self._builds[self._finished.popleft()]

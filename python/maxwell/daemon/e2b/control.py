@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
     from starlette.requests import Request
 
+    from maxwell.daemon.e2b.builds import Builds
     from maxwell.daemon.e2b.callers import Caller
     from maxwell.daemon.e2b.creation import SandboxFactory
     from maxwell.daemon.e2b.sandbox import Sandbox
@@ -71,9 +72,14 @@ class SandboxControl:
     """
 
     def __init__(
-        self, factory: SandboxFactory, templates: TemplateStore, settings: E2bSettings, clock: Clock
+        self,
+        factory: SandboxFactory,
+        templates: TemplateStore,
+        builds: Builds,
+        settings: E2bSettings,
+        clock: Clock,
     ) -> None:
-        self._factory, self._templates = factory, templates
+        self._factory, self._templates, self._builds = factory, templates, builds
         self._settings, self._clock = settings, clock
         self.routes: Final[list[ControlRoute]] = [
             ("POST", "/sandboxes", self._create),
@@ -95,12 +101,14 @@ class SandboxControl:
     async def _create(self, request: Request, caller: Caller) -> Response:
         body = await read_json(request, NewSandbox)
         await caller.require_active_grant()
+        await self._builds.restore_briefly(body.template_id, caller)
         template = await self._templates.find(body.template_id, caller.grant_id)
         retry_key = request.headers.get("idempotency-key", "")
         retry_key = retry_key and f"{request.headers['x-api-key']} {retry_key}"
         departure = asyncio.ensure_future(request.receive())  # Only a disconnect follows the body.
         try:
-            sandbox = await self._factory.create(caller, body, template, retry_key, departure)
+            with self._templates.leases.redeem(caller, template.digest):
+                sandbox = await self._factory.create(caller, body, template, retry_key, departure)
         finally:
             departure.cancel()
         return json_response(_connection(sandbox, request), HTTPStatus.CREATED)
@@ -171,7 +179,9 @@ class SandboxControl:
         rules = await read_json(request, NetworkRules)
         sandbox = await _find(request, caller)
         if rules.allow_internet_access and not sandbox.settings.allow_hosts:
-            raise unsupported("internet access", "see `maxwell up --tenant-host`")
+            raise unsupported(
+                "internet access", "see `maxwell up --tenant-host` or `run --allow-host`"
+            )
         body = read_rules(rules, sandbox.settings.allow_hosts)
         await sandbox.node.ask(api.Process, "POST", f"{sandbox.path}/network", body)
         return Response(status_code=HTTPStatus.NO_CONTENT)

@@ -26,8 +26,8 @@ from maxwell.daemon.http.responses import json_response
 from maxwell.errors import MaxwellError
 from maxwell.vm.images.image_file import ImageConfig, Metadata, TemplateInfo
 from maxwell.vm.images.staging import no_progress
-from maxwell.vm.images.store import find_for_tenant, resolve_image
-from maxwell.vm.images.template_images import held, tags_of
+from maxwell.vm.images.store import find_for_tenant, held, resolve_image
+from maxwell.vm.images.template_images import tags_of
 
 if TYPE_CHECKING:
     from starlette.requests import Request

@@ -19,6 +19,8 @@ from maxwell.daemon.e2b.template_names import DEFAULT_TAG, TemplateName, checked
 from maxwell.daemon.e2b.template_store import built_in_name, in_background, lookup, not_found
 from maxwell.daemon.http.responses import json_response
 from maxwell.vm.images.names import BUILD_ID
+from maxwell.vm.images.origins import evicted_names
+from maxwell.vm.images.store import keep_image
 from maxwell.vm.images.template_images import add_names, build_names, remove_names, tags_of
 
 if TYPE_CHECKING:
@@ -128,7 +130,9 @@ class TemplateControl:
             entries, result["status"] = build.entries[offset : offset + PAGE_MAX], build.status
             if build.error:
                 result["reason"] = {"message": build.error, "step": build.step}
-        elif BUILD_ID.fullmatch(build_id) and await _lookup(f"{name.id}:{build_id}", caller):
+        elif BUILD_ID.fullmatch(build_id) and await self._templates.lease(
+            f"{name.id}:{build_id}", caller
+        ):
             result["status"] = "ready"
         else:
             result |= {"status": "error", "reason": {"message": _FORGOTTEN}}
@@ -137,8 +141,8 @@ class TemplateControl:
 
     async def _resolve(self, request: Request, caller: Caller) -> Response:
         text, name = request.path_params["name"], _name(request, caller)
-        is_known = built_in_name(text) or await _lookup(text, caller)
-        if not is_known and (name.tag or not await self._usable_versions(name)):
+        is_known = built_in_name(text) or await self._templates.lease(text, caller)
+        if not is_known and (name.tag or not await self._usable_versions(name, caller)):
             raise not_found(text)
         return json_response({"templateID": name.id, "public": False})
 
@@ -156,7 +160,7 @@ class TemplateControl:
 
     async def _describe(self, request: Request, caller: Caller) -> Response:
         name = _name(request, caller)
-        versions = await self._usable_versions(name)
+        versions = await self._usable_versions(name, caller)
         default = await _lookup(name.name, caller)
         if (image := default or next(iter(versions.values()), None)) is None:
             raise not_found(name.name)
@@ -166,7 +170,7 @@ class TemplateControl:
 
     async def _tags(self, request: Request, caller: Caller) -> Response:
         name = _name(request, caller)
-        if not (versions := await self._usable_versions(name)):
+        if not (versions := await self._usable_versions(name, caller)):
             raise not_found(name.name)
         return json_response(
             [
@@ -180,9 +184,12 @@ class TemplateControl:
         await self._templates.require_builder(caller)
         name, tags = TemplateName.parse(body.target, caller.grant_id), checked_tags(body.tags)
         await self._templates.require_writable(name, tags)
+        await self._builds.restore_briefly(body.target, caller)
         images = (await self._templates.versions(name)).values()
         if (image := next((x for x in images if name.image_name() in x.names), None)) is None:
             raise not_found(body.target)
+        if caller.job is None:
+            await in_background(keep_image, image)
         await in_background(add_names, image, [name.image_name(tag) for tag in tags])
         return json_response({"tags": tags, "buildID": _build_id(image)}, HTTPStatus.CREATED)
 
@@ -201,6 +208,10 @@ class TemplateControl:
         """Removes some tags of the caller's own template, or all of them."""
         await self._templates.require_writable(name, ())
         known = [translate_tag(tag) for tag in await self._templates.versions(name)]
+        for evicted in await asyncio.to_thread(evicted_names):
+            repository, _, tag = evicted.rpartition(":")
+            if repository == name.repository:
+                known.append(translate_tag(tag))
         if removed := [tag for tag in known if tag in tags or not tags]:
             await in_background(remove_names, [name.image_name(tag) for tag in removed])
             return Response(status_code=HTTPStatus.NO_CONTENT)
@@ -210,10 +221,11 @@ class TemplateControl:
             raise E2bError(HTTPStatus.FORBIDDEN, message)
         raise not_found(text)
 
-    async def _usable_versions(self, name: TemplateName) -> dict[str, Image]:
-        """Adds the operator's tags to those of a tenant."""
+    async def _usable_versions(self, name: TemplateName, caller: Caller) -> dict[str, Image]:
+        """Adds the operator's tags to those of a tenant, and leases the images."""
         shared = await self._templates.versions(name._replace(grant_id="")) if name.grant_id else {}
-        return shared | await self._templates.versions(name)
+        versions, leases = shared | await self._templates.versions(name), self._templates.leases
+        return {tag: image for tag, image in versions.items() if await leases.take(caller, image)}
 
 
 def paged(request: Request, items: Mapping[str, object]) -> Response:

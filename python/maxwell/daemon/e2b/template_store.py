@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import threading
 from concurrent.futures import Future
 from contextlib import suppress
@@ -13,13 +12,17 @@ from typing import TYPE_CHECKING, Final, NamedTuple, ParamSpec, TypeVar
 
 from maxwell.daemon.e2b.errors import E2bError
 from maxwell.daemon.e2b.preparation import PreparationLog, prepare_boot
+from maxwell.daemon.e2b.template_leases import TemplateLeases
 from maxwell.daemon.e2b.template_names import DEFAULT_TAG, TemplateName
 from maxwell.errors import MaxwellError
+from maxwell.vm.images.cache import trim_cache
 from maxwell.vm.images.image_file import ImageConfig, TemplateInfo
 from maxwell.vm.images.import_source import parse_source
-from maxwell.vm.images.importer import import_image
 from maxwell.vm.images.layering import require_layer_tools
 from maxwell.vm.images.names import parse_name
+from maxwell.vm.images.origins import find_evicted, note_use
+from maxwell.vm.images.pulls import local_name, obtain_image
+from maxwell.vm.images.staging import no_progress
 from maxwell.vm.images.store import find_for_tenant, find_image, resolve_image
 from maxwell.vm.images.template_images import TemplateImages, remove_names, tags_of
 from maxwell.vm.images.upgrade import current_builtin, is_outdated
@@ -29,7 +32,9 @@ if TYPE_CHECKING:
 
     from maxwell.daemon.e2b.callers import Caller
     from maxwell.daemon.e2b.settings import E2bSettings
+    from maxwell.vm.images.origins import Evicted, Origin
     from maxwell.vm.images.store import Image
+    from maxwell.vm.spec import Progress
 
 BASE: Final = "base"
 INTERPRETER: Final = "code-interpreter-v1"
@@ -66,13 +71,14 @@ class TemplateStore:
         self._settings = settings
         self._builds: dict[str, asyncio.Task[Image]] = {}
         self._checked: set[str] = set()
-        self._importing = asyncio.Lock()
+        self.leases: Final = TemplateLeases()
         self._log = PreparationLog(is_quiet=settings.is_quiet)
 
     async def prepare(self) -> None:
         """Builds and boots the built-in templates that need it, ahead of the first request."""
         with suppress(MaxwellError):
             await in_background(remove_names, ())
+            await in_background(trim_cache)
         if self._settings.is_private:
             return
         for name in ("default", INTERPRETER):
@@ -83,8 +89,10 @@ class TemplateStore:
         """Makes a template's first sandbox start as fast as later ones; raises `MaxwellError`."""
         await in_background(prepare_boot, image, self._settings.cores_max, log)
 
-    def images_of(self, grant_id: str) -> TemplateImages:
-        return TemplateImages(grant_id, self._settings.tenant_disk_bytes)
+    def images_of(
+        self, grant_id: str, origin: Origin | None = None, progress: Progress = no_progress
+    ) -> TemplateImages:
+        return TemplateImages(grant_id, self._settings.tenant_disk_bytes, origin, progress)
 
     async def find(self, text: str, grant_id: str) -> Template:
         """Returns a template that the operator or a grant's holder may use; raises `E2bError`."""
@@ -95,6 +103,8 @@ class TemplateStore:
             message = f"the image {text} is being built on first use, which takes a few minutes"
             if step := self._log.steps.get(_title(built_in_name(text))):
                 message += f" ({step})"
+            if self._settings.is_private and (name := built_in_name(text)):
+                message += f"; it ends with this run, so first run `maxwell image build -t {name}`"
             raise E2bError(HTTPStatus.SERVICE_UNAVAILABLE, message) from None
         config, info = image.config or ImageConfig(), image.template or TemplateInfo(name="")
         # A build may move a template's name at any time.
@@ -110,6 +120,11 @@ class TemplateStore:
             info.ready_command,
         )
 
+    async def lease(self, text: str, caller: Caller) -> Image | None:
+        """Looks up a template, and keeps it from eviction until the caller can have used it."""
+        image = await asyncio.to_thread(lookup, text, caller.grant_id)
+        return image if image and await self.leases.take(caller, image) else None
+
     async def find_image(self, text: str, grant_id: str) -> Image:
         """Returns a template's image, and waits for a built-in one; raises `E2bError`."""
         image, built_in = await asyncio.to_thread(lookup, text, grant_id), built_in_name(text)
@@ -119,28 +134,30 @@ class TemplateStore:
                 return image
         if built_in:
             return await asyncio.shield(self._built_in(built_in))
+        if (evicted := await asyncio.to_thread(find_evicted, text)) and evicted.origin.source:
+            return await in_background(resolve_image, text)
         raise not_found(text)
 
     async def base_image(self, reference: str, grant_id: str, log: Callable[[str], None]) -> Image:
-        """Returns the local image for a registry reference. Imports it for the operator."""
-        if "@" in reference:  # The tag may name another local image.
-            reference = re.sub(r":[^/:@]+@", "@", reference)
-        source = f"docker://{reference}"
-        name = next(iter(parse_source(source).names), "")
+        """Returns the local image for a registry reference. Pulls it for the operator."""
+        name = next(iter(parse_source(f"docker://{local_name(reference)}").names), "")
         if not name:
             raise E2bError(HTTPStatus.BAD_REQUEST, f"invalid image name {reference[:200]!r}")
         if (image := await asyncio.to_thread(lookup, name, grant_id)) is not None:
+            note_use(image.path)
             return await self.find_image(name, grant_id) if built_in_name(name) else image
         repository = name.rpartition(":")[0]
         if built_in := _E2B_IMAGES.get(repository) or _BUILT_IN.get(repository):
             return await self.find_image(built_in, grant_id)
-        if grant_id:
+        if grant_id and not await asyncio.to_thread(find_evicted, name):
             message = f"this node has no image {name}; its operator can run `maxwell image import`"
             raise E2bError(HTTPStatus.NOT_FOUND, message)
         log(f"importing {reference}")
-        async with self._importing:
-            image = await asyncio.to_thread(find_image, name)
-            return image or await in_background(import_image, source)
+        image, hold = await in_background(
+            obtain_image, reference if "@" in reference else name, log
+        )
+        hold.close()  # An image that has just been used stays until the build holds it.
+        return image
 
     async def versions(self, name: TemplateName) -> dict[str, Image]:
         """Returns the owner's own image for each image tag of a template."""
@@ -209,6 +226,11 @@ def lookup(text: str, grant_id: str) -> Image | None:
         if image is not None:
             return image
     return None
+
+
+def lookup_evicted(text: str) -> Evicted | None:
+    """Finds an evicted template by its name or digest. Blocks."""
+    return find_evicted(TemplateName.parse(text, "").image_name()) or find_evicted(text)
 
 
 def built_in_name(text: str) -> str:

@@ -2,19 +2,28 @@
 
 from __future__ import annotations
 
+from typing import get_args
+
 import msgspec
 
 from maxwell.errors import VmError
 from maxwell.file_trees.archive.directory_walk import remove_tree
 from maxwell.util.file_locks import is_locked
 from maxwell.vm.images.names import BUILD_ID, parse_name
+from maxwell.vm.images.origins import (
+    cache_mark,
+    find_evicted,
+    forget_name,
+    forget_origin,
+    record_eviction,
+)
 from maxwell.vm.images.staging import (
     locked,
     remove_abandoned_directories,
     translate_os_errors,
 )
 from maxwell.vm.images.store import Image, find_image, list_images, name_link, not_found_error
-from maxwell.vm.images.usage import pin_directory, pinned_checkpoints
+from maxwell.vm.images.usage import Claim, pin_directory, pinned_checkpoints
 from maxwell.vm.storage import vm_directory
 
 
@@ -43,7 +52,7 @@ def remove_image(reference: str, *, force: bool = False) -> Removal:
         with locked("images"):
             image = find_image(reference) if reference else None
             if image is None:
-                raise not_found_error(reference)
+                return _forget_evicted(reference)
             name = parse_name(reference)
             tags = (other.rpartition(":")[2] for other in image.names if other != name)
             is_kept = any(not (image.template and BUILD_ID.fullmatch(tag)) for tag in tags)
@@ -85,6 +94,22 @@ def _untag_base(image: Image, dependents: list[Image]) -> Removal:
     return Removal(digest=image.digest, untagged=image.names, deleted=False, warnings=warnings)
 
 
+def evict_image(image: Image) -> None:
+    """Deletes an unused image, but not its origin. The caller holds the lock `images`."""
+    record_eviction(image.path, image.names)
+    _delete_files(image)
+    remove_tree(pin_directory(image.path))
+
+
+def _forget_evicted(reference: str) -> Removal:
+    if (evicted := find_evicted(reference)) is None:
+        raise not_found_error(reference)
+    names = [name] if (name := parse_name(reference)) else evicted.names()
+    for name in names:
+        forget_name(name)
+    return Removal(digest=f"sha256:{evicted.hex_digest}", untagged=tuple(names), deleted=False)
+
+
 def _users(image: Image) -> dict[str, str]:
     """Describes the VMs that use an image, and what happens to each if it is deleted."""
     users = {
@@ -104,15 +129,21 @@ def _delete(image: Image, *, force: bool) -> Removal:
             code="MX2109",
             hint="stop the VMs first (`maxwell ps` lists a node's processes), or use --force",
         )
-    for name in image.names:
-        name_link(name).unlink()
-    for path in (vm_directory() / "templates").glob(f"{image.hex_digest}-*"):
-        if path.is_dir():
-            remove_tree(path)
-        else:
-            path.unlink(missing_ok=True)
-    image.path.unlink()
+    _delete_files(image)
+    if image.template:  # The recipes of evicted templates may still need a pull's origin.
+        forget_origin(image.hex_digest)
     if not users:  # Otherwise the pins apply again if the same image is imported.
         remove_tree(pin_directory(image.path))
     warnings = tuple(f"deleted {image.label}: {user} {effect}" for user, effect in users.items())
     return Removal(digest=image.digest, untagged=image.names, deleted=True, warnings=warnings)
+
+
+def _delete_files(image: Image) -> None:
+    for name in image.names:
+        name_link(name).unlink()
+    for path in (vm_directory() / "templates").glob(f"{image.hex_digest}-*"):
+        remove_tree(path)
+    image.path.unlink()
+    cache_mark(image.path).unlink(missing_ok=True)
+    for claim in get_args(Claim):
+        image.path.with_suffix(f".{claim}").unlink(missing_ok=True)

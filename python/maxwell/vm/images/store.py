@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -26,6 +26,7 @@ from maxwell.vm.images.names import (
     parse_name,
     require_name,
 )
+from maxwell.vm.images.origins import cache_mark, find_evicted, forget_name, note_use, record_origin
 from maxwell.vm.images.staging import (
     locked,
     no_progress,
@@ -33,11 +34,13 @@ from maxwell.vm.images.staging import (
     subdirectory,
     translate_os_errors,
 )
+from maxwell.vm.images.usage import hold_image
 from maxwell.vm.storage import file_digest, vm_directory
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from maxwell.vm.images.origins import Origin
     from maxwell.vm.spec import Progress
 
 SHORT_DIGEST_LENGTH: Final = 12
@@ -62,6 +65,8 @@ class Image(msgspec.Struct, frozen=True, kw_only=True):
     """The digest of the image that `path` is a delta of, if it is one."""
     whole_bytes: int = 0
     """The size of a copy that needs no base."""
+    is_cached: bool = False
+    """Whether it was pulled or built on demand, and may be evicted."""
 
     @property
     def grant_id(self) -> str:
@@ -85,7 +90,8 @@ class Image(msgspec.Struct, frozen=True, kw_only=True):
 def resolve_image(reference: str, progress: Progress | None = None) -> Image:
     """Returns a verified image by name, digest or digest prefix. Thread-safe.
 
-    An empty reference selects the default image. `BUILTIN_NAMES` are built on first use.
+    An empty reference selects the default image. `BUILTIN_NAMES` are built on first use, and an
+    evicted pull is repeated.
 
     Raises:
         VmError: MX2102 if the image does not exist, MX2103 if it is corrupt, and MX2101 or MX2104
@@ -96,8 +102,11 @@ def resolve_image(reference: str, progress: Progress | None = None) -> Image:
         image = find_image(reference)
         if image is None and (name := parse_name(reference)) in BUILTIN_NAMES:
             image = _build_builtin(name, progress or no_progress)
+        if image is None and (evicted := find_evicted(reference)) and evicted.origin.source:
+            image = _pull_again(reference, progress or no_progress)
         if image is None:
             raise not_found_error(reference)
+        note_use(image.path)
         if not is_intact(image):
             raise corrupt_error(image)
     return image
@@ -156,7 +165,13 @@ def make_whole(path: Path) -> None:
                 staged.replace(path)
 
 
-def add_image(path: Path, *, digest: str | None = None, names: Sequence[str] = ()) -> Image:
+def add_image(
+    path: Path,
+    *,
+    digest: str | None = None,
+    names: Sequence[str] = (),
+    origin: Origin | None = None,
+) -> Image:
     """Moves an image file into the store, such as a copy of a peer's `Image.path`.
 
     A file in `staging_directory()` is renamed; one on another file system is copied.
@@ -164,6 +179,7 @@ def add_image(path: Path, *, digest: str | None = None, names: Sequence[str] = (
     Args:
         digest: the expected digest.
         names: names to give to the image. Images that had them lose them.
+        origin: lets a new image be evicted. Without it, the image is kept from now on.
 
     Raises:
         VmError: MX2103 if the file is not the expected image, MX2104 if it cannot be stored.
@@ -184,6 +200,7 @@ def add_image(path: Path, *, digest: str | None = None, names: Sequence[str] = (
         target = subdirectory("images") / f"{hex_digest}.erofs"
         subdirectory("names")
         with locked("images"):
+            record_origin(target, origin)
             # Running VMs hold a lock on the existing file.
             if not _has_digest(target, actual):
                 staged.replace(target)
@@ -193,11 +210,36 @@ def add_image(path: Path, *, digest: str | None = None, names: Sequence[str] = (
     return image
 
 
+def keep_image(image: Image) -> None:
+    """Protects a cached image from eviction for good."""
+    with translate_os_errors(f"keep the image {image.label}"), locked("images"):
+        record_origin(image.path, None)
+
+
+def try_hold(image: Image) -> ExitStack | None:
+    """Keeps an image until the returned stack is closed. Returns None if it is already gone."""
+    stack = ExitStack()
+    with translate_os_errors(f"read the image {image.label}"), locked("images"):
+        if not image.path.exists():
+            return None
+        stack.enter_context(open(hold_image(image.path), "rb"))  # noqa: SIM115
+        note_use(image.path)
+    return stack
+
+
+def held(image: Image) -> ExitStack:
+    """Returns `try_hold`, or raises MX2102."""
+    if (hold := try_hold(image)) is None:
+        raise VmError(f"the image {image.label} has just been deleted", code="MX2102")
+    return hold
+
+
 def link_names(image: Path, names: Sequence[str], staging: Path) -> None:
     """Points normalized names at an image's file. The caller holds the lock `images`."""
     for name in names:
         (staging / "link").symlink_to(f"../images/{image.name}")
         (staging / "link").replace(name_link(name))
+        forget_name(name)
 
 
 def name_link(name: str) -> Path:
@@ -213,6 +255,8 @@ def not_found_error(reference: str) -> VmError:
         names = (name for name in names if not is_tenant_name(name))
         if tagged := sorted(name for name in names if name.rpartition(":")[0] == reference):
             hint = f"a name without a tag means `:latest`; did you mean {tagged[0]}?"
+    if (evicted := find_evicted(reference)) and evicted.origin.recipe:
+        hint = "this template was evicted; build it again, or create a sandbox from it"
     return VmError(f"no such image: {reference}", code="MX2102", hint=hint)
 
 
@@ -223,6 +267,14 @@ def corrupt_error(image: Image) -> VmError:
         code="MX2103",
         hint=f"run `maxwell image rm {image.short_digest}`, then build or import it again",
     )
+
+
+def _pull_again(reference: str, progress: Progress) -> Image:
+    from maxwell.vm.images.pulls import obtain_image
+
+    image, hold = obtain_image(reference, progress)
+    hold.close()
+    return image
 
 
 def _build_builtin(name: str, progress: Progress) -> Image:
@@ -261,6 +313,7 @@ def _load(hex_digest: str, names: dict[str, list[str]] | None = None) -> Image |
         template=(metadata and metadata.template) or None,
         base=f"sha256:{delta.base.stem}" if delta else "",
         whole_bytes=delta.whole_bytes if delta else status.st_size,
+        is_cached=cache_mark(path).exists(),
     )
 
 

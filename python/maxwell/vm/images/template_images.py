@@ -7,7 +7,7 @@ no other tag and no VM needs it.
 from __future__ import annotations
 
 import threading
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import VmError
@@ -15,14 +15,15 @@ from maxwell.file_trees.archive.directory_walk import remove_tree
 from maxwell.file_trees.directory_quota import Usage
 from maxwell.file_trees.tenant_space import tenant_limit
 from maxwell.units import format_bytes
+from maxwell.vm.images.cache import room_for_image, trim_cache
 from maxwell.vm.images.delta import read_delta
 from maxwell.vm.images.layer_cache import LayerCache, cache_directory
 from maxwell.vm.images.layering import ACTION, apply_layers
 from maxwell.vm.images.names import BUILD_ID
+from maxwell.vm.images.origins import forget_name, note_use
 from maxwell.vm.images.removal import remove_untagged
-from maxwell.vm.images.staging import locked, staging_directory, translate_os_errors
-from maxwell.vm.images.store import add_image, link_names, list_images, name_link
-from maxwell.vm.images.usage import hold_image
+from maxwell.vm.images.staging import locked, no_progress, staging_directory, translate_os_errors
+from maxwell.vm.images.store import add_image, held, link_names, list_images, name_link
 from maxwell.vm.storage import vm_directory
 
 if TYPE_CHECKING:
@@ -31,7 +32,9 @@ if TYPE_CHECKING:
 
     from maxwell.vm.images.image_file import Metadata
     from maxwell.vm.images.layer_cache import Layer
+    from maxwell.vm.images.origins import Origin
     from maxwell.vm.images.store import Image
+    from maxwell.vm.spec import Progress
 
 IMAGE_BYTES_MAX: Final = 16 << 30
 _BUILD_IDS_MAX: Final = 16
@@ -70,6 +73,7 @@ def remove_names(names: Collection[str]) -> None:
         with locked("images"):
             for name in names:
                 name_link(name).unlink(missing_ok=True)
+                forget_name(name)
             for image in list_images():
                 builds = build_names(image) if image.template else []
                 for name in builds[_BUILD_IDS_MAX if len(builds) < len(image.names) else 0 :]:
@@ -83,6 +87,7 @@ def add_names(image: Image, names: Sequence[str]) -> None:
         if not image.path.exists():
             raise VmError(f"the image {image.label} has just been deleted", code="MX2102")
         link_names(image.path, names, staging)
+        note_use(image.path)
     remove_names(())
 
 
@@ -93,7 +98,15 @@ class TemplateImages:
         cache: the owner's cached steps.
     """
 
-    def __init__(self, grant_id: str, tenant_bytes_max: int) -> None:
+    def __init__(
+        self,
+        grant_id: str,
+        tenant_bytes_max: int,
+        origin: Origin | None = None,
+        progress: Progress = no_progress,
+    ) -> None:
+        """With an `origin`, new images are cached ones, and `progress` reports a wait for room."""
+        self._origin, self._progress = origin, progress
         self._grant_id, self._bytes_max = grant_id, tenant_bytes_max
         self.cache: Final = LayerCache(grant_id, tenant_bytes_max // 4 if grant_id else 1 << 62)
 
@@ -135,12 +148,14 @@ class TemplateImages:
                 raise self.too_large(room_bytes)
             path = apply_layers(base.path, [layer.path for layer in layers], metadata, staging)
             whole_bytes = delta.whole_bytes if (delta := read_delta(path)) else path.stat().st_size
-            with locked(_LOCK):
+            room = room_for_image(path.stat().st_size, self._progress, is_build=True)
+            with room if self._origin else nullcontext(), locked(_LOCK):
                 if whole_bytes > (room_bytes := self.room_bytes()):
                     raise self.too_large(room_bytes)
-                image = add_image(path, names=names)
+                image = add_image(path, names=names, origin=self._origin)
                 hold = held(image)
         remove_names(())
+        trim_cache()
         return image, hold
 
 
@@ -165,11 +180,3 @@ def _staging_with_late_removal() -> Generator[Path]:
             threading.Thread(target=remove, daemon=True).start()
         except RuntimeError:  # At the process limit.
             remove()
-
-
-def held(image: Image) -> ExitStack:
-    """Keeps an image from being deleted until the returned stack is closed."""
-    stack = ExitStack()
-    with translate_os_errors(f"read the image {image.label}"):
-        stack.enter_context(open(hold_image(image.path), "rb"))  # noqa: SIM115
-    return stack

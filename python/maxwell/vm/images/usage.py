@@ -1,12 +1,21 @@
-"""Records which images are in use, so that `maxwell image rm` does not break a VM."""
+"""Records which images are in use, so that neither removal nor eviction breaks a VM."""
 
 from __future__ import annotations
 
 import fcntl
 import hashlib
 import os
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import TYPE_CHECKING, Literal, TypeAlias
+
+from maxwell.util.file_locks import is_locked
+
+if TYPE_CHECKING:
+    from collections.abc import Generator
+
+Claim: TypeAlias = Literal["build", "stalled"]
+"""An image is the base of a build, or runs a sandbox whose client is waiting for a build."""
 
 
 def hold_image(image: str | Path) -> int:
@@ -14,6 +23,19 @@ def hold_image(image: str | Path) -> int:
     descriptor = os.open(image, os.O_RDONLY)
     fcntl.flock(descriptor, fcntl.LOCK_SH)
     return descriptor
+
+
+@contextmanager
+def claimed(image: Path, claim: Claim) -> Generator[None]:
+    """Tells those who wait for room why an image is held, so that they avoid a deadlock."""
+    with image.with_suffix(f".{claim}").open("a+b") as file:
+        fcntl.flock(file, fcntl.LOCK_SH)
+        yield
+
+
+def is_claimed(image: Path, claim: Claim) -> bool:
+    path = image.with_suffix(f".{claim}")
+    return path.exists() and is_locked(path)
 
 
 def pin_image(image: str | Path, checkpoint: str | Path) -> None:

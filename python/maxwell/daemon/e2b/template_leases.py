@@ -1,0 +1,66 @@
+"""Tells the image cache which templates the endpoint's clients still need."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import ExitStack, suppress
+from typing import TYPE_CHECKING, Final
+
+from maxwell.daemon.e2b.errors import E2bError
+from maxwell.daemon.e2b.sandbox import list_sandboxes
+from maxwell.errors import MaxwellError
+from maxwell.vm.images.store import find_image, try_hold
+from maxwell.vm.images.usage import claimed
+
+if TYPE_CHECKING:
+    from maxwell.daemon.e2b.callers import Caller
+    from maxwell.daemon.e2b.keys import JobKey
+    from maxwell.vm.images.store import Image
+
+LEASE_S: Final = 120
+STALL_S: Final = 120
+
+
+class TemplateLeases:
+    """Holds a cached template from the answer that it exists until its client starts a sandbox."""
+
+    def __init__(self) -> None:
+        self._leases: dict[tuple[JobKey | None, str], tuple[ExitStack, asyncio.TimerHandle]] = {}
+
+    async def take(self, caller: Caller, image: Image) -> bool:
+        """Holds an image for at most `LEASE_S`. Returns False if it has just been evicted."""
+        if not image.is_cached:
+            return True
+        if (hold := await asyncio.to_thread(try_hold, image)) is None:
+            return False
+        self._release(caller, image.digest)
+        expiry = asyncio.get_running_loop().call_later(LEASE_S, self._release, caller, image.digest)
+        self._leases[caller.job, image.digest] = hold, expiry
+        return True
+
+    def redeem(self, caller: Caller, digest: str) -> ExitStack:
+        """Ends a lease, if there is one, and returns its hold, which lasts until it is closed."""
+        if (lease := self._leases.pop((caller.job, digest), None)) is None:
+            return ExitStack()
+        hold, expiry = lease
+        expiry.cancel()
+        return hold
+
+    def _release(self, caller: Caller, digest: str) -> None:
+        self.redeem(caller, digest).close()
+
+
+async def claim_stalled_sandboxes(caller: Caller) -> None:
+    """Runs during a build, and after a while stops all waiting for its client's sandboxes.
+
+    The client may keep them until the build ends, so a wait for their images could be a deadlock.
+    """
+    await asyncio.sleep(STALL_S)
+    with ExitStack() as claims, suppress(E2bError, MaxwellError, OSError):
+        for sandbox in await list_sandboxes(caller.node):
+            is_own = caller.owns(sandbox) if caller.job else not sandbox.settings.owner
+            if is_own and "maxwell.build" not in sandbox.record.metadata:
+                image = await asyncio.to_thread(find_image, sandbox.record.image_digest)
+                if image and image.is_cached:
+                    claims.enter_context(claimed(image.path, "stalled"))
+        await asyncio.Event().wait()
