@@ -159,6 +159,7 @@ def _read_tasks(
     terms = TaskTerms(
         tasks=source,
         env=job.get("env"),
+        image=job.get("image"),
         judge=job.get("judge"),
         judge_only=job.get("judge_only", ()),
         escalate=job.get("escalate"),

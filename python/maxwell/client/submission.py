@@ -47,7 +47,8 @@ class Terms(TypedDict, total=False):
     vm: bool
     """Whether to run a command in a microVM, with the restrictions of `confine`."""
     image: str | None
-    """The name or digest of the VM's image on the node; implies `vm`."""
+    """The name or digest of the VM's image on the node; implies `vm`. A name with a registry is
+    pulled if it is missing. With `tasks`, it can have placeholders."""
     emulate: bool
     """Whether the VM uses emulation even if KVM works; implies `vm`."""
     disk_max: str | None

@@ -301,8 +301,9 @@ JOB_OPTIONS: Final = (
     JobOption(
         "image", workload="command", implies="vm", is_grantable=True,
         flag=Flag("--image", "IMAGE", ISOLATION, "run submit",
-            "Name or digest of the VM's image, from `maxwell image ls`. Implies --vm.  [default: "
-            "Debian with Python, built on first use]"),
+            "Name or digest of the VM's image, from `maxwell image ls`. A name with a registry, "
+            "such as docker.io/python:3, is pulled if it is missing. With --tasks, it can have "
+            "placeholders. Implies --vm.  [default: Debian with Python, built on first use]"),
     ),
     JobOption(
         "emulate", read=_switch, workload="command", implies="vm", is_grantable=True,

@@ -124,6 +124,7 @@ class TaskTemplate(msgspec.Struct, frozen=True):
             config,
             command=tuple(self.fill(config.command, row)),
             args=tuple(self.fill(config.args, row)),
+            image=config.image and self.fill([config.image], row)[0],
             **{key: tuple(self.environment(dict(env), row).items())},
         )
 

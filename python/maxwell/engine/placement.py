@@ -18,6 +18,8 @@ from maxwell.errors import ConfigError, InsufficientEnergy, InternalError
 from maxwell.records.exit_status import CELLS_LOST, ExitStatus
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from maxwell._native import Slot
     from maxwell.config import NodeConfig
     from maxwell.engine.cells.handle import Cell
@@ -76,6 +78,8 @@ class Placement(Subsystem):
         self._has_exits = False
         self._reported_shortages: set[str] = set()
         self.is_draining = False
+        self.on_workload_changed: Callable[[ProcessEntry], None] = lambda _: None
+        """Called once a driver has completed a pending process's `admitted`."""
 
     def kill(self, name: str, status: ExitStatus) -> None:
         """Queues a kill request for the end of the current 100 ms accounting period."""
@@ -189,6 +193,8 @@ class Placement(Subsystem):
         entry.waits.for_commit = self._engine.start_gate.is_blocked
         if self._engine.stopping is not None or entry.waits.for_commit:
             return
+        if not self._engine.driver_of(entry.config).acquire(entry, self._on_acquired):
+            return
         is_command = entry.capabilities.tasks > 0
         cells = [c for c in self._cells if c.runs_commands == is_command and not c.is_abandoned]
         if not cells:
@@ -239,6 +245,10 @@ class Placement(Subsystem):
         self.send(entry, credits, min(cells, key=self._load_of))
         self._log_spawned(entry, credits)
         self._listeners.announce(entry)
+
+    def _on_acquired(self, entry: ProcessEntry) -> None:
+        self.on_workload_changed(entry)
+        self.rescan()
 
     def _start_without_cell(self, entry: ProcessEntry) -> None:
         self._engine.economy.reopen_lease(entry, 0)

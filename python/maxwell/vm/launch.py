@@ -53,6 +53,15 @@ _FREE_BYTES_MIN: Final = 128 << 20
 _RUNNER: Final = "import sys; sys.path += sys.argv[1:3]; from maxwell.vm.runner import main; main()"
 
 
+class HostPlan(NamedTuple):
+    """The part of a VM's preparation that does not depend on its image."""
+
+    backend: Backend
+    memory_mib: int
+    sandbox: tuple[str, ...]
+    shares: tuple[Share, ...]
+
+
 class PreparedVm(NamedTuple):
     """A machine whose files exist and have been verified."""
 
@@ -88,6 +97,19 @@ def guest_memory_mib(needed_bytes: int) -> int:
     return -(-mib // step) * step
 
 
+def check_host(spec: ProcessConfig, *, cwd: str, progress: Progress) -> HostPlan:
+    """Selects a monitor, or raises a `MaxwellError` if the VM cannot run here with any image."""
+    sandbox = checked_bubblewrap()
+    shares: tuple[Share, ...] = ()
+    if spec.sandbox is None:
+        confinement = Confinement(env_files=spec.env_files)
+        shares = plan_shares(cwd, spec.dirs, os.environ, confinement, patterns=spec.exclude)
+    memory_mib = guest_memory_mib(spec.memory_max_bytes)
+    _check_host_memory(memory_mib)
+    backend = select_backend(emulate=spec.emulate, progress=progress)
+    return HostPlan(backend, memory_mib, sandbox, shares)
+
+
 def prepare_vm(
     spec: ProcessConfig, *, vcpus: int, cwd: str, progress: Progress | None = None
 ) -> PreparedVm:
@@ -97,14 +119,7 @@ def prepare_vm(
         MaxwellError: the VM cannot run on this machine.
     """
     progress = progress or (lambda text: None)
-    sandbox = checked_bubblewrap()
-    shares: tuple[Share, ...] = ()
-    if spec.sandbox is None:
-        confinement = Confinement(env_files=spec.env_files)
-        shares = plan_shares(cwd, spec.dirs, os.environ, confinement, patterns=spec.exclude)
-    memory_mib = guest_memory_mib(spec.memory_max_bytes)
-    _check_host_memory(memory_mib)
-    backend = select_backend(emulate=spec.emulate, progress=progress)
+    backend, memory_mib, sandbox, shares = check_host(spec, cwd=cwd, progress=progress)
     image = resolve_image(spec.image, progress)
     resolve_process(image, _command(image, spec), spec.user)  # Fails before a template is built.
     disk_bytes = spec.disk_max_bytes >> 20 << 20

@@ -48,6 +48,7 @@ def check_judge_columns(job: ProcessConfig, tasks: TaskTemplate) -> list[str]:
     filled = [v for name, v in job.env if tasks.variables is None or name in tasks.variables]
     uses = {
         "the command": "\0".join(job.command),
+        "the image": job.image,
         "a variable": "\0".join(filled),
         "the working directory": f"{job.folder}/{tasks.folder}",
     }

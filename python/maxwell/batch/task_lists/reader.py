@@ -36,6 +36,7 @@ from maxwell.batch.task_lists.rows import (
 )
 from maxwell.config.batches import BATCH_COUNT_MAX
 from maxwell.config.escalation import ATTEMPT
+from maxwell.config.task_images import task_images, varies_by_task
 from maxwell.config.tasks import (
     LIST_BYTES_MAX,
     TaskTemplate,
@@ -57,6 +58,7 @@ class TaskTerms(TypedDict, total=False):
     tasks: str | os.PathLike[str] | Iterable[str | Mapping[str, object]] | TaskList | None
     env: Mapping[str, str] | None
     cwd: str | os.PathLike[str] | None
+    image: str | None
     judge: str | None
     judge_only: Sequence[str]
     judge_only_files: Sequence[str | os.PathLike[str]]
@@ -104,14 +106,15 @@ def read_task_list(
     elif isinstance(source, str | os.PathLike):
         path = os.fspath(source)
         tasks = _collect(read_rows(path, reading), file_name(path), directory)
-        _warn_about_values(tasks, reading)
     elif is_frame(source):
         tasks = _collect(frame_rows(source, reading), "tasks", directory)
-        _warn_about_values(tasks, reading)
     else:
         tasks = _collect(_python_rows(source, reading), "tasks", directory)
     tasks = replace(tasks, variables=names)
     words, terms = respelled_job(words, terms, tasks)
+    _check_images(terms, tasks)
+    if isinstance(source, str | os.PathLike) or is_frame(source):
+        _warn_about_values(tasks, reading)
     _check_job(words, terms, tasks, on_warning)
     return tasks
 
@@ -120,6 +123,8 @@ def job_text(words: Sequence[str], terms: TaskTerms, variables: Iterable[str]) -
     """Joins the parts of a job that may have placeholders, except for its judge."""
     env = terms.get("env") or {}
     values = [str(env.get(name, "")) for name in variables]
+    if image := terms.get("image"):
+        values.append(str(image))
     return "\0".join([*words, os.fspath(terms.get("cwd") or ""), *values])
 
 
@@ -133,10 +138,19 @@ def respelled_job(words: Sequence[str], terms: _Terms, tasks: TaskList) -> tuple
     terms = copy(terms)
     if directory := terms.get("cwd"):
         terms["cwd"] = respelled(os.fspath(directory), meant)
+    if image := terms.get("image"):
+        terms["image"] = respelled(str(image), meant)
     if env := terms.get("env"):
         filled = {name: respelled(str(env[name]), meant) for name in env.keys() & variables}
         terms["env"] = {**env, **filled}
     return [respelled(word, meant) for word in words], terms
+
+
+def _check_images(terms: TaskTerms, tasks: TaskList) -> None:
+    image = str(terms.get("image") or "")
+    if varies_by_task(image):
+        escalate = terms.get("escalate")
+        task_images(image, task_template(tasks.columns, escalate), escalate or "", tasks.rows)
 
 
 def _check_job(

@@ -19,6 +19,7 @@ from maxwell.config.batches import batch_names, is_member_name, member_name
 from maxwell.config.job_names import unqualified_name
 from maxwell.config.node import PROCESS_NAME_LENGTH_MAX
 from maxwell.config.soft_limit import daily_limit_error
+from maxwell.config.task_images import varies_by_task
 from maxwell.daemon.name_generator import NameGenerator
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.services.batches.directory_checks import check_unused
@@ -26,7 +27,11 @@ from maxwell.daemon.services.compile_queue import CompileResult
 from maxwell.daemon.services.conversation_totals import restore_totals
 from maxwell.daemon.services.fleet_resources import LoadedResources, needs_loading, uses_own_models
 from maxwell.daemon.services.reward_funding import with_unique_rewards
-from maxwell.daemon.services.tenants import check_tenant_vm, with_permitted_hosts
+from maxwell.daemon.services.tenants import (
+    check_tenant_vm,
+    prepare_with_tenant_checks,
+    with_permitted_hosts,
+)
 from maxwell.daemon.storage.checkpoints import apply_continuation
 from maxwell.daemon.storage.recovery import unstarted_judge
 from maxwell.daemon.storage.state import IdempotencyRecord, RewardRow
@@ -173,6 +178,7 @@ class SubmissionManager:
         self._recovered: dict[int, ProcessRow] = {}
         self._previous_pids: Mapping[int, int] = {}
         engine.listeners.on_bound = self._save
+        engine.placement.on_workload_changed = self._save
 
     def _save(self, entry: ProcessEntry) -> None:
         self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
@@ -391,11 +397,24 @@ class SubmissionManager:
             compiled = CompileResult(self._submitted, {row.config.name: admitted}, None)
         else:
             prepare = partial(self._prepare_restore, work.checkpoint) if work.checkpoint else None
+            if not pending.resumes_batch and any(varies_by_task(p.image) for p in work.processes):
+                prepare = partial(self._prepare_with_task_images, work)
             compiled = self._compile_queue.submit(
                 self._submitted, pending.processes, directory, load, prepare
             )
         if compiled is not None:
             self._complete(compiled)
+
+    def _prepare_with_task_images(
+        self, request: messages.Submit, processes: Sequence[ProcessConfig], directory: Path
+    ) -> dict[str, PreparedWorkload]:
+        from maxwell.daemon.services.batches.image_checks import check_task_images
+
+        for process in processes:
+            if varies_by_task(process.image):
+                check_task_images(process, request)
+        engine = self._engine
+        return prepare_with_tenant_checks(engine.config, engine.prepare, processes, directory)
 
     def _prepare_restore(
         self, checkpoint: str, processes: Sequence[ProcessConfig], directory: Path

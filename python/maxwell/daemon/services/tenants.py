@@ -12,8 +12,9 @@ from msgspec.structs import replace
 
 from maxwell.api.sandbox_label import LABEL
 from maxwell.config.schema import VM_BYTES_MIN, tenant_disk_bytes
+from maxwell.config.task_images import varies_by_task
 from maxwell.errors import ConfigError, VmError
-from maxwell.grants.token import PREFIX, grant_of
+from maxwell.grants.token import grant_of
 from maxwell.units import format_bytes
 
 if TYPE_CHECKING:
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.grants.token import Grant
 
+IMAGE_HINT: Final = "omit --image, or ask the node's owner which images are available"
 PAUSED_BYTES_MIN: Final = 512 << 20
 """The least disk that a paused sandbox counts for, because each also has processes on the host."""
 
@@ -49,7 +51,7 @@ def prepare_with_tenant_checks(
         return prepare(processes, base)
     except VmError as error:
         if error.code in {"MX2102", "MX2103"} and any(process.is_tenant for process in processes):
-            error.hint = "omit --image, or ask the node's owner which images are available"
+            error.hint = IMAGE_HINT
         raise
 
 
@@ -163,13 +165,10 @@ def provider_environment(environ: Mapping[str, str] = os.environ) -> dict[str, s
 
 def _check_image(process: ProcessConfig) -> None:
     """Reports the image of another tenant as missing."""
-    from maxwell.vm.images.names import BUILTIN_NAMES, parse_name
-    from maxwell.vm.images.store import find_for_tenant, not_found_error
+    from maxwell.vm.images.job_images import permitted_reference
 
-    if process.image and parse_name(process.image) not in BUILTIN_NAMES:
-        grant_id = grant_of(process.account).removeprefix(PREFIX)
-        if find_for_tenant(process.image, grant_id) is None:
-            raise not_found_error(process.image)
+    if not varies_by_task(process.image):  # Otherwise, each task's image is checked.
+        permitted_reference(process)
 
 
 def _copies(process: ProcessConfig) -> int:

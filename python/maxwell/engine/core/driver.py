@@ -145,6 +145,14 @@ class Driver(Subsystem, ABC):
         """Adds the driver's own state to a process that the engine has just registered."""
         del entry
 
+    def acquire(self, entry: ProcessEntry, on_acquired: Callable[[ProcessEntry], None]) -> bool:
+        """Returns whether a pending process has the files that `prepare` left for its turn.
+
+        If not, the driver fetches them, and then calls `on_acquired` or ends the process.
+        """
+        del entry, on_acquired
+        return True
+
     def start_warnings(self, spec: ProcessConfig) -> list[str]:
         """Returns the warnings that are known before a process starts."""
         del spec

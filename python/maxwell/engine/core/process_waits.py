@@ -21,13 +21,15 @@ class Waits(msgspec.Struct):
     """Why the process waits for credits, in words; empty if it does not."""
     for_gpus: str = ""
     """Why the process is queued for cards, in words; empty if it is not."""
+    for_image: str = ""
+    """How far the lookup or pull of its image has come, in words; empty if there is none."""
     shortage: str = ""
     """The host's limit that keeps the process from starting, in words; empty if none does."""
 
     @property
     def for_resources(self) -> bool:
-        """Whether the process is queued for GPUs or at one of the host's limits."""
-        return bool(self.shortage or self.for_gpus)
+        """Whether the process waits for its image, for GPUs or at one of the host's limits."""
+        return bool(self.shortage or self.for_gpus or self.for_image)
 
 
 class CallStatus(msgspec.Struct):
@@ -50,6 +52,8 @@ def waiting_reason(entry: ProcessEntry) -> str | None:
         return "paused until `maxwell resume`" + (f": {why}" if why else "")
     if entry.waits.for_commit:
         return "waiting for the state database to record its start"
+    if entry.waits.for_image and entry.exit_status is None:
+        return entry.waits.for_image
     if entry.waits.for_gpus:
         return entry.waits.for_gpus
     if entry.gpu is not None and entry.gpu.is_throttled:

@@ -48,6 +48,22 @@ def require_name(text: str) -> str:
     return name
 
 
+def is_reference(text: str) -> bool:
+    """Returns whether a text is a digest, a name, or a name with a registry's digest."""
+    name = re.sub(r"@sha256:[0-9a-f]{64}\Z", "", text)
+    return parse_name(name) is not None or parse_digest_prefix(text) is not None
+
+
+def names_registry(text: str) -> bool:
+    """Returns whether a reference starts with a host. Podman's local names have `localhost/`.
+
+    >>> [names_registry(text) for text in ("docker.io/python:3", "python:3.12", "team/agent")]
+    [True, False, False]
+    """
+    host, separator, _ = text.partition("/")
+    return bool(separator) and ("." in host or ":" in host) and is_reference(text)
+
+
 def tenant_prefix(grant_id: str) -> str:
     """Returns the start of the names of a root grant's images; empty for the operator."""
     return grant_id and f"grant-{grant_id}/"

@@ -22,6 +22,7 @@ from maxwell.vm.images.names import (
     BUILTIN_NAMES,
     DEFAULT_NAME,
     is_tenant_name,
+    names_registry,
     parse_digest_prefix,
     parse_name,
     require_name,
@@ -250,6 +251,8 @@ def name_link(name: str) -> Path:
 def not_found_error(reference: str) -> VmError:
     source = reference if parse_name(reference) and not parse_digest_prefix(reference) else "SOURCE"
     hint = f"`maxwell image ls` lists the images, and `maxwell image import {source}` adds one"
+    if source == reference and not names_registry(reference):
+        hint += f"; a job pulls only a name with its registry, such as docker.io/{reference}"
     if ":" not in reference:
         names = (name for image in list_images() for name in image.names)
         names = (name for name in names if not is_tenant_name(name))

@@ -16,11 +16,12 @@ from msgspec.structs import replace
 from maxwell.cluster.jobs.peer_files import IMAGES_PATH, UNREACHABLE
 from maxwell.cluster.jobs.vms.download import download, require_space
 from maxwell.config.job_rules import requests_vm
+from maxwell.config.task_images import varies_by_task
 from maxwell.daemon.http.grant_auth import is_tenant, request_grant_id
-from maxwell.errors import MaxwellError, NodeError, VmError
+from maxwell.errors import ConfigError, MaxwellError, NodeError, VmError
 from maxwell.vm.images import store
 from maxwell.vm.images.delta import open_image
-from maxwell.vm.images.names import DEFAULT_NAME
+from maxwell.vm.images.names import DEFAULT_NAME, names_registry
 from maxwell.vm.images.staging import staging_directory
 
 if TYPE_CHECKING:
@@ -44,12 +45,19 @@ async def with_image_digest(submission: Submission) -> Submission:
     The default image is not built here, because that could outlast the client's timeout.
 
     Raises:
+        ConfigError: MX1009 if the image depends on the task.
         VmError: MX2102 if the image does not exist.
     """
     process = submission.process or {}
     reference = process.get("image", "")
     if not requests_vm(process) or not isinstance(reference, str) or image_digest(submission):
         return submission
+    if varies_by_task(reference):
+        raise ConfigError(
+            "image: cannot have placeholders with --carry in a cluster",
+            code="MX1009",
+            hint="omit --carry to run the batch on this node, or submit a batch for each image",
+        )
     if is_tenant():
         image = await asyncio.to_thread(store.find_for_tenant, reference, request_grant_id())
     else:
@@ -58,6 +66,12 @@ async def with_image_digest(submission: Submission) -> Submission:
         return replace(submission, process=process | {"image": image.digest})
     if reference in ("", DEFAULT_NAME):
         return submission
+    if names_registry(reference) and not is_tenant():
+        raise VmError(
+            f"this node lacks the image {reference}, and pulls only for a VM that stays on it",
+            code="MX2102",
+            hint=f"run `maxwell image import {reference}` first, or omit --carry",
+        )
     raise store.not_found_error(reference)
 
 

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from maxwell.cluster.jobs.spec import is_portable
 from maxwell.config.job_rules import requests_vm
+from maxwell.config.task_images import varies_by_task
 from maxwell.gateway.engine.bypass.bypass_detection import provider_variables
 from maxwell.gateway.shared.providers import server_variables
 from maxwell.util.host_port import parse_allowlist
@@ -36,6 +37,7 @@ def pin_reason(submission: Submission, config: ProcessConfig) -> str:
     stdin = str(config.stdin or "")
     reasons = {
         "its directory was uploaded by a remote client": submission.directory,
+        "its --image has placeholders": varies_by_task(config.image),
         "it uses --dir": config.dirs,
         "it uses --judge without --carry": config.judge,
         "it uses --publish": config.publish,

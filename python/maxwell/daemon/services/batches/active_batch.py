@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from maxwell.api.models import Process
     from maxwell.batch.core.batch import Batch
     from maxwell.engine.core.prepared_workload import PreparedWorkload
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.util.clock import Clock
 
 HELD_NOTICE_S: Final = 10.0
@@ -40,6 +41,7 @@ class ActiveBatch:
         number: its process number.
         core: its tasks and their rules.
         admitted: the workload of its local jobs; None while it is prepared again after a restart.
+        fetching: its latest jobs that had to wait for their images.
         wait: why its next job cannot be paid for yet.
         newest_index: the task that started last.
     """
@@ -51,6 +53,7 @@ class ActiveBatch:
         self.name: Final = core.config.name
         self.core = core
         self.admitted = admitted
+        self.fetching: list[ProcessEntry] = []
         self.wait: Wait | None = None
         self.newest_index = core.cursor.last_index
         self._clock = clock

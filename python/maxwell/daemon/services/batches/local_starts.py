@@ -35,11 +35,17 @@ if TYPE_CHECKING:
 
 STARTS_PER_POLL_MAX: Final = 16
 """Maximum number of jobs started per event-loop iteration, to keep the daemon responsive."""
+PULLS_MAX: Final = 3
+"""The jobs of a batch that fetch images at once. A pull needs three times its image's space."""
 _JUDGED_BYTES_PER_POLL_MAX: Final = 4 << 20
 """An iteration starts no more jobs once it has copied this much of earlier attempts' output."""
 _REFUSED: Final = Wait(
     "provider_credit", "starting no job while the provider's credit or quota may be exhausted"
 )
+
+
+def _is_pending(entry: ProcessEntry) -> bool:
+    return not (entry.placed or entry.awaits_resume) and entry.exit_status is None
 
 
 class LocalStarts:
@@ -73,7 +79,7 @@ class LocalStarts:
         self.needs_poll = False
 
     def waiting_job(self, name: str) -> ProcessEntry | None:
-        """Returns a batch's newest job if it is waiting for credits, GPUs or a host limit."""
+        """Returns a batch's newest job if it is waiting for credits or another resource."""
         if (batch := self._registry.active.get(name)) is None:
             return None
         entry = self._engine.processes.by_name.get(member_name(name, batch.newest_index))
@@ -148,8 +154,10 @@ class LocalStarts:
         processes = self._engine.processes
         if len(processes.current) >= processes.capacity:
             return False
+        if sum(map(_is_pending, batch.fetching)) >= PULLS_MAX:
+            return False
         newest = self.waiting_job(batch.name)
-        return newest is None or not newest.waits.for_resources
+        return newest is None or not (newest.waits.shortage or newest.waits.for_gpus)
 
     def _try_cover(self, batch: ActiveBatch, credits: int) -> bool:
         """Tops up a dollar-only account; returns whether each unfunded job can get `credits`."""
@@ -181,6 +189,8 @@ class LocalStarts:
         self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
         self._publish_job("submitted", entry)
         self._engine.placement.place(entry)
+        if entry.waits.for_image:
+            batch.fetching = [*filter(_is_pending, batch.fetching), entry]
         if (status := entry.exit_status) is None:
             return
         self.needs_poll = True

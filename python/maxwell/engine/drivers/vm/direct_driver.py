@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
 from maxwell.engine.drivers.process.direct_driver import DirectDriver
@@ -13,6 +14,7 @@ from maxwell.engine.drivers.vm.launch_setup import (
     admitted_machine,
     open_vm_services,
     prepare_machine,
+    pulled_image,
     runner_launch,
 )
 from maxwell.engine.drivers.vm.overrun import allowance_uj, overrun_limit_uj
@@ -39,18 +41,20 @@ class DirectVmDriver(DirectDriver):
     monitor_type = VmMonitor
     _prepared: PreparedVm
     _results: VmResults | None = None
+    _image_hold: ExitStack | None = None
 
     def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, PreparedWorkload]:
         """Finds or builds the image and the template, before the run's clock starts."""
         del base
         (spec,) = specs
         check_sandbox(spec, self._command.environ)
-        self._prepared = prepare_machine(
-            spec,
-            vcpus=self._command.cores or 1,
-            cwd=self._cwd,
-            progress=self._engine.journal.on_progress,
-        )
+        progress = self._engine.journal.on_progress
+        with ExitStack() as stack:
+            pulled = stack.enter_context(pulled_image(spec, cwd=self._cwd, progress=progress))
+            self._prepared = prepare_machine(
+                pulled, vcpus=self._command.cores or 1, cwd=self._cwd, progress=progress
+            )
+            self._image_hold = stack.pop_all()
         return {spec.name: admitted_machine(self._prepared)}
 
     def register(self, entry: ProcessEntry) -> None:
@@ -89,9 +93,11 @@ class DirectVmDriver(DirectDriver):
         return status if results is None else results.settle(status, is_standalone=True)
 
     def close(self) -> None:
-        """Releases the disk of a run that an exception has ended."""
+        """Releases the image, and the disk of a run that an exception has ended."""
         if self._results is not None:
             self._results.disk.keep()
+        if self._image_hold is not None:
+            self._image_hold.close()
 
     def _check_funds(self, entry: ProcessEntry) -> None:
         self._update_reserve(entry)

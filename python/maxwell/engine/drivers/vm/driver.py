@@ -24,11 +24,15 @@ from maxwell.engine.drivers.process.launch_setup import (
     launch_config,
 )
 from maxwell.engine.drivers.vm.costs import shutdown_credits
+from maxwell.engine.drivers.vm.image_holds import ImageHolds
 from maxwell.engine.drivers.vm.launch_setup import (
     add_vm_status,
+    admit_without_image,
     admitted_machine,
+    lacks_image,
     open_vm_services,
     prepare_machine,
+    pulled_image,
     runner_launch,
     verify_checkpoint,
 )
@@ -102,7 +106,8 @@ class _Vm:
 class VmDriver(ProcessDriver):
     """Starts, suspends and stops the node's VMs.
 
-    `checkpoints` returns the directory for checkpoints. `ProcessDriver` has the other arguments.
+    `checkpoints` returns the directory for checkpoints. With `defers_pulls`, a missing image is
+    pulled when its job's turn comes, and not by `prepare`. `ProcessDriver` has the other arguments.
     """
 
     name = "vm"
@@ -122,6 +127,7 @@ class VmDriver(ProcessDriver):
         inputs: StdinSubsystem | None = None,
         record_prefix: str = "",
         checkpoints: Callable[[], Path],
+        defers_pulls: bool = False,
     ) -> None:
         super().__init__(
             engine,
@@ -143,6 +149,9 @@ class VmDriver(ProcessDriver):
         self._results = ResultQueue[tuple[int, _Prepared | OSError | MaxwellError]]()
         self._pool = BackgroundPool()
         self._selector.register(self._results, selectors.EVENT_READ)
+        self._defers_pulls = defers_pulls
+        self._images = ImageHolds(engine)
+        self._selector.register(self._images.results, selectors.EVENT_READ)
         self._rival_ppm = 0
 
     # Preparation.
@@ -152,7 +161,15 @@ class VmDriver(ProcessDriver):
         del base
         for spec in specs:
             check_sandbox(spec, command_environment(spec))
-        return {spec.name: admitted_machine(self._prepare_machine(spec)) for spec in specs}
+        return {spec.name: self._admit(spec) for spec in specs}
+
+    def _admit(self, spec: ProcessConfig) -> PreparedWorkload:
+        cwd = os.path.realpath(self._directory_of(spec))
+        progress = self._engine.journal.on_progress
+        if self._defers_pulls and lacks_image(spec):
+            return admit_without_image(spec, cwd=cwd, progress=progress)
+        with pulled_image(spec, cwd=cwd, progress=progress) as pulled:
+            return admitted_machine(self._prepare_machine(pulled))
 
     def prepare_restore(self, spec: ProcessConfig, checkpoint: Path) -> PreparedWorkload:
         """Validates a VM that will start from a checkpoint. May run on any thread.
@@ -165,6 +182,12 @@ class VmDriver(ProcessDriver):
 
     def register(self, entry: ProcessEntry) -> None:
         add_vm_status(entry)
+        self._images.register(entry)
+
+    def acquire(self, entry: ProcessEntry, on_acquired: Callable[[ProcessEntry], None]) -> bool:
+        if not self._defers_pulls or self.has_checkpoint(entry):
+            return True
+        return self._images.acquire(entry, on_acquired)
 
     def _prepare_machine(self, spec: ProcessConfig) -> PreparedVm:
         return prepare_machine(
@@ -242,6 +265,7 @@ class VmDriver(ProcessDriver):
     def poll(self) -> None:
         """Starts the VMs that have been prepared, then reads reports and output."""
         if self._selector.select(0):
+            self._images.poll()
             for pid, result in self._results.take():
                 if (pending := self._pending.pop(pid, None)) is not None:
                     self._start_runner(pending, result)
@@ -436,6 +460,7 @@ class VmDriver(ProcessDriver):
     def on_epoch(self) -> None:
         """Updates each VM. That settles its charges, which `on_settlement` must not do."""
         super().on_epoch()
+        self._images.release_unused()
         for vm in self._vms.values():
             self._update(vm)
 
@@ -502,9 +527,13 @@ class VmDriver(ProcessDriver):
         """Kills the VM and deletes its checkpoint."""
         self._pending.pop(entry.pid, None)
         super().destroy(entry)
-        self.forget(entry)
+        self._delete_checkpoint(entry)
 
     def forget(self, entry: ProcessEntry) -> None:
+        self._images.forget(entry)
+        self._delete_checkpoint(entry)
+
+    def _delete_checkpoint(self, entry: ProcessEntry) -> None:
         """Deletes the checkpoint of a VM that has ended. The daemon owns that of a sandbox."""
         if entry.config.sandbox is None:
             delete_checkpoint(entry)
@@ -515,3 +544,4 @@ class VmDriver(ProcessDriver):
         while self._disks:
             self._disks.popitem()[1].disk.keep()
         self._results.close()
+        self._images.close()

@@ -5,11 +5,13 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.config.task_images import varies_by_task
 from maxwell.engine.core.prepared_workload import NO_MODULE, AdmittedVm, PreparedWorkload
 from maxwell.engine.core.vm_status import VmStatus
 from maxwell.engine.drivers.process.launch_setup import (
@@ -21,7 +23,7 @@ from maxwell.engine.drivers.process.launch_setup import (
 from maxwell.gateway.shared.environment import gateway_key
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Generator, Mapping
 
     from maxwell.config import ProcessConfig
     from maxwell.engine.core.process_state import ProcessEntry
@@ -29,6 +31,9 @@ if TYPE_CHECKING:
     from maxwell.engine.drivers.process.launch_setup import HostServices
     from maxwell.executor.confine.bubblewrap_sandbox import Confinement
     from maxwell.vm.launch import PreparedVm
+
+UNKNOWN_DIGEST: Final = "sha256:" + "0" * 64
+"""The digest of a VM whose image is looked up or pulled when its turn comes."""
 
 
 def prepare_machine(
@@ -44,6 +49,46 @@ def prepare_machine(
 
     expire_disks()
     return prepare_vm(spec, vcpus=vcpus, cwd=cwd, progress=progress)
+
+
+@contextmanager
+def pulled_image(
+    spec: ProcessConfig, *, cwd: str, progress: Callable[[str], None]
+) -> Generator[ProcessConfig]:
+    """Pulls a registry's image if it is missing, holds it, and yields the job with its digest."""
+    from maxwell.vm.images.job_images import may_pull, obtain_job_image
+    from maxwell.vm.launch import check_host
+
+    if not may_pull(spec):
+        yield spec
+        return
+    check_host(spec, cwd=cwd, progress=progress)  # Fails before a long download.
+    image, hold = obtain_job_image(spec, progress)
+    with hold:
+        yield replace(spec, image=image.digest)
+
+
+def lacks_image(spec: ProcessConfig) -> bool:
+    """Returns whether a VM's image depends on its task, or has yet to be pulled."""
+    from maxwell.vm.images.job_images import may_pull
+    from maxwell.vm.images.store import find_image
+
+    return varies_by_task(spec.image) or (may_pull(spec) and find_image(spec.image) is None)
+
+
+def admit_without_image(
+    spec: ProcessConfig, *, cwd: str, progress: Callable[[str], None]
+) -> PreparedWorkload:
+    """Checks all of a VM but its image; raises a `MaxwellError` if it cannot run on this host."""
+    from maxwell.vm.files.shares import share_warnings
+    from maxwell.vm.images.boot_files import boot_files
+    from maxwell.vm.launch import check_host
+
+    plan = check_host(spec, cwd=cwd, progress=progress)
+    boot_files(progress)
+    backend = AdmittedVm(plan.backend.description, plan.backend.is_emulated)
+    warnings = share_warnings(plan.shares, spec)
+    return replace(admitted_image(UNKNOWN_DIGEST, backend), warnings=warnings)
 
 
 def verify_checkpoint(spec: ProcessConfig, checkpoint: Path) -> PreparedVm:
