@@ -14,7 +14,6 @@ from maxwell.vm.storage import file_digest, vm_directory
 if TYPE_CHECKING:
     from pathlib import Path
 
-BYTES_MAX: Final = 8 << 30
 LAYERS_MAX: Final = 5_000
 _DIRECTORY: Final = "layers"
 
@@ -41,9 +40,9 @@ def cache_directory(grant_id: str) -> Path:
 class LayerCache:
     """One owner's layers, each in a file named `KEY-DIGEST-DISK_BYTES`. Thread-safe."""
 
-    def __init__(self, grant_id: str, bytes_max: int = BYTES_MAX) -> None:
+    def __init__(self, grant_id: str, bytes_max: int | None = None) -> None:
         self._directory = cache_directory(grant_id)
-        self._bytes_max = min(bytes_max, BYTES_MAX)
+        self._bytes_max = bytes_max
 
     def create(self) -> None:
         subdirectory(_DIRECTORY)
@@ -69,9 +68,11 @@ class LayerCache:
         with locked(_DIRECTORY), suppress(FileNotFoundError):  # The grant may have ended.
             for path in self._directory.glob(f"{key}-*"):
                 path.unlink()
-            if layer.path.stat().st_size > self._bytes_max:
+            if self._bytes_max is not None and layer.path.stat().st_size > self._bytes_max:
                 return
             os.link(layer.path, self._directory / f"{key}-{layer.hex_digest}-{layer.disk_bytes}")
+            if self._bytes_max is None:  # Only a grant has a quota besides `--image-cache-max`.
+                return
             files = [(path.stat(), path) for path in self._directory.iterdir()]
             total_bytes = 0
             for index, (status, path) in enumerate(sorted(files, key=lambda x: -x[0].st_mtime_ns)):

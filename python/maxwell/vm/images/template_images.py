@@ -108,7 +108,7 @@ class TemplateImages:
         """With an `origin`, new images are cached ones, and `progress` reports a wait for room."""
         self._origin, self._progress = origin, progress
         self._grant_id, self._bytes_max = grant_id, tenant_bytes_max
-        self.cache: Final = LayerCache(grant_id, tenant_bytes_max // 4 if grant_id else 1 << 62)
+        self.cache: Final = LayerCache(grant_id, tenant_bytes_max // 4 if grant_id else None)
 
     def list(self) -> list[Image]:
         return [x for x in list_images() if x.template and x.grant_id == self._grant_id]
