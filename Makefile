@@ -398,7 +398,7 @@ pytest_offline = PATH="$$PATH:/usr/sbin:/sbin" MAXWELL_TEST_FRAMEWORKS='$(CURDIR
 PYTEST_ARGS ?=
 .PHONY: test-frameworks
 test-frameworks: $(DEV_STAMP) build $(FRAMEWORKS_STAMP) $(HARNESSES_STAMP) $(HARBOR_STAMP) $(FRAMEWORKS)/model.gguf $(LLAMA_SERVER) ## Runs real agent frameworks and llama.cpp through the gateway, on loopback only.
-	@.ci/system-packages bwrap ip
+	@.ci/system-packages bwrap ip skopeo umoci
 	$(call pytest_offline,$(FRAMEWORKS)) -o faulthandler_timeout=1500 tests/frameworks $(PYTEST_ARGS)
 
 ONE_FRAMEWORK := build/one-framework
