@@ -12,7 +12,7 @@ from maxwell.cluster.jobs.vms.images import image_blocks
 from maxwell.daemon.e2b.build_on_host import run_on_host
 from maxwell.daemon.e2b.build_plan import Settings, Step
 from maxwell.errors import VmError
-from maxwell.vm.images.delta import open_image
+from maxwell.vm.images.delta import file_system_of, open_image
 from maxwell.vm.images.erofs import pack_image
 from maxwell.vm.images.erofs_inodes import Inodes
 from maxwell.vm.images.image_file import ImageConfig, Metadata, TemplateInfo
@@ -40,10 +40,10 @@ def base(store, monkeypatch):
     return add_image(store.with_name("image"), names=["base"])
 
 
-def derive(base, name, *entries, layers=()):
+def derive(base, name, *entries, layers=(), sandbox_id=""):
     if entries:
         layers = [read_layer(write_layer(base.path.parents[2] / "layer", *entries))]
-    metadata = Metadata(env={"NAME": name}, template=TemplateInfo(name=name))
+    metadata = Metadata(env={"NAME": name}, template=TemplateInfo(name=name, sandbox_id=sandbox_id))
     image, hold = TemplateImages("", 0).add(base, layers, metadata, [name])
     hold.close()
     return image
@@ -71,9 +71,59 @@ def test_series_of_deltas_is_a_valid_file_system(base, tmp_path):
     assert ((files / "opt/soft").read_bytes(), (files / "twin").read_text()) == (DATA, "x" * 5_000)
 
 
-def test_image_is_rewritten_if_it_has_doubled_or_lacks_a_mount_point(base):
-    large = derive(base, "large", ("./large", {"size": base.size_bytes}))
-    assert derive(large, "next", ("./.wh.large", {})).base == ""
+def drive_of(image):
+    """Returns all that root in a guest can read."""
+    with open_image(file_system_of(image.path)) as content:
+        return content.read()
+
+
+@pytest.mark.parametrize(
+    ("is_whole", "removal"),
+    [
+        (False, [("./.wh.opt", {})]),
+        (False, [("./opt", DIRECTORY), ("./opt/key", {})]),
+        (True, [("./opt", DIRECTORY), ("./opt/.wh.key", {})]),
+    ],
+    ids=["directory", "replaced", "whole"],
+)
+def test_file_that_a_later_template_removes_is_not_on_the_drive(base, is_whole, removal):
+    first = derive(base, "one", ("./opt", DIRECTORY), ("./opt/key", {"size": 99}))
+    if is_whole:
+        make_whole(first.path)
+    assert b"x" * 99 in drive_of(first)
+    assert b"x" * 99 not in drive_of(derive(derive(first, "two"), "three", *removal))
+
+
+def test_file_that_a_later_step_removes_is_not_on_the_drive(base, tmp_path):
+    added = write_layer(tmp_path / "added", ("./key", {"size": 99}))
+    deleted = write_layer(tmp_path / "deleted", ("./.wh.key", {}))
+    image = derive(base, "one", layers=[read_layer(added), read_layer(deleted)])
+    assert image.base == base.digest
+    assert b"x" * 99 not in drive_of(image)
+
+
+def test_replaced_variable_is_not_on_the_drive(base):
+    make_whole((first := derive(base, "secret")).path)
+    image = derive(first, "two")
+    assert image.base == first.digest
+    assert b"secret" not in drive_of(image)
+
+
+def test_copy_of_a_snapshot_needs_no_base(base, tmp_path, monkeypatch):
+    image = derive(base, "one", ("./new", {}), sandbox_id="box")
+    copy = shutil.copy(image.path, tmp_path)
+    monkeypatch.setenv("MAXWELL_VM_DIR", str(tmp_path / "other"))
+    assert import_image(copy).digest == image.digest
+
+
+def test_listing_verifies_a_delta_with_its_base(base, maxwell):
+    derive(base, "one", ("./new", {}))
+    assert maxwell("image", "ls", "--verify").code == 0
+    base.path.unlink()
+    assert "MX2103" in maxwell("image", "ls", "--verify").err
+
+
+def test_image_is_rewritten_if_it_lacks_a_mount_point(base):
     assert derive(base, "bare", ("./.wh.run", {})).base == ""
 
 

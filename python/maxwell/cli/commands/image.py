@@ -154,8 +154,7 @@ def ls(settings: Settings, *, verify: bool, json: bool) -> int:
     A cached image was pulled or built on demand, and may be evicted to stay within
     --image-cache-max. To keep one, import it.
     """
-    from maxwell.vm.images.store import corrupt_error, list_images
-    from maxwell.vm.storage import file_digest
+    from maxwell.vm.images.store import corrupt_error, is_corrupt, list_images
 
     images = list_images()
     if json:
@@ -164,7 +163,7 @@ def ls(settings: Settings, *, verify: bool, json: bool) -> int:
         _print_table(images)
     elif not settings.quiet:
         print_hint("no images yet; `maxwell image build` or `maxwell image import` adds one")
-    errors = [corrupt_error(x) for x in images if verify and file_digest(x.path) != x.digest]
+    errors = [corrupt_error(x) for x in images if verify and is_corrupt(x)]
     if errors:
         raise errors[0].with_more(errors[1:])
     return 0

@@ -88,6 +88,15 @@ def copy_whole(path: Path, target: Path) -> None:
         shutil.copyfileobj(content, output)
 
 
+def read_digest(path: Path) -> str:
+    """Returns an image's digest, reading all of its content."""
+    state = hashlib.sha256()
+    with open_image(path) as content:
+        while data := content.read(1 << 20):
+            state.update(data)
+    return f"sha256:{state.hexdigest()}"
+
+
 def whole_digest(path: Path) -> str:
     """Returns an image's digest, reading its files only if they have changed."""
     digests = [cached_digest(part) for part in _chain(path)]
@@ -95,11 +104,7 @@ def whole_digest(path: Path) -> str:
         return digests[0]
     key = " ".join(digests)
     if (digest := load_measurement("digest", key, str)) is None:
-        state = hashlib.sha256()
-        with open_image(path) as content:
-            while data := content.read(1 << 20):
-                state.update(data)
-        digest = f"sha256:{state.hexdigest()}"
+        digest = read_digest(path)
         store_measurement("digest", key, digest)
     return digest
 

@@ -44,6 +44,7 @@ class LayeredTree:
     def __init__(self, inodes: Inodes, layers: Iterable[Path]) -> None:
         self.inodes: Final = inodes
         self.root: Final = _from_inode(inodes.root)
+        self._removed: list[File] = []
         for layer in layers:
             self.add_layer(layer)
 
@@ -91,15 +92,28 @@ class LayeredTree:
                 for start in range(0, file.size_bytes, _PART_BYTES):
                     yield data.read(min(_PART_BYTES, file.size_bytes - start))
 
+    def removed_inodes(self) -> Iterator[Inode]:
+        """Yields the image's files that the layers have deleted or replaced."""
+        pending, seen = list(self._removed), set[int]()
+        while pending:
+            file = pending.pop()
+            if file.inode and file.inode.offset not in seen:
+                seen.add(file.inode.offset)
+                yield file.inode
+                pending += self.children(file).values()
+
     def _place(self, siblings: dict[str, File], name: str, file: File) -> None:
         if name.startswith(_WHITEOUT):
-            siblings.pop(name.removeprefix(_WHITEOUT), None)
+            if deleted := siblings.pop(name.removeprefix(_WHITEOUT), None):
+                self._removed.append(deleted)
             return
         if len(name.encode(errors="surrogateescape")) > _NAME_BYTES_MAX:
             raise ValueError("its name is too long")
         earlier = siblings.get(name)
         if earlier and stat.S_ISDIR(earlier.mode) and stat.S_ISDIR(file.mode):
             file.inode, file.children = earlier.inode, earlier.children
+        elif earlier:
+            self._removed.append(earlier)
         siblings[name] = file
 
 

@@ -16,7 +16,13 @@ from maxwell.vm.images.delta import DeltaWriter, file_system_of, open_image, rea
 from maxwell.vm.images.erofs import DEFAULT_PATHS, pack_image
 from maxwell.vm.images.erofs_inodes import Inodes
 from maxwell.vm.images.erofs_patch import write_changes
-from maxwell.vm.images.image_file import ImageConfig, append_metadata, replace_metadata
+from maxwell.vm.images.image_file import (
+    ImageConfig,
+    append_metadata,
+    read_metadata,
+    replace_metadata,
+    trailer_offset,
+)
 from maxwell.vm.images.importer import read_attributes, unpack_layout
 from maxwell.vm.images.layered_tree import LayeredTree
 from maxwell.vm.images.staging import no_progress
@@ -48,7 +54,7 @@ def require_layer_tools() -> None:
 def apply_layers(base: Path, layers: Sequence[Path], metadata: Metadata, staging: Path) -> Path:
     """Writes an image into the empty directory `staging`. `check_layer` has accepted each layer."""
     output = staging / "image"
-    if (not layers or _suits_delta(base)) and _write_delta(base, layers, output):
+    if _write_delta(base, layers, metadata, output):
         append_metadata(output, metadata)
         return output
     with (staging / "base").open("wb") as file:
@@ -64,26 +70,42 @@ def apply_layers(base: Path, layers: Sequence[Path], metadata: Metadata, staging
     return output
 
 
-def _suits_delta(base: Path) -> bool:
-    """Returns whether changes to an image's files should be stored as a delta."""
-    if select_backend().monitor != "qemu":
+def _write_delta(base: Path, layers: Sequence[Path], metadata: Metadata, output: Path) -> bool:
+    """Returns False if the image has to be a whole file.
+
+    Root in a guest can read all of its drive, so that must not have a file or variable that one
+    template added and a later one removed: it may be a secret.
+    """
+    if metadata.template and metadata.template.sandbox_id:
+        return False  # A snapshot cannot be built again, so a copy of its file must be complete.
+    drive = file_system_of(base)
+    needs_blocks = bool(layers) or _shows_old_variables(drive, metadata)
+    if needs_blocks and select_backend().monitor != "qemu":
         return False
-    # A delta keeps replaced files, so a series of snapshots has to start afresh at times.
-    delta = read_delta(file_system_of(base))
-    return delta is None or delta.size_bytes < 2 * delta.base.stat().st_size
-
-
-def _write_delta(base: Path, layers: Sequence[Path], output: Path) -> bool:
-    """Returns False if the layers delete a file that every image needs."""
     with open_image(base) as content, output.open("wb") as file:
         delta = DeltaWriter(file, base, content)
-        if layers:
+        if needs_blocks:
             tree = LayeredTree(Inodes(content), layers)
-            if not all(map(tree.find, DEFAULT_PATHS)):
+            if not all(map(tree.find, DEFAULT_PATHS)) or _removes_built_file(tree, drive):
                 return False
             write_changes(tree, delta)
         delta.finish()
     return True
+
+
+def _shows_old_variables(drive: Path, metadata: Metadata) -> bool:
+    """A guest sees the trailer of a whole image, unless a delta with blocks covers it."""
+    old = None if read_delta(drive) else read_metadata(drive)
+    return bool(old and old.template and old.env.items() - metadata.env.items())
+
+
+def _removes_built_file(tree: LayeredTree, drive: Path) -> bool:
+    """Returns whether the layers delete or replace a file that may be an earlier template's."""
+    whole = delta.base if (delta := read_delta(drive)) else drive
+    metadata = read_metadata(whole)
+    with whole.open("rb") as file:
+        imported_bytes = 0 if metadata and metadata.template else trailer_offset(file)
+    return any(inode.offset >= imported_bytes for inode in tree.removed_inodes())
 
 
 def _as_layer(image: Path) -> Iterator[bytes]:

@@ -16,7 +16,7 @@ import msgspec
 
 from maxwell.errors import VmError
 from maxwell.util.durability import sync_path
-from maxwell.vm.images.delta import copy_whole, read_delta, whole_digest
+from maxwell.vm.images.delta import copy_whole, read_delta, read_digest, whole_digest
 from maxwell.vm.images.image_file import ImageConfig, TemplateInfo, read_metadata
 from maxwell.vm.images.names import (
     BUILTIN_NAMES,
@@ -153,6 +153,14 @@ def list_images() -> list[Image]:
 
 def is_intact(image: Image) -> bool:
     return _has_digest(image.path, image.digest)
+
+
+def is_corrupt(image: Image) -> bool:
+    """Reads all of an image. Unlike `is_intact`, it finds damage that left the file's times."""
+    try:
+        return read_digest(image.path) != image.digest
+    except FileNotFoundError:  # Either its base is missing, or it has just been evicted.
+        return image.path.exists()
 
 
 def make_whole(path: Path) -> None:
