@@ -19,7 +19,9 @@ from maxwell.api.daily_usage import read_daily_usage
 from maxwell.records.model_bill import total
 from support.program import HANG_S, await_true
 from support.provider import serving
+from vm.images.test_registry import registry
 
+__all__ = ["registry"]
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("vm_environment")]
 PRELUDE = f"""
 import os, signal, sys
@@ -90,6 +92,18 @@ print(*call(box, 12), box.sandbox_id, os.environ["E2B_API_KEY"])
     assert (box.reason, job.used_uj > box.used_uj) == ("its job agent has ended", True)
     url = operator_of(node)["api_url"] + "/sandboxes"
     assert httpx.get(url, headers={"x-api-key": key}, trust_env=False).status_code == 401
+
+
+def test_wait_for_a_rate_limit_is_a_warning_and_ends_with_the_job(node, tmp_path, registry):
+    registry.refusals["a"] = ["7200"]
+    template = f"Template().from_image({registry.publish('a')!r})"
+    submit(node, tmp_path, "limited", *python(f"Template.build({template}, 'limited')"))
+    await_true("it is warned", lambda: "7200 s" in str(info(node, "limited").warnings))
+    assert cli("kill", "--node", node.state, "limited").code == 0
+    # Builds of one name take turns, so this one starts only when the first has ended.
+    source = "Template.build(Template().from_base_image(), 'limited'); Template.delete('limited')"
+    done = submit(node, tmp_path, "unlimited", "--wait", *python(source))
+    assert (done.code, registry.requests["a"]) == (0, 1), done.err
 
 
 def test_energy_limit_stops_the_job_and_its_sandbox(node, tmp_path):

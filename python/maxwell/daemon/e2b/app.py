@@ -62,7 +62,8 @@ class E2bApp:
         self._uploads = BuildUploads(uploads, clock)
         factory = SandboxFactory(settings, clock)
         operator = Caller(NodeCalls(node_app))
-        builds = Builds(Builder(factory, templates, self._uploads), templates, operator, clock)
+        builder = Builder(factory, templates, self._uploads)
+        builds = Builds(builder, templates, self._callers, operator, clock)
         controls = (
             SandboxControl(factory, templates, builds, settings, clock),
             TemplateControl(templates, builds, self._uploads),

@@ -113,7 +113,7 @@ class Builder:
                 if base.is_cached:
                     stack.enter_context(claimed(base.path, "build"))
                 origin = await origin_of(build, caller, definition, base, self._uploads)
-                images = self._templates.images_of(caller.grant_id, origin, build.log)
+                images = self._templates.images_of(caller.grant_id, origin, build.progress)
                 await self._build(_Work(build, caller, images, base, directory, []), definition)
             image = await self._templates.lease(f"{build.name.id}:{build.id}", caller)
             if image and image.is_cached and origin is None:
@@ -123,10 +123,11 @@ class Builder:
         grant_id = build.name.grant_id
         build.log(f"FROM {(definition.from_template or definition.from_image or '')[:300]}")
         if build.recipe:
-            return await in_background(resolve_image, build.recipe.base_digest, build.log)
+            return await in_background(resolve_image, build.recipe.base_digest, build.progress)
         if definition.from_template:
             return await self._templates.find_image(definition.from_template, grant_id)
-        return await self._templates.base_image(definition.from_image or "", grant_id, build.log)
+        reference = definition.from_image or ""
+        return await self._templates.base_image(reference, grant_id, build.progress)
 
     async def _build(self, work: _Work, definition: Definition) -> None:
         build = work.build
@@ -307,9 +308,7 @@ def _groups(tasks: list[_Task]) -> list[list[_Task]]:
 async def _skip_without_vm(work: _Work, tasks: list[_Task]) -> list[_Task]:
     """Adds the layers that need no VM to `work`, and returns the tasks that remain."""
     for group in _groups(tasks):
-        # Version 0.4.0 cached a layer for each task.
-        singles = [[task] for task in group]
-        is_cached = await _add_cached(work, [group]) or await _add_cached(work, singles)
+        is_cached = await _add_cached(work, group)
         if not (is_cached or await _add_from_host(work, group)):
             return tasks[tasks.index(group[0]) :]
         for task in group:
@@ -317,15 +316,11 @@ async def _skip_without_vm(work: _Work, tasks: list[_Task]) -> list[_Task]:
     return []
 
 
-async def _add_cached(work: _Work, groups: list[list[_Task]]) -> bool:
-    """Adds the layers of all groups, or none."""
-    count = len(work.layers)
-    for group in groups:
-        layer = await in_background(work.images.cache.find, work.group_key(group), work.new_path())
-        if layer is None or group[-1].is_forced:
-            del work.layers[count:]
-            return False
-        work.layers.append(layer)
+async def _add_cached(work: _Work, group: list[_Task]) -> bool:
+    layer = await in_background(work.images.cache.find, work.group_key(group), work.new_path())
+    if layer is None or group[-1].is_forced:
+        return False
+    work.layers.append(layer)
     return True
 
 

@@ -5,21 +5,23 @@ from __future__ import annotations
 import asyncio
 import uuid
 from collections import deque
+from contextlib import suppress
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, Literal
 
 import msgspec
 
 from maxwell.daemon.e2b.bodies import timestamp
-from maxwell.daemon.e2b.errors import E2bError, as_e2b_error
+from maxwell.daemon.e2b.errors import E2bError, as_e2b_error, invalid
 from maxwell.daemon.e2b.recipes import Recipe
 from maxwell.daemon.e2b.template_names import TemplateName, translate_tag
 from maxwell.daemon.e2b.template_store import BUILD_WAIT_S, lookup_evicted
+from maxwell.errors import MaxwellError
 
 if TYPE_CHECKING:
     from maxwell.daemon.e2b.build_plan import Definition
     from maxwell.daemon.e2b.builder import Builder
-    from maxwell.daemon.e2b.callers import Caller
+    from maxwell.daemon.e2b.callers import Caller, Callers
     from maxwell.daemon.e2b.template_store import TemplateStore
     from maxwell.util.clock import Clock
 
@@ -31,6 +33,7 @@ START_WAIT_S: Final = 3_600
 LOG_BYTES_MAX: Final = 1 << 20
 _ENTRY_BYTES: Final = 200
 _TAIL_LINES: Final = 10
+_WATCH_S: Final = 1
 
 
 class Build:
@@ -40,6 +43,8 @@ class Build:
         step: the running or failed step: `base`, a number from 1, or `finalize`.
         tail: the last lines of that step's output.
         recipe: the inputs of the evicted template that it restores, if any.
+        first_wait: the report of its first wait for a registry or for room, if any.
+        is_abandoned: whether its job is known to have ended.
     """
 
     def __init__(
@@ -52,16 +57,25 @@ class Build:
         self.entries: list[dict[str, str]] = []
         self.tail = deque[str](maxlen=_TAIL_LINES)
         self.recipe: Recipe | None = None
+        self.first_wait, self.is_abandoned = "", False
         self.ended: Final = asyncio.Event()
         self.requested_s: Final = clock.monotonic_s()
         self._clock, self._log_bytes = clock, 0
 
-    def log(self, message: str, level: str = "info") -> None:
-        """Logs the build's progress, which a wait may report many times."""
-        if not self.entries or self.entries[-1]["message"] != message:
-            self._append(message, level)
+    def progress(self, message: str) -> None:
+        """Logs a report of the image store, which repeats it for as long as it waits.
 
-    def _append(self, message: str, level: str) -> None:
+        Raises:
+            E2bError: it waits on behalf of a job that has ended.
+        """
+        if not self.entries or self.entries[-1]["message"] != message:
+            self.log(message)
+        elif self.is_abandoned:
+            raise invalid(f"the build's job ended while it was {message}")
+        elif not self.first_wait:
+            self.first_wait = message
+
+    def log(self, message: str, level: str = "info") -> None:
         time = timestamp(int(self._clock.wall_s() * 1_000))
         entry = {"timestamp": time, "level": level, "message": message, "step": self.step}
         self.entries.append(entry)
@@ -70,7 +84,7 @@ class Build:
         """Logs a line from the guest, unless the log is full."""
         self.tail.append(line)
         if self._log_bytes < LOG_BYTES_MAX:
-            self._append(line, "info")
+            self.log(line)
             self._log_bytes += len(line) + _ENTRY_BYTES
             if self._log_bytes >= LOG_BYTES_MAX:
                 self.log("the log is full, so further output is omitted", "warn")
@@ -84,10 +98,15 @@ class Builds:
     """The builds that are unfinished, and the latest finished ones."""
 
     def __init__(
-        self, builder: Builder, templates: TemplateStore, operator: Caller, clock: Clock
+        self,
+        builder: Builder,
+        templates: TemplateStore,
+        callers: Callers,
+        operator: Caller,
+        clock: Clock,
     ) -> None:
         self._builder, self._clock = builder, clock
-        self._templates, self._operator = templates, operator
+        self._templates, self._callers, self._operator = templates, callers, operator
         self._builds: dict[str, Build] = {}
         self._finished = deque[str]()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -160,6 +179,7 @@ class Builds:
         await self._templates.lease(text, caller)
 
     async def _run(self, build: Build, caller: Caller, definition: Definition) -> None:
+        watch = asyncio.create_task(self._watch_job(build, caller))
         try:
             if base := definition.from_template:
                 await self._restore(build.recipe.base_digest if build.recipe else base, caller)
@@ -167,7 +187,21 @@ class Builds:
             build.status = "ready"
         except Exception as error:
             build.fail(as_e2b_error(error).message)
+        finally:
+            watch.cancel()
         self._retire(build)
+
+    async def _watch_job(self, build: Build, caller: Caller) -> None:
+        """Warns a job of its build's wait, since harnesses hide the log, and notices its end."""
+        while caller.job and not build.is_abandoned:
+            await asyncio.sleep(_WATCH_S)
+            if build.first_wait:
+                warning = f"a template's build is delayed: {build.first_wait}"
+                try:
+                    with suppress(MaxwellError):  # The engine may be busy.
+                        await self._callers.require_job(caller.job, warning)
+                except E2bError:
+                    build.is_abandoned = True
 
     def _retire(self, build: Build) -> None:
         build.ended.set()

@@ -125,8 +125,13 @@ class Callers:
         if (owner := sandbox.settings.owner) and not (is_read or connects):
             raise E2bError(HTTPStatus.FORBIDDEN, f"sandbox {name} belongs to job {owner}")
 
-    async def _use(self, job: JobKey | None, sandbox: str = "") -> None:
-        request = UseSandbox(job.name if job else "", job.registered_s if job else 0, sandbox)
+    async def require_job(self, job: JobKey, warning: str = "") -> None:
+        """Raises `E2bError` if a job has ended. Otherwise gives it the warning, if any."""
+        await self._use(job, warning=warning)
+
+    async def _use(self, job: JobKey | None, sandbox: str = "", warning: str = "") -> None:
+        name, registered_s = (job.name, job.registered_s) if job else ("", 0)
+        request = UseSandbox(name, registered_s, sandbox, warning)
         REQUEST_GRANT.set("")
         try:
             await self._engine.request(request, Done)
