@@ -37,6 +37,7 @@ def test_table_shows_baselines_and_targets(tmp_path: Path) -> None:
             "start", 40.0, "ms", peer="true", peer_value=8.0, target=80.0, target_times_peer=10
         ),
         measurement("share", 0.02, "ratio", target=0.01, ok=False),
+        measurement("used", 0.9, "ratio", minimum=0.95, ok=False),
         measurement("none", None, "inferences"),
     )
     assert text == [
@@ -44,6 +45,7 @@ def test_table_shows_baselines_and_targets(tmp_path: Path) -> None:
         "|---|---|---|---|---|",
         "| start | 40 ms | 8 ms, true | 5 × | ≤ 10 × |",
         "| share | 2 %, **missed** |  |  | ≤ 1 % |",
+        "| used | 90 %, **missed** |  |  | ≥ 95 % |",
         "| none | none |  |  |  |",
         "",
         "`make bench BENCH=b`, 2026-12-18, A | B, 2 cores, initial load 0.25, took 40 s.",
@@ -57,7 +59,7 @@ def test_comparison_table_shows_baselines_in_parentheses(tmp_path: Path) -> None
         MACHINE,
         measurement("x.a.1", 1.5, "us", row="a", what="take", peer="tree", peer_value=3000.0),
         measurement("x.a.2", 1.5, "us", row="a", what="take", peer="heap", peer_value=0.5),
-        measurement("x.b.1", 2.5, "us", row="b", what="take", ok=False),
+        measurement("x.b.1", 2.5, "us", row="b", what="take", target=2.0, ok=False),
         measurement("x.b.3", 2e5, "bytes", row="b", what="size"),
         measurement("y.b.3", 7, "bytes", row="b", what="size"),
     )
@@ -65,7 +67,7 @@ def test_comparison_table_shows_baselines_in_parentheses(tmp_path: Path) -> None
         "|  | take (tree; heap) | size |",
         "|---|---|---|",
         "| a | 1.5 µs (3 ms; 500 ns) |  |",
-        "| b | 2.5 µs, **missed** | 200 kB |",
+        "| b | 2.5 µs, **missed** target ≤ 2 µs | 200 kB |",
         "",
         "|  | size |",
         "|---|---|",

@@ -44,6 +44,7 @@ class Measurement(msgspec.Struct, frozen=True):
     unit: str
     ok: bool
     target: float | None = None
+    minimum: float | None = None
     target_times_peer: float | None = None
     peer: str | None = None
     peer_value: float | None = None
@@ -116,7 +117,7 @@ def _comparison(measurements: Sequence[Measurement]) -> Iterator[str]:
     for measurement in measurements:
         peer_names = peers.setdefault(measurement.what, {})
         cell = cells.setdefault(measurement.row or "", {}).setdefault(
-            measurement.what, [_format_value(measurement)]
+            measurement.what, [_format_cell(measurement)]
         )
         if measurement.peer is not None and measurement.peer_value is not None:
             peer_names[measurement.peer] = None
@@ -143,11 +144,7 @@ def _list(measurements: Sequence[Measurement]) -> Iterator[str]:
             baseline = f"{quantity(measurement.peer_value, measurement.unit)}, {measurement.peer}"
             if measurement.value is not None and measurement.peer_value > 0:
                 ratio = f"{number(measurement.value / measurement.peer_value)} ×"
-        target = ""
-        if measurement.target_times_peer is not None:
-            target = f"≤ {number(measurement.target_times_peer)} ×"
-        elif measurement.target is not None:
-            target = f"≤ {quantity(measurement.target, measurement.unit)}"
+        target = _format_target(measurement)
         rows.append([measurement.what, _format_value(measurement), baseline, ratio, target])
     yield from _table(["", "Maxwell", "Baseline", "Ratio", "Target"], rows)
 
@@ -170,6 +167,26 @@ def _format_value(measurement: Measurement) -> str:
     """Formats a measured value and flags it if it missed its target."""
     shown = "none" if measurement.value is None else quantity(measurement.value, measurement.unit)
     return shown if measurement.ok else f"{shown}, **missed**"
+
+
+def _format_target(measurement: Measurement) -> str:
+    """Formats a measurement's upper or lower bound; empty if it has none."""
+    if measurement.target_times_peer is not None:
+        return f"≤ {number(measurement.target_times_peer)} ×"
+    if measurement.target is not None:
+        return f"≤ {quantity(measurement.target, measurement.unit)}"
+    if measurement.minimum is not None:
+        return f"≥ {quantity(measurement.minimum, measurement.unit)}"
+    return ""
+
+
+def _format_cell(measurement: Measurement) -> str:
+    """Formats a value for a table without a target column, and adds a target that it missed."""
+    value = _format_value(measurement)
+    target = _format_target(measurement)
+    if measurement.ok or not target:
+        return value
+    return f"{value} target {target}"
 
 
 def quantity(value: float, unit: str) -> str:
