@@ -98,7 +98,7 @@ def test_wait_for_a_rate_limit_is_a_warning_and_ends_with_the_job(node, tmp_path
     registry.refusals["a"] = ["7200"]
     template = f"Template().from_image({registry.publish('a')!r})"
     submit(node, tmp_path, "limited", *python(f"Template.build({template}, 'limited')"))
-    await_true("it is warned", lambda: "7200 s" in str(info(node, "limited").warnings))
+    await_true("it is warned", lambda: "rate limit" in str(info(node, "limited").warnings))
     assert cli("kill", "--node", node.state, "limited").code == 0
     # Builds of one name take turns, so this one starts only when the first has ended.
     source = "Template.build(Template().from_base_image(), 'limited'); Template.delete('limited')"

@@ -25,6 +25,7 @@ from maxwell.vm.files.shares import plan_shares, share_warnings
 from maxwell.vm.images.boot_files import boot_files
 from maxwell.vm.images.delta import file_system_of, read_delta
 from maxwell.vm.images.process import interactive_command, process_variables, resolve_process
+from maxwell.vm.images.staging import without_repeats
 from maxwell.vm.images.store import make_whole, resolve_image
 from maxwell.vm.images.usage import pin_image
 from maxwell.vm.monitors.selection import backend_for_checkpoint, select_backend
@@ -120,7 +121,7 @@ def prepare_vm(
     """
     progress = progress or (lambda text: None)
     backend, memory_mib, sandbox, shares = check_host(spec, cwd=cwd, progress=progress)
-    image = resolve_image(spec.image, progress)
+    image = resolve_image(spec.image, without_repeats(progress))
     resolve_process(image, _command(image, spec), spec.user)  # Fails before a template is built.
     disk_bytes = spec.disk_max_bytes >> 20 << 20
     machine = _machine(backend, image, memory_mib, min(vcpus, VCPUS_MAX), disk_bytes, progress)

@@ -1,11 +1,14 @@
 """The limit on images evicts only what can come back, and waits only when that can help."""
 
+import asyncio
 import os
 import shutil
 from pathlib import Path
 
 import pytest
 
+from maxwell.daemon.e2b.build_clients import ClientState, claim_while_idle
+from maxwell.daemon.e2b.sandbox_activity import SandboxActivity
 from maxwell.errors import VmError
 from maxwell.vm.images import cache, cache_survey
 from maxwell.vm.images.cache import make_room_for_snapshot, room_for_image, trim_cache
@@ -58,6 +61,7 @@ def admit(*, is_build=False, on_report=lambda: None):
     words = []
 
     def report(text):
+        assert "--image-cache-max" in text.warning
         words.append(text.split()[0])
         on_report()
 
@@ -96,10 +100,23 @@ def test_image_waits_for_a_running_task():
         assert (admit(on_report=task.close), names()) == (["waiting"], {"a", "new"})
 
 
-def test_wait_for_an_endless_vm_ends(monkeypatch):
-    monkeypatch.setattr(cache, "POLLS_MAX", 2)
-    with held(cached("a")), held(cached("b")):
-        assert admit() == ["waiting", "waiting", "images"]
+def test_clients_image_is_awaited_unless_the_client_is_idle():
+    image, activity = cached("a"), SandboxActivity()
+    # One letter for each poll: a command is running, a model was called, or nothing happened.
+    events, awaited = "cccccc...m....c", []
+
+    async def observe():
+        awaited.append(cache_survey.Survey().expects_room(is_build=True))
+        if len(awaited) > len(events):
+            raise EOFError
+        past = events[: len(awaited)]
+        with activity.serving("own" if past[-1] == "c" else "other"):
+            is_busy = "own" in await activity.observe(0)
+        return ClientState(frozenset(["own"]), frozenset([image.digest]), past.count("m"), is_busy)
+
+    with held(image), pytest.raises(EOFError):
+        asyncio.run(claim_while_idle(observe))
+    assert awaited == [True] * 14 + [False, True]
 
 
 @pytest.mark.parametrize(("claim", "is_build"), [("build", True), ("stalled", False)])

@@ -3,6 +3,7 @@
 import gzip
 import hashlib
 import json
+import socket
 import subprocess
 import threading
 from collections import Counter
@@ -12,6 +13,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from maxwell.vm.images.importer import import_image, staged_pull
+from maxwell.vm.images.pulls import obtain_image
 from maxwell.vm.images.staging import no_progress
 from vm.images.samples import corrupt, debris, tar
 
@@ -116,6 +118,26 @@ def test_wait_is_reported_and_can_be_cancelled(registry, store, name, headers, d
     registry.refusals[name] = list(headers)
     with pytest.raises(KeyboardInterrupt):
         import_image(registry.publish("a"), progress=progress)
+    assert debris(store) == []
+
+
+def test_stalled_registry_blocks_no_other_and_its_pulls_can_be_cancelled(registry, store):
+    cancelled = threading.Event()
+
+    def cancel(_):
+        raise EOFError
+
+    with ThreadPoolExecutor() as pool, socket.create_server(("127.0.0.1", 0)) as silent:
+        host = f"127.0.0.1:{silent.getsockname()[1]}"
+        stalled = pool.submit(obtain_image, f"{host}/a", lambda x: cancelled.is_set() and cancel(x))
+        with silent.accept()[0]:
+            steps = []
+            obtain_image(registry.publish("a"), steps.append)[1].close()
+            assert not any(step.startswith("waiting") for step in steps)
+            with pytest.raises(EOFError):
+                obtain_image(f"{host}/b", cancel)
+            cancelled.set()
+            assert isinstance(stalled.exception(), EOFError)
     assert debris(store) == []
 
 

@@ -12,6 +12,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Match, Route
 
+from maxwell.daemon.e2b.build_clients import BuildClients
 from maxwell.daemon.e2b.build_uploads import UPLOAD_PATH, BuildUploads
 from maxwell.daemon.e2b.builder import Builder
 from maxwell.daemon.e2b.builds import Builds
@@ -22,6 +23,7 @@ from maxwell.daemon.e2b.errors import E2bError, as_e2b_error, invalid, unsupport
 from maxwell.daemon.e2b.guest_router import GUEST_PORT, GuestRouter, target_of
 from maxwell.daemon.e2b.interpreter import INTERPRETER_PORT
 from maxwell.daemon.e2b.node_calls import NodeCalls
+from maxwell.daemon.e2b.sandbox_activity import SandboxActivity
 from maxwell.daemon.e2b.snapshots import SnapshotControl
 from maxwell.daemon.e2b.template_control import TemplateControl
 from maxwell.daemon.e2b.template_store import TemplateStore
@@ -62,8 +64,10 @@ class E2bApp:
         self._uploads = BuildUploads(uploads, clock)
         factory = SandboxFactory(settings, clock)
         operator = Caller(NodeCalls(node_app))
+        self._activity = SandboxActivity()
+        clients = BuildClients(self._callers, self._activity)
         builder = Builder(factory, templates, self._uploads)
-        builds = Builds(builder, templates, self._callers, operator, clock)
+        builds = Builds(builder, templates, clients, operator, clock)
         controls = (
             SandboxControl(factory, templates, builds, settings, clock),
             TemplateControl(templates, builds, self._uploads),
@@ -98,8 +102,14 @@ class E2bApp:
 
         try:
             _check_transport(scope)
-            response = await self._route(Request(scope, receive))
-            await response(scope, receive, begin)
+            request = Request(scope, receive)
+            if (target := target_of(request.headers)) is None:
+                response = await self._route(request)
+                await response(scope, receive, begin)
+                return
+            with self._activity.serving(target[0]):
+                response = await self._guests.route(request, *target)
+                await response(scope, receive, begin)
         except Exception as error:
             if has_started:
                 raise  # Abort the connection so that the client detects the truncation.
@@ -107,8 +117,6 @@ class E2bApp:
 
     async def _route(self, request: Request) -> ASGIApp:
         scope = request.scope
-        if (target := target_of(request.headers)) is not None:
-            return await self._guests.route(request, *target)
         if scope["path"] == "/health":
             return Response(status_code=HTTPStatus.NO_CONTENT)
         if scope["path"] == "/files":

@@ -18,7 +18,6 @@ from maxwell.daemon.e2b.build_vm import build_sandbox, run_action, send_archive,
 from maxwell.daemon.e2b.errors import E2bError, as_e2b_error, invalid
 from maxwell.daemon.e2b.guest_layers import receive_layer, temporary_directory
 from maxwell.daemon.e2b.recipes import origin_of
-from maxwell.daemon.e2b.template_leases import claim_stalled_sandboxes
 from maxwell.daemon.e2b.template_store import Template, in_background
 from maxwell.daemon.e2b.work_slots import NamedLocks, WorkSlots
 from maxwell.errors import MaxwellError
@@ -99,7 +98,6 @@ class Builder:
     async def run(self, build: Build, caller: Caller, definition: Definition) -> None:
         """Returns once the template has its names; raises `E2bError` or `MaxwellError`."""
         async with AsyncExitStack() as stack:
-            stack.callback(asyncio.create_task(claim_stalled_sandboxes(caller)).cancel)
             stack.push_async_callback(in_background, trim_cache)
             # Harnesses request the same template many times at once.
             await stack.enter_async_context(self._names.of(build.name.repository))

@@ -5,23 +5,24 @@ from __future__ import annotations
 import asyncio
 import uuid
 from collections import deque
-from contextlib import suppress
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, Literal
 
 import msgspec
 
 from maxwell.daemon.e2b.bodies import timestamp
-from maxwell.daemon.e2b.errors import E2bError, as_e2b_error, invalid
+from maxwell.daemon.e2b.errors import E2bError, as_e2b_error
 from maxwell.daemon.e2b.recipes import Recipe
 from maxwell.daemon.e2b.template_names import TemplateName, translate_tag
 from maxwell.daemon.e2b.template_store import BUILD_WAIT_S, lookup_evicted
-from maxwell.errors import MaxwellError
+from maxwell.errors import VmError
+from maxwell.vm.images.staging import Notice
 
 if TYPE_CHECKING:
+    from maxwell.daemon.e2b.build_clients import BuildClients
     from maxwell.daemon.e2b.build_plan import Definition
     from maxwell.daemon.e2b.builder import Builder
-    from maxwell.daemon.e2b.callers import Caller, Callers
+    from maxwell.daemon.e2b.callers import Caller
     from maxwell.daemon.e2b.template_store import TemplateStore
     from maxwell.util.clock import Clock
 
@@ -33,7 +34,6 @@ START_WAIT_S: Final = 3_600
 LOG_BYTES_MAX: Final = 1 << 20
 _ENTRY_BYTES: Final = 200
 _TAIL_LINES: Final = 10
-_WATCH_S: Final = 1
 
 
 class Build:
@@ -43,8 +43,8 @@ class Build:
         step: the running or failed step: `base`, a number from 1, or `finalize`.
         tail: the last lines of that step's output.
         recipe: the inputs of the evicted template that it restores, if any.
-        first_wait: the report of its first wait for a registry or for room, if any.
-        is_abandoned: whether its job is known to have ended.
+        notices: the warnings for the job that started it.
+        is_abandoned: whether that job has ended.
     """
 
     def __init__(
@@ -57,25 +57,26 @@ class Build:
         self.entries: list[dict[str, str]] = []
         self.tail = deque[str](maxlen=_TAIL_LINES)
         self.recipe: Recipe | None = None
-        self.first_wait, self.is_abandoned = "", False
+        self.notices: tuple[str, ...] = ()
+        self.is_abandoned = False
         self.ended: Final = asyncio.Event()
         self.requested_s: Final = clock.monotonic_s()
         self._clock, self._log_bytes = clock, 0
 
-    def progress(self, message: str) -> None:
-        """Logs a report of the image store, which repeats it for as long as it waits.
-
-        Raises:
-            E2bError: it waits on behalf of a job that has ended.
-        """
-        if not self.entries or self.entries[-1]["message"] != message:
-            self.log(message)
-        elif self.is_abandoned:
-            raise invalid(f"the build's job ended while it was {message}")
-        elif not self.first_wait:
-            self.first_wait = message
-
     def log(self, message: str, level: str = "info") -> None:
+        """Logs the build's progress, which a wait may report many times."""
+        if not self.entries or self.entries[-1]["message"] != message:
+            self._append(message, level)
+
+    def progress(self, step: str) -> None:
+        """Logs a step of a pull or a wait for room, or raises `VmError` to end it."""
+        if self.is_abandoned:
+            raise VmError("the job that started the build has ended", code="MX2104")
+        if isinstance(step, Notice) and step.warning not in self.notices:
+            self.notices += (step.warning,)
+        self.log(str(step))
+
+    def _append(self, message: str, level: str) -> None:
         time = timestamp(int(self._clock.wall_s() * 1_000))
         entry = {"timestamp": time, "level": level, "message": message, "step": self.step}
         self.entries.append(entry)
@@ -84,7 +85,7 @@ class Build:
         """Logs a line from the guest, unless the log is full."""
         self.tail.append(line)
         if self._log_bytes < LOG_BYTES_MAX:
-            self.log(line)
+            self._append(line, "info")
             self._log_bytes += len(line) + _ENTRY_BYTES
             if self._log_bytes >= LOG_BYTES_MAX:
                 self.log("the log is full, so further output is omitted", "warn")
@@ -101,12 +102,12 @@ class Builds:
         self,
         builder: Builder,
         templates: TemplateStore,
-        callers: Callers,
+        clients: BuildClients,
         operator: Caller,
         clock: Clock,
     ) -> None:
-        self._builder, self._clock = builder, clock
-        self._templates, self._callers, self._operator = templates, callers, operator
+        self._builder, self._clients, self._clock = builder, clients, clock
+        self._templates, self._operator = templates, operator
         self._builds: dict[str, Build] = {}
         self._finished = deque[str]()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -131,11 +132,13 @@ class Builds:
         build = self._builds.get(build_id)
         return build if build is not None and build.name.grant_id == grant_id else None
 
-    def start(self, build: Build, caller: Caller, definition: Definition) -> None:
-        """Starts a build. A repeated request has no effect."""
+    def start(
+        self, build: Build, caller: Caller, definition: Definition, client: Caller | None = None
+    ) -> None:
+        """Starts a build as `caller`, maybe for another `client`. A repeat has no effect."""
         if build.status == "waiting":
             build.status = "building"
-            task = asyncio.create_task(self._run(build, caller, definition))
+            task = asyncio.create_task(self._run(build, caller, definition, client or caller))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
@@ -166,42 +169,33 @@ class Builds:
         if not names or (recipe.is_from_job and not may_build):
             return
         running = (x for x in self._builds.values() if x.status == "building")
-        if (build := next((x for x in running if x.recipe == recipe), None)) is None:
+        build = shared = next((x for x in running if x.recipe == recipe), None)
+        if build is None:
             tags = [translate_tag(name.rpartition(":")[2]) for name in names]
             name = TemplateName(recipe.name, "", "")
             build = self.request(name, tags, recipe.cores, recipe.memory_mib)
             build.recipe = recipe
-            self.start(build, caller if may_build else self._operator, recipe.definition)
+            self.start(build, caller if may_build else self._operator, recipe.definition, caller)
         await build.ended.wait()
-        if build.error:
+        if shared and shared.is_abandoned:
+            await self._restore(text, caller)
+        elif build.error:
             message = f"template {text[:200]!r} was evicted, and its build failed: {build.error}"
             raise E2bError(HTTPStatus.NOT_FOUND, message)
         await self._templates.lease(text, caller)
 
-    async def _run(self, build: Build, caller: Caller, definition: Definition) -> None:
-        watch = asyncio.create_task(self._watch_job(build, caller))
+    async def _run(
+        self, build: Build, caller: Caller, definition: Definition, client: Caller
+    ) -> None:
         try:
-            if base := definition.from_template:
-                await self._restore(build.recipe.base_digest if build.recipe else base, caller)
-            await self._builder.run(build, caller, definition)
+            async with self._clients.watching(build, client):
+                if base := definition.from_template:
+                    await self._restore(build.recipe.base_digest if build.recipe else base, caller)
+                await self._builder.run(build, caller, definition)
             build.status = "ready"
         except Exception as error:
             build.fail(as_e2b_error(error).message)
-        finally:
-            watch.cancel()
         self._retire(build)
-
-    async def _watch_job(self, build: Build, caller: Caller) -> None:
-        """Warns a job of its build's wait, since harnesses hide the log, and notices its end."""
-        while caller.job and not build.is_abandoned:
-            await asyncio.sleep(_WATCH_S)
-            if build.first_wait:
-                warning = f"a template's build is delayed: {build.first_wait}"
-                try:
-                    with suppress(MaxwellError):  # The engine may be busy.
-                        await self._callers.require_job(caller.job, warning)
-                except E2bError:
-                    build.is_abandoned = True
 
     def _retire(self, build: Build) -> None:
         build.ended.set()

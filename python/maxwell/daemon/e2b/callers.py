@@ -38,10 +38,16 @@ class Caller(NamedTuple):
     """The ID of a tenant's root grant."""
     job: JobKey | None = None
 
+    @property
+    def job_name(self) -> str | None:
+        """The name of the calling job in the caller's view."""
+        if self.job is None:
+            return None
+        return unqualified_name(self.job.name) if self.grant_id else self.job.name
+
     def owns(self, sandbox: Sandbox) -> bool:
         """Returns whether a sandbox belongs to the calling job."""
-        name = self.job and (unqualified_name(self.job.name) if self.grant_id else self.job.name)
-        return sandbox.settings.owner == name
+        return sandbox.settings.owner == self.job_name
 
     def lists(self, sandbox: Sandbox, *, by_metadata: bool) -> bool:
         """A job lists its own sandboxes, so that its clean-up cannot kill those of others."""
@@ -125,13 +131,19 @@ class Callers:
         if (owner := sandbox.settings.owner) and not (is_read or connects):
             raise E2bError(HTTPStatus.FORBIDDEN, f"sandbox {name} belongs to job {owner}")
 
-    async def require_job(self, job: JobKey, warning: str = "") -> None:
-        """Raises `E2bError` if a job has ended. Otherwise gives it the warning, if any."""
-        await self._use(job, warning=warning)
+    async def warn_job(self, job: JobKey, warnings: tuple[str, ...]) -> bool:
+        """Adds to a job's warnings. Returns False if it has ended."""
+        try:
+            await self._use(job, warnings=warnings)
+        except E2bError:
+            return False
+        return True
 
-    async def _use(self, job: JobKey | None, sandbox: str = "", warning: str = "") -> None:
+    async def _use(
+        self, job: JobKey | None, sandbox: str = "", warnings: tuple[str, ...] = ()
+    ) -> None:
         name, registered_s = (job.name, job.registered_s) if job else ("", 0)
-        request = UseSandbox(name, registered_s, sandbox, warning)
+        request = UseSandbox(name, registered_s, sandbox, warnings)
         REQUEST_GRANT.set("")
         try:
             await self._engine.request(request, Done)

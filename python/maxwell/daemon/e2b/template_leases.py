@@ -3,14 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Final
 
-from maxwell.daemon.e2b.errors import E2bError
-from maxwell.daemon.e2b.sandbox import list_sandboxes
-from maxwell.errors import MaxwellError
-from maxwell.vm.images.store import find_image, try_hold
-from maxwell.vm.images.usage import claimed
+from maxwell.vm.images.store import try_hold
 
 if TYPE_CHECKING:
     from maxwell.daemon.e2b.callers import Caller
@@ -18,7 +14,6 @@ if TYPE_CHECKING:
     from maxwell.vm.images.store import Image
 
 LEASE_S: Final = 120
-STALL_S: Final = 120
 
 
 class TemplateLeases:
@@ -48,19 +43,3 @@ class TemplateLeases:
 
     def _release(self, caller: Caller, digest: str) -> None:
         self.redeem(caller, digest).close()
-
-
-async def claim_stalled_sandboxes(caller: Caller) -> None:
-    """Runs during a build, and after a while stops all waiting for its client's sandboxes.
-
-    The client may keep them until the build ends, so a wait for their images could be a deadlock.
-    """
-    await asyncio.sleep(STALL_S)
-    with ExitStack() as claims, suppress(E2bError, MaxwellError, OSError):
-        for sandbox in await list_sandboxes(caller.node):
-            is_own = caller.owns(sandbox) if caller.job else not sandbox.settings.owner
-            if is_own and "maxwell.build" not in sandbox.record.metadata:
-                image = await asyncio.to_thread(find_image, sandbox.record.image_digest)
-                if image and image.is_cached:
-                    claims.enter_context(claimed(image.path, "stalled"))
-        await asyncio.Event().wait()

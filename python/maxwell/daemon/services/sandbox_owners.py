@@ -88,8 +88,8 @@ class SandboxOwners:
         owner = self._find(request.job, request.registered_s)
         if request.job and (owner is None or is_over(owner)):
             raise _not_running(request.job)
-        if owner is not None and request.warning and request.warning not in owner.warnings:
-            owner.warnings.append(request.warning)
+        if owner is not None:
+            owner.warnings += [text for text in request.warnings if text not in owner.warnings]
         entry = self._engine.processes.by_name.get(request.sandbox)
         if entry is None or entry.exit_status or (sandbox := entry.config.sandbox) is None:
             return

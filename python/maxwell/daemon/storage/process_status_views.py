@@ -293,7 +293,9 @@ def _active_text(entry: ProcessEntry) -> str:
     elif process.state == "pending":
         left_ns = entry.config.start_after_ns - entry.seen_ns
         why = "starting now"
-        if waiting_reason(entry) is not None:
+        if entry.waits.for_image and not entry.awaits_resume:
+            why = entry.waits.for_image
+        elif waiting_reason(entry) is not None:
             why = waiting_reason(entry)
         elif left_ns > 0 and not entry.placed:
             why = f"scheduled to start in {seconds(left_ns / 1e9)}"

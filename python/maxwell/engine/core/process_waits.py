@@ -53,7 +53,7 @@ def waiting_reason(entry: ProcessEntry) -> str | None:
     if entry.waits.for_commit:
         return "waiting for the state database to record its start"
     if entry.waits.for_image and entry.exit_status is None:
-        return entry.waits.for_image
+        return "waiting for an image"  # Clients print each distinct reason; `why` has the step.
     if entry.waits.for_gpus:
         return entry.waits.for_gpus
     if entry.gpu is not None and entry.gpu.is_throttled:

@@ -5,7 +5,6 @@ All state is in files and their locks, so processes can share the store, and any
 
 from __future__ import annotations
 
-import itertools
 import logging
 import time
 from contextlib import contextmanager
@@ -14,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.units import format_bytes
 from maxwell.vm.images.cache_limit import limit_bytes
 from maxwell.vm.images.cache_survey import Survey
-from maxwell.vm.images.staging import locked, translate_os_errors
+from maxwell.vm.images.staging import Notice, locked, translate_os_errors
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -22,8 +21,6 @@ if TYPE_CHECKING:
     from maxwell.vm.spec import Progress
 
 POLL_S: Final = 1
-POLLS_MAX: Final = 3_600
-"""Ends the wait for a VM that runs for ever, or that depends on the waiting task."""
 _LOCK: Final = "image-cache"
 _log = logging.getLogger(__name__)
 _logged: set[str] = set()
@@ -36,7 +33,7 @@ def room_for_image(size_bytes: int, progress: Progress, *, is_build: bool) -> Ge
     If waiting cannot help, the image exceeds the limit, with a warning. `progress` is called at
     every poll, and may raise an error to end the wait.
     """
-    for poll in itertools.count():
+    while True:
         with locked(_LOCK):
             with locked("images"):
                 survey = Survey()
@@ -45,13 +42,14 @@ def room_for_image(size_bytes: int, progress: Progress, *, is_build: bool) -> Ge
             # Pulls must not take all the room that unfinished builds need for their results.
             fits = room_bytes >= (0 if is_build else survey.building_bytes)
             limit = f"--image-cache-max ({format_bytes(limit_bytes())})"
-            if fits or poll >= POLLS_MAX or not survey.expects_room(is_build=is_build):
+            if fits or not survey.expects_room(is_build=is_build):
                 if room_bytes < 0:
                     text = f"images exceed {limit}, because none can be evicted; raise the limit"
-                    progress(_log_once(text))
+                    progress(Notice(_log_once(text), text))
                 yield
                 return
-        progress(_log_once(f"waiting for running tasks, whose images fill {limit}"))
+        cause = f"running tasks, whose images fill {limit}"
+        progress(Notice(_log_once(f"waiting for {cause}"), f"its image has to wait for {cause}"))
         time.sleep(POLL_S)
 
 

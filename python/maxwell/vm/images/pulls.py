@@ -10,7 +10,8 @@ from maxwell.vm.images.import_source import parse_source
 from maxwell.vm.images.importer import staged_pull
 from maxwell.vm.images.names import BUILTIN_NAMES, DEFAULT_NAME, parse_digest_prefix, parse_name
 from maxwell.vm.images.origins import Origin, find_evicted
-from maxwell.vm.images.staging import locked, translate_os_errors
+from maxwell.vm.images.registry import registry_of
+from maxwell.vm.images.staging import taking_turn, translate_os_errors
 from maxwell.vm.images.store import (
     add_image,
     find_image,
@@ -42,8 +43,10 @@ def obtain_image(reference: str, progress: Progress) -> tuple[Image, ExitStack]:
     with translate_os_errors(f"pull {reference}"):
         if found := _find_and_hold(name):
             return found
+        evicted = find_evicted(name)
+        lock_name = f"pull-{registry_of(evicted.origin.source if evicted else name)}"
         # The pulls from a registry take turns, so that few finished images wait for room.
-        with locked(_lock_name(name), lambda: progress("waiting for the pull of another image")):
+        with taking_turn(lock_name, lambda: progress("waiting for the pull of another image")):
             if found := _find_and_hold(name):
                 return found
             evicted = find_evicted(name)
@@ -60,11 +63,6 @@ def local_name(reference: str) -> str:
         return reference
     untagged = re.sub(r":[^/:@]+@", "@", reference)  # The tag may name another local image.
     return next(iter(parse_source(f"docker://{untagged}").names), reference)
-
-
-def _lock_name(name: str) -> str:
-    host, slash, _ = (parse_name(name) or "").partition("/")
-    return f"pull-{host}" if slash and re.search(r"[.:]", host) else "pull"
 
 
 def _find_and_hold(name: str) -> tuple[Image, ExitStack] | None:

@@ -13,7 +13,7 @@ import msgspec
 
 from maxwell.errors import VmError
 from maxwell.file_trees.archive.directory_walk import remove_tree
-from maxwell.vm.images.staging import locked, subdirectory
+from maxwell.vm.images.staging import Notice, locked, subdirectory, taking_turn
 from maxwell.vm.images.tools import format_output, run_tool
 from maxwell.vm.storage import file_digest
 
@@ -54,19 +54,26 @@ class _Index(msgspec.Struct):
     manifests: tuple[_Descriptor]
 
 
+def registry_of(reference: str) -> str:
+    """Returns the host and port of an image's registry."""
+    host, slash, _ = reference.removeprefix("docker://").lstrip("/").partition("/")
+    return host if slash and (host == "localhost" or re.search(r"[.:]", host)) else "docker.io"
+
+
 def pull(reference: str, target: Path, *, is_verified: bool, progress: Progress) -> str:
     """Creates `target` in skopeo's `dir` format, and returns the digest of the image's manifest.
 
-    A rate limit is waited out. Meanwhile, `progress` is called every second, and may raise.
+    A rate limit is waited out. `progress` is called about every second, and may raise.
 
     Raises:
         VmError: MX2104 if the download fails.
     """
     layout, backoff_s = target.with_name("download"), 15
+    lock_name = f"downloads-{registry_of(reference)}"
     while True:
         try:
             # Only the manifest reveals the layers that images share, so downloads take turns.
-            with locked("downloads", lambda: progress("waiting for another download")):
+            with taking_turn(lock_name, lambda: progress("waiting for another download")):
                 progress(f"pulling {reference}")
                 _offer_blobs(layout)
                 try:
@@ -85,16 +92,18 @@ def pull(reference: str, target: Path, *, is_verified: bool, progress: Progress)
 
 def _copy(reference: str, layout: Path, *, is_verified: bool, progress: Progress) -> None:
     """Downloads the manifest and the blobs that `layout` lacks, without converting them."""
-    retry_after_s = 0
+    retry_after_s, step = 0, f"pulling {reference}"
 
     def watch(line: str) -> None:
-        nonlocal retry_after_s
+        nonlocal retry_after_s, step
+        step = f"pulling {reference}"
         if header := _RETRY_AFTER.search(line):
             retry_after_s = _parse_retry_after(header[1])
         elif sleep := _SLEEP.search(line):
             if int(sleep[1]) > _SKOPEO_WAIT_S_MAX:
                 raise _RateLimitError(retry_after_s)
-            progress(_describe_wait(reference, int(sleep[1])))
+            step = _describe_wait(reference, int(sleep[1]))
+            progress(step)
         elif _RATE_LIMIT.search(line):
             raise _RateLimitError(retry_after_s)
 
@@ -102,7 +111,14 @@ def _copy(reference: str, layout: Path, *, is_verified: bool, progress: Progress
     argv += [] if is_verified else ["--src-tls-verify=false"]
     argv += [f"docker://{reference}", f"oci:{layout.name}:image"]
     action = f"import {reference}"
-    lines = run_tool(argv, action, cwd=layout.parent, check=False, on_line=watch)
+    lines = run_tool(
+        argv,
+        action,
+        cwd=layout.parent,
+        check=False,
+        on_line=watch,
+        on_silence=lambda: progress(step),
+    )
     if not (layout / "index.json").exists():
         output = format_output([line for line in lines if not _DEBUG.search(line)])
         raise VmError(
@@ -123,8 +139,12 @@ def _parse_retry_after(text: str) -> int:
     return 0
 
 
-def _describe_wait(reference: str, delay_s: int) -> str:
-    return f"waiting {delay_s} s for the registry's rate limit on {reference}"
+def _describe_wait(reference: str, delay_s: int) -> Notice:
+    return Notice(
+        f"waiting {delay_s} s for the registry's rate limit on {reference}",
+        f"its image has to wait for the rate limit of {registry_of(reference)}; `skopeo login` "
+        "may raise that limit",
+    )
 
 
 def _export(layout: Path, target: Path) -> str | None:

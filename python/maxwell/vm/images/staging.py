@@ -6,8 +6,9 @@ import errno
 import fcntl
 import os
 import stat
+import time
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final, Self
 
 from maxwell.errors import VmError
 from maxwell.file_trees.archive.directory_walk import remove_tree
@@ -17,9 +18,36 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator
     from pathlib import Path
 
+_TURN_POLL_S: Final = 0.2
+
+
+class Notice(str):
+    """A progress report that also deserves a warning, which is the same for all jobs."""
+
+    __slots__ = ("warning",)
+    warning: str
+
+    def __new__(cls, step: str, warning: str) -> Self:
+        notice = super().__new__(cls, step)
+        notice.warning = warning
+        return notice
+
 
 def no_progress(_step: str) -> None:
     """Discards progress reports."""
+
+
+def without_repeats(progress: Callable[[str], None]) -> Callable[[str], None]:
+    """Returns a callback that passes on each step once, although a pull repeats it."""
+    previous = ""
+
+    def report(step: str) -> None:
+        nonlocal previous
+        if step != previous:
+            previous = str(step)  # A `Notice` cannot be serialized.
+            progress(previous)
+
+    return report
 
 
 def subdirectory(name: str) -> Path:
@@ -40,6 +68,19 @@ def locked(name: str, on_wait: Callable[[], None] | None = None) -> Generator[No
             if on_wait is not None:
                 on_wait()
             fcntl.flock(file, fcntl.LOCK_EX)
+        yield
+
+
+@contextmanager
+def taking_turn(name: str, on_poll: Callable[[], None]) -> Generator[None]:
+    """Holds a lock that others may keep for hours. `on_poll` may raise to end the wait."""
+    with (subdirectory("locks") / name).open("ab") as file:
+        while True:
+            with suppress(BlockingIOError):
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                break
+            on_poll()
+            time.sleep(_TURN_POLL_S)
         yield
 
 

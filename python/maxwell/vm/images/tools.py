@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import os
 import platform
+import select
 import shutil
 import signal
 import subprocess
 from collections import deque
 from contextlib import suppress
 from itertools import takewhile
-from typing import TYPE_CHECKING, Final
+from typing import IO, TYPE_CHECKING, Final
 
 from maxwell.errors import VmError
 from maxwell.vm.images.staging import disk_full_error
@@ -53,6 +54,7 @@ exit $status
 _OUTPUT_LINES_MAX: Final = 20_000
 """apt prints two lines per package, and a large image has a few thousand packages."""
 _LINE_BYTES_MAX: Final = 4096
+_SILENCE_MS: Final = 1_000
 _ERROR_LINES: Final = 12
 _FULL_DISK_BYTES: Final = 1 << 20
 """With less free space, a failure is attributed to the disk. Not every tool reports ENOSPC."""
@@ -112,12 +114,14 @@ def run_tool(
     inherit_environ: bool = True,
     pass_fds: Sequence[int] = (),
     on_line: Callable[[str], None] | None = None,
+    on_silence: Callable[[], None] | None = None,
 ) -> list[str]:
     """Runs a program and returns the last lines of its output and error streams.
 
     Args:
         action: completes the error message "cannot ...".
         environ: variables to set for the program.
+        on_silence: called for each second without output, and may raise to kill the program.
 
     Raises:
         VmError: MX2101 if the program is missing, MX2104 if it fails and `check` is set.
@@ -129,6 +133,7 @@ def run_tool(
     with (
         subprocess.Popen(  # noqa: S603
             ["/bin/sh", "-c", _WATCHDOG, "sh", find_tool(name) or name, *argv[1:]],
+            bufsize=0 if on_silence else -1,  # `poll` does not see buffered lines.
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -141,7 +146,7 @@ def run_tool(
     ):
         assert process.stdout is not None
         try:
-            while data := process.stdout.readline(_LINE_BYTES_MAX):
+            while data := _read_line(process.stdout, on_silence):
                 if line := data.decode(errors="replace").rstrip():
                     lines.append(line)
                     if on_line is not None:
@@ -162,6 +167,15 @@ def run_tool(
                 hint=hint,
             )
     return list(lines)
+
+
+def _read_line(output: IO[bytes], on_silence: Callable[[], None] | None) -> bytes:
+    if on_silence is not None:
+        poller = select.poll()
+        poller.register(output, select.POLLIN)
+        while not poller.poll(_SILENCE_MS):
+            on_silence()
+    return output.readline(_LINE_BYTES_MAX)
 
 
 def format_output(lines: Sequence[str]) -> str:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator
 
 Claim: TypeAlias = Literal["build", "stalled"]
-"""An image is the base of a build, or runs a sandbox whose client is waiting for a build."""
+"""An image is the base of a build, or is held by a client that only waits for a build."""
 
 
 def hold_image(image: str | Path) -> int:

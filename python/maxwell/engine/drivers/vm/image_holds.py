@@ -127,12 +127,15 @@ class ImageHolds:
 def _obtain(entry: ProcessEntry) -> _Hold:
     """Prefers the image with which a job was admitted to the one that has its name now."""
     from maxwell.vm.images.job_images import obtain_job_image
+    from maxwell.vm.images.staging import Notice
     from maxwell.vm.images.store import find_image
 
     def progress(step: str) -> None:
         if entry.exit_status is not None:
             raise VmError("the job has ended")
         entry.waits.for_image = f"waiting for the image {entry.config.image}: {step}"
+        if isinstance(step, Notice) and step.warning not in entry.warnings:
+            entry.warnings.append(step.warning)
 
     progress("looking it up")
     job = entry.config

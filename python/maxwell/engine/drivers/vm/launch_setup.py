@@ -57,13 +57,14 @@ def pulled_image(
 ) -> Generator[ProcessConfig]:
     """Pulls a registry's image if it is missing, holds it, and yields the job with its digest."""
     from maxwell.vm.images.job_images import may_pull, obtain_job_image
+    from maxwell.vm.images.staging import without_repeats
     from maxwell.vm.launch import check_host
 
     if not may_pull(spec):
         yield spec
         return
     check_host(spec, cwd=cwd, progress=progress)  # Fails before a long download.
-    image, hold = obtain_job_image(spec, progress)
+    image, hold = obtain_job_image(spec, without_repeats(progress))
     with hold:
         yield replace(spec, image=image.digest)
 
