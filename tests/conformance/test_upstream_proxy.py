@@ -2,7 +2,9 @@
 
 import os
 import socket
+import ssl
 from base64 import b64encode
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
@@ -11,7 +13,9 @@ from maxwell.executor.confine.engine_link import EngineLink
 from maxwell.executor.confine.http_proxy import HttpProxy
 from maxwell.executor.confine.network import NetworkPolicy
 from maxwell.executor.confine.signal_proxy import NETWORK_VARIABLE
+from maxwell.outbound import address_filter
 from maxwell.outbound.egress_rules import EgressRules
+from support.certificates import server_tls_context
 from support.package_index import package_index
 from support.program import HANG_S
 
@@ -122,7 +126,7 @@ def test_refusal_does_not_quote_the_proxy(machine, message, status):
     assert AUTHORIZATION not in answer
 
 
-@pytest.mark.parametrize("url", ["ftp://me:secret@p.test", "me:secret", "me:secret@p.test"])
+@pytest.mark.parametrize("url", ["http://me:secret@", "me:secret", "me:secret@p.test"])
 def test_unusable_proxy_is_reported_without_its_url(machine, monkeypatch, url):
     monkeypatch.setenv("http_proxy", url)
     answer = read_all(machine.send(GET))
@@ -144,3 +148,48 @@ def test_exempt_hosts_and_this_machine_skip_the_proxy(machine, monkeypatch):
         assert b"greeting" in read_all(machine.send(GET.replace(b"a.test", host.encode()), host))
     monkeypatch.setenv("NO_PROXY", "other, .test")
     assert b"no address for a.test" in read_all(machine.send(GET))
+
+
+def test_unsupported_kind_of_proxy_is_ignored(machine, monkeypatch):
+    monkeypatch.setenv("ALL_PROXY", f"socks4://{machine.authority}")
+    assert b"no address for a.test" in read_all(machine.send(GET))
+
+
+def test_private_host_gets_the_proxy_only_if_it_is_unreachable(machine, monkeypatch):
+    monkeypatch.setattr(address_filter, "_is_host_address", lambda _: False)  # As on a LAN.
+    with package_index() as host:
+        request = GET.replace(b"a.test", host.encode())
+        assert b"greeting" in read_all(machine.send(request, host))
+    machine.send(request, host)
+    assert machine.accept().recv(999).startswith(request[:-2])
+
+
+@pytest.fixture
+def tls(machine, monkeypatch, tmp_path):
+    machine.names["p.test"] = "127.0.0.1"
+    monkeypatch.setenv("ALL_PROXY", f"https://{machine.authority.replace('127.0.0.1', 'p.test')}")
+    return server_tls_context(tmp_path, "p.test")
+
+
+@pytest.mark.parametrize("is_tunnel", [False, True])
+def test_https_proxy_carries_large_bodies(machine, tls, monkeypatch, tmp_path, is_tunnel):
+    monkeypatch.setenv("CURL_CA_BUNDLE", str(tmp_path / "own.pem"))
+    body, accepted = b"x" + os.urandom(4 << 20), b"HTTP/1.1 200 OK\r\n\r\n"
+    post = b"POST http://a.test/ HTTP/1.1\r\nContent-Length: %d\r\n\r\n" % len(body)
+    client = machine.send(TUNNEL if is_tunnel else post)
+    with ThreadPoolExecutor() as pool:
+        with tls.wrap_socket(machine.accept(), server_side=True) as proxy:
+            assert AUTHORIZATION in proxy.recv(999)
+            proxy.sendall(accepted)
+            pool.submit(client.sendall, body)
+            answer = pool.submit(read_all, client)
+            with proxy.makefile("rb") as received:
+                proxy.sendall(received.read(len(body)))
+        assert answer.result().endswith(b"\r\n\r\n" + body)
+
+
+def test_https_proxy_must_have_a_trusted_certificate(machine, tls):
+    client = machine.send(TUNNEL)
+    with pytest.raises((ssl.SSLError, ConnectionError)):
+        tls.wrap_socket(machine.accept(), server_side=True)
+    assert b"CERTIFICATE_VERIFY_FAILED" in read_all(client)

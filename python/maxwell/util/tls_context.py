@@ -6,7 +6,10 @@ import os
 import ssl
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
 
 SDK_AUTHORITY_VARIABLES: Final = (
     "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "AWS_CA_BUNDLE", "NODE_EXTRA_CA_CERTS",
@@ -26,8 +29,13 @@ def verifying_context() -> ssl.SSLContext:
 
 def provider_context() -> ssl.SSLContext:
     """Returns a `verifying_context` that also trusts the authorities set for model clients."""
+    return trusting_context(set(filter(None, map(os.environ.get, SDK_AUTHORITY_VARIABLES))))
+
+
+def trusting_context(authorities: Iterable[str]) -> ssl.SSLContext:
+    """Returns a `verifying_context` that also trusts these files and directories."""
     context = verifying_context()
-    for path in set(filter(None, map(os.environ.get, SDK_AUTHORITY_VARIABLES))):
+    for path in authorities:
         with suppress(OSError):  # Another tool's stale setting must not fail every call.
             if Path(path).is_dir():
                 context.load_verify_locations(capath=path)

@@ -22,21 +22,21 @@ from maxwell.executor.confine.engine_link import EngineLink
 from maxwell.executor.confine.host_filter import ClosedByClientError, HostFilter
 from maxwell.executor.confine.init import Flow
 from maxwell.executor.confine.own_names import connect_inside, own_addresses
-from maxwell.executor.confine.upstream_proxy import UpstreamError, UpstreamProxy
+from maxwell.executor.confine.upstream_proxy import UpstreamError, UpstreamProxy, UpstreamSettings
 from maxwell.executor.confine.upstream_request import UpstreamRequest
-from maxwell.outbound.address_filter import is_same_host
+from maxwell.outbound.address_filter import is_local, is_same_host
 from maxwell.outbound.errors import EACCES, ECONNREFUSED, EINVAL, OutboundError
 from maxwell.util.host_port import SANDBOX_LOOPBACK, Endpoint, parse_endpoint
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Sequence
 
 CONNECTIONS_MAX: Final = 256
 """Each connection uses a thread and two descriptors. Further ones wait in the listen backlog."""
 HEAD_BYTES_MAX: Final = 64 << 10
 _CONNECT_TIMEOUT_S: Final = 30
 _FALLBACK_TIMEOUT_S: Final = 3
-"""The connection timeout while there is another address to try."""
+"""The connection timeout while there is another address or a proxy to try."""
 _ACCEPT_RETRY_S: Final = 0.1
 _STACK_BYTES: Final = 1 << 20
 """Thread stacks count towards the command's `RLIMIT_DATA`."""
@@ -50,19 +50,16 @@ _STATUS: Final = {EINVAL: 400, EACCES: 403}
 
 
 class HttpProxy:
-    """Relays a sandbox's connections to `hosts`, up to `connections_max` at once.
-
-    `proxies` are the machine's own, in the format of `urllib.request.getproxies`.
-    """
+    """Relays a sandbox's connections to `hosts`, up to `connections_max` at once."""
 
     def __init__(
         self,
         hosts: HostFilter,
         link: EngineLink,
-        proxies: Mapping[str, str],
+        upstream: UpstreamSettings,
         connections_max: int | None,
     ) -> None:
-        self._hosts, self._link, self._proxies = hosts, link, proxies
+        self._hosts, self._link, self._upstream = hosts, link, upstream
         self._forwarded = {e.port: e for e in hosts.allowed if e.host in SANDBOX_LOOPBACK}
         self._slots = threading.Semaphore(connections_max or CONNECTIONS_MAX)
         self._ask_init: Callable[[bytes, int], None] | None = None
@@ -70,10 +67,10 @@ class HttpProxy:
     @classmethod
     def from_json(cls, text: str, connections_max: int | None = None) -> HttpProxy:
         """Creates a proxy from the settings that `NetworkPolicy` encodes."""
-        *lists, advice, link, proxies = json.loads(text)
+        *lists, advice, link, upstream = json.loads(text)
         allowed, providers, reserved = ([*map(Endpoint._make, one)] for one in lists)
         hosts = HostFilter(allowed, providers, reserved, advice)
-        return cls(hosts, EngineLink(*link), proxies, connections_max)
+        return cls(hosts, EngineLink(*link), UpstreamSettings(*upstream), connections_max)
 
     def start(self, descriptors: Sequence[int], ask_init: Callable[[bytes, int], None]) -> None:
         """Serves a confined command's listening sockets in the background until this process exits.
@@ -145,17 +142,14 @@ class HttpProxy:
         """A plain request has a `head`, a tunnel a `reply`, and a forwarded port neither."""
         server = None
         try:
-            addresses, upstream = self._route(target, "http" if head else "https")
-            if upstream and upstream.speaks_http and head:
+            route, addresses = self._route(target, "http" if head else "https")
+            if isinstance(route, UpstreamProxy) and route.speaks_http and head:
                 request = UpstreamRequest(client, head, body)
-                proxy = upstream.connect(None)
+                proxy = route.connect(None)
                 with proxy, self._link.guard((proxy, client), target.host, *addresses):
-                    request.forward(proxy, upstream.authorization)
+                    request.forward(proxy, route.authorization)
                 return
-            if upstream:
-                server = upstream.connect(target)
-            else:
-                server, *addresses = _connect(target, addresses)
+            server = route.connect(target) if isinstance(route, UpstreamProxy) else route
             with server, self._link.guard((server, client), target.host, *addresses):
                 client.sendall(reply)
                 if reply:
@@ -171,18 +165,22 @@ class HttpProxy:
             if server is None and (reply or not isinstance(error, ClosedByClientError)):
                 raise
 
-    def _route(self, target: Endpoint, scheme: str) -> tuple[list[str], UpstreamProxy | None]:
-        """Returns a target's validated addresses, and the proxy that leads to it, if any."""
-        url = None
-        if self._proxies and target.host.rpartition(".")[2] != "localhost":
-            from maxwell.util.proxy_variables import find_proxy  # It is slow to import.
-
-            url = find_proxy(f"{scheme}://{target}", self._proxies)
+    def _route(
+        self, target: Endpoint, scheme: str
+    ) -> tuple[socket.socket | UpstreamProxy, list[str]]:
+        """Returns a direct connection or the proxy to ask, and the addresses that it may reach."""
+        url = self._upstream.url_for(target, scheme)
         addresses = self._hosts.addresses(target, self._link.rules(), has_upstream=bool(url))
         # To a proxy elsewhere, a loopback address would mean another machine.
         if not url or any(one and is_same_host(one, "127.0.0.1") for one in addresses):
-            return addresses, None
-        return addresses, UpstreamProxy(url)
+            server, address = _connect(target, addresses, _CONNECT_TIMEOUT_S)
+            return server, [address]
+        # Most proxies lead only to the internet, but some are the way into a private network.
+        if private := [one for one in addresses if one and is_local(one)]:
+            with suppress(OutboundError):
+                server, address = _connect(target, private, _FALLBACK_TIMEOUT_S)
+                return server, [address]
+        return UpstreamProxy(url, self._upstream.authorities), addresses
 
 
 def _read_server_name(
@@ -265,7 +263,9 @@ def _send_error(client: socket.socket, error: OutboundError) -> None:
         pass
 
 
-def _connect(target: Endpoint, addresses: Sequence[str]) -> tuple[socket.socket, str]:
+def _connect(
+    target: Endpoint, addresses: Sequence[str], timeout_s: int
+) -> tuple[socket.socket, str]:
     """Connects to the first address that accepts, alternating between IPv4 and IPv6."""
     pairs = zip_longest((a for a in addresses if ":" not in a), (a for a in addresses if ":" in a))
     *others, last = filter(None, chain.from_iterable(pairs))
@@ -273,7 +273,7 @@ def _connect(target: Endpoint, addresses: Sequence[str]) -> tuple[socket.socket,
         with suppress(OSError):
             return socket.create_connection((address, target.port), _FALLBACK_TIMEOUT_S), address
     try:
-        return socket.create_connection((last, target.port), _CONNECT_TIMEOUT_S), last
+        return socket.create_connection((last, target.port), timeout_s), last
     except OSError as error:
         raise OutboundError(ECONNREFUSED, f"failed to connect to {target}: {error}") from error
 

@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 from maxwell.errors import ConfigError
 from maxwell.executor.confine.signal_proxy import NETWORK_VARIABLE
+from maxwell.executor.confine.upstream_proxy import PROXY_VARIABLES, UpstreamSettings
 from maxwell.gateway.shared.providers import OLLAMA, OLLAMA_PORT, PROVIDERS, known_providers
 from maxwell.util.host_port import SANDBOX_LOOPBACK, Endpoint, parse_allowlist, parse_endpoint
 from maxwell.util.ip_classification import is_loopback
@@ -21,7 +22,6 @@ if TYPE_CHECKING:
 _PROXY_PORT: Final = 3128
 _OWN_NAMES: Final = ("::1", "0.0.0.0", "maxwell")  # noqa: S104 - a destination
 """The last one is every VM's host name."""
-_PROXY_VARIABLES: Final = ("http_proxy", "https_proxy", "all_proxy")
 
 
 class NetworkPolicy:
@@ -52,8 +52,8 @@ class NetworkPolicy:
             reserved.update(_configured_providers(os.environ))
             reserved.update(_upstream_proxies(os.environ), _upstream_proxies(environ))
         advice = advice or "add --allow-host {0}"
-        proxies = _machine_proxies()
-        self._settings = [self._allowed, self._providers, sorted(reserved), advice, link, proxies]
+        upstream = UpstreamSettings.from_environment()
+        self._settings = [self._allowed, self._providers, sorted(reserved), advice, link, upstream]
         loopback_ports = {port for host, port in self._providers if is_loopback(host)}
         for endpoint in self._allowed:
             if (
@@ -88,19 +88,10 @@ class NetworkPolicy:
         return ",".join([*SANDBOX_LOOPBACK, *names])
 
 
-def _machine_proxies() -> dict[str, str]:
-    """Returns Maxwell's own proxy settings. A job's would let it connect to any address."""
-    if not any(name.lower() in _PROXY_VARIABLES for name in os.environ):
-        return {}
-    from urllib.request import getproxies  # It is slow to import.
-
-    return getproxies()
-
-
 def _upstream_proxies(environ: Mapping[str, str]) -> Iterator[Endpoint]:
     """Yields the host's own proxies, which would connect to the hosts that this one refuses."""
     for name, value in environ.items():
-        if value and name.lower() in _PROXY_VARIABLES:
+        if value and name.lower() in PROXY_VARIABLES:
             with suppress(ValueError):
                 url = urlsplit(value if "://" in value else f"//{value}")
                 yield parse_endpoint(

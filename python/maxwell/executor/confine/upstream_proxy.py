@@ -1,4 +1,4 @@
-"""Connects to allowed hosts through the machine's own HTTP or SOCKS5 proxy.
+"""Connects to allowed hosts through the machine's own HTTP, HTTPS or SOCKS5 proxy.
 
 Like `http_proxy`, this module may use only the standard library. Its errors reach the sandbox and
 the job's log, so they contain neither the proxy's URL nor any text that the proxy sent.
@@ -6,18 +6,20 @@ the job's log, so they contain neither the proxy's URL nor any text that the pro
 
 from __future__ import annotations
 
+import os
 import re
 import socket
 from base64 import b64encode
 from contextlib import ExitStack
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import unquote_to_bytes, urlsplit
 
 from maxwell.outbound.errors import ECONNREFUSED, OutboundError
 from maxwell.util.host_port import Endpoint
 from maxwell.util.ip_classification import parse_ip
 
-_DEFAULT_PORTS: Final = {"http": 80, "socks5": 1_080, "socks5h": 1_080}
+PROXY_VARIABLES: Final = ("http_proxy", "https_proxy", "all_proxy")
+_DEFAULT_PORTS: Final = {"http": 80, "https": 443, "socks5": 1_080, "socks5h": 1_080}
 _TIMEOUT_S: Final = 30
 _HEAD_BYTES_MAX: Final = 64 << 10
 _STATUS_LINE: Final = re.compile(rb"HTTP/1\.[01] (\d{3})")
@@ -34,21 +36,53 @@ class UpstreamError(OutboundError):
         super().__init__(ECONNREFUSED, f"the machine's upstream proxy {problem}")
 
 
-class UpstreamProxy:
-    """The proxy at a URL. The constructor and all methods raise `UpstreamError`."""
+class UpstreamSettings(NamedTuple):
+    """Maxwell's own proxy settings. A job's would let it connect to any address."""
 
-    def __init__(self, url: str) -> None:
+    proxies: dict[str, str]
+    """In the format of `urllib.request.getproxies`."""
+    authorities: list[str]
+    """The files and directories of further certificates that may vouch for a proxy."""
+
+    @classmethod
+    def from_environment(cls) -> UpstreamSettings:
+        """Reads this process's variables."""
+        if not any(name.lower() in PROXY_VARIABLES for name in os.environ):
+            return cls({}, [])
+        from urllib.request import getproxies  # These are slow to import.
+
+        from maxwell.util.tls_context import SDK_AUTHORITY_VARIABLES
+
+        paths = map(os.environ.get, ("SSL_CERT_FILE", "SSL_CERT_DIR", *SDK_AUTHORITY_VARIABLES))
+        return cls(getproxies(), sorted({os.path.abspath(path) for path in paths if path}))
+
+    def url_for(self, target: Endpoint, scheme: str) -> str | None:
+        """Returns the URL of a target's proxy, if it has one of a supported kind."""
+        if not self.proxies or target.host.rpartition(".")[2] == "localhost":
+            return None
+        from maxwell.util.proxy_variables import find_proxy  # It is slow to import.
+
+        url = (find_proxy(f"{scheme}://{target}", self.proxies) or "").strip()
+        return url if url.partition("://")[0].lower() in _DEFAULT_PORTS else None
+
+
+class UpstreamProxy:
+    """The proxy at a URL from `url_for`. The constructor and all methods raise `UpstreamError`."""
+
+    def __init__(self, url: str, authorities: list[str]) -> None:
         try:
-            parts = urlsplit(url.strip())
+            parts = urlsplit(url)
             port = parts.port
         except ValueError:
             raise UpstreamError("has an invalid URL") from None
-        if not parts.hostname or parts.scheme not in _DEFAULT_PORTS:
-            raise UpstreamError("needs an http:// or socks5:// URL; no_proxy can exempt this host")
+        if not parts.hostname:
+            raise UpstreamError("has an invalid URL")
         self._endpoint = Endpoint(parts.hostname, port or _DEFAULT_PORTS[parts.scheme])
         self._user = unquote_to_bytes(parts.username or "")
         self._password = unquote_to_bytes(parts.password or "")
-        self.speaks_http: Final = parts.scheme == "http"
+        self._uses_tls = parts.scheme == "https"
+        self._authorities = tuple(authorities)
+        self.speaks_http: Final = parts.scheme in {"http", "https"}
 
     @property
     def authorization(self) -> bytes:
@@ -63,6 +97,11 @@ class UpstreamProxy:
             with ExitStack() as on_error:
                 server = socket.create_connection(self._endpoint, _TIMEOUT_S)
                 on_error.enter_context(server)
+                if self._uses_tls:
+                    from maxwell.executor.confine.upstream_tls import start_tls  # A slow import.
+
+                    server = start_tls(server, self._endpoint.host, self._authorities)
+                    on_error.enter_context(server)
                 if target is not None and self.speaks_http:
                     self._open_http_tunnel(server, target)
                 elif target is not None:
