@@ -71,6 +71,9 @@ def assert_state_is_clean(run):
         ("run --sandboxes --wasm a.py", "--wasm cannot be used with --sandboxes"),
         ("run --sandboxes --vm -it", "cannot be used with --sandboxes"),
         ("run --sandboxes --total-spend-max 1USD -- true", "requires --tasks"),
+        ("run --sandboxes --budget much -- true", "--budget"),
+        ("run --sandboxes --budget 1J --power 1W -- true", "mutually exclusive"),
+        ("run --sandboxes --tasks t.csv --budget 1J -- true", "cannot be used with --tasks"),
         ("run --sandboxes --allow-host a/b -- true", "invalid host"),
         ("run --sandboxes --allow-host api.openai.com -- true", "is a model provider"),
     ],
@@ -104,6 +107,15 @@ sys.exit(3)
         assert_recovers(name, tmp_path)
     refused = maxwell("resume", "a", "--run=runs/a-1", cwd=tmp_path, env=env)
     assert_refused(refused, 2, "single job")
+
+
+@pytest.mark.slow
+def test_budget_stops_a_single_command_as_in_a_plain_run(tmp_path, env):
+    words = ("--budget=1J", "--energy-max=1MJ", "--", "sh", "-c", "while :; do :; done")
+    plain = maxwell("run", *words, cwd=tmp_path, env=env)
+    done = maxwell("run", "--sandboxes", "--json", *words, cwd=tmp_path, env=env)
+    assert done.code == plain.code, done.err
+    assert json.loads(done.out)["cause"] == "energy_max"
 
 
 @pytest.mark.slow

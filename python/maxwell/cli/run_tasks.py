@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 import sys
 from contextlib import nullcontext, redirect_stdout
+from copy import copy
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -24,6 +25,7 @@ from maxwell.config.job_rules import is_enabled
 from maxwell.config.table_reader import Source
 from maxwell.errors import ConfigError
 from maxwell.records.batch_run import BatchRunFile, read_batch_run
+from maxwell.units import parse_energy_uj
 from maxwell.vm.images.cache_limit import set_limit
 
 if TYPE_CHECKING:
@@ -59,10 +61,10 @@ def private_node_command(
 ) -> click.Command:
     """Returns the command that replaces `run`; raises a usage error if it lacks one of `flags`."""
     omitted = _SUBMIT_ONLY if is_batch else _SUBMIT_ONLY | _BATCH_ONLY
-    params = [p for p in submit.command.params if p.name not in omitted]
-    params += [p for p in run.params if p.name in _RUN_OPTIONS]
-    # For `submit`, --budget is the old name of --funds, and applies to each job.
-    known = {flag for p in params for flag in p.opts} - {"--budget"}
+    added = _RUN_OPTIONS if is_batch else _RUN_OPTIONS | {"budget"}
+    params = [_without_budget(p) for p in submit.command.params if p.name not in omitted]
+    params += [p for p in run.params if p.name in added]
+    known = {flag for p in params for flag in p.opts}
     for flag in (flag for p in run.params for flag in p.opts if flag.startswith("-")):
         if flag in flags and flag not in known:
             usage = "--tasks FILE" if is_batch else "--sandboxes"
@@ -79,6 +81,13 @@ def private_node_command(
     )
 
 
+def _without_budget(parameter: click.Parameter) -> click.Parameter:
+    """For `submit`, --budget is the old name of --funds, which does not limit model calls."""
+    parameter = copy(parameter)
+    parameter.opts = [flag for flag in parameter.opts if flag != "--budget"]
+    return parameter
+
+
 @click.pass_obj
 def _run(
     settings: Settings,
@@ -91,6 +100,8 @@ def _run(
 ) -> int:
     if options["restart"] == "always":
         raise click.UsageError("--restart always cannot be used with `maxwell run`")
+    if (budget := options.pop("budget", None)) is not None:
+        _apply_budget(budget, options)
     given = {key: options[key] for key in _NODE_FLAGS if options[key]}
     parse_node(given, source=Source("command line"), overridden=given.keys() - {"cells"})
     flags: dict[NodeFlag, str] = {
@@ -119,6 +130,15 @@ def _run(
         if json:
             print_json(node.process(name).info())
     return code
+
+
+def _apply_budget(budget: str, options: dict[str, Any]) -> None:
+    """A single job's energy limit covers the whole run: its command, sandboxes and model calls."""
+    if options["power"] is not None:
+        raise click.UsageError("--budget and --power are mutually exclusive")
+    budget_uj, limit = parse_energy_uj(budget, what="--budget"), options["energy_max"]
+    if limit is None or budget_uj < parse_energy_uj(limit, what="--energy-max"):
+        options["energy_max"] = budget
 
 
 def _hide_results(run_dir: RunDirectory, job: dict[str, Any]) -> None:
