@@ -15,11 +15,12 @@ def read_reward(trial: Path) -> float:
         ValueError: if the trial says nothing about the agent, as after a failed build.
     """
     result = json.loads((trial / "result.json").read_bytes())
-    if result["reward_valid"]:
-        rewards = result["verifier_result"]["rewards"]
-        return float(rewards.get("reward", min(rewards.values())))
+    if rewards := (result["verifier_result"] or {}).get("rewards"):
+        reward = float(rewards.get("reward", min(rewards.values())))
+        # Work that passes the tests counts even if its last model call failed, as at --spend-max.
+        # The reward of several steps may omit those that did not run.
+        if result["reward_valid"] or (reward >= 1 and not result["step_results"]):
+            return reward
     parts = [result, *(result["step_results"] or [])]
     errors = {part["exception_info"]["exception_type"] for part in parts if part["exception_info"]}
-    if errors == {"AgentTimeoutError"}:
-        return 0.0
     raise ValueError(f"Harbor gave no valid reward ({', '.join(sorted(errors)) or 'no error'})")

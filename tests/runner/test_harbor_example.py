@@ -36,16 +36,24 @@ def read_reward(trial, rewards, error, is_valid):
         ({"tests": 1, "style": 0.5}, None, 0.5),
         ({"reward": 0}, "AgentTimeoutError", 0),
         ({"reward": 1}, "AgentTimeoutError", 1),
-        (None, "AgentTimeoutError", 0),
     ],
 )
 def test_agents_work_is_scored(tmp_path, rewards, error, expected):
-    assert read_reward(tmp_path, rewards, error, is_valid=bool(rewards)) == expected
+    assert read_reward(tmp_path, rewards, error, is_valid=True) == expected
+
+
+def test_solution_counts_although_its_last_model_call_failed(tmp_path):
+    assert read_reward(tmp_path, {"reward": 1}, "APIError", is_valid=False) == 1
 
 
 @pytest.mark.parametrize(
     ("rewards", "error"),
-    [(None, "SandboxBuildFailedError"), (None, None), ({"reward": 0}, "ApiOverloadedError")],
+    [
+        (None, "SandboxBuildFailedError"),
+        (None, None),
+        ({"reward": 0}, "ApiOverloadedError"),
+        (None, "AgentTimeoutError"),  # The tests broke too, but Harbor keeps only the first error.
+    ],
 )
 def test_other_faults_are_not_scored(tmp_path, rewards, error):
     with pytest.raises(ValueError, match="no valid reward"):
