@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from conformance.test_sandbox_api import CALL_MODEL
 from maxwell import local_node
 from maxwell.cli import main
 from maxwell.cli.run_node_state import RunNodeState
@@ -14,6 +15,7 @@ from maxwell.errors import ConfigError
 from maxwell.records.batch_run import read_batch_run
 from maxwell.vm.kept_disks import kept_disks
 from support.program import HANG_S, assert_refused, await_true, maxwell, started
+from support.provider import serving
 
 KEY = "sk-fake-0123456789abcdef"
 PRELUDE = f"""
@@ -116,6 +118,24 @@ def test_budget_stops_a_single_command_as_in_a_plain_run(tmp_path, env):
     done = maxwell("run", "--sandboxes", "--json", *words, cwd=tmp_path, env=env)
     assert done.code == plain.code, done.err
     assert json.loads(done.out)["cause"] == "energy_max"
+
+
+@pytest.mark.slow
+def test_task_whose_sandbox_used_up_its_budget_is_not_repeated(tmp_path, env):
+    calls = CALL_MODEL + ' "$OPENAI_BASE_URL/chat/completions"' * 100 + " --fail-early || true"
+    source = f"""
+print(os.environ["MAXWELL_TASK_ATTEMPT"], file=open("attempts", "a"), flush=True)
+with create() as box:
+    box.commands.run({calls!r}, timeout=0)
+sys.exit(75)
+"""
+    (tmp_path / "tasks.csv").write_text("id\na\n")
+    options = ("--sandboxes", "--tasks=tasks.csv", "--judge=false", "--spend-max=0.0002USD")
+    with serving() as provider:
+        env |= provider.environ("openai")
+        done = maxwell("run", *options, *python(source), cwd=tmp_path, env=env)
+    assert (tmp_path / "attempts").read_text() == "1\n", done.err
+    assert "1 unsolved" in done.out.decode() + done.err
 
 
 @pytest.mark.slow

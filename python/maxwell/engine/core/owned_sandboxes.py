@@ -12,6 +12,7 @@ from maxwell.records.model_bill import total
 
 if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.records.exit_status import ExitStatus
 
 
 class OwnedSandboxes:
@@ -22,6 +23,7 @@ class OwnedSandboxes:
         closed: the bill of those that have ended or left.
         are_awaited: whether the job has ended, and its exit is recorded once it has no sandboxes.
         keep_disks: whether the job ended for lack of funds, so that their disks are kept.
+        refusal: the exit status for their last model call, if it was refused for lack of funds.
     """
 
     def __init__(self) -> None:
@@ -29,6 +31,7 @@ class OwnedSandboxes:
         self.closed = NO_SANDBOXES
         self.are_awaited = False
         self.keep_disks = False
+        self.refusal: ExitStatus | None = None
 
     def add(self, sandbox: ProcessEntry) -> None:
         self.active[sandbox] = _bill_of(sandbox)

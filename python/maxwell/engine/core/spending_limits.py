@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from maxwell.engine.core.job_funds import SHUTDOWN_DIVISOR
 from maxwell.records.exit_status import ExitStatus
+from maxwell.records.judging import NOT_SCORED
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
@@ -158,6 +159,9 @@ def apply_limits(ledger: Ledger, entry: ProcessEntry, status: ExitStatus) -> Exi
         limit = overrun
     elif refusal and (status.exit_code or (is_exhausted and status.cause == refusal.status.cause)):
         limit = refusal.status
+    elif entry.sandboxes.refusal and entry.config.batch_name and status.exit_code == NOT_SCORED:
+        # A harness takes the refusal for an outage, but a repeat would spend the limit again.
+        entry.limit_reached, limit = True, entry.sandboxes.refusal
     elif (
         status.outcome == "bankrupt"
         and limit_uj is not None

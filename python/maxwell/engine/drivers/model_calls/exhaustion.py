@@ -102,6 +102,7 @@ class Exhaustion:
             # An uncounted request may only be collecting work that the job has paid for.
             if step.call.operation != UNCOUNTED:
                 self.refusal = None
+                (self._entry.owner or self._entry).sandboxes.refusal = None
         elif step.step == "refused" and step.purse == 0 and step.number:
             self._record_refusal(step, now_ns, is_looping=is_looping)
 
@@ -112,6 +113,8 @@ class Exhaustion:
         self.refusal = refused_call(job, step, *rooms, self._mode, daily, advised=self._advised)
         if is_looping and not daily:
             self.refusal = self.refusal._replace(shortfall=refusal_text(step), options="")
+        if job is not self._entry:
+            job.sandboxes.refusal = self.refusal.status
         limit_microusd = self._entry.config.spend_max_microusd or self._dollars.ceiling
         for needed, left, ceiling in (
             (step.amount.energy_uj, step.left[0], self._energy.ceiling),

@@ -1,0 +1,35 @@
+"""A task whose sandbox has used up its limit ends at that limit, instead of being repeated."""
+
+import pytest
+
+from maxwell.engine.core.spending_limits import apply_limits
+from maxwell.engine.drivers.model_calls.exhaustion import Exhaustion
+from maxwell.engine.drivers.model_calls.funds import CallDollars, CallEnergy
+from maxwell.gateway.engine.funds.budget import Purse
+from maxwell.market.payer_limits import LedgerLimits
+from maxwell.records.exit_status import ExitStatus
+from maxwell.records.model_bill import CallStep
+from spending.parts import CALL, ManualClock, cost, funded_ledger, job_entry
+
+
+@pytest.mark.parametrize(
+    ("steps", "exit_code", "cause"),
+    [
+        (["refused"], 75, "spend_max"),
+        (["refused"], 0, "exited"),
+        (["refused", "reserved"], 75, "exited"),
+    ],
+)
+def test_last_refusal_explains_a_task_that_declines_its_score(steps, exit_code, cause):
+    ledger = funded_ledger(ManualClock(), "lab")
+    job, sandbox = job_entry(batch="b", spend_max_microusd=10), job_entry(2)
+    sandbox.owner = job
+    job.sandboxes.add(sandbox)
+    energy = CallEnergy(ledger, sandbox, None, is_paid=False, uses_account=True)
+    dollars = CallDollars(ledger, sandbox, LedgerLimits(ledger, "lab", "b"))
+    exhaustion = Exhaustion(sandbox, "node", Purse(None), energy, dollars, {})
+    for step in steps:
+        call = CallStep(step, 1, 0, CALL, cost(20), left=(None, 10))
+        exhaustion.on_step(call, None, 0, is_looping=False)
+    status = ExitStatus("finished", "exited", "exited", exit_code)
+    assert apply_limits(ledger, job, status).cause == cause
