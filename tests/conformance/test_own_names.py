@@ -1,14 +1,17 @@
 """A sandbox's requests for its own names stay inside it, although it has a proxy."""
 
+import shutil
 import sys
 
 import pytest
 
 import maxwell
 from executor.sandbox import skip_without_sandbox
+from frameworks.small_image import serving_image
 from maxwell.executor.confine import own_names
 from maxwell.executor.confine.network import NetworkPolicy
 from maxwell.util.host_port import parse_allowlist
+from maxwell.vm.images.importer import import_image
 from support.package_index import package_index
 
 CLIENT = """
@@ -42,6 +45,12 @@ python3 -c "$0" "$1" app.test
 su -l root -c "curl -fsS http://$1/"
 ! grep -r "$http_proxy" /etc/profile /etc/profile.d
 """
+AFTER_LOGIN = """
+for shell in sh bash; do
+    found=$(exec -c /bin/$shell -lc 'echo "$https_proxy $NO_PROXY"')
+    [ "$found" = "${https_proxy:?} $NO_PROXY" ]
+done
+"""
 
 
 def test_confined_command(tmp_path):
@@ -59,6 +68,18 @@ def test_vm_with_an_added_name_and_a_login_shell(tmp_path):
     with package_index() as host:
         command = ["sh", "-ec", IN_VM, CLIENT, host]
         result = maxwell.run(command, vm=True, allow_hosts=[host], cwd=tmp_path)
+    assert result.returncode == 0
+
+
+@pytest.mark.slow
+def test_login_shell_of_an_imported_image_without_a_profile(tmp_path, vm_environment, monkeypatch):
+    shutil.copytree(vm_environment / "kernels", tmp_path / "vm/kernels")
+    monkeypatch.setenv("MAXWELL_VM_DIR", str(tmp_path / "vm"))
+    with serving_image(tmp_path / "registry", "/app") as reference:
+        import_image(reference, ["small"])
+    (work := tmp_path / "work").mkdir()
+    command = ["bash", "-ec", AFTER_LOGIN]
+    result = maxwell.run(command, image="small", user="1234", allow_hosts=["a.test"], cwd=work)
     assert result.returncode == 0
 
 
