@@ -70,8 +70,8 @@ echo OPENAI_API_KEY=$OPENAI_API_KEY OPENAI_BASE_URL=$OPENAI_BASE_URL; sleep 3600
 
 
 def test_variables_that_a_build_saved_do_not_break_calls(node, tmp_path):
-    source = """
-step = "cat /proc/$$/environ > saved; printenv https_proxy"
+    source = f"""
+step = "cat /proc/$$/environ > saved; printenv https_proxy && " + {CALL_MODEL!r}
 Template.build(Template().from_base_image().run_cmd(step), "saves", skip_cache=True)
 box = Sandbox.create("saves", **PATIENT)
 Template.delete("saves")

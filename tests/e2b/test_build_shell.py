@@ -1,4 +1,4 @@
-"""A RUN step cannot save the gateway's variables, and starts without those of the proxy."""
+"""A RUN step's programs have the gateway's and proxy's variables; its shell starts without them."""
 
 import subprocess
 
@@ -37,10 +37,18 @@ def test_initial_environment_has_only_the_templates_variables(run):
     assert {name: found[name] for name in GATEWAY | PROXY | own if name in found} == own
 
 
-def test_programs_have_a_proxy_and_no_gateway(run):
+def test_programs_have_the_proxy_and_the_gateway(run):
     done = run("env -0; exit $((3 + $#)) # comment")
-    assert (done.returncode, KEY in done.stdout, ":40001" in done.stdout) == (3, False, False)
+    assert done.returncode == 3
+    assert printed(done).items() >= GATEWAY.items()
     assert printed(done).keys() >= PROXY.keys()
+
+
+def test_programs_keep_the_templates_values(run):
+    own = {"OPENAI_API_KEY": "own", "COPY": f"{KEY} * $(exit) '\"\n", "TEXT": f"a UNSET='{KEY}"}
+    found = printed(run("env -0", **own))
+    assert found.items() >= own.items()
+    assert "UNSET" not in found
 
 
 def test_step_fails_with_its_last_command(run):
