@@ -37,6 +37,20 @@ def test_why_accepts_report_file_path(maxwell: Maxwell, run_dir: Path) -> None:
     assert maxwell("why", "hog", "--run", str(run_dir / "report.json")).code == 0
 
 
+@pytest.mark.parametrize("subcommand", ["why", "calls", "resume", "retry"])
+def test_name_is_required_without_a_run(maxwell: Maxwell, subcommand: str) -> None:
+    result = maxwell(subcommand)
+    assert (result.code, "missing argument" in result.err) == (2, True)
+
+
+@pytest.mark.parametrize("subcommand", ["why", "calls"])
+def test_run_with_several_jobs_needs_a_name(
+    maxwell: Maxwell, run_dir: Path, subcommand: str
+) -> None:
+    result = maxwell(subcommand, "--run", str(run_dir))
+    assert (result.code, "name one" in result.err) == (2, True)
+
+
 def test_why_as_json(maxwell: Maxwell, run_dir: Path) -> None:
     data = json.loads(maxwell("why", "hog", "--run", str(run_dir), "--json").out)
     assert data["process"] == "hog"

@@ -86,6 +86,13 @@ def batch_run(run: Path, node: str | None) -> BatchRun:
     return BatchRun(RunDirectory(run))
 
 
+def batch_name(run: Path | None, node: str | None) -> str:
+    """Returns the default for an omitted name, which only `--run` provides."""
+    if run is None:
+        raise click.UsageError("missing argument: give a name, or --run DIR")
+    return batch_run(run, node).name
+
+
 def print_json(data: object) -> None:
     """Prints indented JSON to stdout."""
     text = msgspec.json.format(msgspec.json.encode(data), indent=2).decode()

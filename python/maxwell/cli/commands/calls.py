@@ -8,7 +8,13 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
-from maxwell.cli.commands.why import chosen_run, complete_process, process_of_node, run_option
+from maxwell.cli.commands.why import (
+    chosen_run,
+    complete_process,
+    only_name,
+    process_of_node,
+    run_option,
+)
 from maxwell.cli.daemon_connection import node_option
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_note, print_warning
@@ -29,7 +35,7 @@ if TYPE_CHECKING:
 
 
 @click.command()
-@click.argument("process", shell_complete=complete_process)
+@click.argument("process", required=False, shell_complete=complete_process)
 @click.option(
     "-f",
     "--follow",
@@ -50,7 +56,7 @@ if TYPE_CHECKING:
 def command(
     settings: Settings,
     *,
-    process: str,
+    process: str | None,
     follow: bool,
     by: str | None,
     json: bool,
@@ -70,7 +76,11 @@ def command(
 
     A node retains at least the last 8,000 or so calls of each of a job's last 17 attempts, or fewer
     with long labels or changed requests. `--by` shows the rest of the bill as `(unlisted)`.
+
+    With --run, PROCESS defaults to the run's only batch or job.
     """
+    if process is None:
+        process = only_name(run)
     if csv and json:
         raise click.UsageError("--csv and --json are mutually exclusive")
     if follow and (csv or by):

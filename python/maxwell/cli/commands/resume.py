@@ -7,12 +7,13 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from maxwell.cli.daemon_connection import (
+    batch_name,
     batch_run,
     batch_run_option,
+    complete_node_process,
     connect,
     for_each,
     json_option,
-    names_argument,
     node_option,
     print_names,
 )
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
 
 
 @click.command(cls=Command, headings=HEADINGS)
-@names_argument
+@click.argument("names", metavar="[NAME]...", nargs=-1, shell_complete=complete_node_process)
 @click.option(
     "--tasks",
     cls=Option,
@@ -66,7 +67,8 @@ def command(
 
     A batch gives no failed or rejected attempt another try. With --judge, it first judges the kept
     attempts again. It keeps every option that you omit, except --tasks-max, and takes keys from
-    this shell. --total-spend-max includes what it has already spent. --run implies --wait.
+    this shell. --total-spend-max includes what it has already spent. --run implies --wait, and
+    needs no NAME.
 
     \b
     Examples:
@@ -77,6 +79,7 @@ def command(
     from maxwell.cli.attach_stdio import EXIT_INTERRUPTED
     from maxwell.client.next_run import check_takes_options
 
+    names = names or (batch_name(run, node),)
     waits = wait or run is not None
     starter = RunStarter("resume", options, settings, wait=waits)
     flags = given_flags(click.get_current_context(), options)

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from maxwell.cli.daemon_connection import (
+    batch_name,
     batch_run,
     batch_run_option,
     connect,
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 
 
 @click.command(cls=Command, headings=HEADINGS)
-@click.argument("name", metavar="BATCH")
+@click.argument("name", metavar="[BATCH]", required=False)
 @click.option(
     "--task",
     cls=Option,
@@ -48,7 +49,7 @@ if TYPE_CHECKING:
 def command(
     settings: Settings,
     *,
-    name: str,
+    name: str | None,
     task: tuple[str, ...],
     image_cache_max: str | None,
     wait: bool,
@@ -65,7 +66,7 @@ def command(
     you omit, whatever default is shown below. --total-spend-max includes what it has already spent.
 
     A node does not keep keys for a retry, so they come from this shell, as for `maxwell submit`.
-    With --run, the batch runs in the foreground, on a private node.
+    With --run, the batch runs in the foreground, on a private node, and BATCH is optional.
 
     \b
     Examples:
@@ -76,6 +77,8 @@ def command(
         raise click.UsageError(
             "--wait and --json are mutually exclusive; use `maxwell wait --json` afterwards"
         )
+    if name is None:
+        name = batch_name(run, node)
     waits = wait or run is not None
     starter = RunStarter("retry", options | {"task": task or None}, settings, wait=waits)
     if run is None:

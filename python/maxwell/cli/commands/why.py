@@ -75,14 +75,14 @@ def complete_process(
 
 
 @click.command()
-@click.argument("process", shell_complete=complete_process)
+@click.argument("process", required=False, shell_complete=complete_process)
 @run_option
 @click.option("--json", is_flag=True, help="Print the explanation as JSON.")
 @node_option
 @common_options
 @click.pass_obj
 def command(
-    settings: Settings, *, process: str, run: Path | None, json: bool, node: str | None
+    settings: Settings, *, process: str | None, run: Path | None, json: bool, node: str | None
 ) -> int:
     """Explain why a process exited, or show its current status.
 
@@ -93,7 +93,11 @@ def command(
     For a batch, shows its score, failures by cause, dollars and joules per successful task, the
     time lost to each limit, and the command that continues it. For one of its jobs, also shows the
     verdict on each attempt, and those that a new judge replaced.
+
+    With --run, PROCESS defaults to the run's only batch or job.
     """
+    if process is None:
+        process = only_name(run)
     daemon_process = process_of_node(process, run, node, settings)
     if daemon_process is not None:
         _explain_job(daemon_process, json=json)
@@ -221,6 +225,22 @@ def _explain_trial(run_dir: RunDirectory, name: str, *, json: bool) -> None:
         print_json({"trial": result.trial(name), "why": text})
     else:
         click.echo(printable(text))
+
+
+def only_name(run: Path | None) -> str:
+    """Returns the name of the only batch or job in `--run`, or raises a usage error."""
+    names: list[str] = []
+    if run is not None:
+        run_dir = _resolve_run_directory(run)
+        if any(file.is_file() for file in (run_dir.batch, run_dir.race, run_dir.report)):
+            names = _names(run_dir)
+        elif not run.exists():
+            raise _no_run_error(run)
+    if not names:
+        raise click.UsageError("missing argument 'PROCESS'")
+    if len(names) > 1:
+        raise click.UsageError(f"{run} has {len(names):,} jobs; name one, such as {names[0]!r}")
+    return names[0]
 
 
 def process_of_node(
