@@ -73,6 +73,10 @@ def test_failed_pull_interrupts_only_its_task(daemon, registry, work):
         batch = node.submit(COMMAND, escalate="model=small,large", **terms)
         batch.wait()
         assert verdicts(batch) == [["interrupted"]] * 4
+        (warning,) = (text for text in batch.info().warnings if f"{registry}/x-b:1" in text)
+        assert warning.startswith(f"{batch.name}-2 ")
+        assert "skopeo failed" in warning
+        assert "`maxwell image import --insecure`" in warning
         with pytest.raises(maxwell.MaxwellError, match="invalid image name"):
             batch.resume(tasks=[*tasks, {"id": "Upper"}])
 

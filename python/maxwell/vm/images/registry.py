@@ -125,7 +125,7 @@ def _copy(reference: str, layout: Path, *, is_verified: bool, progress: Progress
             f"cannot {action}: skopeo failed{output}",
             code="MX2104",
             hint="check the name; a private image needs `skopeo login`, and plain HTTP needs "
-            "--insecure",
+            "`maxwell image import --insecure`",
         )
 
 

@@ -101,7 +101,11 @@ class ImageHolds:
 
     def _fail(self, entry: ProcessEntry, error: OSError | MaxwellError) -> None:
         if isinstance(error, MaxwellError) and error.hint and not entry.config.is_tenant:
-            entry.warnings.append(error.hint)
+            warning = error.hint
+            if entry.config.batch_name:  # A batch shows its jobs' warnings without their errors.
+                problem = " ".join(error.message.split())
+                warning = f"{entry.name} could not get its image: {problem}; {error.hint}"
+            entry.warnings.append(warning)
         status = start_failure(error)
         if entry.job.judged_exit is not None:  # Its batch must not take the judge for broken.
             status = replace(status, exit_code=NOT_SCORED)
