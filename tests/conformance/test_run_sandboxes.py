@@ -112,6 +112,13 @@ sys.exit(3)
 
 
 @pytest.mark.slow
+def test_script_gets_no_warning_about_the_default_run_directory(tmp_path, env):
+    (tmp_path / "a.py").touch()
+    done = maxwell("run", "--sandboxes", "a.py", cwd=tmp_path, env=env)
+    assert (done.code, "--out" in done.err) == (0, False), done.err
+
+
+@pytest.mark.slow
 def test_budget_stops_a_single_command_as_in_a_plain_run(tmp_path, env):
     words = ("--budget=1J", "--energy-max=1MJ", "--", "sh", "-c", "while :; do :; done")
     plain = maxwell("run", *words, cwd=tmp_path, env=env)
@@ -130,7 +137,8 @@ with create() as box:
 sys.exit(75)
 """
     (tmp_path / "tasks.csv").write_text("id\na\n")
-    options = ("--sandboxes", "--tasks=tasks.csv", "--judge=false", "--spend-max=0.0002USD")
+    # A task has had a full chance only if it could spend a quarter of its limit.
+    options = ("--sandboxes", "--tasks=tasks.csv", "--judge=false", "--spend-max=0.0003USD")
     with serving() as provider:
         env |= provider.environ("openai")
         done = maxwell("run", *options, *python(source), cwd=tmp_path, env=env)

@@ -119,7 +119,8 @@ def _run(
     run_dir = select_run_directory(out, name)
     _claim(run_dir, settings)
     _hide_results(run_dir, work.process or {})
-    _warn_if_exposed(run_dir, work.process or {})
+    if not is_single:  # As in a plain run, a single job has no saved tasks to lose.
+        _warn_if_exposed(run_dir, work.process or {})
     file = BatchRunFile(name, flags, is_single=is_single, image_cache_max=image_cache_max)
     with BatchRun(run_dir, file).running(settings, sandboxes) as node:
         if not settings.quiet:
