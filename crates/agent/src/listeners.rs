@@ -54,7 +54,11 @@ impl Listeners {
                 eprintln!("failed to set up the proxy for login shells: {error}");
             }
         }
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
+        let listener = match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
+            // The host adds ports to a running guest, whose own programs keep theirs.
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => return Ok(()),
+            result => result?,
+        };
         listener.set_nonblocking(true)?;
         setsockopt(&listener, sockopt::TcpNoDelay, &true)?;
         self.services.push((port, listener.into()));
