@@ -203,6 +203,8 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
     total_spend_max_microusd: int | None = None
     columns: tuple[str, ...] = ()
     """The columns of its task list."""
+    vary: dict[str, list[str]] = {}
+    """The values of the columns that `--vary` added. Each task's combinations are adjacent rows."""
     task_bytes: int = 0
     """The size of that list."""
     task_folder: str = ""

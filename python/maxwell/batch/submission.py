@@ -40,7 +40,7 @@ def read_tasks(body: Submission) -> tuple[Submission, TaskTemplate | None]:
     process = dict(body.process)
     count = len(body.tasks.rows)
     template = task_template(body.tasks.columns, process.get("escalate"))
-    template = replace(template, variables=body.tasks.variables)
+    template = replace(template, variables=body.tasks.variables, vary=body.tasks.vary)
     below = ""
     if isinstance(folder := process.get("folder"), str):
         base, below = split_folder(template, folder)

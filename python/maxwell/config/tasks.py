@@ -40,6 +40,7 @@ class TaskTemplate(msgspec.Struct, frozen=True):
         provided: the values that depend on the attempt. A column of the same name wins.
         run_id: identifies the batch as the user of its directories, through resumes and retries.
             It is empty without a `folder`, and if a release up to 0.4.0 started the batch.
+        vary: see `TaskList.vary`.
     """
 
     columns: list[str]
@@ -48,6 +49,7 @@ class TaskTemplate(msgspec.Struct, frozen=True):
     size_bytes: int = 0
     provided: dict[str, str] = {}
     run_id: str = ""
+    vary: dict[str, list[str]] = {}
 
     @property
     def id_position(self) -> int | None:

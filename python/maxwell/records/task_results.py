@@ -24,6 +24,8 @@ class TaskList(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_f
     rows: list[list[str]] = []
     variables: list[str] | None = None
     """The names in `env` whose values have placeholders; all of them if omitted."""
+    vary: dict[str, list[str]] = {}
+    """The values of `--vary`, by which the client has multiplied `rows`; see `config.variants`."""
 
 
 class StepResult(msgspec.Struct, frozen=True, kw_only=True):
