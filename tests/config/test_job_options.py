@@ -99,6 +99,8 @@ def test_released_row_schemas_gain_no_keys():
         {"confine": True, "publish": [8000, "0:80"]},
         {"model_servers": ["localhost:8080"]},
         {"model_wait_max": "90 s"},
+        {"discount": "flex,cache"},
+        {"discount": ["cache"]},
     ],
     ids=json.dumps,
 )

@@ -138,6 +138,7 @@ COMMON = {
     "--conversation-spend-max": Option("1USD", "command", None),
     "--soft-limit": Option(None, "", None),
     "--on-loop": Option("stop", "command", None),
+    "--discount": Option("cache,flex", "command", None),
     "--fallback-price": Option("15USD,75USD", "command", None),
     "--model-wait-max": Option("0", "command", None),
     "--cores": Option("1", "command", None),
@@ -342,7 +343,8 @@ def test_unsupported_options_are_named(subcommand, target, subtests):
 @pytest.mark.extended
 @targets()
 def test_model_call_options_are_accepted_or_named(subcommand, target):
-    for flag in sorted(OPTIONS[subcommand].keys() & {"--model-wait-max", "--model-power"}):
+    flags = {"--model-wait-max", "--model-power", "--discount"}
+    for flag in sorted(OPTIONS[subcommand].keys() & flags):
         option = OPTIONS[subcommand][flag]
         probe, is_supported = target.probe(flag, option.value), target.kind in option.kinds
         assert (probe.done.code == 0) == is_supported, probe.done.err

@@ -100,6 +100,8 @@ class Terms(TypedDict, total=False):
     """Whether a call that does not fit in `spend_max` is refused, or pauses the job."""
     soft_limit: bool
     """Whether the dollar limits only stop new model calls, which are then sent unchanged."""
+    discount: str | Sequence[str]
+    """`cache` adds prompt cache markers, and `flex` uses the provider's cheaper, slower tier."""
     fallback_price: str | None
     """The price of a million input and output tokens of unpriced models, such as `15USD,75USD`."""
     model_wait_max: str | Literal[0] | None

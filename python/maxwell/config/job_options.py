@@ -19,6 +19,7 @@ import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
+from maxwell.config.discounts import read_discounts
 from maxwell.config.fallback_price import read_fallback_price
 from maxwell.config.model_servers import read_model_servers
 from maxwell.config.sandbox import read_allow_hosts
@@ -367,6 +368,13 @@ JOB_OPTIONS: Final = (
         flag=Flag("--fallback-price", "IN,OUT", MODELS, "run submit race",
             "Price of a million input and output tokens of a model that has no known price, such "
             "as 15USD,75USD."),
+    ),
+    JobOption(
+        "discount", schema=8, read=read_discounts, field="discounts", workload="command",
+        is_grantable=True,
+        flag=Flag("--discount", "cache|flex", MODELS, "run submit race retry",
+            "Pay less for the same model calls. `cache` adds prompt cache markers to "
+            "conversations, and `flex` uses the provider's slower tier.", repeats=True),
     ),
     JobOption(
         "model_wait_max", read=_duration_or_zero, field="model_wait_max_ns",

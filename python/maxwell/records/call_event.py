@@ -13,7 +13,7 @@ from maxwell.records.model_bill import CallStep
 _RARE_FIELDS: Final = (
     "delayed_by", "retries", "is_deferred", "price_ppm", "premium_credits", "recomputed_tokens",
     "recomputed_microusd", "error", "blocker", "is_discarded", "conversation_name", "labels",
-    "changes",
+    "changes", "cache_saved_microusd", "flex_saved_microusd", "cache_missed_microusd",
 )  # fmt: skip
 """The fields that events omit unless they are set."""
 

@@ -78,7 +78,14 @@ class Loop(msgspec.Struct, frozen=True, kw_only=True):
 
 
 ChangeKind: TypeAlias = Literal[
-    "usage", "output_max", "lowered_max", "trial_max", "searches_max", "tier"
+    "usage",
+    "output_max",
+    "lowered_max",
+    "trial_max",
+    "searches_max",
+    "tier",
+    "cache_marker",
+    "flex_tier",
 ]
 """An `output_max` leaves a reply all the room that it is known to have, and a `lowered_max` less.
 A reply that a `trial_max` cuts is requested again.
@@ -89,6 +96,8 @@ _CHANGE_COUNTS: Final = {
     "trial_max": "trials",
     "searches_max": "searches_limited",
     "tier": "tier_set",
+    "cache_marker": "marked",
+    "flex_tier": "flexed",
 }
 """The `ModelBill` field that counts each kind, apart from the common `usage`."""
 
@@ -161,6 +170,12 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Input that the provider processed again, because its cache was lost while the call waited."""
     recomputed_microusd: int = 0
     """What that added to the cost."""
+    cache_saved_microusd: int = 0
+    """The saving from the cache markers that the gateway added; negative for a loss."""
+    flex_saved_microusd: int = 0
+    """The saving from `--discount flex`; negative if a change of tier lost the prompt cache."""
+    cache_missed_microusd: int = 0
+    """The estimated saving or loss that `--discount cache` would have made, if it is not set."""
     error: str = ""
     """The provider's status and error code, or why the call did not reach it. Never its message."""
     blocker: str = ""
@@ -261,6 +276,11 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
         trials: number of calls that it sent as trials, including the `discarded` ones.
         searches_limited: number of calls whose maximum of web searches it added or lowered.
         tier_set: number of calls whose service tier it set.
+        marked: number of calls to which it added cache markers.
+        flexed: number of calls that it sent to a flex tier.
+        cache_saved_microusd: the saving from `--discount cache`; negative for a loss.
+        flex_saved_microusd: the saving from `--discount flex`; negative for a loss.
+        cache_missed_microusd: the estimated saving that `--discount cache` would have made.
         uncounted: number of requests to the endpoint that `model` names, which were passed through
             at an unknown cost. They are not among the `calls`.
         refusal: why the gateway last rejected a call, unless the cause was a lack of funds.
@@ -310,6 +330,11 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
     searches_limited: int = 0
     tier_set: int = 0
     uncounted: int = 0
+    marked: int = 0
+    flexed: int = 0
+    cache_saved_microusd: int = 0
+    flex_saved_microusd: int = 0
+    cache_missed_microusd: int = 0
 
     def __post_init__(self) -> None:
         if self.energy_source and not self.energy_kind:
@@ -462,6 +487,9 @@ class Bill:
             output_tokens=bill.output_tokens + call.output_tokens,
             energy_uj=bill.energy_uj + cost.energy_uj,
             cost_microusd=bill.cost_microusd + cost.cost_microusd,
+            cache_saved_microusd=bill.cache_saved_microusd + call.cache_saved_microusd,
+            flex_saved_microusd=bill.flex_saved_microusd + call.flex_saved_microusd,
+            cache_missed_microusd=bill.cache_missed_microusd + call.cache_missed_microusd,
             blocker="" if is_call else bill.blocker,
         )
 

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from maxwell.config.schema import URGENCY_MILLIS_DEFAULT
 from maxwell.errors import ConfigError
 from maxwell.gateway.engine.funds.budget_hooks import PurseOwner
 from maxwell.gateway.engine.funds.call_admission import CallAdmission, Decision
@@ -105,6 +106,8 @@ class Gateway:
         conversation_spend_max_microusd: The limit of each conversation.
         is_soft: Whether the dollar limits only stop new calls.
         refuses_loops: Whether the calls of a looping conversation are refused.
+        discounts: The values of `--discount`.
+        urgency_millis: The job's urgency, which shortens the wait for a flex tier.
 
     Attributes:
         calls: The calls that are waiting or in flight.
@@ -135,6 +138,8 @@ class Gateway:
         conversation_spend_max_microusd: int | None = None,
         is_soft: bool = False,
         refuses_loops: bool = False,
+        discounts: tuple[str, ...] = (),
+        urgency_millis: int = URGENCY_MILLIS_DEFAULT,
     ) -> None:
         self.process: Final = process
         self._purses: dict[int, Purse] = {0: purse}
@@ -147,6 +152,8 @@ class Gateway:
         self._conversation_spend_max_microusd = conversation_spend_max_microusd
         self._is_soft = is_soft
         self._refuses_loops = refuses_loops
+        self._discounts = discounts
+        self._urgency_millis = urgency_millis
         self.conversations = SavedConversations()
         self.object_owner: ObjectOwner | None = None
         self._on_step = on_step
@@ -256,6 +263,8 @@ class Gateway:
             conversation_spend_max_microusd=self._conversation_spend_max_microusd,
             is_soft=self._is_soft,
             refuses_loops=self._refuses_loops,
+            discounts=self._discounts,
+            urgency_millis=self._urgency_millis,
             object_owner=self.object_owner,
             cancelling=cancelling_providers(environ, known),
             transformers=tuple(transformers),

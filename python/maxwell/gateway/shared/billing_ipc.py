@@ -178,6 +178,10 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
     """The power that converts the CPU time of `transformers` to energy."""
     conversation_spend_max_microusd: int | None = None
     refuses_loops: bool = False
+    discounts: tuple[str, ...] = ()
+    """The values of `--discount`: `cache` and `flex`."""
+    urgency_millis: int = 500
+    """The job's urgency when it started, from 0 to 1000."""
     object_owner: ObjectOwner | None = None
     """Set for a key, and for a job that a holder's grant pays for."""
     conversations: list[ConversationState] = []

@@ -61,6 +61,7 @@ def run(
     conversation_spend_max: str | None = None,
     soft_limit: bool = False,
     on_loop: Literal["warn", "refuse", "stop", "ignore"] | None = None,
+    discount: str | Sequence[str] = (),
     fallback_price: str | None = None,
     model_wait_max: str | Literal[0] | None = None,
     erasure_tax: bool = False,
@@ -115,6 +116,8 @@ def run(
         soft_limit: whether the cost limits only stop new model calls. Requests are then sent
             unchanged, and the calls in flight can exceed a limit.
         on_loop: what to do when model calls repeat without new information; `"warn"` by default.
+        discount: `"cache"` to add prompt cache markers to conversations, `"flex"` to use the
+            provider's cheaper and slower tier, or both.
         fallback_price: the price of a million input and output tokens of a model that has no known
             price, such as `"15USD,75USD"`.
         model_wait_max: the longest time to hold a model call for a rate limit or an overloaded

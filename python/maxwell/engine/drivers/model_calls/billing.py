@@ -152,6 +152,8 @@ class ModelCalls(PurseOwner):
             conversation_spend_max_microusd=config.conversation_spend_max_microusd,
             is_soft=config.has_soft_limit,
             refuses_loops=config.on_loop == "refuse",
+            discounts=config.discounts,
+            urgency_millis=(entry.owner or entry).config.urgency_millis,
         )
         saved = entry.job.conversations or self.gateway.conversations
         prior = total(entry.job.prior.models)
