@@ -14,6 +14,7 @@ answered with a call of its first tool.
 
     traffic.limiter = Limiter("openai", requests=60, tokens=30_000)
     traffic.cache = PromptCache()       # Reports an earlier prompt that is a prefix as cached.
+    traffic.flex.refused_percent = 10   # See `FlexCapacity`. Each tier has its own cache.
     traffic.queue_interval_s = 0.1      # Queues calls in order of arrival.
     traffic.fail("overload", after_s=1, for_s=5)    # Or "error", "quota", "credit", "spend", None.
     traffic.log                         # A `Call` for each request, named by `<<name>>` in it.

@@ -36,7 +36,7 @@ MODELS = {
     "claude-sonnet-4-6": Model(128_000, {"default": "3 0.3 15"}),
     "claude-opus-4-6": Model(128_000, {"default": "5 0.5 25"}),
     "claude-opus-5-5": Model(128_000, {"default": "4 0.2 20", "fast": "8 0.4 40"}),
-    "gemini-2.5-flash": Model(65_536, {"default": "0.3 0.03 2.5"}),
+    "gemini-2.5-flash": Model(65_536, {"default": "0.3 0.03 2.5", "flex": "0.15 0.03 1.25"}),
     "gemini-3-flash-preview": Model(65_536, {"default": "0.5 0.05 3"}),
     "gpt-4o-search-preview": Model(16_384, {"default": "2.5 2.5 10"}),
     "gpt-image-1": Model(0, {"default": "5 1.25 40"}),

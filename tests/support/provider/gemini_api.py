@@ -31,7 +31,9 @@ def generate_content(request: Request) -> dict | Stream:
     model, _, method = request.path.rpartition("/")[2].partition(":")
     config = request.body.get("generationConfig") or request.body.get("generation_config") or {}
     maximum = config.get("maxOutputTokens", config.get("max_output_tokens"))
-    usage, truncated = request.generate(model, request.input_tokens(*INPUT_KEYS), maximum)
+    tier = request.body.get("serviceTier") or request.body.get("service_tier")
+    tier = "flex" if tier == "flex" else "default"
+    usage, truncated = request.generate(model, request.input_tokens(*INPUT_KEYS), maximum, tier=tier)
     queries = []
     if any(
         tool.keys() & {"googleSearch", "google_search"} for tool in request.body.get("tools") or []
@@ -72,6 +74,8 @@ def generate_content(request: Request) -> dict | Stream:
             "thoughtsTokenCount": thoughts,
             "totalTokenCount": usage.total_tokens,
         }
+        if usage.tier == "flex":
+            chunks[-1]["usageMetadata"]["serviceTier"] = "flex"
     if not streamed:
         return chunks[0]
     return Stream([data_event(chunk).replace("\n", "\r\n") for chunk in chunks])

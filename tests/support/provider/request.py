@@ -23,6 +23,7 @@ class Behavior:
     cached_tokens: int = 0
     """Input tokens that are read from the prompt cache."""
     ignore_maximum: bool = False
+    ignore_tier: bool = False
     omit_usage: bool = False
     disconnect: bool = False
     """Closes the connection halfway through the reply, and bills the output so far."""
@@ -118,6 +119,9 @@ class Request:
         listed = MODELS.get(canonical_name(model))
         if listed is None:
             raise ApiError(404, f"The model `{model}` does not exist.")
+        if self.behavior.ignore_tier:
+            tier = "default"
+        self.call.tier = tier
         if tier not in listed.tiers:
             raise ApiError(400, f"Service tier {tier} is not available for {model}.")
         if maximum is not None and (type(maximum) is not int or maximum < minimum):

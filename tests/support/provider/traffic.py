@@ -8,6 +8,7 @@ import time
 from dataclasses import dataclass, field
 from math import inf
 
+from support.provider.flex_tier import FlexCapacity, flex_refusal
 from support.provider.rate_limits import Limiter, PromptCache, Verdict, failure
 
 MARKER = re.compile(r"<<([\w./-]+)>>")
@@ -29,6 +30,7 @@ class Call:
     marker: str
     """The first `<<name>>` in the request, without the brackets."""
     status: int = 0
+    tier: str = "default"
     units: dict[str, int] = field(default_factory=dict)
     """What the limiter counted, or would have counted, on admission."""
     input_tokens: int = 0
@@ -44,6 +46,7 @@ class Traffic:
 
     limiter: Limiter | None = None
     cache: PromptCache | None = None
+    flex: FlexCapacity = field(default_factory=FlexCapacity)
     queue_interval_s: float = 0
     """Answers calls in order of arrival, at most one per interval."""
     log: list[Call] = field(default_factory=list)
@@ -72,8 +75,10 @@ class Traffic:
         kind, start_s, end_s = self._outage
         if kind and start_s <= call.time_s < end_s:
             raise RefusedError(failure(style, kind))
+        if call.tier == "flex" and self.flex.refuses(call.time_s):
+            raise RefusedError(flex_refusal(style))
         if self.cache:
-            prefixes = _prefixes(body)
+            prefixes = [(call.tier, prefix) for prefix in _prefixes(body)]
             call.cached_tokens = max(
                 self.cache.lookup(call.time_s, prefix, input_tokens) for prefix in prefixes
             )

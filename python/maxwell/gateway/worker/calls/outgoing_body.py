@@ -19,6 +19,7 @@ from maxwell.gateway.worker.providers.token_limit_errors import TokenLimitError,
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from maxwell.gateway.worker.calls.discounts import CallDiscounts
     from maxwell.gateway.worker.calls.reservation import Reserved
     from maxwell.gateway.worker.parsing.model_request import ModelRequest
     from maxwell.gateway.worker.protocols.base import ApiAdapter, StreamState
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from maxwell.records.model_bill import ChangeKind, RequestChange
 
 _REJECTED: Final = frozenset({400, 402, 404, 413, 422, 429})
+_MAY_REJECT_DISCOUNT: Final = frozenset({400, 403, 404, 413, 415, 422, 501})
 _ERROR_BYTES_MAX: Final = 4_096
 _LOWERINGS_MAX: Final = 10
 _USUAL_MAXIMA: Final = (32_768, 8_192, 2_048)
@@ -63,10 +65,12 @@ class OutgoingBody:
         upstream: Upstream,
         reserved: Reserved,
         rationed_max: int | None,
+        discounts: CallDiscounts,
         *,
         may_ration: bool,
     ) -> None:
         self._api = api
+        self._discounts = discounts
         self._request = request
         if upstream.sends_usage:
             request.hides_usage = False
@@ -128,6 +132,7 @@ class OutgoingBody:
             chat_keys=self._keys[0],
             searches_max=None if limit is None else self._searches_max,
         )
+        needs = self._discounts.change(needs)
         data, self.changes = await with_history(request, partial(encode_request, self._api, needs))
         return data
 
@@ -139,6 +144,7 @@ class OutgoingBody:
 
     def accept(self) -> None:
         """Remembers the parameter adjustments that made the provider accept the request."""
+        self._discounts.on_accepted()
         if self._changed_keys:
             self._facts.chat_keys = self._keys[0]
         if self._has_maximum:
@@ -153,11 +159,21 @@ class OutgoingBody:
 
     async def adjust(self, status: int, headers: Mapping[str, str], error: bytes) -> bool:
         """Adjusts the parameter that the provider rejected, and returns whether to retry."""
-        if status not in _REJECTED:
+        if status not in _REJECTED and status not in _MAY_REJECT_DISCOUNT:
             return False
         text = error[:_ERROR_BYTES_MAX].decode(errors="replace").lower()
         if may_report_cut(text):
             return False
+        if status not in _MAY_REJECT_DISCOUNT:
+            return await self._adjust_setting(status, headers, text)
+        if self._discounts.withdraw(text, must_be_named=bool(_FILTERED.search(text))):
+            return True
+        is_adjusted = status in _REJECTED and await self._adjust_setting(status, headers, text)
+        if is_adjusted:
+            self._discounts.restore()
+        return is_adjusted
+
+    async def _adjust_setting(self, status: int, headers: Mapping[str, str], text: str) -> bool:
         if status == 429 or (status == 413 and "tokens per" in text):
             return self._fit_token_limit(token_limit_error(text, headers))
         if self._request.hides_usage and any(name in text for name in USAGE_FIELD):

@@ -20,6 +20,7 @@ from maxwell.gateway.worker.calls.abandoned_calls import (
 from maxwell.gateway.worker.calls.call_bounds import CallBounds
 from maxwell.gateway.worker.calls.call_demand import DemandEstimate
 from maxwell.gateway.worker.calls.call_wait import CallWait, Declined
+from maxwell.gateway.worker.calls.discounts import CallDiscount, CallDiscounts
 from maxwell.gateway.worker.calls.outgoing_body import OutgoingBody
 from maxwell.gateway.worker.calls.request_changes import IDEMPOTENCY_KEY, key_for_other_body
 from maxwell.gateway.worker.calls.reservation import Reserved, Reserver
@@ -100,6 +101,7 @@ class Call:
     _estimate: CallEstimate
     _demand: DemandEstimate
     _wait: CallWait
+    _discounts: CallDiscounts
 
     def __init__(
         self,
@@ -181,6 +183,7 @@ class Call:
             self._conversation, self._record = conversation, conversation.annotate(self._record)
         parsed, upstream, record = self._parsed, self._upstream, self._record
         region = upstream.check_client(self._request)
+        discounts: list[CallDiscount] = []
         self._demand = DemandEstimate(parsed, upstream, record.conversation, region)
         reply_s = upstream.facts(parsed.model).reply_s
         self._wait = CallWait(
@@ -192,6 +195,7 @@ class Call:
             reply_s=reply_s,
             may_soften=upstream.may_soften,
         )
+        self._discounts = CallDiscounts(discounts)
         try:
             return await self._run_attempts(purse)
         except Refusal as refusal:
@@ -222,7 +226,7 @@ class Call:
             self._record, self._is_settled = wait.annotate(record), False
             rationed_max = self._demand.rationed_max() if wait.clearance.lacks_tokens else None
             self._body = OutgoingBody(
-                self._api, parsed, upstream, self._reserved, rationed_max, may_ration=may_ration
+                self._api, parsed, upstream, self._reserved, rationed_max, self._discounts, may_ration=may_ration
             )
             try:
                 return await self._attempt()
@@ -628,7 +632,7 @@ class Call:
                 stated=stated,
             )
             with suppress(ValueError):
-                record = price(usage)
+                record = self._discounts.on_usage(usage, price(usage), price)
                 facts = self._upstream.facts(self._parsed.model)
                 longest = record.output_tokens // self._parsed.choices
                 facts.longest_output = max(facts.longest_output, longest)

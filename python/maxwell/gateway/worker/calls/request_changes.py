@@ -30,6 +30,7 @@ class Needs(msgspec.Struct, frozen=True, gc=False):
     Attributes:
         usage: whether a stream has to be asked for its usage.
         tier: the service tier.
+        tier_field: the field that holds it.
         output_max: the most output tokens. A lower maximum in the request is kept.
         chat_keys: the names under which the provider accepts a chat's maximum.
         searches_max: the most web searches.
@@ -38,6 +39,7 @@ class Needs(msgspec.Struct, frozen=True, gc=False):
 
     usage: bool = False
     tier: str = ""
+    tier_field: tuple[str, ...] = TIER_FIELD
     output_max: int | None = None
     chat_keys: tuple[str, ...] = ()
     searches_max: int | None = None
@@ -52,7 +54,7 @@ def encode_request(
     if needs.usage:
         draft.set("usage", USAGE_FIELD, value=True)
     if needs.tier:
-        draft.set("tier", TIER_FIELD, needs.tier)
+        draft.set("tier", needs.tier_field, needs.tier)
     if needs.output_max is not None:
         fields = api.limit_fields(request, needs.chat_keys)
         _limit_output(draft, request, fields, needs.output_max, needs.output_kind)
