@@ -121,6 +121,10 @@ class Handler(BaseHTTPRequestHandler):
         cached = (40, 20) if b'"ttl"' in data else (0, 0)
         counts = (len(data) // 4, output, *cached)
         rates = next(rates for name, rates in RATES.items() if name in model)
+        if self.server.marked_cache:
+            plain, read, written = self.server.marked_cache.use(model, body)
+            counts = (plain, output, read, written)
+            rates = (*rates[:3], Decimal(rates[0]) * Decimal("1.25"))
         self.server.invoice.append(
             ceil(sum(Decimal(r) * n for r, n in zip(rates, counts, strict=True)))
         )
@@ -135,7 +139,8 @@ class Handler(BaseHTTPRequestHandler):
         if "mistral" in model:
             return self.reply({"outputs": [{"text": ANSWER}]}, counts=counts)
         if operation.startswith("converse"):
-            return self.reply(_converse(counts, is_stream, message))
+            ttl = "5m" if self.server.marked_cache else "1h"
+            return self.reply(_converse(counts, is_stream, message, ttl))
         if operation == "completions":
             usage = {"prompt_tokens": counts[0], "completion_tokens": output}
             return self.reply({"choices": [{"message": {"content": ANSWER}}], "usage": usage})
@@ -152,10 +157,10 @@ def _sha256(data):
     return hashlib.sha256(data).hexdigest()
 
 
-def _converse(counts, is_stream, encode):
+def _converse(counts, is_stream, encode, ttl="1h"):
     names = ("inputTokens", "outputTokens", "cacheReadInputTokens", "cacheWriteInputTokens")
     usage = dict(zip(names, counts, strict=True)) | {"totalTokens": sum(counts)}
-    usage["cacheDetails"] = [{"ttl": "1h", "inputTokens": counts[3]}]
+    usage["cacheDetails"] = [{"ttl": ttl, "inputTokens": counts[3]}]
     stop = {"stopReason": "end_turn" if counts[1] == OUTPUT_TOKENS else "max_tokens"}
     if not is_stream:
         reply = {"role": "assistant", "content": [{"text": ANSWER}]}
@@ -193,6 +198,7 @@ class Bedrock(ThreadingHTTPServer):
         self.invoice = []
         """The cost of each call in micro-dollars."""
         self.requests = []
+        self.marked_cache = None
 
     def environ(self, *, has_token=False):
         keys = {

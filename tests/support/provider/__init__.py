@@ -15,6 +15,7 @@ answered with a call of its first tool.
     traffic.limiter = Limiter("openai", requests=60, tokens=30_000)
     traffic.cache = PromptCache()       # Reports an earlier prompt that is a prefix as cached.
     traffic.flex.refused_percent = 10   # See `FlexCapacity`. Each tier has its own cache.
+    traffic.marked_cache = MarkedCache()    # Caches only what a request marks, as Claude does.
     traffic.queue_interval_s = 0.1      # Queues calls in order of arrival.
     traffic.fail("overload", after_s=1, for_s=5)    # Or "error", "quota", "credit", "spend", None.
     traffic.log                         # A `Call` for each request, named by `<<name>>` in it.
@@ -26,6 +27,7 @@ Otherwise that path is a 404. `provider.requests` never includes it.
 """
 
 from support.provider.billing import MODELS, Invoice, InvoiceLine, Usage
+from support.provider.marked_cache import MarkedCache
 from support.provider.rate_limits import Limiter, PromptCache, Verdict
 from support.provider.request import ANSWER, Behavior, directive
 from support.provider.server import KEYS, Provider, serving
@@ -40,6 +42,7 @@ __all__ = [
     "Invoice",
     "InvoiceLine",
     "Limiter",
+    "MarkedCache",
     "PromptCache",
     "Provider",
     "Usage",

@@ -116,6 +116,8 @@ def _attempt(request: Request, body: dict, input_tokens: int) -> tuple[Usage, bo
     usage, truncated = request.generate(
         body["model"], input_tokens, body["max_tokens"], minimum=0, tier=tier
     )
+    if request.traffic.marked_cache:
+        return usage, truncated
     # Any cache breakpoint writes the whole uncached prompt.
     text = json.dumps(body)
     if '"ttl": "1h"' in text:

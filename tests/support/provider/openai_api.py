@@ -58,6 +58,8 @@ def chat(request: Request) -> dict | Stream:
             "total_tokens": usage.total_tokens,
             "prompt_tokens_details": {"cached_tokens": usage.cached_tokens},
         }
+        if usage.cache_write_5m_tokens:
+            counts["prompt_tokens_details"]["cache_write_tokens"] = usage.cache_write_5m_tokens
     message = {"role": "assistant", "content": ANSWER}
     deltas = [message | {"content": ""}, *({"content": piece} for piece in PIECES)]
     if budget := _thinking_budget(request):

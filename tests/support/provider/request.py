@@ -139,6 +139,9 @@ class Request:
         cached = min(self.behavior.cached_tokens or self.call.cached_tokens, input_tokens)
         output = min(self.behavior.output_tokens, maximum)
         usage = Usage(model, input_tokens - cached, output, cached, tier=tier)
+        if self.traffic.marked_cache and "claude" in model:
+            plain, read, written = self.traffic.marked_cache.use(model, self.body)
+            usage = Usage(model, plain, output, read, written, tier=tier)
         return usage, output < self.behavior.output_tokens
 
     def search(self, usage: Usage, maximum: int | None) -> tuple[Usage, int]:

@@ -7,9 +7,13 @@ import re
 import time
 from dataclasses import dataclass, field
 from math import inf
+from typing import TYPE_CHECKING
 
 from support.provider.flex_tier import FlexCapacity, flex_refusal
 from support.provider.rate_limits import Limiter, PromptCache, Verdict, failure
+
+if TYPE_CHECKING:
+    from support.provider.marked_cache import MarkedCache
 
 MARKER = re.compile(r"<<([\w./-]+)>>")
 BREAKPOINT = re.compile(r', "cache_control": \{[^}]*\}')
@@ -44,6 +48,7 @@ class Call:
 class Traffic:
     """The provider's lock guards every method."""
 
+    marked_cache: MarkedCache | None = None
     limiter: Limiter | None = None
     cache: PromptCache | None = None
     flex: FlexCapacity = field(default_factory=FlexCapacity)
