@@ -12,6 +12,7 @@ from maxwell.batch.redaction import SECRET_NAME, SECRET_VALUE
 from maxwell.config.batches import COUNT_MAX
 from maxwell.config.escalation import parse_escalation
 from maxwell.config.tasks import TaskTemplate, check_tasks, split_folder, task_template
+from maxwell.config.variants import rows_per_task
 from maxwell.errors import ConfigError
 from maxwell.gateway.shared.environment import is_provider_variable
 from maxwell.gateway.shared.providers import server_variables
@@ -58,8 +59,9 @@ def read_tasks(body: Submission) -> tuple[Submission, TaskTemplate | None]:
         )
     template = check_tasks(replace(template, folder=below), body.tasks.rows)
     if isinstance(escalate := process.get("escalate"), str):
+        first_task = body.tasks.rows[: rows_per_task(template.vary)]
         for step in range(len(parse_escalation(escalate).values)):
-            check_tasks(template.for_attempt(escalate, 1, step), body.tasks.rows[:1])
+            check_tasks(template.for_attempt(escalate, 1, step), first_task)
     if process.setdefault("count", count) != count:
         raise _conflict(f"count: must be omitted or equal the number of tasks, {count:,}")
     is_default = body.has_default_parallel or ("parallel" not in process and "command" in process)

@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.config.batches import member_name, split_member_name
 from maxwell.config.tasks import TaskTemplate, check_tasks, variable_name
+from maxwell.config.variants import original_task
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from maxwell.records.task_results import TaskList
 
@@ -33,7 +34,7 @@ def added_rows(batch: str, known: TaskList, given: TaskList) -> list[list[str]]:
         known_ids = {row[position] for row in known.rows} - {""}
         if changed := [row[position] for row in added if row[position] in known_ids]:
             raise _conflict(
-                f"tasks: the list changes or repeats {_listed(changed)}",
+                f"tasks: the list changes or repeats {_listed([*dict.fromkeys(changed)])}",
                 "restore those rows, or give them new IDs",
             )
 
@@ -125,6 +126,36 @@ def chosen_indexes(
             f"`maxwell report {batch}` lists its tasks",
         )
     return frozenset(chosen)
+
+
+def chosen_variants(
+    batch: str,
+    tasks: TaskTemplate,
+    rows: Sequence[list[str]],
+    wanted: Sequence[str],
+    has_succeeded: Callable[[int], bool],
+) -> frozenset[int]:
+    """Like `chosen_indexes`, for a multiplied list with an `id` column.
+
+    An `id` stands for its unsuccessful variants, and one of `TaskTemplate.row_ids` for that row.
+    """
+    position = tasks.id_position
+    assert position is not None, "BUG: the list has no IDs"
+    by_id: defaultdict[str, list[int]] = defaultdict(list)
+    for index, (row, row_id) in enumerate(zip(rows, tasks.row_ids(rows), strict=True), start=1):
+        if row_id:
+            by_id[row[position]].append(index)
+            by_id[row_id].append(index)
+    chosen: set[int] = set()
+    others: list[str] = []
+    for text in wanted:
+        matches = by_id.get(text, [])
+        if len({original_task(tasks.vary, index) for index in matches}) == 1:
+            # If all have succeeded, the retry says so.
+            chosen.update([index for index in matches if not has_succeeded(index)] or matches)
+        else:
+            others.append(text)
+    return chosen_indexes(batch, len(rows), (row[position] for row in rows), others) | chosen
 
 
 def _listed(names: Sequence[str]) -> str:

@@ -123,6 +123,9 @@ def _redacted_options(work: Submission) -> dict[str, Any]:
         options.pop("parallel", None)
     if work.tasks_max is not None:
         options["tasks_max"] = work.tasks_max
+    if work.tasks is not None and work.tasks.vary:
+        vary = work.tasks.vary
+        options["vary"] = {name: _redacted(values, redactor) for name, values in vary.items()}
     if work.task_ids:  # The IDs are values of the list.
         options["chosen_tasks"] = len(work.task_ids)
     if work.has_new_judge:

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from maxwell.api.models import Process, Submission
     from maxwell.api.node_address import Address
     from maxwell.batch.core.results import Command
+    from maxwell.config.variants import Vary
 
     _Tasks = str | os.PathLike[str] | Iterable[str | Mapping[str, object]] | TaskList
 
@@ -122,7 +123,7 @@ class NextRunRequest:
         process = work.process or {}
         tasks = None
         if self._tasks is not None:
-            tasks = _read_tasks(process, batch.task_folder, self._tasks, on_warning)
+            tasks = _read_tasks(process, batch.task_folder, self._tasks, on_warning, batch.vary)
             process = _with_hidden_list(process, self._tasks)
         elif self._judge and batch.columns:  # An empty list suffices to check the judge.
             _read_tasks(process, batch.task_folder, TaskList(list(batch.columns)), on_warning)
@@ -149,7 +150,11 @@ def _respelled_variables(
 
 
 def _read_tasks(
-    job: Mapping[str, Any], task_folder: str, source: _Tasks, on_warning: Callable[[str], None]
+    job: Mapping[str, Any],
+    task_folder: str,
+    source: _Tasks,
+    on_warning: Callable[[str], None],
+    vary: Vary | None = None,
 ) -> TaskList:
     """Reads a list, and checks a job's placeholders against it, as at submission."""
     from maxwell.batch.task_lists.reader import TaskTerms, read_task_list
@@ -158,6 +163,7 @@ def _read_tasks(
     words = [*job.get("command", ()), *job.get("args", ()), task_folder]
     terms = TaskTerms(
         tasks=source,
+        vary=vary,
         env=job.get("env"),
         image=job.get("image"),
         judge=job.get("judge"),

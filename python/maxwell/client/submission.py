@@ -129,6 +129,11 @@ class Terms(TypedDict, total=False):
     Columns fill `{name}` in the arguments, `env` and `cwd`; a string is the column `task`.
     A DataFrame or Series of pandas or polars gives one task for each row.
     """
+    vary: Mapping[str, Iterable[object]] | None
+    """Runs each of `tasks` with every combination of these values, which fill `{name}`.
+
+    A repeated value is a repetition: `{"model": ["a", "a", "b", "b"]}`.
+    """
     tasks_max: int | None
     """Runs only this many tasks from the start of the batch; its `resume` runs the rest."""
     total_spend_max: str | None
@@ -201,10 +206,12 @@ def _warn_of_exposed_columns(
     """The node adds the same warnings to the batch's status, which a program may never read."""
     from maxwell.batch.task_lists.judge_columns import exposure_warnings
     from maxwell.batch.task_lists.reader import job_text
+    from maxwell.config.variants import added_columns
 
     text = job_text(words, terms, tasks.variables or ())
-    hidden = [str(column) for column in terms.get("judge_only") or ()]
-    for warning in exposure_warnings(str(terms.get("judge")), text, tasks.columns, hidden):
+    exempt = [str(column) for column in terms.get("judge_only") or ()]
+    exempt += added_columns(tasks.vary, tasks.columns)
+    for warning in exposure_warnings(str(terms.get("judge")), text, tasks.columns, exempt):
         on_warning(warning)
 
 
@@ -253,6 +260,9 @@ def submission(
         process["stdin"] = stdin
     has_default_parallel = False
     count, tasks = terms.get("count"), cast("TaskList | None", terms.get("tasks"))
+    if tasks is None and terms.get("vary"):
+        hint = "pass `tasks`; for repetitions, repeat a value instead of using `count`"
+        raise ConfigError("vary: requires tasks", code="MX1009", hint=hint)
     if tasks is not None and count is None:
         count = process["count"] = len(tasks.rows)
     if count is not None and "parallel" not in process:

@@ -11,6 +11,12 @@ from msgspec.structs import replace
 
 from maxwell.config.batches import BATCH_COUNT_MAX
 from maxwell.config.escalation import ATTEMPT, parse_escalation
+from maxwell.config.variants import (
+    REPETITION,
+    check_layout,
+    check_separate_directories,
+    has_repetitions,
+)
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -61,6 +67,19 @@ class TaskTemplate(msgspec.Struct, frozen=True):
         """Whether the working directory depends on the number of the attempt."""
         is_provided = ATTEMPT in self.provided and ATTEMPT not in self.columns
         return is_provided and ATTEMPT in PLACEHOLDER.findall(self.folder)
+
+    def row_ids(self, rows: Iterable[Sequence[str]]) -> list[str]:
+        """Returns the `id` of each row with its varied values; empty for a row without an `id`.
+
+        >>> columns = ["id", "model", "repetition"]
+        >>> TaskTemplate(columns, vary={"model": ["a", "a"]}).row_ids([["q7", "a", "2"]])
+        ['q7/a/2']
+        """
+        if (position := self.id_position) is None:
+            return ["" for _ in rows]
+        names = [*self.vary, REPETITION] if has_repetitions(self.vary) else [*self.vary]
+        positions = [position, *map(self.columns.index, names)]
+        return ["/".join(row[n] for n in positions) if row[position] else "" for row in rows]
 
     def split_at_last_placeholder(self) -> tuple[str, tuple[str, ...]]:
         """Returns `folder` up to its last component with a placeholder, and the other components.
@@ -228,7 +247,7 @@ def check_tasks(template: TaskTemplate, rows: Sequence[Sequence[str]]) -> TaskTe
     """Validates a list, and returns its template with its size.
 
     Raises:
-        ConfigError: MX1006, naming the row.
+        ConfigError: MX1006, naming the row, or MX1009 if variants would share a directory.
     """
     check_columns(template.columns)
     if not 1 <= len(rows) <= BATCH_COUNT_MAX:
@@ -236,6 +255,11 @@ def check_tasks(template: TaskTemplate, rows: Sequence[Sequence[str]]) -> TaskTe
     for number, row in enumerate(rows, start=1):
         if problem := row_problem(template, row):
             raise _invalid("tasks", f"row {number}: {problem}")
+    if template.vary:
+        check_layout(template.vary, template.columns, rows)
+        if template.folder:
+            paths = (template.fill([template.folder], row)[0] for row in rows)
+            check_separate_directories(template.vary, paths)
     return replace(template, size_bytes=len(msgspec.json.encode(rows)))
 
 

@@ -1,21 +1,27 @@
 """The layout of a task list that `--vary` has multiplied.
 
 Each original task becomes consecutive rows, one for each combination of values. The varied names
-are the list's last columns, except that `repetition` may follow them.
+follow the original columns, and then `repetition`, unless that is one of those.
 """
 
 from __future__ import annotations
 
 import math
+import os
 from collections import Counter
-from collections.abc import Mapping, Sequence
-from itertools import product
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import cycle, product
 from typing import Final, TypeAlias
+
+from maxwell.config.escalation import ATTEMPT
+from maxwell.errors import ConfigError
 
 Vary: TypeAlias = Mapping[str, Sequence[str]]
 """The values of each varied name, in the given order and with any repeats."""
 REPETITION: Final = "repetition"
 """The column that numbers a task's rows with the same values, starting at 1."""
+VARY_LENGTH_MAX: Final = 64 << 10
+"""The characters in all values, which every status of the batch repeats."""
 
 
 def rows_per_task(vary: Vary) -> int:
@@ -44,3 +50,79 @@ def combinations(vary: Vary) -> list[dict[str, str]]:
         seen[values] += 1
         result.append(dict(zip(vary, values, strict=True)) | {REPETITION: str(seen[values])})
     return result
+
+
+def has_repetitions(vary: Vary) -> bool:
+    return any(len(set(values)) < len(values) for values in vary.values())
+
+
+def pilot_rows(vary: Vary, tasks_max: int | None) -> int | None:
+    """Converts `--tasks-max`, which counts original tasks, to rows."""
+    return None if tasks_max is None else tasks_max * rows_per_task(vary)
+
+
+def added_columns(vary: Vary, columns: Sequence[str]) -> list[str]:
+    """Returns the columns of a multiplied list that the original lacks."""
+    start = next((n for n, column in enumerate(columns) if column in vary), len(columns))
+    return list(columns[start:])
+
+
+def multiplied_rows(
+    vary: Vary, added: Sequence[str], rows: Iterable[Sequence[str]]
+) -> Iterator[list[str]]:
+    """Yields each original row with each combination's values for the `added` columns."""
+    endings = [[values[name] for name in added] for values in combinations(vary)]
+    for row in rows:
+        for ending in endings:
+            yield [*row, *ending]
+
+
+def check_vary(vary: Vary) -> None:
+    """Raises `ConfigError` (MX1006) for a reserved name, or missing or oversized values."""
+    for name, values in vary.items():
+        if name.lower() in ("id", ATTEMPT, REPETITION):
+            hint = "choose another name; for repetitions, repeat a value, as in model=a,a,b,b"
+            raise vary_error(f"the name {name!r} is reserved", hint)
+        if not (values and all(values)):
+            raise vary_error(f"{name[:80]!r} needs at least one value, and no empty one")
+    if sum(len(value) + 1 for values in vary.values() for value in values) > VARY_LENGTH_MAX:
+        raise vary_error(
+            f"the values exceed {VARY_LENGTH_MAX:,} characters",
+            "vary fewer values, or the names of files that hold them",
+        )
+
+
+def check_layout(vary: Vary, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
+    """Raises `ConfigError` (MX1006) unless a non-empty list is multiplied by `vary`."""
+    check_vary(vary)
+    added = added_columns(vary, columns)
+    may_omit_repetition = added == [*vary] and not has_repetitions(vary)
+    if added != [*vary, REPETITION] and not may_omit_repetition:
+        raise vary_error(f"the last columns must be the varied names, and then {REPETITION!r}")
+    size = rows_per_task(vary)
+    if len(rows) % size:
+        raise vary_error("each task must have one row for each combination")
+    originals = (row[: -len(added)] for row in rows[::size])
+    for position, expected in enumerate(multiplied_rows(vary, added, originals)):
+        if list(rows[position]) != expected:
+            raise vary_error(f"row {position + 1} is not the next combination of its task")
+
+
+def check_separate_directories(vary: Vary, paths: Iterable[str]) -> None:
+    """Raises `ConfigError` (MX1009) if two combinations share one of the rows' directories."""
+    users: dict[str, dict[str, str]] = {}
+    for path, values in zip(paths, cycle(combinations(vary))):
+        if users.setdefault(os.path.normpath(path), values) != values:
+            names = [name for name in vary if len(set(vary[name])) > 1]
+            if has_repetitions(vary):
+                names.append(REPETITION)
+            placeholders = "/".join(f"{{{name}}}" for name in names)
+            raise ConfigError(
+                f"vary: variants or repetitions would share the working directory {path[:80]!r}",
+                code="MX1009",
+                hint=f"put {placeholders} in --workdir",
+            )
+
+
+def vary_error(text: str, hint: str | None = None) -> ConfigError:
+    return ConfigError(f"vary: {text}", code="MX1006", hint=hint)

@@ -6,6 +6,7 @@ import shlex
 from typing import TYPE_CHECKING, Final, Literal
 
 from maxwell.config.batches import member_name
+from maxwell.config.variants import original_task
 from maxwell.observe.batch_estimates import higher_total_microusd
 from maxwell.observe.batch_explanation import avoided_lines, ranked_failures
 from maxwell.observe.batch_scores import progress_of, scores_of
@@ -78,7 +79,8 @@ def continue_command(
         causes.update(scores.unsolved.causes)
         tasks = (progress.tasks_max or progress.count) - progress.succeeded
     elif tasks:
-        line += f" --tasks-max {progress.tasks_max}"
+        assert progress.tasks_max is not None, "BUG: not a pilot"
+        line += f" --tasks-max {original_task(progress.vary, progress.tasks_max)}"
     else:
         tasks = _unscored(progress)
 

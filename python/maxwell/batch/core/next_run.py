@@ -16,6 +16,7 @@ from maxwell.batch.core.results import NOT_RUN, Command
 from maxwell.batch.core.scores import scores_of
 from maxwell.batch.core.template import step_count
 from maxwell.batch.core.total import Spending, describe_shortfall
+from maxwell.config.variants import original_task, pilot_rows
 from maxwell.errors import ConfigError, NodeError
 
 if TYPE_CHECKING:
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from maxwell.batch.core.cursor import BatchCursor
     from maxwell.batch.core.results import TaskResults
     from maxwell.config import ProcessConfig
+    from maxwell.config.variants import Vary
     from maxwell.records.task_results import TaskAttempt, TaskResult
 
 
@@ -86,13 +88,19 @@ class NextRun:
         ended: the cursor with which the batch finished.
         results: its results.
         request: what to continue.
+        vary: the values by which its list is multiplied.
 
     Raises:
         MaxwellError: MX1009 or MX2031 if the batch's results do not allow the request.
     """
 
     def __init__(
-        self, config: ProcessConfig, ended: BatchCursor, results: TaskResults, request: RunRequest
+        self,
+        config: ProcessConfig,
+        ended: BatchCursor,
+        results: TaskResults,
+        request: RunRequest,
+        vary: Vary | None = None,
     ) -> None:
         self._config = config
         self._results = results
@@ -107,7 +115,7 @@ class NextRun:
         # A retry by an earlier release began again at index 1, and may have stopped early.
         known = results.all()
         self._cursor.last_index = max((0, *known, *request.chosen))
-        self._plan_extent(ended)
+        self._plan_extent(ended, vary or {})
         for index in range(1, self._cursor.last_index + 1):
             self._plan_task(index, known.get(index, NOT_RUN))
         self._cursor.scores = scores_of(results, (known | self._changed).items())
@@ -129,18 +137,19 @@ class NextRun:
         waiting = (one.judged_next for one in self._changed.values() if one.outcome == "queued")
         return any(attempt and attempt.work and attempt.work.replaced for attempt in waiting)
 
-    def _plan_extent(self, ended: BatchCursor) -> None:
+    def _plan_extent(self, ended: BatchCursor, vary: Vary) -> None:
         cursor, request, count = self._cursor, self._request, self._config.count
+        started = original_task(vary, cursor.last_index)
         tasks_max = request.tasks_max
         if tasks_max is None and request.command == "retry" and ended.tasks_max is not None:
-            tasks_max = max(ended.tasks_max, cursor.last_index)
-        if tasks_max is not None and tasks_max < cursor.last_index:
+            tasks_max = max(original_task(vary, ended.tasks_max), started)
+        if tasks_max is not None and tasks_max < started:
             raise ConfigError(
-                f"tasks_max: {cursor.last_index:,} tasks have already started",
+                f"tasks_max: {started:,} tasks have already started",
                 code="MX1009",
                 hint="it counts from the start of the list, so pass at least that number",
             )
-        cursor.limit_to_pilot(tasks_max, count)
+        cursor.limit_to_pilot(pilot_rows(vary, tasks_max), count)
         if request.chosen:
             cursor.index_max = cursor.last_index
             cursor.omitted = count - cursor.last_index

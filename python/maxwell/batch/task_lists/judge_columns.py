@@ -20,6 +20,7 @@ from maxwell.batch.task_lists.placeholders import (
 )
 from maxwell.batch.task_lists.rows import task_error
 from maxwell.config.tasks import VARIABLE_PREFIX, column_variables, variable_name
+from maxwell.config.variants import added_columns
 from maxwell.errors import ConfigError, choices_hint, near_miss
 from maxwell.executor.judge import open_construct
 
@@ -52,7 +53,14 @@ def check_judge_columns(job: ProcessConfig, tasks: TaskTemplate) -> list[str]:
         "a variable": "\0".join(filled),
         "the working directory": f"{job.folder}/{tasks.folder}",
     }
+    added = added_columns(tasks.vary, tasks.columns)
     for column in job.judge_only:
+        if variable_name(column) in map(variable_name, added):
+            raise ConfigError(
+                f"judge_only: {column!r} comes from --vary, whose values the batch's status shows",
+                code="MX1009",
+                hint="hide only columns of the task list",
+            )
         _check_hidden(column, tasks.columns, uses)
     hidden_files = map(os.path.realpath, job.judge_only_files)
     if job.stdin is not None and os.path.realpath(job.stdin) in hidden_files:
@@ -63,15 +71,15 @@ def check_judge_columns(job: ProcessConfig, tasks: TaskTemplate) -> list[str]:
         *(f"{name} is not set for the job, because only the judge gets it" for name in unset),
         *_check_placeholders(job.judge, tasks),
         *_check_variables(job.judge, tasks),
-        *exposure_warnings(job.judge, job_text, tasks.columns, job.judge_only),
+        *exposure_warnings(job.judge, job_text, tasks.columns, [*job.judge_only, *added]),
     ]
 
 
 def exposure_warnings(
-    judge: str, job_text: str, columns: Sequence[str], hidden: Sequence[str]
+    judge: str, job_text: str, columns: Sequence[str], exempt: Sequence[str]
 ) -> Iterator[str]:
     """Yields a warning for each column that only the judge names, but that the job gets too."""
-    harmless = {*map(variable_name, ("id", *hidden))}
+    harmless = {*map(variable_name, ("id", *exempt))}
     for column in columns:
         variable = variable_name(column)
         if variable not in harmless and is_named(column, judge) and not is_named(column, job_text):

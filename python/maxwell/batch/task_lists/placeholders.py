@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
@@ -24,6 +25,7 @@ from maxwell.config.tasks import (
     split_folder,
     variable_name,
 )
+from maxwell.config.variants import added_columns
 from maxwell.errors import ConfigError, choices_hint, near_miss
 
 if TYPE_CHECKING:
@@ -204,9 +206,17 @@ def shell_warnings(words: Sequence[str], tasks: TaskList) -> Iterator[str]:
     """Yields a warning if a placeholder puts a task's value into a shell script."""
     match words:
         case [shell, flags, script, *_] if os.path.basename(shell) in _SHELLS:
-            columns = [name for name in tasks.columns if TaskTemplate([name]).is_in(script)]
+            used = (name for name in tasks.columns if TaskTemplate([name]).is_in(script))
+            columns = [name for name in used if not _has_only_plain_words(name, tasks)]
             if columns and re.fullmatch("-[a-z]*c[a-z]*", flags):
                 hint = _shell_hint(columns[0])
                 yield f"the shell runs the value of {{{columns[0]}}} as code; {hint}"
         case _:
             pass
+
+
+def _has_only_plain_words(column: str, tasks: TaskList) -> bool:
+    """Returns whether `--vary` added a column, with values that a shell leaves as they are."""
+    if column not in added_columns(tasks.vary, tasks.columns):
+        return False
+    return all(shlex.quote(value) == value for value in tasks.vary.get(column, ()))

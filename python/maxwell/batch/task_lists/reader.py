@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from maxwell.batch.task_lists.data_frames import frame_rows, is_frame
 from maxwell.batch.task_lists.files import file_name, read_rows
+from maxwell.batch.task_lists.multiplication import multiplied, read_vary, unused_warnings
 from maxwell.batch.task_lists.placeholders import (
     check_names,
     directory_warnings,
@@ -41,10 +42,12 @@ from maxwell.config.tasks import (
     LIST_BYTES_MAX,
     TaskTemplate,
     check_columns,
+    check_tasks,
     row_problem,
     split_folder,
     task_template,
 )
+from maxwell.config.variants import added_columns
 from maxwell.errors import ConfigError
 from maxwell.records.task_results import TaskList
 
@@ -56,6 +59,7 @@ class TaskTerms(TypedDict, total=False):
     """The job options that affect how a list is read. The client's `Terms` describes them."""
 
     tasks: str | os.PathLike[str] | Iterable[str | Mapping[str, object]] | TaskList | None
+    vary: Mapping[str, Iterable[object]] | None
     env: Mapping[str, str] | None
     cwd: str | os.PathLike[str] | None
     image: str | None
@@ -87,7 +91,8 @@ def read_task_list(
             whose values do not come from this process's environment.
 
     Raises:
-        ConfigError: MX1002 if the file is unreadable, MX1006 if the list is invalid or too large.
+        ConfigError: MX1002 if the file is unreadable, MX1006 if the list is invalid or too large,
+            MX1009 if the variants of `vary` would share a directory.
     """
     source = terms.get("tasks")
     env = terms.get("env") or {}
@@ -100,7 +105,8 @@ def read_task_list(
     directory = os.fspath(terms.get("cwd") or "")
     judge = terms.get("judge") or ""
     provided = [*task_template([], terms.get("escalate")).provided]
-    reading = _reading(job_text(words, terms, names), judge, provided, on_warning)
+    vary = read_vary(terms.get("vary"), provided)
+    reading = _reading(job_text(words, terms, names), judge, [*provided, *vary], on_warning)
     if isinstance(source, TaskList):
         tasks = source
     elif isinstance(source, str | os.PathLike):
@@ -110,11 +116,14 @@ def read_task_list(
         tasks = _collect(frame_rows(source, reading), "tasks", directory)
     else:
         tasks = _collect(_python_rows(source, reading), "tasks", directory)
-    tasks = replace(tasks, variables=names)
+    original = replace(tasks, variables=names)
+    tasks = multiplied(original, vary) if vary else original
     words, terms = respelled_job(words, terms, tasks)
+    if vary:
+        _check_variants(terms, tasks)
     _check_images(terms, tasks)
     if isinstance(source, str | os.PathLike) or is_frame(source):
-        _warn_about_values(tasks, reading)
+        _warn_about_values(original, reading)
     _check_job(words, terms, tasks, on_warning)
     return tasks
 
@@ -146,6 +155,13 @@ def respelled_job(words: Sequence[str], terms: _Terms, tasks: TaskList) -> tuple
     return [respelled(word, meant) for word in words], terms
 
 
+def _check_variants(terms: TaskTerms, tasks: TaskList) -> None:
+    """Anticipates the node's checks, so that a refused batch creates no directories."""
+    template = task_template(tasks.columns, terms.get("escalate"))
+    _, folder = split_folder(template, os.fspath(terms.get("cwd") or ""))
+    check_tasks(replace(template, folder=folder, vary=tasks.vary), tasks.rows)
+
+
 def _check_images(terms: TaskTerms, tasks: TaskList) -> None:
     image = str(terms.get("image") or "")
     if varies_by_task(image):
@@ -159,13 +175,18 @@ def _check_job(
     text = job_text(words, terms, tasks.variables or ())
     directory = os.fspath(terms.get("cwd") or "")
     template = task_template(tasks.columns, terms.get("escalate"))
-    provided = [*template.provided]
-    check_names(text, terms.get("judge") or "", tasks.columns, provided)
+    judge = terms.get("judge") or ""
+    # A job that uses only varied names still gets nothing from its tasks.
+    added = added_columns(tasks.vary, tasks.columns)
+    columns = [column for column in tasks.columns if column not in added]
+    provided = [*template.provided, *added]
+    check_names(text, judge, columns, provided)
     for warning in chain(
-        name_warnings(text, tasks.columns, provided),
+        name_warnings(text, columns, provided),
+        unused_warnings(tasks.vary, f"{text}\0{judge}"),
         shell_warnings(words, tasks),
         directory_warnings(directory, template, tasks),
-        reuse_warnings(directory, template, tasks) if terms.get("judge") else (),
+        reuse_warnings(directory, template, tasks) if judge else (),
     ):
         on_warning(warning)
     if terms.get("carry") and terms.get("escalate") and f"{{{ATTEMPT}}}" not in text:

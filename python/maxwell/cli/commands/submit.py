@@ -52,6 +52,15 @@ UPLOAD_NOTICE_BYTES: Final = 16 << 20
     "text file; - is standard input. Columns fill {name} in the arguments, --env and --workdir, "
     "and set MAXWELL_TASK_NAME. A line of text is {task}.",
 )
+@click.option(
+    "--vary",
+    cls=Option,
+    heading=BATCHES,
+    multiple=True,
+    metavar="NAME=A,B",
+    help="Run each of --tasks with each value as {NAME}, and compare the values. Repeat the option "
+    "for every combination, or a value for repetitions.",
+)
 @tasks_max_option
 @job_flags("submit")
 @click.option(
@@ -138,6 +147,7 @@ def build_work(target: str, options: dict[str, Any], address: Address) -> Submis
         print_warning(
             f"--bid {bid:g} is below the minimum price of 1, so the process will get no CPU time"
         )
+    options["vary"] = _read_vary(options["vary"]) if options.get("vary") else None
     env_files = options.pop("env_files")
     options["stdin"], options["files"] = _read_inputs(options["stdin"])
     assigned = [text.partition("=")[0] for text in options["env"] if "=" in text]
@@ -191,7 +201,29 @@ def _show_notices(client: SyncNode, settings: Settings) -> None:
     client.on_warning = print_warning
 
 
+def _read_vary(texts: tuple[str, ...]) -> dict[str, list[str]]:
+    """Parses `--vary` as a race does, but without its ranges and the advice to use them."""
+    from maxwell.race.grid import parse_vary
+
+    hint = """give each name one list, such as model=a,b or 'shape="[8,8]","[4,4]"'"""
+    try:
+        axes = parse_vary(texts)
+    except ConfigError as error:
+        raise ConfigError(error.message, code="MX1006", hint=hint) from error
+    lists: dict[str, list[str]] = {}
+    for name, axis in axes.items():
+        if not isinstance(axis, list):
+            problem = f"--vary: {name[:80]!r} has a range, which only a race can sample"
+            raise ConfigError(problem, code="MX1006", hint=hint)
+        lists[name] = axis
+    return lists
+
+
 def _check_flags(options: dict[str, Any], *, is_command: bool) -> None:
+    if options.get("vary") and options["tasks"] is None:
+        raise click.UsageError(
+            "--vary requires --tasks; for repetitions, repeat a value instead of using --count"
+        )
     if options["tasks"] is not None:
         if options["count"] is not None:
             raise click.UsageError("--tasks and --count are mutually exclusive")

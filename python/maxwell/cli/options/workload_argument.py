@@ -27,6 +27,7 @@ _BATCH_FLAGS: Final = (
     "--total-spend-max",
     "--failures-max",
     "--tasks-max",
+    "--vary",
 )
 _SOFT_AMOUNT: Final = re.compile(r"--soft-limit=\$?(\d*\.?\d+) ?(?:USD)?", re.IGNORECASE)
 _WASM_MAGIC: Final = b"\0asm"

@@ -235,11 +235,9 @@ class StoredResults:
 
     def name(self, index: int) -> str:
         record = self._store.own_record(self._batch, self._submitted_s)
-        position = record.tasks.id_position if record and record.tasks else None
         row = self._store.row(self._batch, index)
-        if position is None or not row or not row[position]:
-            return member_name(split_grant_suffix(self._batch)[0], index)
-        return row[position]
+        row_id = record.tasks.row_ids([row])[0] if record and record.tasks and row else ""
+        return row_id or member_name(split_grant_suffix(self._batch)[0], index)
 
     def provisional(self, index: int) -> ProvisionalResult | None:
         return self._store.provisional(self._batch, index)

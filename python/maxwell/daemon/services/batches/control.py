@@ -12,6 +12,7 @@ from maxwell.batch.core.template import BatchTemplate, step_values
 from maxwell.batch.directories.layout import identified
 from maxwell.batch.submission import has_job_limit
 from maxwell.config.account_names import split_account
+from maxwell.config.variants import pilot_rows
 from maxwell.daemon.services.batches.directory_checks import shared_directory_warnings
 from maxwell.daemon.services.batches.retries import judge_digest, paused_by_owner
 from maxwell.daemon.services.job_limits import check_raise
@@ -73,7 +74,8 @@ class BatchControl:
             store.forget(config.name)
             store.add_rows(config.name, request.task_rows)
             cursor = BatchCursor.for_steps(step_values(config))
-            cursor.limit_to_pilot(request.tasks_max, config.count)
+            vary = tasks.vary if tasks else {}
+            cursor.limit_to_pilot(pilot_rows(vary, request.tasks_max), config.count)
             cursor.has_charges = template.is_portable
         record = BatchRecord(
             template.submitted_s,

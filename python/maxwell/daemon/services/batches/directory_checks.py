@@ -12,6 +12,7 @@ from maxwell.batch.core.template import step_count
 from maxwell.batch.directories.claims import refusal
 from maxwell.batch.directories.layout import task_directory
 from maxwell.batch.directories.records import RecordState, probe
+from maxwell.config.variants import pilot_rows
 from maxwell.records.directory_use import DirectoryUse
 
 if TYPE_CHECKING:
@@ -56,7 +57,8 @@ def _coming_tasks(
     store: TaskStore, config: ProcessConfig, request: Submit, next_run: NextRun | None
 ) -> Iterator[tuple[int, list[str], TaskResult]]:
     if next_run is None:
-        for index, row in enumerate(request.task_rows[: request.tasks_max], start=1):
+        rows_max = pilot_rows(request.tasks.vary if request.tasks else {}, request.tasks_max)
+        for index, row in enumerate(request.task_rows[:rows_max], start=1):
             yield index, row, NOT_RUN
         return
     known = config.count - len(request.task_rows)

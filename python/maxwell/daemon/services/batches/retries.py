@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import hashlib
+from functools import partial
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from maxwell.batch.core.next_run import NextRun, RunRequest
+from maxwell.batch.core.results import has_succeeded
 from maxwell.batch.core.template import step_values
 from maxwell.batch.judged_submission import check_judged_job
-from maxwell.batch.task_matching import chosen_indexes
+from maxwell.batch.task_matching import chosen_indexes, chosen_variants
 from maxwell.config.job_names import unqualified_name
 from maxwell.config.tasks import LIST_BYTES_MAX, check_tasks
 from maxwell.daemon.services.batches.queries import missing_tasks
@@ -96,7 +98,8 @@ class RetryChecks:
             tasks_max=request.tasks_max,
         )
         results = StoredResults(self._tasks, config.name, record.submitted_s)
-        next_run = NextRun(config, record.cursor, results, wanted)
+        vary = record.tasks.vary if record.tasks else None
+        next_run = NextRun(config, record.cursor, results, wanted, vary)
         if not next_run.has_work:
             if record.cursor.provisional:
                 raise _unknown_outcomes(wanted.command, batch.name, record.cursor)
@@ -125,9 +128,15 @@ class RetryChecks:
     def _chosen(self, name: str, record: BatchRecord, wanted: Sequence[str]) -> frozenset[int]:
         if not wanted:
             return frozenset()
-        position = record.tasks.id_position if record.tasks else None
-        ids = [] if position is None else [row[position] for row in self._tasks.rows(name)]
-        return chosen_indexes(unqualified_name(name), record.count, ids, wanted)
+        batch, tasks = unqualified_name(name), record.tasks
+        if tasks is None or tasks.id_position is None:
+            return chosen_indexes(batch, record.count, [], wanted)
+        if not tasks.vary:
+            ids = tasks.row_ids(self._tasks.rows(name))
+            return chosen_indexes(batch, record.count, ids, wanted)
+        rows = list(self._tasks.rows(name))
+        results = StoredResults(self._tasks, name, record.submitted_s)
+        return chosen_variants(batch, tasks, rows, wanted, partial(has_succeeded, results))
 
 
 def judge_digest(config: ProcessConfig) -> str:
