@@ -63,7 +63,7 @@ class DemandEstimate:
         self.token_refusals = 0
         self.may_ration = True
         """Whether the call may go out as a trial to share a rate limit."""
-        self._is_caching_asked = "cache_write_mtok" in parsed.input_kinds
+        self._is_caching_asked = parsed.gets_markers or "cache_write_mtok" in parsed.input_kinds
         self._was_warm = self._cache_life_ms() > 0
 
     def demand(self, *, may_wait: bool, retries: int, retry_after_ms: int) -> Demand:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.rate_limit_ipc import INPUT_TOKENS, TOKENS, Answer
+from maxwell.gateway.worker.caching.cache_discount import CacheDiscount, marker_key
 from maxwell.gateway.worker.calls.abandoned_calls import (
     AbandonedTimeout,
     StreamCanceller,
@@ -98,6 +99,7 @@ class Call:
 
     _reserved: Reserved
     _body: OutgoingBody
+    _cache: CacheDiscount | None = None
     _estimate: CallEstimate
     _demand: DemandEstimate
     _wait: CallWait
@@ -184,6 +186,10 @@ class Call:
         parsed, upstream, record = self._parsed, self._upstream, self._record
         region = upstream.check_client(self._request)
         discounts: list[CallDiscount] = []
+        if conversation is not None and (key := marker_key(self._api, parsed, upstream)):
+            self._cache = CacheDiscount(parsed, upstream, self._bounds.at)
+            await self._cache.plan(key, is_continued=conversation.state.requests > 1)
+            discounts.append(self._cache)
         self._demand = DemandEstimate(parsed, upstream, record.conversation, region)
         reply_s = upstream.facts(parsed.model).reply_s
         self._wait = CallWait(
@@ -224,9 +230,17 @@ class Call:
                 conversation=self._conversation,
             )
             self._record, self._is_settled = wait.annotate(record), False
+            if self._cache is not None:
+                self._cache.on_reserved(self._reserved)
             rationed_max = self._demand.rationed_max() if wait.clearance.lacks_tokens else None
             self._body = OutgoingBody(
-                self._api, parsed, upstream, self._reserved, rationed_max, self._discounts, may_ration=may_ration
+                self._api,
+                parsed,
+                upstream,
+                self._reserved,
+                rationed_max,
+                self._discounts,
+                may_ration=may_ration,
             )
             try:
                 return await self._attempt()

@@ -10,6 +10,7 @@ from uuid import NAMESPACE_OID, uuid5
 
 import msgspec
 
+from maxwell.gateway.worker.caching.marker_places import CACHE_POINT, MarkerPlace
 from maxwell.gateway.worker.parsing.json_values import as_list, as_object
 from maxwell.records.model_bill import ChangeKind, RequestChange
 
@@ -35,6 +36,7 @@ class Needs(msgspec.Struct, frozen=True, gc=False):
         chat_keys: the names under which the provider accepts a chat's maximum.
         searches_max: the most web searches.
         output_kind: the kind of change to record for `output_max`.
+        markers: the cache markers to add, at most one for each message.
     """
 
     usage: bool = False
@@ -44,6 +46,7 @@ class Needs(msgspec.Struct, frozen=True, gc=False):
     chat_keys: tuple[str, ...] = ()
     searches_max: int | None = None
     output_kind: ChangeKind = "output_max"
+    markers: tuple[MarkerPlace, ...] = ()
 
 
 def encode_request(
@@ -61,6 +64,8 @@ def encode_request(
     if needs.searches_max is not None:
         for field in api.search_fields(request):
             draft.set("searches_max", field, needs.searches_max)
+    if needs.markers:
+        _add_markers(draft, request, needs.markers)
     return msgspec.json.encode(draft.body), draft.changes
 
 
@@ -82,6 +87,28 @@ def _limit_output(
     for key in request.chat_keys:
         if (key,) not in fields:  # The provider knows the maximum by another name.
             draft.set(kind, (key,), None)
+
+
+def _add_markers(draft: _Draft, request: ModelRequest, places: tuple[MarkerPlace, ...]) -> None:
+    messages = as_list(request.body["messages"])
+    messages = messages.copy() if request.history is None else request.history.separate(messages)
+    for index, position, key in places:
+        item = messages[index]
+        message = as_object(msgspec.json.decode(item) if isinstance(item, msgspec.Raw) else item)
+        content = message["content"]
+        blocks = as_list(content).copy()
+        if isinstance(content, str):
+            blocks[0] = {"type": "text", "text": content}
+        if key == CACHE_POINT:
+            marked, kind = position + 1, "default"
+            blocks.insert(marked, {key: {"type": kind}})
+        else:
+            marked, kind = position, "ephemeral"
+            blocks[marked] = as_object(blocks[marked]) | {key: {"type": kind}}
+        messages[index] = message | {"content": blocks}
+        field = f"messages.{index}.content.{marked}.{key}"
+        draft.changes += (RequestChange("cache_marker", field, None, kind),)
+    draft.body = draft.body | {"messages": messages}
 
 
 class _Draft:

@@ -135,6 +135,8 @@ class Reserver:
             one_search = bound.with_searches(1)
             most, base, trial = bound.amount(longest), one_search.amount(0), None
             smallest = bound if mode == "immediate" else one_search
+            if mode == "final":
+                smallest = smallest.without_markers()
             least = smallest.amount(max(shortest, cut_tokens and cut_tokens + bound.shortest))
             if mode == "tentative" and self._offer("final").tier:
                 # The standard tier is better than a reply that is cut to afford a dearer one.
@@ -155,9 +157,12 @@ class Reserver:
                 if room < least.cost_microusd:
                     continue
                 funds = Amount(most.energy_uj, room)
+                bound = bound.with_affordable_markers(funds, self._ample_tokens(cut_tokens))
                 bound = bound.with_affordable_searches(funds)
+                base = bound.with_searches(1).amount(0)
                 longest = bound.affordable(funds)
                 most = bound.amount(longest)
+                least = least.at_most(most)
             if may_try and not is_optional:
                 thinking = self._parsed.thinking_tokens
                 trial = TrialTerms(base, bound.shortest, longest, thinking, cut_tokens)
@@ -185,6 +190,9 @@ class Reserver:
             needs_limit = (energy_left is not None and most.energy_uj > base.energy_uj) or (
                 (cost_left, room) != (None, None) and most.cost_microusd > base.cost_microusd
             )
+            if bound.covers_markers and cost_left is not None:
+                ample_tokens = 0 if granted.is_trial else self._ample_tokens(cut_tokens)
+                bound = bound.with_affordable_markers(granted.amount, ample_tokens)
             limit = None
             if needs_limit:
                 bound = bound.with_affordable_searches(granted.amount)
@@ -192,6 +200,11 @@ class Reserver:
             needs_maximum = limit is not None and self._bounds.can_exceed(limit)
             return Reserved(granted.id, bound, limit, granted.is_trial, needs_maximum, tier)
         raise AssertionError("BUG: a final offer was neither granted nor refused")
+
+    def _ample_tokens(self, cut_tokens: int) -> int:
+        """Returns an output maximum that is unlikely to cut the reply."""
+        facts = self._upstream.facts(self._parsed.model)
+        return max(2 * cut_tokens, facts.usual_output(self._parsed.thinking_tokens))
 
     def _useful(self, bound: CostBound, shortest: int, longest: int) -> Amount:
         """Returns the cost bound with room for a response of the usual length."""

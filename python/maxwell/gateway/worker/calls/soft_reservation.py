@@ -111,7 +111,7 @@ class SoftReserver:
         if prices is None:
             return Forecast()
         context = parsed.context | {parsed.open_setting: self._bounds.account_default() or ""}
-        kinds = parsed.input_kinds, parsed.output_kinds
+        kinds = parsed.rate_kinds
         input_cost, token_cost = prices.rates_microusd(kinds, tokens, context, self._bounds.at)
         if demand.cached_tokens:
             cached_cost, _ = prices.rates_microusd(((), ()), tokens, context, self._bounds.at)

@@ -91,6 +91,7 @@ class ModelRequest(msgspec.Struct, kw_only=True):
             default of the user's provider account then applies.
         input_kinds: `genai-prices` rates that may apply to the input.
         output_kinds: `genai-prices` rates that may apply to the output.
+        gets_markers: whether the gateway adds cache markers if the funds cover their writes.
         hides_usage: whether the gateway asks a stream for usage that the program does not expect.
         search: the provider's web search, if the request enables it.
         tool_search: the provider's tool search, if the request enables it.
@@ -130,6 +131,7 @@ class ModelRequest(msgspec.Struct, kw_only=True):
     open_setting: str = ""
     input_kinds: tuple[str, ...] = ("input_mtok",)
     output_kinds: tuple[str, ...] = ("output_mtok", "output_reasoning_mtok")
+    gets_markers: bool = False
     hides_usage: bool = False
     search: WebSearch | None = None
     tool_search: ToolSearch | None = None
@@ -148,6 +150,12 @@ class ModelRequest(msgspec.Struct, kw_only=True):
         if not self.attempts:
             return [self.model]
         return [self.model, *(a.model for a in self.attempts if a.model is not None)]
+
+    @property
+    def rate_kinds(self) -> tuple[tuple[str, ...], tuple[str, ...]]:
+        """The rates that may apply to the input, with any added markers, and to the output."""
+        added = ("added_cache_write_mtok",) if self.gets_markers else ()
+        return self.input_kinds + added, self.output_kinds
 
     @property
     def has_searches(self) -> bool:

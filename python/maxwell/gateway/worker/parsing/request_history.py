@@ -86,6 +86,17 @@ class EncodedHistory:
                 return msgspec.Raw(self._data[found : found + len(text)])
         return msgspec.Raw(text)
 
+    def separate(self, runs: list[object]) -> list[object]:
+        """Returns one item for each message, given the messages from `decode_request`."""
+        messages: list[object] = []
+        for run, (end, is_notable) in zip(runs, self._runs, strict=True):
+            if is_notable:
+                messages.append(run)
+            else:
+                indexes = range(len(messages), end)
+                messages += [msgspec.Raw(self.text(index, index + 1)) for index in indexes]
+        return messages
+
     def request_with(self, messages: bytes) -> bytes:
         """Returns the request with other messages."""
         return b"".join((self._data[: self._bounds[0]], messages, self._data[self._bounds[-1] :]))

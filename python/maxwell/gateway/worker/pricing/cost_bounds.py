@@ -64,6 +64,7 @@ class CostBound:
         longest: the output token limit at which the gateway truncates nothing.
         shortest: the lowest output token limit at which the call is allowed.
         searches_max: the maximum of web searches that the request must state, if any.
+        covers_markers: whether it includes the writes of cache markers that the gateway adds.
     """
 
     def __init__(
@@ -78,6 +79,7 @@ class CostBound:
     ) -> None:
         self._choices = request.choices
         self._request = request
+        self.covers_markers = request.gets_markers
         self._arguments = terms_of, input_tokens, contexts, at
         self._has_limit = has_limit
         search = request.search
@@ -89,7 +91,7 @@ class CostBound:
         if requested is None:
             requested = _assumed_output_max(terms_of(request.model))
         self.longest = 0
-        kinds = request.input_kinds, request.output_kinds
+        kinds = request.rate_kinds
         for attempt in (
             Attempt(request.model, output_floor=request.output_floor),
             *request.attempts,
@@ -177,6 +179,26 @@ class CostBound:
 
         covered = bisect_right(range(1, self.searches_max + 1), False, key=exceeds)
         return self.with_searches(max(1, covered))
+
+    def without_markers(self) -> CostBound:
+        """Returns the bound of the request if the gateway adds no cache markers."""
+        if not self.covers_markers:
+            return self
+        request = msgspec.structs.replace(self._request, gets_markers=False)
+        return CostBound(request, *self._arguments, has_limit=self._has_limit)
+
+    def with_affordable_markers(self, funds: Amount, ample_tokens: int) -> CostBound:
+        """Returns the bound without added markers, if their writes need the reply's funds.
+
+        A maximum that has to be lowered anyway may fall further, down to `ample_tokens`.
+        """
+        if not self.covers_markers or not _exceeds(self.amount(self.longest), funds):
+            return self
+        plain = self.without_markers()
+        needed = plain.affordable(funds)
+        if needed < self.longest:
+            needed = min(needed, max(self.shortest, ample_tokens))
+        return plain if _exceeds(self.with_searches(1).amount(needed), funds) else self
 
     def _count_rounds(
         self, prompt_tokens: int, output_tokens: int, seen: int | None

@@ -249,6 +249,9 @@ class Prices:
     def _rate(self, listed: ModelPrice, kind: str, input_tokens: int) -> Decimal:
         """Returns USD per million tokens, which equals micro-dollars per token."""
         rates = cast("dict[str, Decimal | TieredPrices | None]", vars(listed))
+        if kind == "added_cache_write_mtok":  # A reseller's list may leave the rate out.
+            usual = self._rate(listed, "input_mtok", input_tokens) * _CACHE_WRITE_FACTOR
+            return self._rate(listed, "cache_write_mtok", input_tokens) or usual
         if kind == "implicit_cache_write_mtok" and self._caches_implicitly:
             kind = "cache_write_mtok"
         elif kind == "cache_write_12h_mtok":

@@ -55,13 +55,21 @@ def prefix_digests(
         return []
     settings = {k: v for k, v in request.body.items() if k != history_key}
     encoded = msgspec.json.encode([request.model, settings])
+    return message_digests(request, history_key, encoded, count)
+
+
+def message_digests(
+    request: ModelRequest, history_key: str, settings: bytes, count: int = _RECENT_MESSAGES + 1
+) -> list[tuple[str, int]]:
+    """Like `prefix_digests`, but `settings` stands for everything except the messages."""
+    messages = as_list(request.body.get(history_key))
     total = len(request.history or messages)
     lengths = range(max(0, total - count) + 1, total + 1)
     if request.history is None:
         spans = pairwise([0, *lengths])
         parts = [msgspec.json.encode(messages[start:end])[1:-1] for start, end in spans]
         sizes = [size + commas for commas, size in enumerate(accumulate(map(len, parts)))]
-        digests = digest_prefixes(DIGEST_KEY, encoded, b",".join(parts), 0, sizes)
+        digests = digest_prefixes(DIGEST_KEY, settings, b",".join(parts), 0, sizes)
     else:
-        digests = request.history.digests(encoded, lengths)
+        digests = request.history.digests(settings, lengths)
     return list(zip(digests, lengths, strict=True))[::-1]

@@ -23,6 +23,7 @@ from maxwell.gateway.shared.providers import (
     SERVERS_SEGMENT,
     provider_spec,
 )
+from maxwell.gateway.worker.caching.marker_policy import MarkerPolicy
 from maxwell.gateway.worker.http_client.errors import NotSent, ProviderError
 from maxwell.gateway.worker.parsing.json_values import as_count, as_object, decode
 from maxwell.gateway.worker.parsing.offload import is_large
@@ -74,6 +75,7 @@ class ModelFacts(msgspec.Struct):
         longest_output: the most output tokens of any response.
         sent_max: the output maximum that the gateway set in the latest request; 0 for none.
         bytes_per_kilotoken: the density of the latest long prompt.
+        markers: the prompts and outcomes that decide on cache markers.
         is_caching: whether a response has reported cached input.
         reply_s: about the longest that the headers of a recent response took.
     """
@@ -89,6 +91,7 @@ class ModelFacts(msgspec.Struct):
     longest_output: int = 0
     sent_max: int = 0
     bytes_per_kilotoken: int = 4_000
+    markers: MarkerPolicy | None = None
     is_caching: bool = False
     reply_s: float = 0
 
@@ -116,6 +119,8 @@ class Upstream:
 
     Attributes:
         name: a key of `PROVIDERS`, or a named server.
+        operator: the provider at that address if it is a known one, and otherwise `name`.
+        adds_markers: whether the job has `--discount cache`.
         is_generic: whether any OpenAI-compatible server may be behind that name.
         address: the base URL.
         history: sizes of earlier requests and of stored input.
@@ -155,6 +160,7 @@ class Upstream:
         self.address = provider.address
         self.core_power_mw = provider.core_power_mw
         self.stops_billing = self.is_llama_cpp = False
+        self.adds_markers = False
         self.slots: int | None = None
         self.wait_max_s = 0.0
         self.may_soften = False
@@ -166,7 +172,7 @@ class Upstream:
         self.redactor = KeyRedactor(provider)
         self.history = TokenHistory()
         self.has_deployments = name == AZURE or self._host.endswith(".azure.com")
-        operator = provider_at(provider.address) or name
+        self.operator = operator = provider_at(provider.address) or name
         self.sends_usage = provider_at(provider.address) in SENDS_USAGE
         self.may_send_usage = operator in SENDS_USAGE
         self.reports_cost = operator in STATES_USD

@@ -331,6 +331,7 @@ class JobServer:
             self._upstreams[name] = Upstream(
                 name, provider, pool, self._tariff, self._setup.read_timeout_s, proxy
             )
+            self._upstreams[name].adds_markers = "cache" in self._setup.discounts
             self._upstreams[name].wait_max_s = self._setup.wait_max_s
             self._upstreams[name].may_soften = self._setup.may_soften
             self._upstreams[name].stops_billing = name in self._setup.cancelling

@@ -1,0 +1,1 @@
+"""Adds prompt cache markers to continued conversations, for `--discount cache`."""
