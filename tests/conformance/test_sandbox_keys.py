@@ -51,6 +51,7 @@ codes = call(box, **KEY, **URL) + call(box, OPENAI_API_KEY=box.files.read("key")
     later = submit(node, tmp_path, "later", *LIMITED, *python(f"{connect}print(*codes);box.kill()"))
     assert later.out == b"200 401\n", later.err
     assert [total(info(node, job).models).calls for job in ("first", "later")] == [5, 1]
+    assert [node.request("calls", job).count("in sandbox") for job in ("first", "later")] == [5, 1]
 
 
 @pytest.mark.parametrize("kind", ["confine", "vm"])

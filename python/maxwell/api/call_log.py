@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.api.log_files import NOTE, FrameDecoder
+from maxwell.config.job_names import unqualified_name
 from maxwell.records.call_list import CallGap, CallMerger, ModelCall, call_of_event
 
 if TYPE_CHECKING:
@@ -31,12 +32,20 @@ def encode_step(pid: int, call: ModelCall) -> bytes:
     return msgspec.json.encode((pid, call)) + b"\n"
 
 
-def encode_event(event: CallEvent, fields: Mapping[str, object]) -> bytes:
-    """Encodes the content of the frame for an event that has these `fields`."""
+def encode_event(event: CallEvent, fields: Mapping[str, object]) -> dict[int, bytes]:
+    """Encodes the frames for an event that has these `fields`, by the number of the log's process.
+
+    A sandbox's step is also logged for its job. That log outlives the sandbox's, and has only the
+    calls on the job's bill even if the sandbox later serves another.
+    """
     call = call_of_event(fields, _StoredCall)
     if not call.started_unix_ns:
         call = msgspec.structs.replace(call, started_unix_ns=event.unix_ns)
-    return encode_step(event.process_number, call)
+    contents = {event.process_number: encode_step(event.process_number, call)}
+    if event.owner:
+        call = msgspec.structs.replace(call, sandbox=unqualified_name(event.process))
+        contents[event.owner_number] = encode_step(event.owner_number, call)
+    return contents
 
 
 class CallLogDecoder:

@@ -95,6 +95,7 @@ def _notes(call: ModelCall) -> list[str]:
         (call.truncated, "shortened"),
         (call.is_discarded, "discarded: the reply needed more room"),
         (call.looping, "loop"),
+        (call.sandbox, f"in sandbox {call.sandbox}"),
         (call.labels, labels_text(call.labels)),
     )
     return [escaped(text) for applies, text in notes if applies]

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import msgspec
 from msgspec.structs import replace
 
+from maxwell.config.job_names import unqualified_name
 from maxwell.errors import ConfigError, choices_hint
 from maxwell.records.call_list import CallMerger, call_of_event
 from maxwell.records.events import read_events
@@ -21,7 +22,7 @@ HINT_NAMES_MAX = 10_000
 
 
 def read_calls(logs: Iterable[Path], name: str, *, is_node: bool = False) -> Iterator[ModelCall]:
-    """Yields the calls of every process named `name`, in the order in which they ended.
+    """Yields the calls of every process named `name` and of its sandboxes, as they ended.
 
     Raises:
         ConfigError: a log is invalid, or mentions no such process (MX1001).
@@ -31,7 +32,9 @@ def read_calls(logs: Iterable[Path], name: str, *, is_node: bool = False) -> Ite
     origin_unix_ns = 0
     for event in (event for path in logs for event in read_events(path)):
         process = event.text("process")
-        if name not in (process, event.text("qualified_name")) or not name:
+        owner = event.text("owner") if event.name == "model_call" else ""
+        is_own = name in (process, event.text("qualified_name"))
+        if not name or not (is_own or name in (owner, unqualified_name(owner))):
             if process and len(others) < HINT_NAMES_MAX:
                 others.add(process)
             continue
@@ -43,6 +46,8 @@ def read_calls(logs: Iterable[Path], name: str, *, is_node: bool = False) -> Ite
             call = call_of_event(event.fields)
         except msgspec.ValidationError as error:
             raise ConfigError(f"invalid model_call event of {name!r}: {error}") from error
+        if not is_own:
+            call = replace(call, sandbox=process)
         if not is_node:
             call = replace(call, elapsed_ns=event.t_ns)
         if call.started_unix_ns:

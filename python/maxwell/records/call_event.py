@@ -30,6 +30,9 @@ class CallEvent(msgspec.Struct, frozen=True, array_like=True):
     """The grant that pays for the call; empty if an account does."""
     is_paid: bool
     """Whether the call's energy is charged."""
+    owner: str = ""
+    """The job whose bill includes the call, if the process is one of its sandboxes."""
+    owner_number: int = 0
 
     def fields(self) -> dict[str, object]:
         """Returns the fields of the event."""
@@ -56,4 +59,6 @@ class CallEvent(msgspec.Struct, frozen=True, array_like=True):
             fields["overrun_uj"], fields["overrun_microusd"] = astuple(step.overrun)
         if self.grant:
             fields |= {"grant": self.grant, "in_receipts": True}
+        if self.owner:
+            fields["owner"] = self.owner
         return fields

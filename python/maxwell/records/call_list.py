@@ -90,6 +90,8 @@ class ModelCall(msgspec.Struct, frozen=True, kw_only=True, tag="call", tag_field
     """Whether the call is in flight or was cut off by a crash. Its cost is the reservation."""
     changes: tuple[RequestChange, ...] = ()
     """How the request that the provider got differs from the program's."""
+    sandbox: str = ""
+    """The job's sandbox that made the call; empty if the job itself did."""
 
     def __hash__(self) -> int:
         return hash((self.job, self.start_id, self.number, self.started_unix_ns, self.unfinished))
@@ -118,29 +120,41 @@ def call_of_event(fields: Mapping[str, object], kind: type[ModelCall] = ModelCal
 
 
 class CallMerger:
-    """Merges each reservation with its settlement, so that a call is listed once, as it ends."""
+    """Merges each reservation with its settlement, so that a call is listed once, as it ends.
+
+    A job and each of its sandboxes number their calls separately.
+    """
 
     def __init__(self) -> None:
-        self._unfinished: dict[int, ModelCall] = {}
-        self._attempt = 0, 0
+        self._unfinished: dict[tuple[str, int], ModelCall] = {}
+        self._starts: dict[str, tuple[int, int]] = {}
 
     def add(self, attempt: int, call: ModelCall) -> Iterator[ModelCall]:
         """Yields the calls that are now known to have ended. `attempt` identifies the process."""
         if not call.start_id:  # An earlier release recorded it.
             call = replace(call, start_id=attempt)
-        if (attempt, call.start_id) != self._attempt:
-            self._attempt = attempt, call.start_id
-            for lost in self.finish():
-                yield replace(lost, unfinished=False, failed=True, counted=False)
+        # A sandbox's call can continue while its job's process changes.
+        start = 0 if call.sandbox else attempt, call.start_id
+        if self._starts.setdefault(call.sandbox, start) != start:
+            self._starts[call.sandbox] = start
+            yield from self._cut_off(call.sandbox)
+        key = call.sandbox, call.number
         if call.unfinished:
-            self._unfinished[call.number] = call
+            self._unfinished[key] = call
             if len(self._unfinished) > UNFINISHED_MAX:
                 yield self._unfinished.pop(next(iter(self._unfinished)))
         else:
-            self._unfinished.pop(call.number, None)
+            self._unfinished.pop(key, None)
             # The gateway sends a deferred call again.
             if call.refused or call.cost_microusd or not call.is_deferred:
                 yield call
+
+    def _cut_off(self, sandbox: str) -> Iterator[ModelCall]:
+        """Removes and yields the unsettled calls of a sandbox, or of the job, that restarted."""
+        for key, call in list(self._unfinished.items()):
+            if call.sandbox == sandbox:
+                del self._unfinished[key]
+                yield replace(call, unfinished=False, failed=True, counted=False)
 
     def finish(self) -> list[ModelCall]:
         """Removes and returns the calls that have not been settled."""

@@ -24,7 +24,8 @@ def restore_totals(entry: ProcessEntry, logs: LogWriter) -> None:
     saved = SavedConversations()
     entry.job = replace(entry.job, conversations=saved)
     for call in _calls(entry, logs):
-        if isinstance(call, ModelCall) and (name := call.conversation_name):
+        # A sandbox's conversations have their own limits.
+        if isinstance(call, ModelCall) and not call.sandbox and (name := call.conversation_name):
             state = saved.states.get(name) or ConversationState(call.conversation, name)
             state.requests += 1
             state.spent_microusd += call.cost_microusd

@@ -105,9 +105,12 @@ class DaemonJournal(Journal):
         fields, frames = [event.fields() for event in events], defaultdict[int, list[bytes]](list)
         if self._audit_log is not None:
             self._audit_log.event("model_call", *map(with_short_name, fields))
+        ended: set[int] = set()
         for event, its_fields in zip(events, fields, strict=True):
-            frames[event.process_number].append(encode_event(event, its_fields))
-        ended = {event.process_number for event in events if event.step.step != "reserved"}
+            for number, content in encode_event(event, its_fields).items():
+                frames[number].append(content)
+                if event.step.step != "reserved":
+                    ended.add(number)
         assert self._process_table is not None
         for number, contents in frames.items():
             if (entry := self._process_table.by_number.get(number)) is None:

@@ -37,7 +37,8 @@ def replay_calls(persistent: PersistentState, audit_log: AuditLog, logs: Path) -
         persistent.batch_totals.apply(record.batch_totals)
         for event in record.events:
             audit_log.event("model_call", with_short_name(fields := event.fields()))
-            frames[event.process_number].append(encode_event(event, fields))
+            for number, content in encode_event(event, fields).items():
+                frames[number].append(content)
     with suppress(OSError):  # The logs may have been deleted.
         writer = LogWriter(logs / CALLS_STREAM, bytes_max=CALL_LOG_BYTES_MAX)
         for number, contents in frames.items():

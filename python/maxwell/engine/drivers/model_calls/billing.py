@@ -512,6 +512,8 @@ class ModelCalls(PurseOwner):
         event = CallEvent(
             entry.name, entry.number, unix_ns, step, saved.start_id, grant, self.energy.is_paid
         )
+        if (owner := entry.owner) is not None:
+            event = msgspec.structs.replace(event, owner=owner.name, owner_number=owner.number)
         self._context.journal.model_call(self._context.now_ns, event)
         if step.step not in {"reserved", "refused"}:
             self._context.billed += step.amount
