@@ -24,6 +24,7 @@ OPTIONS = (
     "on_loop",
     "conversation_spend_max",
     "soft_limit",
+    "discount",
     "on_spend_max",
     "fallback_price",
     "model_wait_max",
@@ -74,6 +75,7 @@ class Job:
     on_loop: str | None = None
     conversation_spend_max: str | None = None
     soft_limit: bool = False
+    discount: str | None = None
     on_spend_max: str | None = None
     fallback_price: str | None = None
     model_wait_max: str | None = None

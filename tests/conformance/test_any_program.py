@@ -118,6 +118,16 @@ def test_gateway_asks_a_jobs_curl_for_its_body(daemon, provider):
         assert job.wait().models[0].cost_microusd == provider.invoice.total_microusd > 0
 
 
+def test_discount_applies_to_a_key_and_to_a_block(daemon, invoice, monkeypatch):
+    monkeypatch.setitem(BODY, "model", "gpt-5")
+    printed = output_of("grant", "env", new_grant(), "--json", "--discount=flex")
+    assert ask(environ=json.loads(printed)["variables"]) == 200
+    with maxwell.spend_limit("1 USD", discount=["cache", "flex"]) as limit:
+        assert ask() == 200
+    assert [line.passes[0].tier for line in invoice.lines] == ["flex", "flex"]
+    assert limit.bill().calls[0].flex_saved_microusd > 0
+
+
 def test_options_apply_and_a_missing_provider_is_named(daemon, provider):
     options = ("--json", "--conversation-spend-max", "0.000001USD", "--on-loop", "refuse")
     done = cli("grant", "env", new_grant(), *options, environ=provider.environ("anthropic"))

@@ -159,6 +159,7 @@ OPTIONS = {
         **COMMON,
         "--budget": Option("77J", ALL, lambda p: int(p.report["credits"]["minted"]) == 77_000_000),
         "--power": Option("5kW", ALL, mints_by_time),
+        "--urgency": Option("0", SINGLE, None),
         "--model-power": Option("2kW", "command fleet", None),
         "--timeout": Option("200ms", ALL, process_has("outcome", "deadline"), sleeps=True),
         "--cells": Option("1", ALL, None),

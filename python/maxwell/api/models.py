@@ -330,6 +330,8 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     spend_max_microusd: int | None = None
     has_soft_limit: bool = False
     """Whether the dollar limits, including a batch's total, only stop new model calls."""
+    discounts: tuple[str, ...] = ()
+    """The values of `--discount`."""
     energy_max_uj: int | None = None
     default_budget_uj: int | None = None
     """The budget derived from the process's limits, if it was submitted without funds."""
@@ -547,15 +549,19 @@ class NewGrantEnv(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unkno
     conversation_spend_max: str | None = None
     on_loop: str | None = None
     """`warn`, `refuse` or `ignore`."""
+    discount: str | None = None
+    """`cache`, `flex` or `cache,flex`."""
 
 
-class GrantEnv(msgspec.Struct, kw_only=True, frozen=True):
+class GrantEnv(msgspec.Struct, kw_only=True, frozen=True, omit_defaults=True):
     """The base URLs and keys that spend a grant. The same request always gets the same key."""
 
     variables: dict[str, str]
     """Over HTTPS, the URLs have the request's `Host`. Otherwise they are on the node's loopback."""
     name: str
     """The name under which the key's calls are listed, from its first call."""
+    discounts: tuple[str, ...] = ()
+    """The discounts that apply to the key's calls."""
 
 
 class Revocation(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):

@@ -220,11 +220,19 @@ class AsyncNode:
         return await self.ask(requests.limit_grant(limit))
 
     async def grant_env(
-        self, grant: str, *, conversation_spend_max: str | None = None, on_loop: str | None = None
+        self,
+        grant: str,
+        *,
+        conversation_spend_max: str | None = None,
+        on_loop: str | None = None,
+        discount: str | None = None,
     ) -> GrantEnv:
         """Returns the base URLs and keys with which any program spends a grant's token."""
         request = NewGrantEnv(
-            grant=grant, conversation_spend_max=conversation_spend_max, on_loop=on_loop
+            grant=grant,
+            conversation_spend_max=conversation_spend_max,
+            on_loop=on_loop,
+            discount=discount,
         )
         return await self.ask(requests.grant_env(request))
 

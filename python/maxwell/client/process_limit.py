@@ -20,6 +20,7 @@ from maxwell.client.grant_env import fetch_env, missing_providers
 from maxwell.client.process_routing import routed, uncounted
 from maxwell.client.sync import SyncNode
 from maxwell.client.temporary_node import LocalNode
+from maxwell.config.discounts import parse_discounts
 from maxwell.config.soft_limit import grant_error
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.errors import ConfigError, GrantError, MaxwellError, NodeError
@@ -31,7 +32,7 @@ from maxwell.units import parse_cost_microusd
 from maxwell.util.watchdog import Watchdog
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
+    from collections.abc import Generator, Sequence
 
     from maxwell.records.call_list import ModelCall
 
@@ -113,6 +114,7 @@ def spend_limit(
     conversation_spend_max: str | None = None,
     on_loop: str | None = None,
     soft_limit: bool = False,
+    discount: str | Sequence[str] = (),
 ) -> Generator[SpendLimit]:
     """Limits the model clients that this process and its children create in a `with` block.
 
@@ -123,6 +125,7 @@ def spend_limit(
         conversation_spend_max: the limit of each conversation.
         on_loop: `warn`, `refuse` or `ignore`.
         soft_limit: must be false, because a block spends a grant, whose limit is never soft.
+        discount: `cache`, `flex` or both, as for `maxwell.run`.
 
     Raises:
         ConfigError: there is no limit, the node lacks one of this process's providers, or another
@@ -131,6 +134,7 @@ def spend_limit(
     if soft_limit:
         raise grant_error("a spend_limit block spends a grant; use `maxwell run --soft-limit`")
     given = {"conversation_spend_max": conversation_spend_max, "on_loop": on_loop}
+    given["discount"] = ",".join(parse_discounts(discount or ())) or None
     options: dict[str, str | None] = {k: v for k, v in given.items() if v is not None}
     pid = os.getpid()
     with ExitStack() as stack:

@@ -18,7 +18,7 @@ from maxwell.gateway.shared.environment import is_provider_variable
 from maxwell.gateway.shared.providers import server_variables
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Mapping, Sequence
 
     from maxwell.api.models import Process, Submission
     from maxwell.api.node_address import Address
@@ -33,6 +33,8 @@ class RetryTerms(TypedDict, total=False):
     spend_max: str | None
     soft_limit: bool | None
     """False makes a soft limit hard again."""
+    discount: str | Sequence[str]
+    """Replaces the batch's discounts, unless it is empty."""
     energy_max: str | None
     funds: str | None
     memory_max: str | None

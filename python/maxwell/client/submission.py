@@ -296,7 +296,7 @@ def with_caller_environment(terms: Terms, address: Address) -> Terms:
     """Adds the caller's variables that a command needs to those in `env`.
 
     An unconfined command on this machine gets all of them. A confined one gets the model providers'
-    settings if it has a limit or a model server; the sandbox then sees only substitutes.
+    settings if it has a limit, a discount or a model server; the sandbox sees only substitutes.
     """
     terms = _with_virtual_environment(terms, address)
     variables = terms.get("env") or {}
@@ -305,8 +305,8 @@ def with_caller_environment(terms: Terms, address: Address) -> Terms:
     environ = {**os.environ, **variables}
     if not is_enabled(terms, "confine"):
         return {**terms, "env": environ}
-    limits = ("spend_max", "total_spend_max", "energy_max", "model_servers")
-    if not any(terms.get(key) for key in limits):
+    options = ("spend_max", "total_spend_max", "energy_max", "model_servers", "discount")
+    if not any(terms.get(key) for key in options):
         return terms
     from maxwell.gateway.shared.environment import with_providers
 

@@ -424,8 +424,9 @@ JOB_OPTIONS: Final = (
         "urgency", read=lambda table, key: table.ratio(key, default=0, scale=1_000),
         field="urgency_millis", excludes="bid_ppm", is_grantable=True,
         hint="set either urgency for automatic bidding or bid_ppm for a fixed bid",
-        flag=Flag("--urgency", "0..1", FUNDING, "submit",
-            "Urgency of the automatic bid, which is urgency × balance / horizon.  [default: 0.5]",
+        flag=Flag("--urgency", "0..1", FUNDING, "run submit",
+            "Urgency of the automatic bid, which is urgency × balance / horizon. A higher one also "
+            "waits less for --discount flex.  [default: 0.5]",
             values="fraction"),
     ),
     JobOption(

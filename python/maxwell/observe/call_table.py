@@ -6,6 +6,7 @@ import time
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from maxwell.observe.column_fitting import Column, plain_lines
+from maxwell.observe.discount_format import call_savings_text
 from maxwell.observe.number_format import format_elapsed, joules, price, seconds
 from maxwell.observe.rate_limit_format import delay_cause, lost_cache_text, retries_text
 from maxwell.observe.request_change_format import change_text
@@ -76,6 +77,7 @@ def _notes(call: ModelCall) -> list[str]:
     failure = f"HTTP {call.error or call.status}" if call.status >= 400 else call.error
     refusal = "told to retry (HTTP 429)" if call.is_deferred else "refused"
     is_abandoned = call.is_deferred and not (call.reason or call.error)
+    savings = call_savings_text(call)
     notes = (
         (is_abandoned, "its client left while it waited"),
         (call.refused and not is_abandoned, f"{refusal}: {call.reason or 'out of funds'}"),
@@ -92,6 +94,7 @@ def _notes(call: ModelCall) -> list[str]:
         (call.estimated, "estimated"),
         (not (call.counted or call.estimated or call.unfinished), "charged its reservation"),
         (call.changes, ", ".join(map(change_text, call.changes))),
+        (savings, savings),
         (call.truncated, "shortened"),
         (call.is_discarded, "discarded: the reply needed more room"),
         (call.looping, "loop"),

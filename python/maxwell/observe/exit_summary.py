@@ -5,6 +5,7 @@ from __future__ import annotations
 from shlex import quote
 from typing import TYPE_CHECKING
 
+from maxwell.observe.discount_format import discount_lines
 from maxwell.observe.explain_linux_process import (
     counterfactuals,
     energy_method,
@@ -24,6 +25,7 @@ from maxwell.observe.model_call_format import (
 )
 from maxwell.observe.number_format import joules, price, uncertainty
 from maxwell.observe.status_text import DETAIL_INDENT, exit_text, model_error_suffix
+from maxwell.records.model_bill import total
 from maxwell.units import NS_PER_S, PPM, format_bytes, format_duration, format_energy
 
 if TYPE_CHECKING:
@@ -100,6 +102,7 @@ def bill_lines(process: ProcessRecord, accuracy: str, *, is_conserved: bool) -> 
     return [
         outcome + model_error_suffix(process),
         *_totals(process, accuracy, "".join(advice[:1])),
+        *discount_lines(total(models), process.discounts),
         *conversation_lines(process),
         *soft_limit_advice(process, process.spend_max_microusd),
         *(f"warning: {text}" for text in warnings),

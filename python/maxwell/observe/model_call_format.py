@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.observe.call_table import escaped
+from maxwell.observe.discount_format import discount_lines
 from maxwell.observe.limit_advice import limit_suffix, soft_limit_advice
 from maxwell.observe.number_format import joules, uncertainty
 from maxwell.observe.rate_limit_format import delay_parts
@@ -52,6 +53,7 @@ def fleet_bills(processes: Sequence[ProcessRecord]) -> list[str]:
             ),
             prior=None,
             conversations=None,
+            discounts=(),
             spend_max_microusd=None,
             request_credits=sum(process.request_credits for process in callers),
             energy_max_uj=max(process.energy_max_uj or 0 for process in callers),
@@ -78,6 +80,7 @@ def call_lines(process: ProcessRecord) -> list[str]:
     cost = _cost_text(models, process.spend_max_microusd, is_soft=process.has_soft_limit)
     return [
         *call_details(process, f" and cost {cost}"),
+        *discount_lines(total(models), process.discounts),
         *conversation_lines(process),
         *overrun_lines(models, is_soft=process.has_soft_limit),
         *omissions(models),

@@ -9,6 +9,7 @@ from maxwell.observe.batch_advice import cut_warning, ending_hint
 from maxwell.observe.batch_explanation import detail_lines, excess_lines
 from maxwell.observe.batch_format import batch_lines, batch_summary, cost_columns, wait_columns
 from maxwell.observe.column_fitting import GAP, Column, plain_lines, short_name
+from maxwell.observe.discount_format import discount_lines
 from maxwell.observe.limit_advice import soft_limit_advice
 from maxwell.observe.model_call_format import (
     confirmed_split,
@@ -143,7 +144,8 @@ def explain_batch(batch: Process) -> str:
     """Describes a batch's progress, its bill, its failures and the waits of its model calls."""
     has_total = batch.batch and batch.batch.total_spend_max_microusd is not None
     bill = "; ".join([bill_text(batch, has_cost=not has_total), *delay_parts(total(batch.models))])
-    lines = [exit_status_text(batch), bill, *wait_lines(batch.call_wait)]
+    savings = discount_lines(total(batch.models), batch.discounts)
+    lines = [exit_status_text(batch), bill, *savings, *wait_lines(batch.call_wait)]
     if batch.batch:  # A node also keeps the adopted results of single jobs among its batches.
         advice = soft_limit_advice(batch, batch.batch.total_spend_max_microusd, is_batch=True)
         lines += [*detail_lines(batch), *advice, ending_hint(batch), cut_warning(batch)]
@@ -163,6 +165,7 @@ def short_bill(process: Process) -> list[str]:
         exit_status_text(process),
         spending_line(models, limit_microusd, is_soft=process.has_soft_limit),
         total_energy_line(models, total_uj, limit_uj, "metered locally"),
+        *discount_lines(total(models), process.discounts),
         *soft_limit_advice(process, limit_microusd, is_batch=bool(process.batch)),
         *(f"warning: {text}" for text in overruns),
     ]

@@ -40,6 +40,8 @@ def change_lines(bill: ModelBill) -> list[str]:
         "set a trial's output maximum": bill.trials,
         "added an output maximum": bill.max_added,
         "set the service tier": bill.tier_set,
+        "added cache markers": bill.marked,
+        "chose the flex tier": bill.flexed,
         "asked for usage": bill.usage_asked,
     }
     parts = restriction_parts(bill) + _parts(counts)

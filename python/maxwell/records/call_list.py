@@ -92,6 +92,12 @@ class ModelCall(msgspec.Struct, frozen=True, kw_only=True, tag="call", tag_field
     """How the request that the provider got differs from the program's."""
     sandbox: str = ""
     """The job's sandbox that made the call; empty if the job itself did."""
+    cache_saved_microusd: int = 0
+    """The saving from `--discount cache`; negative for a loss, such as a write to the cache."""
+    flex_saved_microusd: int = 0
+    """The saving from `--discount flex`; negative for a loss."""
+    cache_missed_microusd: int = 0
+    """The estimated saving or loss that `--discount cache` would have made, if it is not set."""
 
     def __hash__(self) -> int:
         return hash((self.job, self.start_id, self.number, self.started_unix_ns, self.unfinished))

@@ -127,6 +127,8 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     """The spend limit for model calls; None if unlimited, or limited only by a batch's total."""
     has_soft_limit: bool = False
     """Whether the dollar limits, including a batch's total, only stop new model calls."""
+    discounts: tuple[str, ...] = ()
+    """The values of `--discount`."""
     larger_purse: str = ""
     """If the command exited after a rejected model call, the options that would allow the call."""
     energy_max_uj: int | None = None
@@ -177,6 +179,7 @@ OPTIONAL_FIELDS: Final = (
     "models",
     "spend_max_microusd",
     "has_soft_limit",
+    "discounts",
     "larger_purse",
     "energy_max_uj",
     "prior",

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 def no_calls_warning(config: ProcessConfig) -> str:
     """Returns the warning for a bill without calls; empty if the job's options expect none."""
-    if not (config.limits_cost or config.model_servers):
+    if not config.expects_model_calls:
         return ""
     text = "no model call was counted, because none reached the gateway"
     if config.confine:

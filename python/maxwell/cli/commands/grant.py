@@ -193,6 +193,13 @@ def narrow(
     help="What to do with the calls of a looping conversation.  [default: warn]",
 )
 @click.option(
+    "--discount",
+    "discounts",
+    metavar="cache|flex",
+    multiple=True,
+    help="Add prompt cache markers, or use the provider's cheaper and slower tier.",
+)
+@click.option(
     "--ca-bundle",
     type=click.Path(dir_okay=False, path_type=Path),
     metavar="FILE",
@@ -204,6 +211,7 @@ def narrow(
 def env(
     *,
     token: str | None,
+    discounts: tuple[str, ...],
     ca_bundle: Path | None,
     json: bool,
     node: str | None,
@@ -219,6 +227,7 @@ def env(
     from maxwell.client.grant_env import PLAIN_VALUE, fetch_env, missing_providers
     from maxwell.client.sync import connect_sync
 
+    options["discount"] = ",".join(discounts) if discounts else None
     with connect_sync(node, grant=_resolve_token(token)) as holder:
         if ca_bundle and not (holder.address.is_remote and holder.address.fingerprint):
             raise click.UsageError("--ca-bundle requires a --node URL that ends with #sha256=…")

@@ -24,11 +24,12 @@ def required_providers(
 ) -> tuple[str, ...]:
     """Returns the providers whose keys a command takes from its node.
 
-    Only a dollar limit or a price shows that a command calls models, and nothing shows which
-    provider it uses. It therefore needs all that the node of its submitter has.
+    Only a dollar limit, a discount or a price shows that a command calls models, and nothing shows
+    which provider it uses. It therefore needs all that the node of its submitter has.
     """
     is_limited = config.limits_cost or config.total_spend_max_microusd is not None
-    calls_models = is_limited or has_daily_limit or config.fallback_price_microusd is not None
+    needs_key = is_limited or bool(config.discounts)
+    calls_models = needs_key or has_daily_limit or config.fallback_price_microusd is not None
     if not calls_models or config.env_only or config.model_servers:
         return ()
     env = dict(config.env)
@@ -37,7 +38,7 @@ def required_providers(
         return ()
     if own:  # It only has their addresses.
         return tuple(name for name in own if name in submitter.providers)
-    if submitter.providers or not is_limited:
+    if submitter.providers or not needs_key:
         return submitter.providers
     # It cannot start on a node without a provider.
     return min((node.providers for node in members if node.providers), key=len, default=())

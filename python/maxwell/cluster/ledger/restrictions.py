@@ -35,7 +35,8 @@ def _restricts(key: str, value: bytes) -> bool:
     if key.startswith("batches/"):
         template = _decode_template(value)
         config = template.config
-        return template.is_portable and (bool(config.judge_only) or config.has_soft_limit)
+        has_new_option = bool(config.judge_only or config.has_soft_limit or config.discounts)
+        return template.is_portable and has_new_option
     if key.startswith("cursors/"):
         cursor = _decode_cursor(value)
         return cursor.is_portable and _is_misread(cursor)

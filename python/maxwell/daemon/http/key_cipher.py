@@ -35,7 +35,10 @@ def secret_of(node_token: str) -> bytes:
 
 def new_key(terms: KeyTerms, secret: bytes) -> str:
     """Returns a key that `secret` opens."""
-    return _encrypt(msgspec.msgpack.encode(terms), secret)
+    fields = msgspec.structs.astuple(terms)
+    if not terms.discounts:  # The same request keeps the key that release 0.4.0 gave it.
+        fields = fields[:-1]
+    return _encrypt(msgspec.msgpack.encode(fields), secret)
 
 
 def wrap_key(key: str, secret: bytes) -> str:

@@ -100,7 +100,7 @@ class LocalKeys:
             key = key_cipher.wrap_key(peer_key, self.secret)
         else:
             key = key_cipher.new_key(terms, self.secret)
-        return api.GrantEnv(variables=_variables(key), name=access.name)
+        return api.GrantEnv(variables=_variables(key), name=access.name, discounts=terms.discounts)
 
     async def route(self, key: str, terms: KeyTerms) -> CallRoute:
         del key

@@ -13,6 +13,7 @@ from starlette.datastructures import Headers
 from starlette.responses import Response
 
 from maxwell.api import models as api
+from maxwell.config.discounts import parse_discounts
 from maxwell.daemon.http.call_relay import MOUNT, relay_call
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.http.key_cipher import KEY_PATTERN
@@ -111,7 +112,8 @@ def _read_terms(body: api.NewGrantEnv) -> KeyTerms:
             hint="use warn, refuse or ignore; there is no process to pause or stop",
         )
     microusd = None if limit is None else parse_cost_microusd(limit, what="conversation_spend_max")
-    return KeyTerms(body.grant.strip(), microusd, on_loop)
+    discounts = () if body.discount is None else parse_discounts(body.discount)
+    return KeyTerms(body.grant.strip(), microusd, on_loop, discounts)
 
 
 def _refusal(error: MaxwellError, provider: str) -> Response:

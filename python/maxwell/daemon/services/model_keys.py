@@ -112,6 +112,7 @@ class ModelKeys:
                 hint="set a key such as OPENAI_API_KEY for `maxwell up`",
             )
         identity = f"{grant.accounts[-1]} {terms.conversation_spend_max_microusd} {terms.on_loop}"
+        identity = " ".join([identity, *terms.discounts])
         return ProcessConfig(
             name=qualified_name(f"key-{sha256(identity.encode()).hexdigest()[:10]}", grant.id),
             account=grant.accounts[-1],
@@ -121,6 +122,7 @@ class ModelKeys:
             has_unpaid_calls=grant.is_dollar_only,
             conversation_spend_max_microusd=terms.conversation_spend_max_microusd,
             on_loop=terms.on_loop,
+            discounts=terms.discounts,
         )
 
     def _open(self, config: ProcessConfig) -> ProcessEntry:

@@ -71,7 +71,7 @@ class SandboxOwners:
             allow_hosts=_hosts_within(process, config),
             fallback_price_microusd=config.fallback_price_microusd,
             model_servers=config.model_servers,
-            discounts=process.discounts or config.discounts,
+            discounts=process.discounts or (config.discounts if providers else ()),
             has_soft_limit=config.has_soft_limit,
             has_unpaid_calls=config.has_unpaid_calls,
             home_node=config.home_node,

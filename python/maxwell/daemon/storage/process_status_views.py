@@ -124,6 +124,7 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
         models=usage.models,
         spend_max_microusd=config.spend_max_microusd,
         has_soft_limit=config.has_soft_limit,
+        discounts=config.discounts,
         energy_max_uj=config.energy_max_uj,
         default_budget_uj=config.funding.budget_uj,
         paused=view.paused,

@@ -141,6 +141,7 @@ def process_record(entry: ProcessEntry) -> ProcessRecord:
         models=entry.bill.models,
         spend_max_microusd=entry.config.own_spend_max_microusd,
         has_soft_limit=entry.config.has_soft_limit,
+        discounts=entry.config.discounts,
         energy_max_uj=entry.config.energy_max_uj,
         prior=None if entry.job.prior == NO_USAGE else entry.job.prior,
         warnings=current_warnings(entry),

@@ -106,7 +106,14 @@ class ClusterKeys:
         raise invalid_key_error()
 
     async def issue(self, terms: KeyTerms) -> api.GrantEnv:
-        return await self._at_holder(terms, partial(self._issue_at, terms), _ISSUE_WAIT_S)
+        issued = await self._at_holder(terms, partial(self._issue_at, terms), _ISSUE_WAIT_S)
+        if issued.discounts != terms.discounts:  # Release 0.4.0 ignores them.
+            raise ConfigError(
+                "discount: the node that holds the grant does not support it",
+                code="MX1009",
+                hint="upgrade that node, or omit --discount",
+            )
+        return issued
 
     async def route(self, key: str, terms: KeyTerms) -> CallRoute:
         return await self._at_holder(terms, partial(self._route_to, key, terms), CALL_WAIT_S)

@@ -59,6 +59,7 @@ def batch_status(
         models=cursor.models,
         spend_max_microusd=config.own_spend_max_microusd,
         has_soft_limit=config.has_soft_limit,
+        discounts=config.discounts,
         bits_q32=cursor.bits_q32,
         results=cursor.succeeded if config.judge or template.tasks else 0,
         power_mw=0,

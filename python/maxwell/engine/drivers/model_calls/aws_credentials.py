@@ -36,6 +36,7 @@ def unrouted_credentials(
     if (
         config.has_lifetime_limit
         or config.limits_cost
+        or config.discounts
         or config.account in ledger.grants
         or has_daily_limit(ledger, config)
         or PACKED_VARIABLE in environ

@@ -175,7 +175,7 @@ class ModelCalls(PurseOwner):
         self._gated = None if gate is None else GatedCalls(gate, entry, self.energy)
         self._blocker = ""
         self._largest_call_microusd = 0
-        self._is_expected = config.limits_cost or bool(config.model_servers) or runs_models
+        self._is_expected = config.expects_model_calls or runs_models
         self._is_closed = False
 
     def _payer_limits(self) -> PayerLimits:
@@ -626,8 +626,8 @@ def open_calls(
 ) -> dict[str, str]:
     """Opens a command's gateway as `entry.calls`, and returns the command's environment.
 
-    If the gateway cannot be opened, a command without a limit, a model server or a transformer runs
-    with a warning instead.
+    If the gateway cannot be opened, a command without a limit, a discount, a model server or a
+    transformer runs with a warning instead.
 
     Raises:
         ConfigError: the command has a limit that could not be enforced. MX1050 for a missing or
@@ -643,9 +643,12 @@ def open_calls(
             config.fallback_price_microusd,
         )
         if not calls.gateway.providers:
+            effect = "--spend-max would count nothing"
+            if config.discounts and not config.limits_cost:
+                effect = "--discount would save nothing"
             raise ConfigError(
-                "no provider's key is set in the environment of the job, so --spend-max would "
-                "count nothing; pass one with --env or --env-file",
+                f"no provider's key is set in the environment of the job, so {effect}; "
+                "pass one with --env or --env-file",
                 code="MX1050",
                 hint="set a key such as OPENAI_API_KEY or ANTHROPIC_API_KEY, or set "
                 "OLLAMA_HOST=127.0.0.1 for a local Ollama server",
@@ -655,7 +658,7 @@ def open_calls(
         raise
     except ConfigError as error:
         calls.gateway.close()
-        if config.has_lifetime_limit or config.limits_cost or config.model_servers or transformers:
+        if config.has_lifetime_limit or config.expects_model_calls or transformers:
             raise
         entry.warnings.append(f"its model calls are not counted: {error.message}")
         # A grant or daily limit must not allow uncounted calls, nor a sandbox see real keys.

@@ -83,8 +83,8 @@ def command_environment(spec: ProcessConfig) -> dict[str, str]:
 
 
 def needs_gateway(spec: ProcessConfig, environ: Mapping[str, str]) -> bool:
-    """Returns whether a command has a dollar limit, a model server or a configured provider."""
-    return spec.limits_cost or bool(spec.model_servers) or is_set_up(environ)
+    """Returns whether a command has an option for model calls, or a configured provider."""
+    return spec.expects_model_calls or is_set_up(environ)
 
 
 def open_services(

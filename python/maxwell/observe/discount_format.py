@@ -1,0 +1,54 @@
+"""States what `--discount` saved or lost, and what it would have saved."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from maxwell.units import format_cost
+
+if TYPE_CHECKING:
+    from maxwell.records.call_list import ModelCall
+    from maxwell.records.model_bill import ModelBill
+
+_ADVICE_PERCENT: Final = 20
+"""A bill suggests `--discount cache` if that would have saved more than this share of it."""
+
+
+def discount_lines(bill: ModelBill, discounts: tuple[str, ...] = ()) -> list[str]:
+    """Returns a line about a bill's discounts, and one about a large saving that it missed.
+
+    `discounts` are those of the job, which are named even if they changed nothing.
+    """
+    lines: list[str] = []
+    savings = _savings(bill)
+    parts = [
+        f"--discount {name} {_saving_text(saved_microusd)}"
+        for name, saved_microusd in savings.items()
+        if saved_microusd or (name in discounts and bill.cost_microusd)
+    ]
+    if any(savings.values()):
+        undiscounted = format_cost(bill.cost_microusd + sum(savings.values()))
+        parts.append(f"the calls would otherwise have cost {undiscounted}")
+    if parts:
+        lines.append("; ".join(parts))
+    missed_microusd = bill.cache_missed_microusd
+    is_large = 100 * missed_microusd > _ADVICE_PERCENT * bill.cost_microusd
+    if is_large and "cache" not in discounts:
+        lines.append(f"--discount cache would have saved about {format_cost(missed_microusd)}")
+    return lines
+
+
+def call_savings_text(call: ModelCall) -> str:
+    """States the effect of each discount on one call; empty if there is none."""
+    savings = _savings(call).items()
+    return ", ".join(f"{name} {_saving_text(microusd)}" for name, microusd in savings if microusd)
+
+
+def _savings(charge: ModelBill | ModelCall) -> dict[str, int]:
+    return {"cache": charge.cache_saved_microusd, "flex": charge.flex_saved_microusd}
+
+
+def _saving_text(saved_microusd: int) -> str:
+    if saved_microusd < 0:
+        return f"lost {format_cost(-saved_microusd)}"
+    return f"saved {format_cost(saved_microusd)}" if saved_microusd else "saved nothing"

@@ -1,0 +1,90 @@
+"""`--discount` reaches the gateway in every mode, and the bill states its saving."""
+
+import json
+import sys
+
+import pytest
+
+import maxwell
+from conformance import steps
+from conformance.deployment import cli
+from conformance.job import Job
+from maxwell.config import parse_fleet
+from maxwell.daemon.http.key_cipher import new_key, open_key
+from maxwell.daemon.rpc.messages import KeyTerms
+from maxwell.errors import ConfigError
+from maxwell.units import format_cost
+
+BODY = {"model": "gpt-5", "messages": [{"role": "user", "content": "hello"}]}
+AGENT = f"""
+import os, urllib.request
+
+urllib.request.urlopen(urllib.request.Request(
+    os.environ["OPENAI_BASE_URL"] + "/chat/completions",
+    {json.dumps(BODY).encode()},
+    {{"authorization": "Bearer " + os.environ["OPENAI_API_KEY"]}},
+)).read()
+"""
+
+
+def tiers(provider):
+    return [line.passes[0].tier for line in provider.invoice.lines]
+
+
+@pytest.mark.parametrize("value", ["", "batch", "cache,", ["flex", "Cache"], True, [1]])
+def test_invalid_value_is_rejected(value, tmp_path):
+    with pytest.raises(ConfigError, match="discount"):
+        parse_fleet({"process": [{"name": "a", "command": ["true"], "discount": value}]}, tmp_path)
+
+
+def test_discount_needs_a_provider():
+    with pytest.raises(ConfigError, match="--discount"):
+        maxwell.run(["/bin/true"], discount="flex", urgency=1, env={})
+
+
+def test_key_without_discounts_keeps_its_released_form():
+    terms = KeyTerms("grant", None, "warn")
+    released = "sk-grant-Awu0OyM7nYlKF-ZBUGkgHTrw0CN3V4Ia6ArGdoM"
+    assert new_key(terms, bytes(32)) == released
+    assert open_key(released, [bytes(32)]) == terms
+
+
+@pytest.mark.extended
+def test_bill_states_the_saving_without_a_limit(mode, provider):
+    result = mode.run(Job([steps.chat(model="gpt-5")], funds=None, discount="flex,cache"))
+    assert tiers(provider) == ["flex"]
+    saved_microusd = int(result.record["models"][0]["flex_saved_microusd"])
+    assert saved_microusd == pytest.approx(provider.invoice.total_microusd, abs=1)
+    for text in (result.summary, mode.why(result.run)):
+        assert f"--discount flex saved {format_cost(saved_microusd)}" in text
+        assert "--discount cache saved nothing" in text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ["standalone", "cluster"])
+def test_resume_adds_a_discount_and_keeps_it(way, shared_deployment, provider, tmp_path):
+    """Each task's judge calls the model too."""
+    (tmp_path / "tasks.csv").write_text("id\na\nb\nc\n")
+    (tmp_path / "agent.py").write_text(AGENT)
+    keys = provider.environ("openai")
+    start, where = ("run", "--out=out"), ("--run", "out")
+    if way == "cluster":
+        where = ("--node", shared_deployment(way).home.state, "--wait")
+        where += tuple(f"--env={name}" for name in keys)
+        start = ("submit", "--carry", *where)
+    agent = (sys.executable, "-IS", "agent.py")
+    flags = ("--name=cheaper", "--tasks=tasks.csv", "--tasks-max=1", f"--judge={' '.join(agent)}")
+    cli(*start, *flags, "--", *agent, cwd=tmp_path, environ=keys)
+    for options in (("--discount=flex", "--tasks-max=1"), ()):
+        done = cli("resume", "cheaper", *where, *options, cwd=tmp_path, environ=keys)
+        assert "--discount flex saved 0.00" in done.err
+    assert tiers(provider) == ["default"] * 2 + ["flex"] * 4
+
+
+@pytest.mark.slow
+def test_race_uses_the_discount(provider, tmp_path):
+    (tmp_path / "agent.py").write_text(AGENT + "print('loss 1')")
+    flags = ("--budget=1MJ", "--vary=n=1,2", "--minimize=loss (.)", "--discount=flex")
+    agent = (sys.executable, "-IS", "agent.py", "{n}")
+    done = cli("race", *flags, "--", *agent, cwd=tmp_path, environ=provider.environ("openai"))
+    assert tiers(provider) == ["flex"] * 2, done.err
