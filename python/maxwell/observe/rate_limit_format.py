@@ -25,6 +25,7 @@ _CAUSES: Final = {
     "power": "the cap on model power",
     "overload": "an overload or outage",
     "slots": "a free slot",
+    "flex": "a flex tier",
 }
 
 

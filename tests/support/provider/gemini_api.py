@@ -33,7 +33,9 @@ def generate_content(request: Request) -> dict | Stream:
     maximum = config.get("maxOutputTokens", config.get("max_output_tokens"))
     tier = request.body.get("serviceTier") or request.body.get("service_tier")
     tier = "flex" if tier == "flex" else "default"
-    usage, truncated = request.generate(model, request.input_tokens(*INPUT_KEYS), maximum, tier=tier)
+    usage, truncated = request.generate(
+        model, request.input_tokens(*INPUT_KEYS), maximum, tier=tier
+    )
     queries = []
     if any(
         tool.keys() & {"googleSearch", "google_search"} for tool in request.body.get("tools") or []

@@ -36,6 +36,7 @@ from maxwell.gateway.shared.billing_ipc import (
     Close,
     Closed,
     Extend,
+    FlexWait,
     Granted,
     Join,
     OwnerKeys,
@@ -111,6 +112,7 @@ class Gateway:
 
     Attributes:
         calls: The calls that are waiting or in flight.
+        flex_waits: The IDs of the calls that wait for a flex tier, in flight or after a refusal.
         conversations: What a new worker needs to continue the conversations.
         number: The job's number in `process`, after `start`.
         port: TCP port on 127.0.0.1.
@@ -154,6 +156,7 @@ class Gateway:
         self._refuses_loops = refuses_loops
         self._discounts = discounts
         self._urgency_millis = urgency_millis
+        self.flex_waits: Final[set[int]] = set()
         self.conversations = SavedConversations()
         self.object_owner: ObjectOwner | None = None
         self._on_step = on_step
@@ -434,6 +437,7 @@ class Gateway:
 
     def _charge_unfinished(self, error: str = "") -> None:
         """Charges the calls that the worker will never settle at least their reservation."""
+        self.flex_waits.clear()
         self._drop_waiting()
         for call in list(self.calls.in_flight.values()):
             used = unconfirmed_cost(call, self.process.clock.monotonic_ns())
@@ -525,6 +529,10 @@ class Gateway:
                 turns, sent = self.calls.policy.turns, self.calls.in_flight.get(number)
                 if turns is not None and sent is not None:
                     turns.on_answer(sent, answer, self.process.clock.monotonic_ns())
+            case FlexWait(number=number, is_waiting=True):
+                self.flex_waits.add(number)
+            case FlexWait(number=number):
+                self.flex_waits.discard(number)
             case Silent(model=model, silent_s=silent_s):
                 self._owner.on_silence(model, silent_s)
             case Refused(call=call, conversation=state):

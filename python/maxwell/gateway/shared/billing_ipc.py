@@ -374,6 +374,13 @@ class Silent(msgspec.Struct, tag="silent"):
     silent_s: int = 0
 
 
+class FlexWait(msgspec.Struct, tag="flex_wait"):
+    """Reports whether a reserved call waits for a flex tier's reply, or pauses after a refusal."""
+
+    number: int
+    is_waiting: bool
+
+
 class Refused(msgspec.Struct, tag="refused"):
     """Reports a call that was rejected before any funds were reserved."""
 
@@ -428,6 +435,7 @@ ToOwner: TypeAlias = (
     | Extend
     | Settle
     | Silent
+    | FlexWait
     | Refused
     | Split
     | Join

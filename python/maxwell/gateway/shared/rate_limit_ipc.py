@@ -89,9 +89,12 @@ class Count(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The period that the provider states, if any."""
 
 
-Verdict: TypeAlias = Literal["accepted", "limited", "overloaded", "unsent", "failed", "rejected"]
+Verdict: TypeAlias = Literal[
+    "accepted", "limited", "overloaded", "unsent", "failed", "rejected", "no_flex"
+]
 """How a provider answered. Waiting helps a `limited` or `overloaded` call, and not a `rejected`
 one. It helps an `unsent` one, or one that `failed` with a server error, only in an outage.
+`no_flex` is the refusal of a flex tier that the gateway chose, and says nothing about other calls.
 """
 Doubt: TypeAlias = Literal["credit", "size"]
 """Other meanings of a `limited` verdict: exhausted credit, or a call that can never fit."""

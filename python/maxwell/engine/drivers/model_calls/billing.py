@@ -61,6 +61,7 @@ GATEWAY_START_DELAY_NS: Final = 200_000_000
 """Delay before starting the gateway. SDK imports take longer, and short commands exit sooner."""
 _HARDENED: Final = "--soft-limit has no effect while the job's account has a daily limit"
 AWAITING_CLUSTER: Final = "waiting to send model calls until this node reaches the cluster"
+_AWAITING_FLEX: Final = "waiting for a flex tier"
 _FINISHING: Final = (
     "waiting for some conversations to finish before others continue, because the remaining funds "
     "may not cover them all"
@@ -220,6 +221,8 @@ class ModelCalls(PurseOwner):
         has_unsent_calls = self.gateway.calls.waiting or self.gateway.awaits_commit
         if has_unsent_calls and self._gated is not None and self._gated.is_cut_off:
             return AWAITING_CLUSTER
+        if self.gateway.flex_waits and not (self._entry.is_stopping or self._monitor.silence):
+            return _AWAITING_FLEX
         if not self.gateway.in_flight:
             return ""
         return AWAITING_REPLIES if self._entry.is_stopping else self._monitor.silence
@@ -327,7 +330,9 @@ class ModelCalls(PurseOwner):
         if self._has_stale_queues and not (calls.is_waiting or calls.in_flight):
             self._join_queues()
         if entry.config.deadline_ns is not None or context.mode != "node":
-            is_held = bool(calls.is_waiting or entry.call_status.wait) and not calls.in_flight
+            flex_waits = self.gateway.flex_waits
+            is_waiting = bool(calls.is_waiting or entry.call_status.wait or flex_waits)
+            is_held = is_waiting and calls.in_flight.keys() <= flex_waits
             context.held_time.track(entry, context.now_ns, is_held=is_held and not self._is_closed)
 
     def on_silence(self, model: str, silent_s: int) -> None:

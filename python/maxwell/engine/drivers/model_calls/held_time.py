@@ -1,7 +1,7 @@
 """Measures the time in which jobs only wait for model calls that Maxwell holds.
 
 That time does not count towards a time limit. A job that computes meanwhile is not only waiting.
-Nor does the time of a trial count if its reply is discarded.
+Nor does the time of a trial count if its reply is discarded, or a wait for a flex tier.
 """
 
 from __future__ import annotations

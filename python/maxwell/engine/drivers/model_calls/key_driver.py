@@ -159,4 +159,6 @@ class KeyDriver(Driver):
 def is_busy(entry: ProcessEntry) -> bool:
     """Returns whether a key has calls that wait or are in flight."""
     calls = None if entry.calls is None else entry.calls.gateway.calls
+    if entry.calls is not None and entry.calls.gateway.flex_waits:
+        return True
     return bool(calls and (calls.in_flight or calls.is_waiting or entry.call_status.wait))

@@ -201,6 +201,9 @@ class ProviderLimit:
             return
         if not sent.is_accepted:
             self._refund(sent, answer)
+        if answer.verdict == "no_flex":
+            self._refund_learned(sent)
+            return
         self.latest_refusal = _OVERLOAD
         if answer.verdict == "limited":
             self.latest_refusal = Shortage(DIMENSIONS[answer.dimension or REQUESTS])

@@ -10,6 +10,7 @@ from maxwell.gateway.shared.billing_ipc import (
     Answered,
     Closed,
     Extend,
+    FlexWait,
     Forecast,
     Granted,
     Join,
@@ -140,6 +141,10 @@ class BudgetClient:
         reserved = NOTHING if open_call is None else open_call.reserved
         message = Settle(number, call, answer, state)
         self._channel.send(self._job, message, can_wait=message.can_wait(reserved))
+
+    def awaits_flex(self, number: int, *, is_waiting: bool) -> None:
+        """Reports the start or the end of an attempt's wait for a flex tier."""
+        self._send(FlexWait(number, is_waiting))
 
     def silent(self, report: Silent) -> None:
         """Reports a stream that has stalled, or that none is stalled any more."""

@@ -47,6 +47,7 @@ class CallBounds:
         at: the time used to look up prices, for both the reservation and the bill.
         digest: the key under which to remember the call's input size; may be empty.
         input_tokens: the tightest known bound on the input.
+        is_flex: whether the next attempt asks for a flex tier, and so not for the account's.
     """
 
     def __init__(
@@ -71,6 +72,7 @@ class CallBounds:
         self._is_counted = False
         self._own_output_max = self._find_own_output_max()
         self.digest = ""
+        self.is_flex = False
         self._bounds: dict[tuple[int | str, ...], CostBound] = {}
         self.at = datetime.now(UTC)
 
@@ -87,7 +89,9 @@ class CallBounds:
 
     def account_default(self) -> str | None:
         """Returns the account's value for the request's open setting, if it is known."""
-        return self._upstream.facts(self._parsed.model).defaults.get(self._parsed.open_setting)
+        known = self._upstream.facts(self._parsed.model).defaults.get(self._parsed.open_setting)
+        # Replies from a flex tier never reveal it, so no call may wait for that.
+        return "default" if known is None and self.is_flex else known
 
     def bound(
         self, value: str | None, tokens: int | None = None, output_tokens: int = 0

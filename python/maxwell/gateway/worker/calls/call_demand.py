@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.gateway.shared.providers import ANTHROPIC, AZURE, BEDROCK, GEMINI
 from maxwell.gateway.shared.rate_limit_ipc import INPUT_TOKENS, Demand
+from maxwell.gateway.worker.calls.request_changes import FLEX_TIER
 from maxwell.gateway.worker.parsing.model_request import HIDDEN_TOKENS, UNBOUNDED_TOKENS
 from maxwell.gateway.worker.providers.upstream import Prompt
 
@@ -30,7 +31,7 @@ _COUNTING: Final[dict[str, Counting]] = {
     "cerebras": "sum",
     "mistral": "usage",
 }
-_CACHE_S: Final = 300
+CACHE_S: Final = 300
 _LONG_CACHE_S: Final = 3_600
 _CACHED_TOKENS_MIN: Final = 1_024
 """Hosted providers do not cache shorter prompts."""
@@ -127,7 +128,11 @@ class DemandEstimate:
         if self._conversation:
             prompts.pop(self._conversation, None)
             prompts[self._conversation] = Prompt(
-                self._parsed.model, self._size_bytes, record.input_tokens, self._sent_s
+                self._parsed.model,
+                self._size_bytes,
+                record.input_tokens,
+                self._sent_s,
+                is_flex=usage.context.get("service_tier") == FLEX_TIER,
             )
             if len(prompts) > _PROMPTS_MAX:
                 del prompts[next(iter(prompts))]
@@ -140,7 +145,7 @@ class DemandEstimate:
         if 2 * lost < prompt.tokens or not (has_expired or is_evicted):
             return 0, 0
         return lost, max(
-            0, record.used.cost_microusd - price(_as_cached(usage, lost)).used.cost_microusd
+            0, record.used.cost_microusd - price(as_cached(usage, lost)).used.cost_microusd
         )
 
     def _output_max(self) -> int:
@@ -160,7 +165,7 @@ class DemandEstimate:
 
     @property
     def _cache_s(self) -> int:
-        return _LONG_CACHE_S if "cache_write_1h_mtok" in self._parsed.input_kinds else _CACHE_S
+        return _LONG_CACHE_S if "cache_write_1h_mtok" in self._parsed.input_kinds else CACHE_S
 
     def _cache_life_ms(self) -> int:
         """Returns how much longer the provider caches the conversation; 0 if it does not."""
@@ -173,7 +178,7 @@ class DemandEstimate:
         return max(0, int((prompt.sent_s + self._cache_s - time.monotonic()) * 1_000))
 
 
-def _as_cached(usage: Usage, tokens: int) -> Usage:
+def as_cached(usage: Usage, tokens: int) -> Usage:
     """Returns the usage that a call would have had with `tokens` more read from the cache."""
     usage = deepcopy(usage)
     counts = usage.passes[0][1]

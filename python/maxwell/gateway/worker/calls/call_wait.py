@@ -32,6 +32,8 @@ _STREAM_RESERVE: Final = 0.1
 _REPLY_RESERVE: Final = 0.25
 """The part of a client's timeout to leave for the provider, which answers a stream sooner."""
 _RESERVE_MAX: Final = 0.6
+_FLEX_SHARE: Final = 0.5
+"""The part of a timeout that cannot be restarted in which a call may try a flex tier."""
 _SDK_RETRIES: Final = 2
 """How often the SDKs of OpenAI and Anthropic send a call again after a server error."""
 _SLEEP_S_MAX: Final = 3_600.0
@@ -72,7 +74,7 @@ class CallWait:
         self._may_soften = may_soften
         self._client_retries = 0
         self._started_s = time.monotonic()
-        self._retries = self._retry_after_ms = 0
+        self._retries = self._flex_refusals = self._retry_after_ms = 0
         self._delay_ns = self._premium_credits = self._price_ppm = 0
         self._delayed_by = self.error = ""
         self._watcher: asyncio.TimerHandle | asyncio.Task[None] | None = None
@@ -136,13 +138,13 @@ class CallWait:
 
     def annotate(self, record: CallRecord) -> CallRecord:
         """Adds the call's waits and premiums to its record."""
-        if not (self._delay_ns or self._retries or self._premium_credits):
+        if not (self._delay_ns or self._retries or self._flex_refusals or self._premium_credits):
             return record
         return replace(
             record,
             delay_ns=self._delay_ns,
             delayed_by=self._delayed_by,
-            retries=self._retries,
+            retries=self._retries + self._flex_refusals,
             price_ppm=self._price_ppm,
             premium_credits=self._premium_credits,
         )
@@ -187,6 +189,44 @@ class CallWait:
         self._client.keep_alive()
         if self._client.is_patient:
             self._started_s = time.monotonic()
+
+    def flex_due_s(self) -> float:
+        """Returns when a call has to leave a flex tier to be answered within its client's time."""
+        client = self._client
+        share_s = client.timeout_s * _FLEX_SHARE
+        can_be_kept = client.is_patient or math.isfinite(client.opens_after_s(share_s))
+        return math.inf if can_be_kept else self._started_s + share_s
+
+    def on_flex_refusal(self) -> None:
+        """Counts a refusal after which the scheduler adds no back-off."""
+        self._flex_refusals += 1
+        self._retry_after_ms = -1
+        self._client.keep_alive()
+
+    async def pause_for_flex(self, pause_s: float) -> None:
+        """Waits between two attempts, unless the client goes."""
+        started_ns = time.monotonic_ns()
+        await self._sleep_until(time.monotonic() + pause_s)
+        self._delay_ns += time.monotonic_ns() - started_ns
+        self._delayed_by = "flex"
+
+    def extend(self, flex_s: float) -> None:
+        """Keeps the time spent on a flex tier from shortening the wait for a rate limit."""
+        if self.may_wait:
+            self._wait_max_s += flex_s
+
+    async def keep_client(self, duration_s: float) -> bool:
+        """Keeps the client waiting for a slow reply. Returns whether it left before that began."""
+        client, due_s = self._client, time.monotonic() + duration_s
+        opens_s = self._started_s + client.opens_after_s(client.timeout_s * _FLEX_SHARE)
+        while (now_s := time.monotonic()) < due_s:
+            if is_disconnected(self._request):
+                return not client.is_released
+            if now_s >= opens_s and not (client.is_open or client.is_released):
+                client.open_early()
+            wakes_s = now_s + client.sign_interval_s
+            await self._sleep_until(opens_s if now_s < opens_s < wakes_s else wakes_s)
+        return False
 
     def _start_watching(self, withdraw: Callable[[bool], None]) -> None:
         self._watcher = asyncio.create_task(self._withdraw_when_due(withdraw))

@@ -6,7 +6,7 @@ import asyncio
 import time
 from contextlib import closing, nullcontext, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NoReturn
 
 from msgspec.structs import replace
 
@@ -22,6 +22,7 @@ from maxwell.gateway.worker.calls.call_bounds import CallBounds
 from maxwell.gateway.worker.calls.call_demand import DemandEstimate
 from maxwell.gateway.worker.calls.call_wait import CallWait, Declined
 from maxwell.gateway.worker.calls.discounts import CallDiscount, CallDiscounts
+from maxwell.gateway.worker.calls.flex_discount import FlexDiscount, has_cheaper_tier
 from maxwell.gateway.worker.calls.outgoing_body import OutgoingBody
 from maxwell.gateway.worker.calls.request_changes import IDEMPOTENCY_KEY, key_for_other_body
 from maxwell.gateway.worker.calls.reservation import Reserved, Reserver
@@ -127,6 +128,7 @@ class Call:
         self._client: ClientStream | None = None
         """Set once the client gets the events of the current attempt."""
         self._conversation: ConversationCall | None = None
+        self._flex: FlexDiscount | None = None
         self._reply = Reply()
         self._parsed = parsed
         self._upstream = upstream
@@ -167,6 +169,8 @@ class Call:
     @property
     def silent_s(self) -> float:
         """How long the call has waited for the provider's next event."""
+        if self._flex is not None and self._flex.is_queued:
+            return 0
         return 0 if self._output is None else self._output.silent_s()
 
     async def run(self, purse: int, conversation: ConversationCall | None = None) -> ClientResponse:
@@ -201,6 +205,10 @@ class Call:
             reply_s=reply_s,
             may_soften=upstream.may_soften,
         )
+        buys_flex = upstream.buys_flex and not self._is_probe
+        if buys_flex and has_cheaper_tier(self._api, parsed, upstream, self._bounds.at):
+            self._flex = FlexDiscount(upstream, record, self._wait, self._budget_client)
+            discounts.append(self._flex)
         self._discounts = CallDiscounts(discounts)
         try:
             return await self._run_attempts(purse)
@@ -217,6 +225,8 @@ class Call:
         may_try &= not self._idempotency_key  # The program wants the request to run only once.
         cut_tokens = 0
         while True:
+            flex = self._flex if self._flex and self._flex.is_active else None
+            self._bounds.is_flex = flex is not None
             may_ration = may_try and not (cut_tokens or self._require_bound)
             self._demand.may_ration = may_ration
             expected = await self._reserve_expected(purse, record) if self._require_bound else None
@@ -242,12 +252,15 @@ class Call:
                 self._discounts,
                 may_ration=may_ration,
             )
-            try:
-                return await self._attempt()
-            except Declined:
-                self._body.on_declined()
-            finally:
-                self._waiting.discard()
+            with flex.attempt(self._reserved.number) if flex else nullcontext():
+                try:
+                    return await self._attempt()
+                except Declined:
+                    self._body.on_declined()
+                finally:
+                    self._waiting.discard()
+                if flex is not None:
+                    await flex.pause()
             if self._record.is_discarded:
                 cut_tokens = self._body.limit or 0
                 wait.on_discarded()
@@ -277,6 +290,8 @@ class Call:
             raise Refusal("unreachable", f"{address}: {error}") from error
         except (ProviderError, TimeoutError) as error:
             text = self._describe(error)
+            if self._flex is not None:
+                self._flex.on_failed()
             if not is_disconnected(self._request):
                 self._on_error(Answer("failed"), text, is_billed=True)
             elif not self._awaits_cancellable_stream:
@@ -348,6 +363,8 @@ class Call:
                     self._demand.on_accepted()
                 if reply.status == 200:
                     self._body.accept()
+                    if self._flex is not None:
+                        self._flex.on_headers(reply.headers)
                     if reply.content_type in STREAM_TYPES:
                         return await self._stream(reply)
                     if self._api.returns_audio:
@@ -374,16 +391,23 @@ class Call:
         text = self._upstream.redactor.text(text)
         self._answer = answer
         if not is_billed and self._wait.retries_after(answer, text):
-            record = self._record
-            self._record = replace(record, delay_ns=0, premium_credits=0, is_deferred=True)
-            self._settle_unbilled()
-            raise Declined
+            self._defer()
         self._record = replace(self._record, error=text)
+
+    def _defer(self) -> NoReturn:
+        """Ends an attempt free of charge, so that the call is sent again."""
+        self._record = replace(self._record, delay_ns=0, premium_credits=0, is_deferred=True)
+        self._settle_unbilled()
+        raise Declined
 
     def _on_error_reply(self, reply: Response, text: str, *, is_billed: bool) -> None:
         answer = read_error(
             reply.status, reply.headers, text, self._demand.counted_input(), time.time()
         )
+        if self._flex and self._flex.retries_after(reply.status, answer, text, is_billed=is_billed):
+            self._answer = Answer("no_flex")
+            self._wait.on_flex_refusal()
+            self._defer()
         self._demand.token_refusals += answer.dimension in {TOKENS, INPUT_TOKENS}
         self._on_error(answer, error_summary(reply.status, text), is_billed=is_billed)
         is_certain = answer.verdict == "rejected" or answer.doubt in self._wait.clearance.lasting
@@ -496,7 +520,7 @@ class Call:
     ) -> None:
         # A refusal may follow the preamble, and only its end shows that a trial is whole.
         is_trial, output = self._body.is_trial, self._estimate.output
-        if not (is_trial or self._wait.may_wait):
+        if not (is_trial or self._wait.may_wait or self._bounds.is_flex):
             await self._begin_stream(client)
         shortcut = TextShortcut(reader, output, client, lambda: self._client is not None)
         async for chunk in reply.chunks(shortcut):
@@ -634,9 +658,10 @@ class Call:
         usage = state.usage or self._api.read_usage(self._parsed, state.response)
         stated = stated_microusd(self._upstream, state)
         if usage is not None and (state.finished or (state.failed and not state.unreported_bytes)):
-            cache_response_metadata(
-                self._upstream, self._parsed, usage, self._bounds.digest, self._body.tier
-            )
+            tier = self._body.tier
+            if self._flex is not None and self._flex.is_active:
+                tier = self._flex.stated_tier(usage)
+            cache_response_metadata(self._upstream, self._parsed, usage, self._bounds.digest, tier)
             price = partial(
                 price_usage,
                 self._upstream,

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 IDEMPOTENCY_KEY: Final = "Idempotency-Key"
 USAGE_FIELD: Final = ("stream_options", "include_usage")
 TIER_FIELD: Final = ("service_tier",)
+FLEX_TIER: Final = "flex"
 _SHOWN_LENGTH_MAX: Final = 40
 
 
@@ -31,7 +32,7 @@ class Needs(msgspec.Struct, frozen=True, gc=False):
     Attributes:
         usage: whether a stream has to be asked for its usage.
         tier: the service tier.
-        tier_field: the field that holds it.
+        is_flex: whether to ask for the flex tier instead.
         output_max: the most output tokens. A lower maximum in the request is kept.
         chat_keys: the names under which the provider accepts a chat's maximum.
         searches_max: the most web searches.
@@ -41,7 +42,7 @@ class Needs(msgspec.Struct, frozen=True, gc=False):
 
     usage: bool = False
     tier: str = ""
-    tier_field: tuple[str, ...] = TIER_FIELD
+    is_flex: bool = False
     output_max: int | None = None
     chat_keys: tuple[str, ...] = ()
     searches_max: int | None = None
@@ -56,8 +57,10 @@ def encode_request(
     draft = _Draft(request.body)
     if needs.usage:
         draft.set("usage", USAGE_FIELD, value=True)
-    if needs.tier:
-        draft.set("tier", needs.tier_field, needs.tier)
+    if needs.is_flex:
+        draft.set("flex_tier", api.tier_field(request), FLEX_TIER)
+    elif needs.tier:
+        draft.set("tier", TIER_FIELD, needs.tier)
     if needs.output_max is not None:
         fields = api.limit_fields(request, needs.chat_keys)
         _limit_output(draft, request, fields, needs.output_max, needs.output_kind)

@@ -56,6 +56,8 @@ class WaitingClient:
         self._timer: asyncio.TimerHandle | None = None
         self._withheld = bytearray()
         self._is_trial = False
+        self.is_released = False
+        """Whether the client gets the events of a stream as they arrive."""
         self._opened_s = 0.0
         self._signalled_bytes = 0
         """The length of the withheld data that a sign of life has stood for."""
@@ -116,6 +118,8 @@ class WaitingClient:
 
     def open_early(self) -> None:
         """Sends the headers of a stream that the provider has not begun."""
+        if self._timer is not None:  # It has just begun, and `_break_silence` will open it.
+            return
         self._stream = ClientStream(self._request, ClientResponse(headers=_STREAM_HEADERS))
         self._opening = asyncio.create_task(self._open(self._stream))
 
@@ -124,7 +128,7 @@ class WaitingClient:
         request = self._request
         if not self.is_patient or is_disconnected(request) or request.transport is None:
             return
-        if not connection_of(request).is_writable:
+        if self.is_released or not connection_of(request).is_writable:
             return
         if self._opening is None:
             request.transport.write(_INTERIM_RESPONSE)
@@ -165,6 +169,7 @@ class WaitingClient:
         """Opens the client's stream, and returns what has been withheld."""
         assert self._stream is not None
         data, opening, self._opening = bytes(self._withheld), self._opening, None
+        self.is_released = True
         self.discard()
         await (opening or self._stream.open())
         return data

@@ -156,6 +156,7 @@ class ApiAdapter(ABC):
     Attributes:
         operation: the kind of call, as OpenTelemetry's `gen_ai.operation.name`.
         has_limit: whether requests accept an output token limit.
+        has_tiers: whether a request's body can ask for a flex tier.
         requires_limit: whether a request without one may be invalid.
         history_key: the body key of the message list that grows from turn to turn.
         notable_words: `inspect` and `parse_request` learn nothing from a message that has none of
@@ -166,6 +167,7 @@ class ApiAdapter(ABC):
 
     operation: ClassVar[str] = "chat"
     has_limit: ClassVar[bool] = False
+    has_tiers: ClassVar[bool] = False
     requires_limit: ClassVar[bool] = False
     history_key: ClassVar[str] = ""
     notable_words: ClassVar[str] = " ".join(
@@ -208,6 +210,10 @@ class ApiAdapter(ABC):
         `chat_keys` are the names under which the provider accepts it in chat completions.
         """
         return []
+
+    def tier_field(self, request: ModelRequest) -> FieldPath:
+        """Returns the field that holds the service tier, if the endpoint `has_tiers`."""
+        return ("service_tier",)
 
     def search_fields(self, request: ModelRequest) -> list[FieldPath]:
         """Returns the fields that hold the maximum number of web searches."""

@@ -73,6 +73,7 @@ class Converse(ApiAdapter):
     """Adapter for `Converse` and `ConverseStream`."""
 
     has_limit = True
+    has_tiers = True
     history_key = "messages"
     notable_words = _NOTABLE_WORDS
 
@@ -105,6 +106,10 @@ class Converse(ApiAdapter):
     def limit_fields(self, request: ModelRequest, chat_keys: tuple[str, ...]) -> list[FieldPath]:
         """Returns `inferenceConfig.maxTokens`."""
         return [("inferenceConfig", _limit_key(as_object(request.body.get("inferenceConfig"))))]
+
+    def tier_field(self, request: ModelRequest) -> FieldPath:
+        """Returns `serviceTier.type`."""
+        return ("serviceTier", "type")
 
     def count_request(self, request: ModelRequest) -> tuple[str, Json] | None:
         """Builds a `CountTokens` request."""

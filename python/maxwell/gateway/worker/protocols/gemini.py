@@ -48,6 +48,7 @@ class Generate(ApiAdapter):
 
     operation = "generate_content"
     has_limit = True
+    has_tiers = True
     history_key = "contents"
     notable_words = f"{ApiAdapter.notable_words} inlineData inline_data fileData file_data"
 
@@ -85,6 +86,10 @@ class Generate(ApiAdapter):
         """Returns `generationConfig.maxOutputTokens`, as the request spells it."""
         config = _spelling(request.body, "generationConfig")
         return [(config, _spelling(as_object(request.body.get(config)), "maxOutputTokens"))]
+
+    def tier_field(self, request: ModelRequest) -> FieldPath:
+        """Returns `serviceTier`, as the request spells it."""
+        return (_spelling(request.body, "serviceTier"),)
 
     def count_request(self, request: ModelRequest) -> tuple[str, Json] | None:
         """Builds a `countTokens` request that includes tools and cached content."""

@@ -77,6 +77,7 @@ class Chat(ApiAdapter):
     """Adapter for OpenAI's `POST /chat/completions`."""
 
     has_limit = True
+    has_tiers = True
     history_key = "messages"
 
     def inspect(self, request: ModelRequest) -> None:
@@ -163,6 +164,7 @@ class Completions(Chat):
     """Adapter for OpenAI's `POST /completions`, whose responses have the usage of a chat."""
 
     operation = "text_completion"
+    has_tiers = False
     history_key = ""
 
     def inspect(self, request: ModelRequest) -> None:
@@ -201,6 +203,7 @@ class Responses(ApiAdapter):
     """Adapter for OpenAI's `POST /responses`."""
 
     has_limit = True
+    has_tiers = True
     history_key = "input"
     notable_words = f"{ApiAdapter.notable_words} id reasoning"
 
@@ -308,6 +311,7 @@ class Compaction(Responses):
     """Adapter for OpenAI's `POST /responses/compact`, which accepts no output token limit."""
 
     has_limit = False
+    has_tiers = False
 
     def inspect(self, request: ModelRequest) -> None:
         """Computes token bounds, assuming that the summary is no longer than the input."""

@@ -24,6 +24,7 @@ from maxwell.gateway.shared.providers import (
     provider_spec,
 )
 from maxwell.gateway.worker.caching.marker_policy import MarkerPolicy
+from maxwell.gateway.worker.calls.flex_policy import FlexHistory, FlexShortages
 from maxwell.gateway.worker.http_client.errors import NotSent, ProviderError
 from maxwell.gateway.worker.parsing.json_values import as_count, as_object, decode
 from maxwell.gateway.worker.parsing.offload import is_large
@@ -78,6 +79,7 @@ class ModelFacts(msgspec.Struct):
         markers: the prompts and outcomes that decide on cache markers.
         is_caching: whether a response has reported cached input.
         reply_s: about the longest that the headers of a recent response took.
+        flex: the experience of its flex tier, under `--discount flex`.
     """
 
     listed: ModelRates | None = None
@@ -94,6 +96,7 @@ class ModelFacts(msgspec.Struct):
     markers: MarkerPolicy | None = None
     is_caching: bool = False
     reply_s: float = 0
+    flex: FlexHistory | None = None
 
     def usual_output(self, thinking_tokens: int) -> int:
         """Returns an output token limit that is unlikely to cut the next response short."""
@@ -107,6 +110,7 @@ class Prompt(msgspec.Struct, frozen=True, gc=False):
     size_bytes: int
     tokens: int
     sent_s: float
+    is_flex: bool = False
 
 
 @lru_cache(64)
@@ -129,6 +133,9 @@ class Upstream:
         is_llama_cpp: whether a response has said so.
         wait_max_s: how long a call may wait for a rate limit.
         may_soften: whether the job could have used `--soft-limit`.
+        buys_flex: whether the job has `--discount flex`.
+        flex_patience_s: how long a call then tries again after a refusal.
+        flex_shortages: the refusals that the worker's jobs have met.
         has_deployments: whether requests name deployments instead of models.
         stops_billing: whether closing a stream stops its generation and its billing.
         sends_usage: whether chat streams have usage even if the request does not ask for it.
@@ -164,6 +171,9 @@ class Upstream:
         self.slots: int | None = None
         self.wait_max_s = 0.0
         self.may_soften = False
+        self.buys_flex = False
+        self.flex_patience_s = 0.0
+        self.flex_shortages = FlexShortages()
         self.prompts: dict[int, Prompt] = {}
         credentials = sorted(provider.headers.values()), provider.signing_keys[:1]
         identity = provider.address.rstrip("/").removesuffix("/v1"), credentials

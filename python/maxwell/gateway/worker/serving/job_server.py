@@ -16,6 +16,7 @@ from maxwell.gateway.shared.environment import job_prefix
 from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.providers import BEDROCK, NAME_LENGTH_MAX, OPENAI, provider_spec
 from maxwell.gateway.worker.calls.budget_client import BudgetClient
+from maxwell.gateway.worker.calls.flex_policy import FlexShortages, patience_s
 from maxwell.gateway.worker.calls.free_calls import forward_free
 from maxwell.gateway.worker.calls.hosted_features import admit_features, remedy
 from maxwell.gateway.worker.calls.paid_call_lifecycle import Call
@@ -78,6 +79,7 @@ class Shared(NamedTuple):
     descriptors: DescriptorPool
     turns: Turns
     find_proxy: Callable[[str], str | None]
+    flex_shortages: FlexShortages
 
 
 class JobServer:
@@ -100,6 +102,7 @@ class JobServer:
         # A hostile request could leave a connection in a state that exposes the next one.
         self._is_trusted = not (setup.is_confined or setup.is_key_or_tenant)
         self._tls_pool = shared.tls_pool if self._is_trusted else self._pool
+        self._flex_shortages = shared.flex_shortages
         self._find_proxy = shared.find_proxy
         self._settings = SettingsCache()
         self._upstreams: dict[str, Upstream] = {}
@@ -335,6 +338,9 @@ class JobServer:
             self._upstreams[name].wait_max_s = self._setup.wait_max_s
             self._upstreams[name].may_soften = self._setup.may_soften
             self._upstreams[name].stops_billing = name in self._setup.cancelling
+            self._upstreams[name].buys_flex = "flex" in self._setup.discounts
+            self._upstreams[name].flex_patience_s = patience_s(self._setup.urgency_millis)
+            self._upstreams[name].flex_shortages = self._flex_shortages
         return self._upstreams[name]
 
     def _registered_model(self, route: Route, name: str) -> str | None:

@@ -28,6 +28,7 @@ from maxwell.gateway.shared.billing_ipc import (
 )
 from maxwell.gateway.shared.environment import KEY_PREFIX, job_prefix
 from maxwell.gateway.shared.error_responses import Refusal
+from maxwell.gateway.worker.calls.flex_policy import FlexShortages
 from maxwell.gateway.worker.http_client.pool import IdleLimits, UpstreamPool
 from maxwell.gateway.worker.parsing.offload import CHILDREN_MAX
 from maxwell.gateway.worker.pricing.published_rates import load
@@ -70,7 +71,9 @@ class Server:
         new_pool = partial(UpstreamPool, tls, descriptors, meter.streams, IdleLimits())
         turns = Turns(lambda: meter.idle_count)
         proxies = lru_cache(find_proxy)
-        self._shared = Shared(new_pool, new_pool(), BufferPool(), descriptors, turns, proxies)
+        self._shared = Shared(
+            new_pool, new_pool(), BufferPool(), descriptors, turns, proxies, FlexShortages()
+        )
         self._anonymous = ConnectionGroup(self._shared.descriptors, is_anonymous=True)
         self._jobs: dict[int, JobServer] = {}
         self._prefixes: dict[int, str] = {}

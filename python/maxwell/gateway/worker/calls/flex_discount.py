@@ -1,0 +1,185 @@
+"""Sends a call to its provider's flex tier, and works out what that has saved.
+
+Every attempt reserves the standard price, because a provider may ignore the tier.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.gateway.worker.calls.call_demand import CACHE_S, as_cached
+from maxwell.gateway.worker.calls.discounts import CallDiscount
+from maxwell.gateway.worker.calls.flex_policy import REST_S_MIN, FlexHistory, FlexTries
+from maxwell.gateway.worker.calls.request_changes import FLEX_TIER
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator, Mapping
+    from datetime import datetime
+
+    from maxwell.gateway.shared.rate_limit_ipc import Answer
+    from maxwell.gateway.worker.calls.budget_client import BudgetClient
+    from maxwell.gateway.worker.calls.call_wait import CallWait
+    from maxwell.gateway.worker.calls.request_changes import Needs
+    from maxwell.gateway.worker.parsing.model_request import ModelRequest
+    from maxwell.gateway.worker.protocols.base import ApiAdapter, Usage
+    from maxwell.gateway.worker.providers.upstream import Upstream
+    from maxwell.records.model_bill import CallRecord
+
+_SETTING: Final = "service_tier"
+_OPEN_TIERS: Final = frozenset({"", "unspecified", "service_tier_unspecified"})
+_TIER_HEADER: Final = "x-gemini-service-tier"
+_TEXT_RATES: Final = (("input_mtok",), ("output_mtok",))
+_REPLY_S_MAX: Final = 1_200.0
+"""A request may be queued for 15 minutes. After this long, the usual timeouts apply again."""
+_NO_CAPACITY: Final = re.compile(r"\bflex(?:[ _]tier|_unav)|resource.unavailable", re.IGNORECASE)
+
+
+def has_cheaper_tier(
+    api: ApiAdapter, parsed: ModelRequest, upstream: Upstream, at: datetime
+) -> bool:
+    """Returns whether a request leaves its tier open, and its model costs less at a flex tier."""
+    if not api.has_tiers or parsed.context.get(_SETTING, "") not in _OPEN_TIERS:
+        return False
+    prices = upstream.terms(parsed.model).prices
+    if prices is None or "speed" in parsed.context:
+        return False
+    if prices.seller and "claude" in prices.model_id:  # The clouds' common rule excludes it.
+        return False
+    flex = prices.rates_microusd(_TEXT_RATES, 1, {_SETTING: FLEX_TIER}, at)
+    return sum(flex) < sum(prices.rates_microusd(_TEXT_RATES, 1, {}, at))
+
+
+def lacks_capacity(status: int, answer: Answer, error: str) -> bool:
+    """Returns whether an error may concern only the tier. A rate limit names what it counts."""
+    if status in {408, 503} or answer.verdict in {"overloaded", "failed"}:
+        return True
+    if status in {200, 429} and _NO_CAPACITY.search(error):
+        return True
+    return answer.verdict == "limited" and answer.dimension is None and answer.doubt != "credit"
+
+
+class FlexDiscount(CallDiscount):
+    """One call's use of a flex tier.
+
+    Attributes:
+        is_queued: whether the provider may be holding the request, so that silence is normal.
+    """
+
+    words = ("service_tier", "servicetier", "service tier", FLEX_TIER)
+
+    def __init__(
+        self, upstream: Upstream, record: CallRecord, wait: CallWait, budget_client: BudgetClient
+    ) -> None:
+        facts, demand = upstream.facts(record.model), wait.demand()
+        if facts.flex is None:
+            facts.flex = FlexHistory(upstream.flex_shortages.get(demand.limit))
+        self._history = facts.flex
+        self._tries = FlexTries(facts.flex)
+        self._wait, self._budget_client = wait, budget_client
+        self._wait_max_s = min(upstream.flex_patience_s, upstream.wait_max_s)
+        self._previous = upstream.prompts.get(record.conversation)
+        self._cached_tokens = demand.cached_tokens
+        self._pause_s: float | None = None
+        self._header_tier = ""
+        self.is_active = self._tries.begins(time.monotonic())
+        self.is_queued = False
+
+    def change(self, needs: Needs) -> Needs:
+        """Asks for the tier."""
+        return replace(needs, is_flex=True)
+
+    def on_rejected(self) -> None:
+        """Keeps the job's next calls from the tier."""
+        self._history.rest(time.monotonic())
+
+    @contextmanager
+    def attempt(self, number: int) -> Generator[None]:
+        """Keeps the client alive and the job's clock stopped during an attempt and its pause."""
+        self._budget_client.awaits_flex(number, is_waiting=True)
+        self.is_queued, started_s = True, time.monotonic()
+        keeper = asyncio.create_task(self._keep_client(number))
+        try:
+            yield
+        finally:
+            keeper.cancel()
+            self._end_wait(number)
+            self._wait.extend(time.monotonic() - started_s)
+
+    async def _keep_client(self, number: int) -> None:
+        if await self._wait.keep_client(_REPLY_S_MAX):
+            self._history.rest(time.monotonic())  # Its retry would time out too.
+        self._end_wait(number)
+
+    def _end_wait(self, number: int) -> None:
+        if self.is_queued:
+            self.is_queued = False
+            self._budget_client.awaits_flex(number, is_waiting=False)
+
+    def retries_after(self, status: int, answer: Answer, error: str, *, is_billed: bool) -> bool:
+        """Takes in an error, and returns whether to send the call again at either tier."""
+        if not self.is_active:
+            return False
+        now_s = time.monotonic()
+        if is_billed:
+            self.on_failed()
+            return False
+        if lacks_capacity(status, answer, error):
+            self._pause_s = self._tries.pause_s(
+                now_s, self._wait_max_s, answer.retry_after_ms / 1_000, self._wait.flex_due_s()
+            )
+            self.is_active = self._pause_s is not None
+            return True
+        if answer.verdict == "rejected" and status in {200, 429}:  # The tier may have no quota.
+            self.is_active = False
+            return True
+        return False
+
+    def on_failed(self) -> None:
+        """Sends the client's own retry of a call that may have been billed to the standard tier."""
+        if self.is_active:
+            self._history.rest(time.monotonic(), REST_S_MIN)
+
+    async def pause(self) -> None:
+        """Waits before the next attempt, if the tier has refused the latest one."""
+        pause_s, self._pause_s = self._pause_s, None
+        if pause_s is not None:
+            await self._wait.pause_for_flex(pause_s)
+
+    def on_headers(self, headers: Mapping[str, str]) -> None:
+        """Takes in the headers of a reply, which may be alone in stating its tier."""
+        self._header_tier = headers.get(_TIER_HEADER, "").lower()
+
+    def stated_tier(self, usage: Usage) -> str:
+        """Completes a reply's usage with the tier in its headers, and returns its tier."""
+        if self._header_tier == FLEX_TIER:
+            usage.context.setdefault(_SETTING, FLEX_TIER)
+        return usage.context.get(_SETTING, "")
+
+    def on_usage(
+        self, usage: Usage, record: CallRecord, price: Callable[[Usage], CallRecord]
+    ) -> CallRecord:
+        """Compares the cost with that at the standard tier, with the prompt cache intact."""
+        is_flex = usage.context.get(_SETTING) == FLEX_TIER
+        if self.is_active:
+            self._tries.on_served(time.monotonic())
+        if self.is_active and is_flex:
+            usage = replace(usage, context=usage.context | {_SETTING: "default"})
+        if len(usage.passes) == 1 and (lost := self._lost_tokens(record, is_flex=is_flex)):
+            usage = as_cached(usage, lost)
+        saved = price(usage).used.cost_microusd - record.used.cost_microusd
+        return replace(record, flex_saved_microusd=saved)
+
+    def _lost_tokens(self, record: CallRecord, *, is_flex: bool) -> int:
+        """Estimates the input that missed the cache because of a change of tier or a delay."""
+        if (previous := self._previous) is None:
+            return 0
+        lost = max(0, min(self._cached_tokens, record.input_tokens) - record.cached_tokens)
+        is_late = is_flex and time.monotonic() >= previous.sent_s + CACHE_S
+        has_expired = is_late and 2 * lost > previous.tokens
+        return lost if has_expired or previous.is_flex != is_flex else 0
