@@ -67,6 +67,7 @@ def test_routes_match_openapi_schema(served: ApiFixture, client: Client) -> None
     requires_vm = ("vm", "directory", "delete_directory")  # See conformance/test_tenant_vms.py.
     requires_job = [r.name for r in RUNNING_JOB_ROUTES]  # See conformance/test_running_jobs.py.
     requires_job += ["tasks", "retry_submission"]  # See test_batch_tasks.py.
+    requires_job += ["comparison"]  # See conformance/test_comparison.py.
     requires_job += ["grant_env"]  # See test_model_keys.py.
     for name in [*(operations.keys() - {*last, *requires_vm, *requires_job, "events"}), *last]:
         method, path, operation = operations[name]

@@ -68,6 +68,7 @@ if TYPE_CHECKING:
     from maxwell.client.upload_selection import UploadFile
     from maxwell.records.bill_groups import BillGroup
     from maxwell.records.call_list import ModelCall
+    from maxwell.records.comparison import Comparison
     from maxwell.records.task_results import Task
 
 T = TypeVar("T")
@@ -480,6 +481,10 @@ class AsyncProcess(Handle):
         async for data in self._node.chunks(requests.tasks_path(self.name)):
             for task in decoder.feed(data):
                 yield task
+
+    async def compare(self, *columns: str) -> Comparison:
+        """Compares a batch's score and cost by `columns`, which default to its varied names."""
+        return await self._node.ask(requests.comparison(self.name, columns))
 
     async def output(
         self,

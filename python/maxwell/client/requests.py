@@ -6,7 +6,7 @@ import os
 import re
 from threading import Lock
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar, cast
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 import msgspec
 
@@ -42,6 +42,7 @@ from maxwell.version import __version__
 
 if TYPE_CHECKING:
     from maxwell.api.node_address import Address
+    from maxwell.records.comparison import Comparison
 
 T = TypeVar("T")
 ERROR_STATUS_MIN: Final = 400
@@ -265,6 +266,14 @@ def calls_path(name: str, *, follow: bool) -> str:
 
 def tasks_path(name: str) -> str:
     return process_path(name, "/tasks")
+
+
+def comparison(name: str, columns: tuple[str, ...] = ()) -> ApiRequest[Comparison]:
+    from maxwell.records.comparison import Comparison
+
+    query = urlencode({"by": columns}, doseq=True, errors="replace")
+    path = process_path(name, f"/comparison?{query}" if query else "/comparison")
+    return ApiRequest("GET", path, Comparison, is_long_poll=True)
 
 
 def retry_submission(name: str, *, resume: bool = False) -> ApiRequest[Submission]:

@@ -63,6 +63,7 @@ if TYPE_CHECKING:
     from maxwell.client.upload_selection import UploadFile
     from maxwell.records.bill_groups import BillGroup
     from maxwell.records.call_list import ModelCall
+    from maxwell.records.comparison import Comparison
     from maxwell.records.task_results import Task
 
 T = TypeVar("T")
@@ -463,6 +464,10 @@ class SyncProcess(Handle):
         decoder = TaskDecoder()
         for data in self._node.chunks(requests.tasks_path(self.name)):
             yield from decoder.feed(data)
+
+    def compare(self, *columns: str) -> Comparison:
+        """Compares a batch's score and cost by `columns`, which default to its varied names."""
+        return self._node.ask(requests.comparison(self.name, columns))
 
     def output(
         self,

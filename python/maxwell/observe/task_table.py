@@ -42,6 +42,17 @@ def _unused(title: str, prefix: str, taken: Collection[str]) -> str:
     return title
 
 
+def input_titles(columns: Sequence[str], own: Collection[str]) -> list[str]:
+    """Returns a task list's columns, with the prefix `task_` on those that are a table's `own`."""
+    taken = {*own, *columns}
+    titles: list[str] = []
+    for column in columns:
+        title = _unused(column, "task_", taken) if column in own else column
+        taken.add(title)
+        titles.append(title)
+    return titles
+
+
 def _score_cells(result: TaskResult) -> tuple[str, int, int]:
     is_solved_at_once = result.score == "solved" and not result.is_solved_by_extra_try
     return result.score, len(result.extra_tries), int(is_solved_at_once)
@@ -60,12 +71,8 @@ class TaskTable:
         last = (*per_step, "attempt_nodes")
         self._columns = tuple(columns)
         own = {"index", "name", *RESULT_COLUMNS, *last}
-        taken = own | set(self._columns)
-        self._titles: list[str] = []
-        for column in self._columns:
-            title = _unused(column, "task_", taken) if column in own else column
-            taken.add(title)
-            self._titles.append(title)
+        self._titles = input_titles(self._columns, own)
+        taken = {*own, *self._titles}
         self._score_titles = [_unused(column, "maxwell_", taken) for column in _SCORE_COLUMNS]
         self.header: Final = (
             "index",

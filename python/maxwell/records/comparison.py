@@ -47,7 +47,7 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
     """Whether all groups ran the same tasks."""
     compared_tasks: int
     excluded_tasks: int
-    """The tasks that lack a score, without extra tries, under at least one varied value."""
+    """The tasks that lack a score, without extra tries, under any value or repetition."""
     is_energy_estimated: bool
     """Whether any of the energy is an estimate, rather than a meter's reading."""
     has_uncounted_calls: bool

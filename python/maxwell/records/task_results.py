@@ -65,6 +65,9 @@ class TaskAttempt(msgspec.Struct, frozen=True, kw_only=True):
     calls: int = 0
     cost_microusd: int = 0
     energy_uj: int = 0
+    unconfirmed_microusd: int = 0
+    unconfirmed_uj: int = 0
+    """The parts of both for calls of unknown usage. Releases up to 0.4.0 did not record them."""
     result_id: str = ""
     """See `Process.result_id`."""
     cause: str = ""
@@ -122,6 +125,8 @@ class TaskResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Local energy, plus the estimate for model calls."""
     model_uj: int = 0
     """The part of `energy_uj` for model calls. Attempts before 0.4.0 are not counted."""
+    unconfirmed_uj: int = 0
+    """The part of `model_uj` for calls of unknown usage. Releases up to 0.4.0 did not record it."""
     bits_q32: int = 0
     """The verified bits, in units of 2^-32."""
     delay_ns: int = 0

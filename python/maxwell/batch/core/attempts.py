@@ -181,6 +181,8 @@ def _with_cost(attempt: TaskAttempt, exited: Process) -> TaskAttempt:
         calls=attempt.calls + bill.calls,
         cost_microusd=attempt.cost_microusd + bill.cost_microusd,
         energy_uj=attempt.energy_uj + exited.used_uj,
+        unconfirmed_microusd=attempt.unconfirmed_microusd + bill.unconfirmed_microusd,
+        unconfirmed_uj=attempt.unconfirmed_uj + bill.unconfirmed_uj,
     )
 
 
@@ -202,6 +204,7 @@ def _with_usage(before: TaskResult, exited: Process) -> TaskResult:
         unconfirmed_microusd=before.unconfirmed_microusd + bill.unconfirmed_microusd,
         energy_uj=before.energy_uj + exited.used_uj,
         model_uj=before.model_uj + bill.energy_uj,
+        unconfirmed_uj=before.unconfirmed_uj + bill.unconfirmed_uj,
         delay_ns=before.delay_ns + bill.delay_ns,
         pids=pids[-PIDS_MAX:],
     )

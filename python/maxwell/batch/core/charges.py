@@ -80,6 +80,7 @@ def _changed_attempt(attempt: TaskAttempt, change: dict[str, int]) -> TaskAttemp
         calls=max(0, attempt.calls + change["calls"]),
         cost_microusd=max(0, attempt.cost_microusd + change["cost_microusd"]),
         energy_uj=max(0, attempt.energy_uj + change["energy_uj"]),
+        unconfirmed_microusd=max(0, attempt.unconfirmed_microusd + change["unconfirmed_microusd"]),
     )
 
 

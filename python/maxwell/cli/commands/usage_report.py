@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
     from maxwell.api.daily_usage import AccountDay
     from maxwell.client.sync import SyncProcess
+    from maxwell.records.comparison import Comparison
     from maxwell.records.task_results import Task
 
 
@@ -44,6 +45,12 @@ if TYPE_CHECKING:
 )
 @click.option(
     "--until", default="today", metavar="DAY", help="Last day to include.  [default: today]"
+)
+@click.option(
+    "--by",
+    multiple=True,
+    metavar="COLUMN",
+    help="Compare a batch's tasks by this column or varied name. Repeat it for combinations.",
 )
 @click.option("--csv", is_flag=True, help="Print as CSV, with exact values.")
 @click.option(
@@ -60,6 +67,7 @@ def command(
     batch: str | None,
     since: str,
     until: str,
+    by: tuple[str, ...],
     csv: bool,
     local: bool,
     json: bool,
@@ -69,7 +77,8 @@ def command(
     """Show daily usage per account, or the result of each task of a batch.
 
     With BATCH or --run, prints one row per task: its input columns, outcome, cause, attempts,
-    tokens, cost, energy and verified bits. Usage includes restarts and retries.
+    tokens, cost, energy and verified bits. Usage includes restarts and retries. With --by, prints
+    one row per value: its share solved, cost per solved task and difference from the best.
 
     Otherwise, shows energy, cost, results and model calls. In a cluster, covers all nodes and lists
     each job under the account or grant that paid for it. Dates are in UTC. If the node is stopped,
@@ -80,6 +89,7 @@ def command(
     Examples:
       maxwell report --since 2026-11 --until 2026-11 --csv > november.csv
       maxwell report eval --csv > results.csv
+      maxwell report eval --by model
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     if csv and json:
         raise click.UsageError("--csv and --json are mutually exclusive")
@@ -92,8 +102,13 @@ def command(
             if source(option) is not ParameterSource.DEFAULT:
                 raise click.UsageError(f"--{option} does not apply to a batch")
         with connect(node) if saved is None else saved.reading() as client:
-            _print_tasks(client.process(batch), csv=csv, json=json)
+            if by:
+                _print_comparison(client.process(batch).compare(*by), csv=csv, json=json)
+            else:
+                _print_tasks(client.process(batch), csv=csv, json=json)
         return 0
+    if by:
+        raise click.UsageError("--by requires BATCH or --run")
     first, last = parse_days(since, what="--since")[0], parse_days(until, what="--until")[1]
     if first > last:
         raise ConfigError(
@@ -113,6 +128,17 @@ def command(
     else:
         sys.stderr.write(f"maxwell: no usage recorded from {first} to {last}\n")
     return 0
+
+
+def _print_comparison(comparison: Comparison, *, csv: bool, json: bool) -> None:
+    from maxwell.observe.comparison_format import comparison_csv, comparison_lines
+
+    if json:
+        print_json(comparison)
+    elif csv:
+        sys.stdout.buffer.write(comparison_csv(comparison))
+    else:
+        sys.stdout.writelines(f"{line}\n" for line in comparison_lines(comparison))
 
 
 def _print_tasks(batch: SyncProcess, *, csv: bool, json: bool) -> None:

@@ -64,7 +64,8 @@ def command(
         def wait(name: str) -> Process:
             with show_batch_progress(client, name, settings):
                 process = client.process(name).wait()
-            shows_bill = (process.models or settings.verbose) and not settings.quiet
+            is_varied = process.batch and process.batch.vary
+            shows_bill = (process.models or is_varied or settings.verbose) and not settings.quiet
             if not json:
                 sys.stdout.write(f"{printable(exit_status_text(process))}\n")
                 sys.stdout.flush()

@@ -91,8 +91,9 @@ def command(
     also shows dollars over time, and by model, tool, conversation and label.
 
     For a batch, shows its score, failures by cause, dollars and joules per successful task, the
-    time lost to each limit, and the command that continues it. For one of its jobs, also shows the
-    verdict on each attempt, and those that a new judge replaced.
+    time lost to each limit, and the command that continues it, and compares the values of --vary.
+    For one of its jobs, also shows the verdict on each attempt, and those that a new judge
+    replaced.
 
     With --run, PROCESS defaults to the run's only batch or job.
     """
@@ -154,6 +155,7 @@ def command(
 
 def _explain_job(job: SyncProcess, *, json: bool) -> None:
     from maxwell.api.sandbox_label import without_token
+    from maxwell.cli.ui.process_notices import varied_comparison
 
     text, status = with_node(job.why()), job.info()
     if status.batch and status.outcome is None:
@@ -168,11 +170,17 @@ def _explain_job(job: SyncProcess, *, json: bool) -> None:
         text += _verdicts_text(job, status)
     is_large = status.batch and status.batch.count > SPLIT_TASKS_MAX
     dollars = _dollars_of_job(job, status) if status.models and not is_large else None
+    comparison = varied_comparison(job, status)
     if json:
-        extra = {} if dollars is None else {"dollars": dollars}
+        parts = {"dollars": dollars, "comparison": comparison}
+        extra = {key: part for key, part in parts.items() if part is not None}
         print_json({"process": without_token(status), "why": text, **extra})
         return
     lines = printable(text).rstrip().split("\n")
+    if comparison is not None:
+        from maxwell.observe.comparison_format import SUMMARY_GROUPS_MAX, comparison_lines
+
+        lines += ["", *comparison_lines(comparison, SUMMARY_GROUPS_MAX)]
     if dollars is not None:
         from maxwell.observe.dollar_breakdown import batch_sections, breakdown_sections
 

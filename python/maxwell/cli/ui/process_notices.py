@@ -18,7 +18,8 @@ if TYPE_CHECKING:
 
     from maxwell.api.models import Process, Submission
     from maxwell.cli.options.output_flags import Settings
-    from maxwell.client.sync import SyncNode
+    from maxwell.client.sync import SyncNode, SyncProcess
+    from maxwell.records.comparison import Comparison
 
 
 def announce(
@@ -60,7 +61,27 @@ def announce(
 
 
 def ending_lines(node: SyncNode, process: Process, settings: Settings) -> list[str]:
-    """Returns an exited job's or batch's outcome, then its bill. Its warnings are left out."""
+    """Returns an exited job's or batch's outcome, bill and comparison, without its warnings."""
+    lines = _bill_lines(node, process, settings)
+    if (comparison := varied_comparison(node.process(process.name), process)) is not None:
+        from maxwell.observe.comparison_format import SUMMARY_GROUPS_MAX, comparison_lines
+
+        lines += comparison_lines(comparison, SUMMARY_GROUPS_MAX)
+    return lines
+
+
+def varied_comparison(batch: SyncProcess, status: Process) -> Comparison | None:
+    """Returns the comparison of a batch with `--vary`. Warns if the node cannot give it."""
+    if not (status.batch and status.batch.vary):
+        return None
+    try:
+        return batch.compare()
+    except MaxwellError as error:
+        print_warning(f"failed to compare the varied values: {error.message}")
+        return None
+
+
+def _bill_lines(node: SyncNode, process: Process, settings: Settings) -> list[str]:
     from maxwell.observe.batch_advice import cut_warning, ending_hint
     from maxwell.observe.batch_explanation import step_lines
     from maxwell.observe.batch_scores import judge_error_text

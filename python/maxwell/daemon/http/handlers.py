@@ -255,6 +255,12 @@ class Handlers:
         media_type = CSV_TYPE if is_csv else LINES_TYPE
         return ClosingStreamingResponse(lines(await page(0)), media_type, lambda: None)
 
+    async def comparison(self, request: Request) -> Response:
+        from maxwell.daemon.http.comparison import read_comparison
+
+        _query(request, "comparison")  # Rejects unknown parameters.
+        return json_response(await read_comparison(request))
+
     async def _kept_submission(self, wanted: GetRetrySubmission) -> api.Submission:
         kept = await self._engine.request(wanted, RetrySubmission)
         text = with_total(kept.text, kept.total_microusd)

@@ -9,6 +9,7 @@ from maxwell.api.daily_usage import AccountDay
 from maxwell.api.exec_models import ExecCommand, ExecEvent, ExecInput, ExecRequest, ExecStatus
 from maxwell.api.file_models import FileAction, FileEntry, FileEvent
 from maxwell.records.call_list import CallGap, ModelCall
+from maxwell.records.comparison import Comparison
 from maxwell.records.task_results import Task
 
 if TYPE_CHECKING:
@@ -331,6 +332,17 @@ ROUTES: Final[Sequence[Route]] = (
         parameters=(
             Parameter("csv", "Return CSV, as `maxwell report BATCH --csv` prints it"),
             Parameter("task", "Return only the task with this index", "integer"),
+        ),
+        error_statuses=(400, 404),
+    ),
+    Route(
+        "comparison",
+        "GET",
+        f"{_PROCESS_PATH}/comparison",
+        "Compare the score and cost of a batch's tasks by some columns; reads every task",
+        Comparison,
+        parameters=(
+            Parameter("by", "Columns, separated by commas; the varied names by default", "string"),
         ),
         error_statuses=(400, 404),
     ),

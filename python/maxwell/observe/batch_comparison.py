@@ -1,0 +1,216 @@
+"""Compares a batch's tasks by the values of some columns, reading each row once."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from maxwell.config.variants import REPETITION, rows_per_task
+from maxwell.errors import ConfigError, choices_hint
+from maxwell.observe.batch_scores import progress_of
+from maxwell.observe.group_ranking import GroupTally, ranked_groups
+from maxwell.observe.model_call_format import uncounted_text
+from maxwell.records.comparison import Comparison
+from maxwell.records.energy_kind import UNCERTAINTY_FACTORS, is_local_server
+from maxwell.units import format_count
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from maxwell.api.models import Process
+    from maxwell.records.task_results import Task, TaskAttempt, TaskResult
+
+GROUPS_MAX: Final = 1_000
+"""A column with more values identifies tasks rather than grouping them. Varied ones always fit."""
+
+
+class _Run(NamedTuple):
+    """A scored row, without its extra tries and its unconfirmed calls."""
+
+    is_solved: bool
+    cost_microusd: int
+    energy_uj: int
+    has_calls: bool
+    has_unconfirmed_calls: bool
+    has_extra_tries: bool
+
+
+class ComparisonBuilder:
+    """Takes all of a batch's rows in order. `by` defaults to the varied names.
+
+    Raises:
+        ConfigError: the process is not a batch, or has no such columns.
+    """
+
+    def __init__(self, batch: Process, by: Sequence[str] = ()) -> None:
+        self._columns = _chosen_columns(batch, by)
+        self._batch = batch
+        self._progress = progress_of(batch)
+        self._rows_per_task = rows_per_task(self._progress.vary)
+        self._tallies: dict[tuple[str, ...], GroupTally] = {}
+        self._task_rows: list[tuple[GroupTally, _Run | None]] = []
+        self._compared_tasks = 0
+        self._excluded_tasks = 0
+        self._runs_without_calls = 0
+        self._has_unconfirmed_calls = False
+        self._has_extra_tries = False
+
+    def add(self, row: Task) -> None:
+        """Adds the next row; raises `ConfigError` if the columns have too many values."""
+        run = _scored_run(row.result, len(self._progress.steps))
+        self._task_rows.append((self._tally_of(row), run))
+        if len(self._task_rows) == self._rows_per_task:
+            self._count_task()
+            self._task_rows.clear()
+
+    def comparison(self, *, has_energy_meter: bool = False) -> Comparison:
+        """`has_energy_meter` says that a hardware counter measured the jobs' own energy."""
+        estimates = list(self._estimated_energy(has_energy_meter))
+        omissions = list(self._uncounted_calls())
+        notes = list(self._task_notes())
+        if estimates:
+            notes.append(f"energy is only estimated: {'; '.join(estimates)}")
+        return Comparison(
+            columns=self._columns,
+            groups=tuple(ranked_groups(self._tallies.values())),
+            is_paired=not self._ordinary_columns(),
+            compared_tasks=self._compared_tasks,
+            excluded_tasks=self._excluded_tasks,
+            is_energy_estimated=bool(estimates),
+            has_uncounted_calls=bool(omissions),
+            notes=(*notes, *omissions),
+        )
+
+    def _tally_of(self, row: Task) -> GroupTally:
+        values = tuple(row.values.get(column, "") for column in self._columns)
+        if values not in self._tallies:
+            if len(self._tallies) >= max(GROUPS_MAX, self._rows_per_task):
+                raise ConfigError(
+                    f"cannot compare over {GROUPS_MAX:,} values of {', '.join(self._columns)}",
+                    code="MX1006",
+                    hint="choose a column whose values many tasks share",
+                )
+            self._tallies[values] = GroupTally(values)
+        return self._tallies[values]
+
+    def _count_task(self) -> None:
+        scored = [(tally, run) for tally, run in self._task_rows if run is not None]
+        if len(scored) < self._rows_per_task:
+            self._excluded_tasks += 1
+            return
+        self._compared_tasks += 1
+        task = self._compared_tasks
+        for tally, run in scored:
+            tally.solved_by_task[task] = tally.solved_by_task.get(task, 0) + run.is_solved
+            tally.runs += 1
+            tally.cost_microusd += run.cost_microusd
+            tally.energy_uj += run.energy_uj
+            self._runs_without_calls += not run.has_calls
+            self._has_unconfirmed_calls |= run.has_unconfirmed_calls
+            self._has_extra_tries |= run.has_extra_tries
+
+    def _ordinary_columns(self) -> list[str]:
+        """Returns the chosen columns in which all rows of a task have the same value."""
+        vary = self._progress.vary
+        varied = (*vary, REPETITION) if vary else ()
+        return [column for column in self._columns if column not in varied]
+
+    def _task_notes(self) -> Iterator[str]:
+        if self._excluded_tasks:
+            tasks = format_count(self._excluded_tasks, "task")
+            where = " under every value and repetition" if self._progress.vary else ""
+            yield f"{tasks} left out: not scored{where}, or only by an extra try"
+        if self._has_extra_tries:
+            yield "extra tries and their costs are left out"
+        if ordinary := self._ordinary_columns():
+            yield f"values of {', '.join(ordinary)} share no tasks, so they are not paired"
+        if not self._progress.has_judge:
+            yield "the batch has no judge, so solved means that the command exited with 0"
+
+    def _estimated_energy(self, has_energy_meter: bool) -> Iterator[str]:
+        models = [model for model in self._batch.models if model.calls and model.energy_kind]
+        hosted = [model for model in models if not is_local_server(model.energy_kind)]
+        if hosted:
+            factor = max(UNCERTAINTY_FACTORS.get(model.energy_kind, 0) for model in hosted)
+            yield "models from tokens" + (f", within a factor of {factor}" if factor else "")
+        if len(hosted) < len(models):
+            yield "model servers from CPU time"
+        if not has_energy_meter:
+            yield "jobs from CPU time"
+
+    def _uncounted_calls(self) -> Iterator[str]:
+        models = self._batch.models
+        if uncounted := uncounted_text(models):
+            yield f"not counted: {uncounted}"
+        if unpriced := [model.model for model in models if model.calls and not model.cost_source]:
+            yield f"not counted: the dollars of {', '.join(unpriced)}"
+        if unrated := [model.model for model in models if model.calls and not model.energy_kind]:
+            yield f"not counted: the energy of {', '.join(unrated)}"
+        if self._has_unconfirmed_calls:
+            yield "not counted: unconfirmed calls, whose usage is unknown"
+        if self._runs_without_calls:
+            runs = format_count(self._compared_tasks * self._rows_per_task, "run")
+            yield f"no model call was counted in {self._runs_without_calls:,} of {runs}"
+
+
+def _chosen_columns(batch: Process, by: Sequence[str]) -> tuple[str, ...]:
+    progress = batch.batch
+    if not (progress and progress.columns):
+        raise ConfigError(
+            f"{batch.name!r} is not a batch with a task list, so it has no columns to compare",
+            code="MX1009",
+            hint="submit it with --tasks and --vary",
+        )
+    columns: list[str] = []
+    for text in by or progress.vary:
+        columns += [text] if text in progress.columns else text.split(",")
+    if not columns:
+        raise ConfigError(
+            f"{batch.name!r} has no varied names to compare",
+            code="MX1009",
+            hint=f"name a column, such as {progress.columns[-1]!r}",
+        )
+    for column in columns:
+        if column not in progress.columns:
+            raise ConfigError(
+                f"{batch.name!r} has no column {column[:64]!r}",
+                code="MX1006",
+                hint=choices_hint(column, progress.columns),
+            )
+    return tuple(dict.fromkeys(columns))
+
+
+def _scored_run(result: TaskResult, steps: int) -> _Run | None:
+    """Returns a row as it was before any extra try; None if it had no score then."""
+    extra: list[TaskAttempt] = []
+    if result.history:
+        extra_tries = result.extra_tries
+        tries = [one for one in result.history if one.is_try and one not in extra_tries]
+        is_solved = any(one.verdict == "solved" for one in tries)
+        if not (is_solved or _has_failed_last_step(tries, steps)):
+            return None
+        last_number = tries[-1].number
+        extra = [one for one in result.history if one.number > last_number or one in extra_tries]
+    elif result.score == "unscored":
+        return None
+    else:  # A release before 0.4.0 ran it.
+        is_solved = result.score == "solved"
+
+    cost_microusd = result.cost_microusd - result.unconfirmed_microusd
+    energy_uj = result.energy_uj - result.unconfirmed_uj
+    for attempt in extra:
+        cost_microusd -= attempt.cost_microusd - attempt.unconfirmed_microusd
+        energy_uj -= attempt.energy_uj - attempt.unconfirmed_uj
+    return _Run(
+        is_solved=is_solved,
+        cost_microusd=max(0, cost_microusd),
+        energy_uj=max(0, energy_uj),
+        has_calls=result.calls > sum(attempt.calls for attempt in extra),
+        has_unconfirmed_calls=bool(result.unconfirmed_microusd or result.unconfirmed_uj),
+        has_extra_tries=bool(extra),
+    )
+
+
+def _has_failed_last_step(tries: Sequence[TaskAttempt], steps: int) -> bool:
+    if not tries or any(attempt.awaits_judge for attempt in tries):
+        return False
+    return tries[-1].verdict == "unsolved" and tries[-1].step >= steps - 1

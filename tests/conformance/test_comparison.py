@@ -1,0 +1,52 @@
+"""The summary, `why`, `report --by` and the API show one comparison of a batch's values."""
+
+import csv
+import json
+
+import msgspec
+import pytest
+
+from conformance.deployment import cli, deploy, output_of
+from maxwell import connect_sync
+from maxwell.errors import MaxwellError
+
+BATCH = ("--name=sizes", "--tasks=tasks.csv", "--vary=limit=1,2")
+COMMAND = ("--", "test", "{size}", "-le", "{limit}")
+
+
+@pytest.fixture(autouse=True)
+def tasks(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "tasks.csv").write_text("size,kind\n1,small\n2,small\n3,large\n")
+
+
+def assert_same_table(summary, *selector):
+    table = output_of("report", "sizes", "--by=limit", *selector)
+    assert "2/3  66.7 % (20.8 to 93.9)" in table
+    assert table in output_of("why", "sizes", *selector)
+    assert table in summary.replace("maxwell: ", "")
+
+
+@pytest.mark.parametrize("kind", ["node", pytest.param("cluster", marks=pytest.mark.slow)])
+def test_every_interface_of_a_node_agrees(kind, tmp_path_factory):
+    with deploy(kind, tmp_path_factory.mktemp("compare")) as deployment:
+        runner = deployment.daemons[-1]
+        summary = cli("submit", "--node", runner.state, "--wait", *BATCH, *COMMAND).err
+        home = deployment.home
+        assert_same_table(summary, "--node", home.state)
+        with connect_sync(home.state) as node:
+            batch = node.process("sizes")
+            comparison = batch.compare()
+            assert sum(group.energy_uj for group in comparison.groups) == batch.info().used_uj
+            with pytest.raises(MaxwellError, match="has no column 'limt'"):
+                batch.compare("limt")
+        expected = json.loads(msgspec.json.encode(comparison))
+        assert json.loads(home.request("report", "sizes", "--by=limit", "--json")) == expected
+        assert json.loads(home.request("why", "sizes", "--json"))["comparison"] == expected
+        rows = csv.DictReader(home.request("report", "sizes", "--by=kind", "--csv").splitlines())
+        assert [(row["share"], row["is_paired"]) for row in rows] == [("0.75", "0"), ("0.0", "0")]
+
+
+@pytest.mark.extended
+def test_saved_run_agrees_with_its_summary():
+    assert_same_table(cli("run", "--out=out", *BATCH, *COMMAND).err, "--run=out")

@@ -1,0 +1,158 @@
+"""A comparison counts the right rows and costs, and its intervals are the published ones."""
+
+import csv
+
+import msgspec
+import pytest
+
+from maxwell.api.models import BatchProgress, Process
+from maxwell.config.variants import combinations
+from maxwell.errors import ConfigError
+from maxwell.observe.batch_comparison import GROUPS_MAX, ComparisonBuilder
+from maxwell.observe.comparison_format import comparison_csv, comparison_lines
+from maxwell.observe.share_intervals import (
+    paired_interval,
+    sample_of,
+    share_interval,
+    unpaired_interval,
+)
+from maxwell.records.model_bill import ModelBill
+from maxwell.records.task_results import StepResult, Task, TaskAttempt, TaskResult
+
+VERDICTS = {"s": "solved", "u": "unsolved", "i": "interrupted"}
+USAGE = {
+    "calls": 1,
+    "cost_microusd": 11,
+    "unconfirmed_microusd": 1,
+    "energy_uj": 105,
+    "unconfirmed_uj": 5,
+}
+
+
+def record(kind, **fields):
+    required = (field.name for field in msgspec.structs.fields(kind) if field.required)
+    return kind(**dict.fromkeys(required, 0) | fields)
+
+
+def result_of(initials, steps):
+    history = tuple(
+        TaskAttempt(number=n + 1, step=n if steps else 0, verdict=VERDICTS[initial], **USAGE)
+        for n, initial in enumerate(initials.strip("-"))
+    )
+    usage = {key: amount * len(history) for key, amount in USAGE.items()}
+    outcome = "succeeded" if "s" in initials else "failed" if history else "queued"
+    return TaskResult(outcome=outcome, history=history, **usage)
+
+
+def compare(tasks, vary=None, *, by=(), steps=0, models=()):
+    """Each task has a word for each row, with the initials of its attempts' verdicts."""
+    vary = {"m": ["a", "b"]} if vary is None else vary
+    columns = ("id", "odd", *vary)
+    progress = record(BatchProgress, columns=columns, vary=vary, steps=(StepResult(),) * steps)
+    builder = ComparisonBuilder(
+        record(Process, name="b", what="", batch=progress, models=models), by
+    )
+    for number, task in enumerate(tasks):
+        for varied, initials in zip(combinations(vary), task.split(), strict=True):
+            values = {"id": str(number), "odd": str(number % 2), **varied}
+            builder.add(Task(index=0, name="", values=values, result=result_of(initials, steps)))
+    return builder.comparison()
+
+
+def text(comparison):
+    return "\n".join(comparison_lines(comparison))
+
+
+def bounds(estimate):
+    return pytest.approx((estimate.low, estimate.high), abs=5e-4)
+
+
+def test_intervals_match_published_examples():
+    def shares(solved, tasks):
+        return sample_of([1] * solved + [0] * (tasks - solved), 1)
+
+    assert bounds(share_interval(shares(81, 263))) == (0.2553, 0.3662)
+    assert bounds(share_interval(shares(0, 20))) == (0, 0.1611)
+    assert bounds(unpaired_interval(shares(56, 70), shares(48, 80))) == (0.0524, 0.3339)
+    assert bounds(paired_interval(sample_of([1] + [-1] * 7 + [0] * 13, 1))) == (-0.517, -0.026)
+
+
+def test_only_tasks_scored_everywhere_count_and_extra_tries_do_not():
+    comparison = compare(["s u", "is us", "u s", "s i", "s -", "s ui"])
+    assert (comparison.compared_tasks, comparison.excluded_tasks) == (4, 2)
+    a, b = comparison.groups
+    assert (a.solved, a.cost_microusd, a.energy_per_solved_uj) == (3, 50, 166)
+    assert (b.solved, b.cost_per_solved_microusd, b.energy_uj) == (1, 40, 400)
+    assert (a.difference, b.difference.value, b.is_within_noise) == (None, -0.5, True)
+    for note in ("2 tasks left out", "extra tries", "no judge", "unconfirmed", "within noise"):
+        assert note in text(comparison)
+
+
+def test_escalation_is_scored_after_its_last_step():
+    comparison = compare(["us uu", "s u"], steps=2)
+    assert [(g.runs, g.solved, g.energy_uj) for g in comparison.groups] == [
+        (1, 1, 200),
+        (1, 0, 200),
+    ]
+
+
+def test_identical_repetitions_add_no_certainty():
+    once = compare(["s u", "s s", "u u"] * 8)
+    twice = compare(["s s u u", "s s s s", "u u u u"] * 8, {"m": list("aabb")})
+    assert bounds(twice.groups[1].share) == (once.groups[1].share.low, once.groups[1].share.high)
+    assert twice.groups[1].difference.low == pytest.approx(once.groups[1].difference.low)
+    assert twice.groups[1].is_within_noise is False
+
+
+@pytest.mark.parametrize("task", ["s s", "u u", "s u"])
+@pytest.mark.parametrize("count", [1, 30])
+def test_uniform_results_have_intervals_of_some_width(task, count):
+    comparison = compare([task] * count)
+    last = comparison.groups[1]
+    assert last.share.high - last.share.low > 0.1
+    assert last.difference.high - last.difference.low > 0.1
+    assert (last.cost_per_solved_microusd is None) == task.endswith("u")
+    assert ("tied" in text(comparison)) == (task != "s u")
+
+
+def test_lead_among_more_values_needs_more_evidence():
+    assert not compare(["s u"] * 6 + ["s s"] * 20).groups[-1].is_within_noise
+    many = compare(["s s s s u"] * 6 + ["s s s s s"] * 20, {"m": list("abcde")})
+    assert many.groups[-1].is_within_noise
+
+
+def test_one_value_and_no_scores():
+    assert "best" not in text(compare(["s u"], {"m": ["a", "a"]}))
+    assert "nothing to compare" in text(compare(["s -"]))
+    assert b"a,0,0,0,,," in comparison_csv(compare(["s -"]))
+
+
+def test_several_names_and_ordinary_columns():
+    vary = {"m": ["a", "b"], "p": ["x", "y"]}
+    tasks = ["u s u u", "s s s u"]
+    assert compare(tasks, vary).groups[0].values == ("a", "y")
+    assert [(g.tasks, g.solved) for g in compare(tasks, vary, by=["m"]).groups] == [(2, 3), (2, 1)]
+    assert compare(tasks, vary, by=["odd,m"]).groups[0].values == ("1", "a")
+    plain = compare(["s", "u"] * 10, {}, by=["odd"])
+    assert not plain.is_paired
+    assert bounds(plain.groups[1].difference) == (-1, -0.6075)
+
+
+@pytest.mark.parametrize("by", [[], ["nope"], ["id"]])
+def test_unusable_columns_are_rejected(by):
+    with pytest.raises(ConfigError):
+        compare(["s"] * (GROUPS_MAX + 1), {}, by=by)
+
+
+def test_estimated_energy_and_missing_prices_are_named():
+    bill = ModelBill(provider="p", model="new", calls=2, energy_kind="default_estimate")
+    shown = text(compare(["s u"], models=(bill,)))
+    assert "within a factor of 20" in shown
+    assert "not counted: the dollars of new" in shown
+
+
+def test_values_stay_text():
+    comparison = compare(["s u"], {"share": ["=1+1", "\x1b[2J"]})
+    assert "\x1b" not in text(comparison)
+    rows = list(csv.DictReader(comparison_csv(comparison).decode("utf-8-sig").splitlines()))
+    assert (rows[0]["task_share"], rows[1]["difference"]) == ("'=1+1", "-1.0")
