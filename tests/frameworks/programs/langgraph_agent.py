@@ -29,6 +29,7 @@ builder.add_edge("tools", "model")
 graph = builder.compile(checkpointer=InMemorySaver())
 
 config = {"configurable": {"thread_id": "test"}}
-print(graph.invoke({"messages": "What is 2 + 2?"}, config)["messages"][-1].text)
+question = os.environ.get("CONTEXT", "") + "What is 2 + 2?"
+print(graph.invoke({"messages": question}, config)["messages"][-1].text)
 stream = graph.stream({"messages": "Are you sure?"}, config, stream_mode="messages")
 print("".join(chunk.text for chunk, _ in stream))

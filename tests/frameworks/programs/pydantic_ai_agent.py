@@ -12,7 +12,8 @@ def add(a: int, b: int) -> int:
 
 
 async def main():
-    agent = Agent(os.environ["MODEL"], instructions="Be brief.", tools=[add])
+    instructions = os.environ.get("CONTEXT", "") + "Be brief."
+    agent = Agent(os.environ["MODEL"], instructions=instructions, tools=[add])
     result = await agent.run("What is 2 + 2?")
     print(result.output)
     async with agent.run_stream("Are you sure?", message_history=result.all_messages()) as stream:

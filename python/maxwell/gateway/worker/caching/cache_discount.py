@@ -18,7 +18,7 @@ from maxwell.gateway.worker.caching.marker_places import (
 )
 from maxwell.gateway.worker.caching.marker_policy import MarkerPolicy, SentPrompt
 from maxwell.gateway.worker.calls.discounts import CallDiscount
-from maxwell.gateway.worker.parsing.large_requests import with_history
+from maxwell.gateway.worker.parsing.large_requests import with_body, with_history
 from maxwell.gateway.worker.pricing.usage_pricing import STATED_SOURCE, price_usage
 from maxwell.gateway.worker.protocols.anthropic import Messages
 from maxwell.gateway.worker.protocols.bedrock import Converse, Invoke
@@ -93,7 +93,10 @@ class CacheDiscount(CallDiscount):
         lengths = [self._messages]
         if previous.is_written:  # The provider looks back only 20 blocks from each marker.
             lengths.append(previous.messages)
-        self._places = await with_history(self._request, partial(find_places, key, lengths))
+        find, history = partial(find_places, key, lengths), self._request.history
+        self._places = await with_history(self._request, find)
+        if history is not None and history.is_large and len(self._places) < len(lengths):
+            self._places = await with_body(self._request, find)  # A message may be too large.
         self.is_active = self._request.gets_markers = bool(self._places)
 
     def on_reserved(self, reserved: Reserved) -> None:

@@ -88,6 +88,14 @@ async def conversation_room(
     raise Refusal("conversation", reason, is_recorded=True)
 
 
+def _fits_only_unmarked(bound: CostBound, microusd: int | None) -> bool:
+    """Returns whether funds cover the longest reply, but not with added cache markers."""
+    if microusd is None or not bound.covers_markers:
+        return False
+    unmarked = bound.without_markers().amount(bound.longest)
+    return unmarked.cost_microusd <= microusd < bound.amount(bound.longest).cost_microusd
+
+
 class Reserver:
     """Reserves funds for one model call, retrying with tighter cost estimates if denied.
 
@@ -128,8 +136,13 @@ class Reserver:
             record = msgspec.structs.replace(record, uncapped=self._parsed.uncapped)
         # A generator that has begun and is dropped would need a task and a wake-up to close it.
         first, later = self._first_offers(conversation), self._later_offers()
+        cost_left: int | None = None
         while offer := first.pop(0) if first else await anext(later, None):
             bound, shortest, mode, tier, is_optional, expires_on_reply = offer
+            if _fits_only_unmarked(bound, cost_left):
+                if mode == "immediate":
+                    continue  # Counting the input may make room for the markers.
+                bound = bound.without_markers()
             allowance_tokens = 0 if is_optional else self._parsed.allowance_tokens
             longest = bound.longest
             one_search = bound.with_searches(1)
@@ -184,9 +197,9 @@ class Reserver:
                 raise wait.refusal()
             if granted.outcome == "refused":
                 raise Refusal("purse", granted.reason)
+            energy_left, cost_left = granted.left
             if granted.outcome == "offer_again":
                 continue
-            energy_left, cost_left = granted.left
             needs_limit = (energy_left is not None and most.energy_uj > base.energy_uj) or (
                 (cost_left, room) != (None, None) and most.cost_microusd > base.cost_microusd
             )
