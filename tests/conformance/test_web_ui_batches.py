@@ -181,3 +181,39 @@ def test_escalation_is_drawn_while_it_runs(site, tmp_path):
             assert page.console_errors == []
 
     asyncio.run(check())
+
+
+def test_varied_batch_is_compared_above_the_charts(site, tmp_path):
+    submit, url = site
+    script = 'case "$0" in large) [ $1 -le 9 ];; small) [ $1 -le 8 ];; *) false;; esac'
+    command = ["sh", "-c", script, "{model}", "{task}"]
+    tasks = [str(number) for number in range(1, 11)]
+    batch = submit(command, "eval", tasks=tasks, vary={"model": ["small", MARKUP * 9, "large"]})
+    submit(["true"], "plain", count=2).wait()
+
+    async def check():
+        async with open_page(CHROMIUM, tmp_path, f"{url}&job=eval") as page:
+            await page.await_text("#comparison-count", "10 compared, 0 left out")
+            batch.wait()
+            await page.wait_until("!document.querySelector('#batches button')")
+            await page.screenshot(tmp_path / "comparison.png")
+            comparison = batch.compare()
+            share = comparison.groups[0].share
+            _, best, close, worst = await page.texts("#groups tr")
+            assert best.startswith(f"large90.0 % ({100 * share.low:.1f} to {100 * share.high:.1f})")
+            assert best.endswith("Jbest")
+            assert "−10.0 points" in close
+            assert close.endswith("within noise")
+            assert worst.startswith(MARKUP * 9)
+            assert "––−90.0 points" in worst
+            assert "noise" not in worst
+            assert await page.texts("#comparison-notes li") == list(comparison.notes)
+            tops = "['groups', 'batches', 'power'].map(id => $(id).getBoundingClientRect().top)"
+            groups, batches, charts = await page.run(tops)
+            assert groups < batches < charts
+            await page.click("#batches a[href='/?job=plain']")
+            await page.await_text("#progress-text", "of 2 jobs")
+            assert await page.run("$('comparison').hidden")
+            assert (await page.run("document.images.length"), page.console_errors) == (0, [])
+
+    asyncio.run(check())

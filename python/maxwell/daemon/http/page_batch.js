@@ -38,6 +38,7 @@ class BatchView {
   lookups = new Map();
   isLoading = false;
   tasks = new TaskView();
+  comparison = new ComparisonView();
 
   paint(batch) {
     const progress = batch.batch, status = $("jobs-status").value, listed = new Map();
@@ -54,6 +55,7 @@ class BatchView {
     const counts = [...BATCH_STATES, "stopped", "omitted"].filter(state => tasks[state]).map(state => `${integer(tasks[state])} ${state}`);
     setText($("progress-text"), `${percentDone(progress)} of ${integer(plannedCount(progress))} jobs done: ${counts.join(", ")}`);
     this.tasks.paint(batch);
+    this.comparison.paint(batch);
     // After a resume, a retry or an escalation, the counters do not say which of the tasks have yet to start.
     const isReordered = progress.earlier_successes > 0 || progress.earlier_failures > 0 || progress.steps?.length > 0;
     $("job-list").hidden = isReordered && startedCount(progress) < progress.count;

@@ -15,7 +15,7 @@ function navigate(changes) {
   applyUrl();
 }
 
-const selection = (job, pid = "") => ({ job, pid, "jobs-status": "", "jobs-page": "" });
+const selection = (job, pid = "") => ({ job, pid, "jobs-status": "", "jobs-page": "", "groups-page": "" });
 
 function jobLink(text, job, pid = "") {
   const link = make("a", "link", text);

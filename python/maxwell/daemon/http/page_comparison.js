@@ -1,0 +1,115 @@
+// Shows the comparison of a varied batch. The node computes every figure and note.
+"use strict";
+const GROUPS_PER_PAGE = 20;
+// A comparison reads every task, so a large batch is compared less often.
+const COMPARISON_REFRESH_MS = 2e3, COMPARED_TASKS_PER_MS = 2;
+
+const percentage = (share, digits = 1) => (100 * share).toFixed(digits);
+const signedPoints = (share, digits) => (share > 0 ? "+" : "") + percentage(share, digits).replace("-", "−");
+
+function estimateCell(estimate, format, unit) {
+  if (!estimate) return make("td", "number", "–");
+  // This follows maxwell/observe/comparison_format.py: a narrow interval gets more digits.
+  const digits = estimate.high - estimate.low > 0.005 ? 1 : 3;
+  const cell = make("td", "number", `${format(estimate.value, digits)} ${unit} `);
+  cell.append(make("small", "", `(${format(estimate.low, digits)} to ${format(estimate.high, digits)})`));
+  return cell;
+}
+
+function intervalCell(share) {
+  const cell = make("td", "interval more");
+  if (!share) return cell;
+  cell.appendChild(draw("svg", { "aria-hidden": true })).append(
+    draw("line", { class: "grid", x1: 0, x2: "100%", y1: "50%", y2: "50%" }),
+    draw("line", { class: "curve", x1: `${percentage(share.low)}%`, x2: `${percentage(share.high)}%`, y1: "50%", y2: "50%" }),
+    draw("circle", { cx: `${percentage(share.value)}%`, cy: "50%", r: 4, fill: "currentColor" }),
+  );
+  return cell;
+}
+
+// A long value scrolls, because prompts may differ only near their ends.
+function valueCell(value) {
+  const cell = make("td", "name");
+  cell.append(make("div", "value", value || '""'));
+  return cell;
+}
+
+function groupRow(group) {
+  const amountCell = (amount, format) => make("td", "number", amount === null ? "–" : format(Number(amount)));
+  const isBest = group.solved && !group.difference;
+  const row = make("tr");
+  row.append(
+    ...group.values.map(valueCell),
+    estimateCell(group.share, percentage, "%"),
+    intervalCell(group.share),
+    amountCell(group.cost_per_solved_microusd, money),
+    amountCell(group.energy_per_solved_uj, energy),
+    isBest ? make("td", "number", "best") : estimateCell(group.difference, signedPoints, "points"),
+    make("td", "time", group.is_within_noise ? "within noise" : ""),
+  );
+  return row;
+}
+
+function groupTitles(columns) {
+  const row = make("tr");
+  row.append(
+    ...columns.map(column => make("th", "name", column)),
+    make("th", "number", "Solved (95 % interval)"),
+    make("th", "interval more", "0 to 100 %"),
+    ...["Cost per solved", "Energy per solved", "Paired difference"].map(title => make("th", "number", title)),
+    make("td"),
+  );
+  return row;
+}
+
+class ComparisonView {
+  pager = new Pager("groups", GROUPS_PER_PAGE);
+  // The key of the batch on display, its comparison, and the progress at which that was requested.
+  key = "";
+  comparison = null;
+  loaded = "";
+  painted = "";
+  // The keys of the batches that are being compared, or have just been.
+  busy = new Set();
+
+  paint(batch) {
+    const progress = batch.batch;
+    if (this.key !== keyOf(batch)) {
+      Object.assign(this, { key: keyOf(batch), comparison: null, loaded: "" });
+      setNotice($("comparison-error"), "");
+    }
+    $("comparison").hidden = !Object.keys(progress.vary ?? {}).length;
+    if ($("comparison").hidden) return;
+    const state = [batch.outcome, ...BATCH_STATES.map(name => progress[name])].join();
+    if (state !== this.loaded && !this.busy.has(this.key)) this.load(batch, state);
+    this.paintGroups();
+  }
+
+  async load(batch, state) {
+    const key = keyOf(batch);
+    this.busy.add(key);
+    try {
+      const comparison = await requestJson(`${processPath(batch)}/comparison`);
+      if (key === this.key) {
+        Object.assign(this, { comparison, loaded: state });
+        setNotice($("comparison-error"), "");
+      }
+    } catch (error) {
+      if (key === this.key) setNotice($("comparison-error"), `The comparison could not be updated: ${error.message}`);
+    }
+    paintSoon();
+    const pause = Math.max(COMPARISON_REFRESH_MS, batch.batch.count / COMPARED_TASKS_PER_MS);
+    setTimeout(() => { this.busy.delete(key); paintSoon(); }, pause);
+  }
+
+  paintGroups() {
+    const { columns = [], groups = [], notes = [], compared_tasks: compared, excluded_tasks: excluded } = this.comparison ?? {};
+    setText($("comparison-count"), this.comparison ? `Tasks: ${integer(compared)} compared, ${integer(excluded)} left out` : "…");
+    const shown = this.pager.slice(groups), content = JSON.stringify([columns, shown, notes]);
+    if (content === this.painted) return;
+    this.painted = content;
+    $("groups").hidden = !shown.length;
+    $("groups").replaceChildren(groupTitles(columns), ...shown.map(groupRow));
+    $("comparison-notes").replaceChildren(...notes.map(note => make("li", "", note)));
+  }
+}
