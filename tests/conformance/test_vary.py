@@ -44,6 +44,8 @@ def test_pilot_and_added_rows_have_every_variant(mode, shared_deployment):
         )
         assert batch.wait() == 1
         assert "1 unsolved (a/y/1)" in batch.printed
+        if mode == "run":
+            assert "1 compared, 1 left out" in Path("out/comparison.svg").read_text()
         Path("more.csv").write_text("answer,id\nx,c\nx,a\n")
         batch.resume(tasks="more.csv", tasks_max=2)
         assert batch.wait() == 1
@@ -54,6 +56,7 @@ def test_pilot_and_added_rows_have_every_variant(mode, shared_deployment):
     assert [row["score"] for row in rows] == ["solved", "unsolved"] * 3 + ["unscored"] * 3
     assert Path("work/b/x/2/reply").read_text() == "x\n"
     if mode == "run":
+        assert "2 compared, 1 left out" in Path("out/comparison.svg").read_text()
         first, _ = json.loads(Path("out", HISTORY_FILE).read_text())["runs"]
         assert first["options"]["vary"] == {"model": ["x", "y", "x"]}
 

@@ -270,6 +270,7 @@ class BatchRun:
 
     def _export(self, node: SyncNode) -> bool:
         """Writes the results; returns False if the node has no such batch."""
+        from maxwell.observe.comparison_plot import comparison_svg
         from maxwell.observe.solved_plot import solved_svg
         from maxwell.observe.task_table import TaskTable
 
@@ -284,6 +285,8 @@ class BatchRun:
         table = TaskTable(progress.columns, len(progress.steps))
         self._write(self._dir.results, table.csv_header() + table.csv_rows(batch.tasks()))
         self._write(self._dir.solved_plot, solved_svg(progress))
+        if progress.vary:
+            self._write(self._dir.comparison_plot, comparison_svg(batch.compare()))
         return True
 
     def _save(self) -> None:

@@ -13,7 +13,7 @@ A race writes `race.json`, `race.svg`, `trials.csv`, `curves.csv`, `journal.json
 local race adds its node's `records`, then `records-2` and so on each time it is resumed.
 
 A batch writes `batch.json`, `history.json`, `results.csv`, `solved.svg` and its private node's
-state, `node`.
+state, `node`. A varied batch adds `comparison.svg`.
 """
 
 from __future__ import annotations
@@ -143,6 +143,10 @@ class RunDirectory:
     @property
     def solved_plot(self) -> Path:
         return self.path / "solved.svg"
+
+    @property
+    def comparison_plot(self) -> Path:
+        return self.path / "comparison.svg"
 
     def race_records(self) -> dict[int, Path]:
         """Returns the audit logs of the temporary nodes that ran a race, by ascending number."""

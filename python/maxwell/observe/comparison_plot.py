@@ -1,0 +1,159 @@
+"""Plots the score of a varied batch's values against their cost, as `comparison.svg`."""
+
+# pyright: reportUnknownMemberType=false
+# The keyword arguments of matplotlib's drawing methods have no types.
+
+from __future__ import annotations
+
+import os.path
+import textwrap
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from matplotlib.ticker import NullFormatter, PercentFormatter, StrMethodFormatter
+
+from maxwell.observe.call_table import escaped
+from maxwell.observe.price_plot import COLOURS, GRID
+from maxwell.observe.solved_plot import render_svg
+from maxwell.records.comparison import Estimate
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from matplotlib.axes import Axes
+
+    from maxwell.records.comparison import Comparison
+
+POINTS_MAX: Final = 30
+"""Three shapes in ten colours; more are unreadable."""
+_STYLES: Final = tuple((shape, colour) for shape in "osD" for colour in COLOURS)
+_VALUE_CHARS_MAX: Final = 40
+_NOTE_CHARS_MAX: Final = 110
+_LOG_RATIO_MIN: Final = 100
+"""Costs that differ by this factor get a logarithmic axis, which then has at least two ticks."""
+_CHAR_WIDTH: Final = 0.012
+"""The size of the text beside a point, as a fraction of the axes."""
+_LINE_HEIGHT: Final = 0.035
+
+
+class _Point(msgspec.Struct, frozen=True):
+    rank: int
+    label: str
+    cost: float
+    share: Estimate
+
+
+class _Cluster(msgspec.Struct, frozen=True):
+    """Points that are too close for a label each. The position is a fraction of the axes."""
+
+    x: float
+    y: float
+    ranks: list[int]
+
+    @property
+    def text(self) -> str:
+        first, last = min(self.ranks), max(self.ranks)
+        if len(self.ranks) > 2 and len(self.ranks) == last - first + 1:
+            return f"{first}–{last}"
+        return ", ".join(map(str, self.ranks))
+
+    def covers(self, x: float, y: float) -> bool:
+        """Returns whether a point to its right would touch its label."""
+        return abs(y - self.y) < _LINE_HEIGHT and x - self.x < (len(self.text) + 1) * _CHAR_WIDTH
+
+
+def comparison_svg(comparison: Comparison) -> bytes:
+    """Renders a point for each value, numbered by rank. Without dollars, the cost is energy."""
+    return render_svg(lambda axes: _draw(axes, comparison), has_outside_text=True)
+
+
+def _draw(axes: Axes, comparison: Comparison) -> None:
+    has_dollars = any(group.cost_microusd for group in comparison.groups[:POINTS_MAX])
+    points = _points(comparison, has_dollars=has_dollars)
+    axes.set_xlabel("cost of model calls per task (USD)" if has_dollars else "energy per task (J)")
+    axes.set_ylabel("share solved, with its 95 % interval")
+    axes.set_ylim(-0.03, 1.03)
+    axes.yaxis.set_major_formatter(PercentFormatter(1, symbol=" %"))
+    axes.grid(color=GRID, linewidth=0.7)
+    axes.set_axisbelow(True)
+    title = f"Tasks: {comparison.compared_tasks:,} compared, {comparison.excluded_tasks:,} left out"
+    if 0 < len(points) < len(comparison.groups):
+        title += f"; showing the best {len(points)} of {len(comparison.groups):,} values"
+    axes.set_title(title)
+    _draw_notes(axes, comparison.notes)
+    if not points:
+        axes.set_xticks([])
+        return
+    for point, (shape, colour) in zip(points, _STYLES, strict=False):
+        axes.plot([point.cost] * 2, [point.share.low, point.share.high], "_-", c=colour, alpha=0.5)
+        axes.plot(point.cost, point.share.value, shape, c=colour, label=point.label, zorder=3)
+    _scale_costs(axes, [point.cost for point in points])
+    _draw_ranks(axes, points)
+    axes.legend(
+        title=", ".join(_shortened(comparison.columns)),
+        alignment="left",
+        frameon=False,
+        loc="upper left",
+        bbox_to_anchor=(1.02, 1.03),
+    )
+
+
+def _points(comparison: Comparison, *, has_dollars: bool) -> list[_Point]:
+    groups = comparison.groups[:POINTS_MAX]
+    columns = [_shortened(values) for values in zip(*(g.values for g in groups), strict=True)]
+    points: list[_Point] = []
+    for index, group in enumerate(groups):
+        if group.share is not None:
+            label = f"{index + 1}. {', '.join(column[index] for column in columns)}"
+            total = (group.cost_microusd if has_dollars else group.energy_uj) / 1e6
+            points.append(_Point(index + 1, label, total / group.runs, group.share))
+    return points
+
+
+def _shortened(values: Sequence[str]) -> list[str]:
+    """Escapes values, and shortens the long ones to the part where they begin to differ."""
+    texts = [escaped(value) or '""' for value in values]
+    long_texts = list({text for text in texts if len(text) > _VALUE_CHARS_MAX})
+    shared = len(os.path.commonprefix(long_texts)) if len(long_texts) > 1 else 0  # noqa: RUF071
+    start = max(0, shared - _VALUE_CHARS_MAX // 4)
+    return [_excerpt(text, start) if text in long_texts else text for text in texts]
+
+
+def _excerpt(text: str, start: int) -> str:
+    if start:
+        text = f"…{text[start:]}"
+    half = _VALUE_CHARS_MAX // 2
+    return text if len(text) <= _VALUE_CHARS_MAX else f"{text[:half]}…{text[1 - half :]}"
+
+
+def _scale_costs(axes: Axes, costs: Sequence[float]) -> None:
+    lowest, highest = min(costs), max(costs)
+    if lowest and highest >= _LOG_RATIO_MIN * lowest:
+        axes.set_xscale("log")
+        axes.set_xlim(lowest / 1.5, highest * 2)
+        axes.set_xlabel(f"{axes.get_xlabel()}, logarithmic")
+        axes.xaxis.set_minor_formatter(NullFormatter())
+    else:
+        span = highest or 1
+        axes.set_xlim(-0.02 * span, 1.12 * span)
+    axes.xaxis.set_major_formatter(StrMethodFormatter("{x:,.9g}"))
+
+
+def _draw_ranks(axes: Axes, points: Sequence[_Point]) -> None:
+    """Numbers the points. Those that overlap share one label, which lists them from the left."""
+    to_fraction = axes.transData + axes.transAxes.inverted()
+    clusters: list[_Cluster] = []
+    for point in sorted(points, key=lambda point: point.cost):
+        x, y = map(float, to_fraction.transform((point.cost, point.share.value)))
+        if near := next((cluster for cluster in clusters if cluster.covers(x, y)), None):
+            near.ranks.append(point.rank)
+        else:
+            clusters.append(_Cluster(x, y, [point.rank]))
+    for cluster in clusters:
+        x, y = cluster.x + _CHAR_WIDTH / 2, cluster.y + _LINE_HEIGHT / 2
+        axes.text(x, y, cluster.text, transform=axes.transAxes, fontsize=8, zorder=4)
+
+
+def _draw_notes(axes: Axes, notes: Sequence[str]) -> None:
+    text = "\n".join(textwrap.fill(escaped(note), _NOTE_CHARS_MAX, max_lines=3) for note in notes)
+    axes.text(0, -0.14, text, transform=axes.transAxes, fontsize=7.5, va="top", linespacing=1.5)
