@@ -192,6 +192,7 @@ OPTIONS = {
         "--parallel": Option("2", "", None),
         "--tasks": Option("variables", SINGLE, lambda probe: "batch" in probe.process),
         "--tasks-max": Option("1", "", None),
+        "--vary": Option("m=a,b", "", None),
         "--total-spend-max": Option("1USD", "", None),
         "--failures-max": Option("1", "", None),
         "--escalate": Option("m=a,b", "", None),

@@ -85,6 +85,15 @@ def test_a_repair_or_an_own_limit_needs_extra_tries(exited, escalate, command):
     assert "to continue" not in explain_batch(status(batch))
 
 
+def test_advice_counts_a_varied_pilot_in_original_tasks():
+    batch = new_batch(12)
+    batch.cursor.limit_to_pilot(6, 12)
+    batch.pause("owner")
+    paused = status(batch)
+    varied = replace(paused, batch=replace(paused.batch, vary={"model": ["a", "b", "c"]}))
+    assert "`maxwell resume b --tasks-max 2`" in ending_hint(varied)
+
+
 def test_pilot_is_finished_before_it_grows():
     batch = new_batch(10)
     batch.cursor.limit_to_pilot(2, 10)

@@ -229,7 +229,7 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
     earlier_failures: int = 0
     """The part of `failed` that the latest `retry` or `resume` left as it was."""
     tasks_max: int | None = None
-    """Set if only this many tasks run, as a pilot."""
+    """Set if only this many tasks run, as a pilot. Like `count`, it counts each variant."""
     omitted: int = 0
     """The part of `cancelled` that `tasks_max` or a retry of chosen tasks left out."""
     judge_error: str = ""
