@@ -32,13 +32,15 @@ async def test_exhausted_total_leaves_the_first_tasks_with_every_variant(world):
 @simulated
 async def test_adopter_counts_a_pilot_in_original_tasks(world):
     a, b = await funded_cluster(world, "ab")
-    batch = await world.send(define(world, a, SHORT, 0, tasks=TASKS, tasks_max=1, env={}))
+    first_task = replace(TASKS, rows=TASKS.rows[:3])
+    batch = await world.send(define(world, a, SHORT, 0, tasks=first_task, env={}))
     assert (await world.wait(batch, b)).batch.succeeded == 3
 
     await asyncio.sleep(2)
     a.crash()
     await await_holder(b)
+    batch.options["tasks"] = TASKS
     kept = await b.client.ask(requests.retry_submission("j", resume=True))
-    await b.client.ask(requests.submit(replace(kept, tasks_max=2)))
+    await b.client.ask(requests.submit(replace(kept, tasks=TASKS, tasks_max=2)))
     progress = (await world.wait(batch, b)).batch
     assert (progress.succeeded, progress.vary) == (6, VARY)

@@ -1,8 +1,8 @@
 """Finds the batches in a ledger that a node of release 0.4.0 would misread.
 
-Such a node could run a finished attempt again, go past a pilot, show a job a hidden column or
-take a soft limit for a hard one. So a ledger with such a batch is *restricted* to the nodes that
-support `JUDGING_SCHEMA`.
+Such a node could run a finished attempt again, go past a pilot, show a job a hidden column,
+forget its variants or take a soft limit for a hard one. So a ledger with such a batch is
+*restricted* to the nodes that support `JUDGING_SCHEMA`.
 """
 
 from __future__ import annotations
@@ -36,7 +36,8 @@ def _restricts(key: str, value: bytes) -> bool:
         template = _decode_template(value)
         config = template.config
         has_new_option = bool(config.judge_only or config.has_soft_limit or config.discounts)
-        return template.is_portable and has_new_option
+        has_variants = bool(template.tasks and template.tasks.vary)
+        return template.is_portable and (has_new_option or has_variants)
     if key.startswith("cursors/"):
         cursor = _decode_cursor(value)
         return cursor.is_portable and _is_misread(cursor)
