@@ -190,6 +190,7 @@ def test_tenant_grows_its_batch_but_cannot_give_it_a_judge(daemon, work):
             batch.resume(judge="true")
         batch.resume(tasks=["a", "b"])
         assert batch.wait().batch.succeeded == 2
+        assert batch.compare("task").compared_tasks == 2
 
 
 def test_tenant_cannot_read_the_environment_of_the_owners_batch(daemon, work):

@@ -110,8 +110,9 @@ class ComparisonBuilder:
 
     def _ordinary_columns(self) -> list[str]:
         """Returns the chosen columns in which all rows of a task have the same value."""
-        vary = self._progress.vary
-        varied = (*vary, REPETITION) if vary else ()
+        varied = list(self._progress.vary)
+        if varied and self._progress.columns[-1] == REPETITION:  # A list's own one comes earlier.
+            varied.append(REPETITION)
         return [column for column in self._columns if column not in varied]
 
     def _task_notes(self) -> Iterator[str]:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
 ERROR_RATE: Final = 0.05
-_PRIOR_VARIATION: Final = 0.5
+_PRIOR_VARIATION: Final = 0.25
 """Pulls the design effect towards full correlation, because a few tasks cannot rule that out."""
 _BISECTIONS: Final = 40
 
