@@ -14,7 +14,7 @@ from maxwell.api import daily_usage, exec_models, file_models
 from maxwell.api import models as api
 from maxwell.daemon.http.responses import JSON_TYPE
 from maxwell.daemon.http.routes import BYTES_TYPE, LINES_TYPE, ROUTES, ContentTypes, JsonLines
-from maxwell.records import call_list, exit_status, judging, rate_limits, task_results
+from maxwell.records import call_list, comparison, exit_status, judging, rate_limits, task_results
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ def openapi_document() -> dict[str, object]:
     schemas, components = msgspec.json.schema_components(
         kinds, schema_hook=_any_schema, ref_template=_REFERENCE
     )
-    records = (call_list, rate_limits, exit_status, judging, task_results)
+    records = (call_list, rate_limits, exit_status, judging, task_results, comparison)
     modules = (daily_usage, *records, api, exec_models, file_models)
     for name, schema in components.items():
         module = next(m for m in modules if hasattr(m, name))
