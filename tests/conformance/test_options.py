@@ -172,6 +172,8 @@ OPTIONS = {
         "--tty": Option(None, "", None),
         "--erasure-tax": Option(None, ALL, None),
         "--wasm": Option(None, "", None),
+        "--sandboxes": Option(None, "command", None),
+        "--image-cache-max": Option("1GiB", "fleet", None),
         "--tasks": Option("variables", SINGLE, None),
         "--model": Option("missing", "command", is_looked_up),
     },

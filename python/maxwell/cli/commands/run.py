@@ -273,6 +273,8 @@ def command(
         from maxwell.vm.images.cache_limit import set_limit
 
         set_limit(image_cache_max)
+        if not (is_enabled(process_table(job, options_of("run")), "vm") or is_fleet(target)):
+            raise click.UsageError("--image-cache-max applies only to VMs and --sandboxes")
     if budget is not None and power is not None:
         raise click.UsageError("--budget and --power are mutually exclusive")
     context = click.get_current_context()
