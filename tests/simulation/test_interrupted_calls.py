@@ -53,6 +53,22 @@ async def test_only_held_time_is_free(world, limit, sleep_s, outcome):
     assert (ended.outcome, ended.age_ms > 30_000) == (outcome, True)
 
 
+@pytest.mark.parametrize(
+    ("before", "sleep_s", "outcome"),
+    [
+        ((), 1, "finished"),
+        ((), 12, "deadline"),
+        ((SLOW._replace(is_awaited=False),), 1, "deadline"),
+    ],
+)
+@simulated
+async def test_only_the_wait_for_a_flex_tier_is_free(world, before, sleep_s, outcome):
+    (a,) = await funded_cluster(world, "a", is_member=False)
+    script = Script((*before, SLOW._replace(is_flex=True), Sleep(sleep_s)))
+    ended = await world.wait(await world.submit(a, "job", script, deadline="10 s", **TERMS))
+    assert ended.outcome == outcome
+
+
 @pytest.mark.parametrize(("sleep_s", "outcome"), [(15, "finished"), (19, "deadline")])
 @simulated
 async def test_time_of_concurrent_discarded_replies_is_free_once(world, sleep_s, outcome):

@@ -10,6 +10,7 @@ from maxwell.gateway.shared.billing_ipc import (
     SOFT_NEED_MICROUSD,
     Close,
     Closed,
+    FlexWait,
     Granted,
     Reserve,
     Settle,
@@ -164,6 +165,8 @@ class ScriptedGateway(GatewayProcess):
                 attempt.on_call(self._node, call)
             else:
                 self._node.on_call(attempt, call)
+            if call.is_flex:
+                self._to_engine(pending[0], FlexWait(message.id, is_waiting=True))
             self._node.cells.process.call_later(call.duration_s, self._settle, message.id)
 
     def _fail_to_connect(self, granted, pending, retries):
@@ -204,6 +207,8 @@ class ScriptedGateway(GatewayProcess):
                 turn.settle(record, None)
                 message.call, message.conversation = turn.annotate(record), replace(turn.state)
             self._to_engine(number, message, can_wait=message.can_wait(self._reserved.pop(id_)))
+            if call.is_flex:
+                self._to_engine(number, FlexWait(id_, is_waiting=False))
             attempt.on_reply(call, is_refused=False)
             self._close_if_settled(number)
 

@@ -47,6 +47,7 @@ class Call(NamedTuple):
     output_tokens: int = 0
     optional: Amount | None = None
     conversation: str = ""
+    is_flex: bool = False
 
 
 class Write(NamedTuple):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import time
 from contextlib import closing, nullcontext, suppress
-from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from msgspec.structs import replace
@@ -24,6 +23,7 @@ from maxwell.gateway.worker.calls.call_wait import CallWait, Declined
 from maxwell.gateway.worker.calls.discounts import CallDiscount, CallDiscounts
 from maxwell.gateway.worker.calls.flex_discount import FlexDiscount, has_cheaper_tier
 from maxwell.gateway.worker.calls.outgoing_body import OutgoingBody
+from maxwell.gateway.worker.calls.reply_pricing import ReplyPricing
 from maxwell.gateway.worker.calls.request_changes import IDEMPOTENCY_KEY, key_for_other_body
 from maxwell.gateway.worker.calls.reservation import Reserved, Reserver
 from maxwell.gateway.worker.calls.soft_reservation import SoftReserver
@@ -39,12 +39,7 @@ from maxwell.gateway.worker.parsing.stream_parser import (
     TooLong,
 )
 from maxwell.gateway.worker.pricing.call_estimate import CallEstimate
-from maxwell.gateway.worker.pricing.usage_pricing import (
-    STATED_SOURCE,
-    cache_response_metadata,
-    price_usage,
-    stated_microusd,
-)
+from maxwell.gateway.worker.pricing.usage_pricing import STATED_SOURCE, stated_microusd
 from maxwell.gateway.worker.protocols.base import StreamState
 from maxwell.gateway.worker.providers.rate_limit_signals import (
     ERROR_BYTES_MAX,
@@ -105,6 +100,7 @@ class Call:
     _demand: DemandEstimate
     _wait: CallWait
     _discounts: CallDiscounts
+    _pricing: ReplyPricing
 
     def __init__(
         self,
@@ -210,6 +206,7 @@ class Call:
             self._flex = FlexDiscount(upstream, record, self._wait, self._budget_client)
             discounts.append(self._flex)
         self._discounts = CallDiscounts(discounts)
+        self._pricing = ReplyPricing(parsed, upstream, self._bounds, self._demand, self._discounts)
         try:
             return await self._run_attempts(purse)
         except Refusal as refusal:
@@ -661,23 +658,8 @@ class Call:
             tier = self._body.tier
             if self._flex is not None and self._flex.is_active:
                 tier = self._flex.stated_tier(usage)
-            cache_response_metadata(self._upstream, self._parsed, usage, self._bounds.digest, tier)
-            price = partial(
-                price_usage,
-                self._upstream,
-                self._parsed,
-                at=self._bounds.at,
-                call=self._record,
-                stated=stated,
-            )
             with suppress(ValueError):
-                record = self._discounts.on_usage(usage, price(usage), price)
-                facts = self._upstream.facts(self._parsed.model)
-                longest = record.output_tokens // self._parsed.choices
-                facts.longest_output = max(facts.longest_output, longest)
-                tokens, microusd = self._demand.on_usage(usage, record, price)
-                if tokens:
-                    record = replace(record, recomputed_tokens=tokens, recomputed_microusd=microusd)
+                record = self._pricing.price(usage, self._record, stated, tier)
                 truncated = record.truncated or (
                     usage.hit_limit and self._body.is_lowered and not self._body.is_trial
                 )
