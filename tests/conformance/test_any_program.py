@@ -120,6 +120,7 @@ def test_gateway_asks_a_jobs_curl_for_its_body(daemon, provider):
 
 def test_discount_applies_to_a_key_and_to_a_block(daemon, invoice, monkeypatch):
     monkeypatch.setitem(BODY, "model", "gpt-5")
+    monkeypatch.delitem(BODY, "max_tokens")
     printed = output_of("grant", "env", new_grant(), "--json", "--discount=flex")
     assert ask(environ=json.loads(printed)["variables"]) == 200
     with maxwell.spend_limit("1 USD", discount=["cache", "flex"]) as limit:
