@@ -75,16 +75,17 @@ def test_resume_adds_a_discount_and_keeps_it(way, shared_deployment, provider, t
     agent = (sys.executable, "-IS", "agent.py")
     flags = ("--name=cheaper", "--tasks=tasks.csv", "--tasks-max=1", f"--judge={' '.join(agent)}")
     cli(*start, *flags, "--", *agent, cwd=tmp_path, environ=keys)
-    for options in (("--discount=flex", "--tasks-max=1"), ()):
+    for options in (("--discount=flex", "--tasks-max=2"), ()):
         done = cli("resume", "cheaper", *where, *options, cwd=tmp_path, environ=keys)
         assert "--discount flex saved 0.00" in done.err
     assert tiers(provider) == ["default"] * 2 + ["flex"] * 4
 
 
 @pytest.mark.slow
-def test_race_uses_the_discount(provider, tmp_path):
+def test_race_uses_the_discount(shared_deployment, provider, tmp_path):
     (tmp_path / "agent.py").write_text(AGENT + "print('loss 1')")
     flags = ("--budget=1MJ", "--vary=n=1,2", "--minimize=loss (.)", "--discount=flex")
+    flags += ("--node", shared_deployment("node").home.state)
     agent = (sys.executable, "-IS", "agent.py", "{n}")
     done = cli("race", *flags, "--", *agent, cwd=tmp_path, environ=provider.environ("openai"))
     assert tiers(provider) == ["flex"] * 2, done.err
