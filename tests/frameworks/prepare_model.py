@@ -1,6 +1,6 @@
-"""Downloads SmolLM2-135M-Instruct and converts it to GGUF for llama.cpp, without PyTorch.
+"""Downloads a SmolLM2 model and converts it to GGUF for llama.cpp, without PyTorch.
 
-Usage: python prepare_model.py OUTPUT.gguf
+Usage: python prepare_model.py OUTPUT.gguf [MODEL]
 """
 
 import json
@@ -11,11 +11,11 @@ import gguf
 import numpy as np
 from huggingface_hub import hf_hub_download
 
-MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
+DEFAULT_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 
 
-def download(name):
-    return Path(hf_hub_download(MODEL, name)).read_bytes()
+def download(model, name):
+    return Path(hf_hub_download(model, name)).read_bytes()
 
 
 def add_architecture(writer, config):
@@ -31,8 +31,8 @@ def add_architecture(writer, config):
     writer.add_rope_dimension_count(config["hidden_size"] // config["num_attention_heads"])
 
 
-def add_tokenizer(writer, config):
-    tokenizer = json.loads(download("tokenizer.json"))
+def add_tokenizer(writer, model, config):
+    tokenizer = json.loads(download(model, "tokenizer.json"))
     vocabulary, merges = tokenizer["model"]["vocab"], tokenizer["model"]["merges"]
     tokens = sorted(vocabulary, key=vocabulary.get)
     types = {token["content"]: gguf.TokenType.CONTROL for token in tokenizer["added_tokens"]}
@@ -44,7 +44,7 @@ def add_tokenizer(writer, config):
     writer.add_bos_token_id(config["bos_token_id"])
     writer.add_eos_token_id(config["eos_token_id"])
     writer.add_add_bos_token(False)
-    writer.add_chat_template(json.loads(download("tokenizer_config.json"))["chat_template"])
+    writer.add_chat_template(json.loads(download(model, "tokenizer_config.json"))["chat_template"])
 
 
 def read_tensors(data):
@@ -57,11 +57,11 @@ def read_tensors(data):
             yield name, bits.view("<f4").reshape(entry["shape"])
 
 
-def add_tensors(writer, config):
+def add_tensors(writer, model, config):
     names = gguf.get_tensor_name_map(gguf.MODEL_ARCH.LLAMA, config["num_hidden_layers"])
     rotary = {"q_proj": config["num_attention_heads"], "k_proj": config["num_key_value_heads"]}
     q8 = gguf.GGMLQuantizationType.Q8_0
-    for source, tensor in read_tensors(download("model.safetensors")):
+    for source, tensor in read_tensors(download(model, "model.safetensors")):
         if heads := rotary.get(source.split(".")[-2]):  # GGUF interleaves the rotary halves
             halves = tensor.reshape(heads, 2, -1, tensor.shape[1])
             tensor = halves.swapaxes(1, 2).reshape(tensor.shape)
@@ -72,12 +72,12 @@ def add_tensors(writer, config):
             writer.add_tensor(name, tensor)
 
 
-def main(output):
-    config = json.loads(download("config.json"))
+def main(output, model=DEFAULT_MODEL):
+    config = json.loads(download(model, "config.json"))
     writer = gguf.GGUFWriter(output, "llama")
     add_architecture(writer, config)
-    add_tokenizer(writer, config)
-    add_tensors(writer, config)
+    add_tokenizer(writer, model, config)
+    add_tensors(writer, model, config)
     writer.write_header_to_file()
     writer.write_kv_data_to_file()
     writer.write_tensors_to_file()
@@ -85,4 +85,4 @@ def main(output):
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    main(*sys.argv[1:])
