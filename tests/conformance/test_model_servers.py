@@ -1,15 +1,19 @@
 """A command pays for the energy that a named local model server uses during its calls."""
 
+import inspect
+import json
 import os
+import re
+import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from conformance import also_in_vm, only
-from conformance.deployment import cli
+from conformance.deployment import clean_environment, cli, output_of
 from conformance.job import Job, millionths
 from conformance.steps import PAUSE, chat, parallel
-from support.model_server import MODEL, model_server
+from support.model_server import MODEL, ModelServer, model_server
 from support.nvml import nvml
 from support.program import await_true
 
@@ -23,6 +27,26 @@ TICKS_NS = 40_000_000
 def server():
     with model_server() as started:
         yield started
+
+
+@pytest.fixture
+def server_job(tmp_path):
+    """A server that runs as a job."""
+    run = sys.executable, "-m", "maxwell", "run", "--out", tmp_path / "server", "--budget", "1MJ"
+    with model_server(launcher=(*run, "--"), environ=clean_environment(None)) as started:
+        yield started
+
+
+def call_credits(result):
+    """Returns what a job paid for its calls. A node's status has only the totals."""
+    if "request_credits" in result.record:
+        return int(result.record["request_credits"])
+    local_uj = int(result.record["used_uj"]) - result.billed("energy_uj")
+    return int(result.record["paid_credits"]) - local_uj
+
+
+def total_energy(text):
+    return re.search(r"used ([^()]{1,30}) in total", " ".join(text.split()))[1]
 
 
 def compute(cpu_s, **fields):
@@ -55,7 +79,59 @@ def test_calls_are_billed_for_server_cpu_time(mode, server):
     assert_bills_cover(server, result)
     assert (result.billed("calls"), result.billed("input_tokens")) == (2, 40)
     assert result.billed("cost_microusd") == 0
-    assert "any GPU energy of the model server" in mode.why(result.run)
+    assert result.billed("prepaid_uj") == 0 < call_credits(result)
+    why = mode.why(result.run)
+    assert "any GPU energy of the model server" in why
+    assert "modelled from the model server's CPU time" in why
+    mode.audit(result.run)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    "mode_name",
+    ["command", *(pytest.param(m, marks=pytest.mark.slow) for m in ("fleet", "node", "cluster"))],
+)
+def test_server_that_is_a_job_is_billed_once(mode, mode_name, server_job):
+    steps = parallel([compute(0.2)], [compute(0.2, stream=True)])
+    result = mode.run(job_for(server_job, steps))
+    assert result.statuses == [200, 200], result.summary
+    assert call_credits(result) == 0
+    assert result.billed("prepaid_uj") == result.billed("energy_uj")
+    assert_bills_cover(server_job, result)
+    why = mode.why(result.run)
+    assert "billed only to the model server's job" in why
+    if mode_name == "command":
+        assert total_energy(why) == total_energy(result.summary)
+    mode.audit(result.run)
+
+
+@pytest.mark.extended
+@only("node")
+def test_server_on_the_callers_node_pays_for_its_child_processes(mode):
+    options = json.dumps(["127.0.0.1", 0, True, None])
+    command = sys.executable, "-IS", inspect.getfile(ModelServer), options
+    output_of("submit", "--node", mode.home.state, "--name=llm", "--funds", "1MJ", "--", *command)
+    try:
+        await_true("the server listens", lambda: mode.home.request("logs", "llm").strip())
+        address = f"127.0.0.1:{mode.home.request('logs', 'llm').split()[0]}"
+        environ = {"OPENAI_BASE_URL": f"http://{address}/v1", "OPENAI_API_KEY": "fake"}
+        job = Job([compute(0.3)], services=(), environ=environ, model_servers=(address,))
+        result = mode.run(job)
+    finally:
+        mode.home.request("kill", "llm")
+    (server,) = json.loads(mode.home.cli("wait", "llm", "--json").out)
+    assert call_credits(result) == 0
+    assert 0 < result.billed("prepaid_uj") <= int(server["paid_credits"])
+
+
+@pytest.mark.extended
+@only("command")
+@pytest.mark.parametrize("limit", ["funds", "energy_max"])
+def test_limits_count_the_energy_that_a_servers_job_pays_for(mode, server_job, limit):
+    result = mode.run(job_for(server_job, *[compute(0.1)] * 60, **{limit: "5J"}))
+    assert result.billed("refused") > 0, result.summary
+    assert 0 < result.billed("energy_uj") - result.billed("overrun_uj") <= millionths("5J")
+    assert call_credits(result) == 0
     mode.audit(result.run)
 
 

@@ -10,7 +10,7 @@ from maxwell.errors import NodeError
 from maxwell.observe.batch_advice import cut_warning, ending_hint
 from maxwell.observe.batch_explanation import detail_lines, excess_lines, progress_line
 from maxwell.observe.batch_format import batch_lines
-from maxwell.observe.process_list_format import explain_batch
+from maxwell.observe.process_list_format import explain_batch, short_bill
 from maxwell.observe.task_table import TaskTable
 from maxwell.records.model_bill import ModelBill
 from maxwell.records.task_results import Task, TaskResult
@@ -104,6 +104,18 @@ def test_batch_with_a_cut_reply_gives_its_advice_once(blocker, advice):
     models = (replace(status.models[0], truncated=1),)
     text = explain_batch(replace(status, outcome="finished", models=models))
     assert text.count("maxwell resume") == text.count(advice) == 1
+
+
+@pytest.mark.parametrize(
+    ("kind", "basis"),
+    [("server_cpu", "modelled from the model server's CPU"), ("default_estimate", "estimated")],
+)
+def test_why_and_the_summary_state_the_same_energy(kind, basis):
+    bill = ModelBill(provider="openai", model="m", calls=1, energy_uj=29 * 10**6, energy_kind=kind)
+    status = replace(batch(succeeded=1), models=(bill,), energy_uj=10**6, used_uj=30 * 10**6)
+    energy = next(line for line in short_bill(status) if line.startswith("used 30"))
+    assert basis in energy
+    assert energy in explain_batch(status)
 
 
 def test_details_rank_failures_and_give_bits_per_joule():

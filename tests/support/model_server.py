@@ -7,6 +7,7 @@ process, like Ollama. The prompt `exit` makes it exit during the call; `!COMMAND
 import json
 import os
 import select
+import signal
 import socket
 import subprocess
 import sys
@@ -22,7 +23,8 @@ STEP_S = 0.02
 class Handler(BaseHTTPRequestHandler):
     def do_POST(self):
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        prompt, is_stream = body["messages"][0]["content"], body.get("stream")
+        prompt = body.get("prompt") or body["messages"][0]["content"]
+        is_stream = body.get("stream")
         if prompt == "exit":
             os._exit(1)
         if is_stream:
@@ -69,25 +71,28 @@ def tree_cpu_ns(pid):
 class ModelServer:
     def __init__(self, process):
         self.process = process
-        self.port = int(process.stdout.readline())
+        self.port, self.pid = map(int, process.stdout.readline().split())
         self.address = f"127.0.0.1:{self.port}"
         self.environ = {"OPENAI_BASE_URL": f"http://{self.address}/v1", "OPENAI_API_KEY": "fake"}
-        self._start_ns = tree_cpu_ns(process.pid)
+        self._start_ns = tree_cpu_ns(self.pid)
 
     def cpu_ns(self):
         """Returns the CPU time since the server started to listen."""
-        return tree_cpu_ns(self.process.pid) - self._start_ns
+        return tree_cpu_ns(self.pid) - self._start_ns
 
 
 @contextmanager
-def model_server(*, host="127.0.0.1", port=0, in_subprocess=False, uid=None):
+def model_server(
+    *, host="127.0.0.1", port=0, in_subprocess=False, uid=None, launcher=(), environ=None
+):
     options = json.dumps([host, port, in_subprocess, uid])
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
-    with subprocess.Popen([sys.executable, "-IS", __file__, options], env={}, **pipes) as process:
+    argv = [*launcher, sys.executable, "-IS", __file__, options]
+    with subprocess.Popen(argv, env=environ or {}, **pipes) as process:
         try:
             yield ModelServer(process)
         finally:
-            process.kill()
+            process.send_signal(signal.SIGTERM if launcher else signal.SIGKILL)
 
 
 def main(host, port, in_subprocess, uid):
@@ -97,7 +102,7 @@ def main(host, port, in_subprocess, uid):
     ThreadingHTTPServer.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
     server = ThreadingHTTPServer((host, port), Handler)
     server.uses_subprocess = in_subprocess
-    os.write(1, b"%d\n" % server.server_port)
+    os.write(1, b"%d %d\n" % (server.server_port, os.getpid()))
     server.serve_forever()
 
 

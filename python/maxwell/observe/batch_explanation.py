@@ -15,6 +15,7 @@ from maxwell.observe.model_call_format import confirmed_split, uncounted_text
 from maxwell.observe.number_format import bits, joules, seconds, significant
 from maxwell.observe.rate_limit_format import delay_cause
 from maxwell.observe.request_change_format import change_lines
+from maxwell.records.energy_kind import is_local_server
 from maxwell.records.model_bill import total
 from maxwell.records.overruns import soft_overrun_text
 from maxwell.units import NS_PER_S, format_cost, format_count
@@ -101,7 +102,9 @@ def _cost_of_success(batch: Process) -> str:
     text = joules(_energy_uj(batch) // solved)
     if batch.models:
         cost = format_cost((bill.cost_microusd - bill.unconfirmed_microusd) // solved)
-        text = f"{cost} and {text}, with the models' estimated energy"
+        is_modelled = all(is_local_server(model.energy_kind) for model in batch.models)
+        basis = "modelled" if is_modelled else "estimated"
+        text = f"{cost} and {text}, with the models' {basis} energy"
     if bill.unconfirmed_microusd or bill.unconfirmed_uj:
         text += " and without unconfirmed calls"
     if uncounted_text(batch.models):

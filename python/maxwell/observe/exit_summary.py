@@ -16,12 +16,12 @@ from maxwell.observe.limit_advice import soft_limit_advice
 from maxwell.observe.model_call_format import (
     call_details,
     conversation_lines,
+    job_energy_line,
     job_models,
     omissions,
     overrun_lines,
     shown_models,
     spending_line,
-    total_energy_line,
 )
 from maxwell.observe.number_format import joules, price, uncertainty
 from maxwell.observe.status_text import DETAIL_INDENT, exit_text, model_error_suffix
@@ -112,11 +112,9 @@ def bill_lines(process: ProcessRecord, accuracy: str, *, is_conserved: bool) -> 
 
 def _totals(process: ProcessRecord, accuracy: str, advice: str) -> tuple[str, str]:
     """Returns a line each for dollars and energy, with the advice beside the limit it concerns."""
-    models, limit_uj = shown_models(process), process.energy_max_uj
-    has_parts = process.prior or process.sandboxes
-    total_uj = process.used_uj if limit_uj or has_parts else process.total_energy_uj
+    models = shown_models(process)
     dollars = spending_line(models, process.spend_max_microusd, is_soft=process.has_soft_limit)
-    energy = total_energy_line(models, total_uj, limit_uj, accuracy)
+    energy = job_energy_line(process, accuracy)
     advice = advice and f"; {advice[0].lower()}{advice[1:].removesuffix('.')}"
     if process.cause in {"energy_max", "budget_exhausted"}:
         return dollars, energy + advice

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.limit_advice import cut_notice, higher_limit
 from maxwell.observe.loop_format import loop_text
-from maxwell.observe.model_call_format import call_lines, job_models
+from maxwell.observe.model_call_format import call_lines, job_energy_line, job_models
 from maxwell.observe.number_format import format_elapsed, joules
 from maxwell.observe.request_change_format import change_lines
 from maxwell.records.model_bill import total
@@ -133,6 +133,8 @@ def what_happened(process: ProcessRecord) -> list[str]:
     facts += describe_replies(process)
     if process.claims_refused:
         facts.append(f"Rejected deliveries: {process.claims_refused:,}.")
+    if total(job_models(process)).calls:
+        facts.append(f"With its model calls, it {job_energy_line(process, 'metered locally')}.")
     return facts + describe_model_calls(process)
 
 

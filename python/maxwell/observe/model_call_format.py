@@ -37,6 +37,10 @@ if TYPE_CHECKING:
     from maxwell.records.events import Event
     from maxwell.records.run_metrics import ProcessRecord
 
+_SERVER_ACCURACY: Final = {
+    "server_cpu": "modelled from the model server's CPU time",
+    "server_cpu_gpu": "modelled from the model server's CPU time and read from its GPUs",
+}
 _BILLS_MAX: Final = 3
 _ENDPOINTS_SHOWN: Final = 4
 
@@ -196,8 +200,9 @@ def total_energy_line(
     """
     sources = Counter({local_accuracy: total_uj})
     for model in models:
-        if model.energy_kind and not is_local_server(model.energy_kind):
-            accuracy = f"{model.energy_source}, uncertainty unknown"
+        if model.energy_kind:
+            unknown = f"{model.energy_source}, uncertainty unknown"
+            accuracy = _SERVER_ACCURACY.get(model.energy_kind, unknown)
             if factor := UNCERTAINTY_FACTORS.get(model.energy_kind):
                 accuracy = f"estimated, {uncertainty(factor - 1)}"
             sources[accuracy] += model.energy_uj
@@ -208,7 +213,18 @@ def total_energy_line(
         "at least " if any((m.calls and not m.energy_kind) or m.uncounted for m in models) else ""
     )
     limit = "" if limit_uj is None else f" of {format_energy(limit_uj)}"
-    return f"used {bound}{format_energy(total_uj)}{limit} in total ({'; '.join(parts)})"
+    text = f"used {bound}{format_energy(total_uj)}{limit} in total ({'; '.join(parts)})"
+    if prepaid_uj := total(models).prepaid_uj:
+        text += f", of which {format_energy(prepaid_uj)} is billed only to the model server's job"
+    return text
+
+
+def job_energy_line(process: ProcessRecord, local_accuracy: str) -> str:
+    """Returns the `total_energy_line` of a job, for both its summary and `maxwell why`."""
+    limit_uj = process.energy_max_uj
+    has_parts = process.prior or process.sandboxes
+    total_uj = process.used_uj if limit_uj or has_parts else process.total_energy_uj
+    return total_energy_line(job_models(process), total_uj, limit_uj, local_accuracy)
 
 
 def _cost_text(models: Sequence[ModelBill], limit_microusd: int | None, *, is_soft: bool) -> str:

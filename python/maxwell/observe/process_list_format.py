@@ -156,25 +156,33 @@ def short_bill(process: Process) -> list[str]:
     """Returns the outcome, dollars and energy of a batch or job, from its status alone."""
     if not (models := process.models):
         return [exit_status_text(process), bill_text(process)]
-    limit_microusd, limit_uj = process.spend_max_microusd, process.energy_max_uj
+    limit_microusd = process.spend_max_microusd
     if process.batch:
-        limit_microusd, limit_uj = process.batch.total_spend_max_microusd, None
+        limit_microusd = process.batch.total_spend_max_microusd
     overruns = excess_lines(process) or overrun_lines(models, is_soft=process.has_soft_limit)
-    total_uj = process.used_uj or process.energy_uj + total(models).energy_uj
     return [
         exit_status_text(process),
         spending_line(models, limit_microusd, is_soft=process.has_soft_limit),
-        total_energy_line(models, total_uj, limit_uj, "metered locally"),
+        _energy_text(process),
         *discount_lines(total(models), process.discounts),
         *soft_limit_advice(process, limit_microusd, is_batch=bool(process.batch)),
         *(f"warning: {text}" for text in overruns),
     ]
 
 
+def _energy_text(process: Process) -> str:
+    """States the energy of a batch or job, including that of its model calls."""
+    if not process.models:
+        return f"used {joules(process.energy_uj)}"
+    total_uj = process.used_uj or process.energy_uj + total(process.models).energy_uj
+    limit_uj = None if process.batch else process.energy_max_uj
+    return total_energy_line(process.models, total_uj, limit_uj, "metered locally")
+
+
 def bill_text(process: Process, *, has_cost: bool = True) -> str:
     """Summarises a process's energy, charges and earnings."""
     earned = f"; earned {joules(process.earned_credits)}" if process.earned_credits else ""
-    text = f"used {joules(process.energy_uj)}; paid {joules(process.paid_credits)}{earned}"
+    text = f"{_energy_text(process)}; paid {joules(process.paid_credits)}{earned}"
     bill = total(process.models)
     cost = format_cost(bill.cost_microusd) + confirmed_split(bill)
     if uncounted := uncounted_text(process.models):

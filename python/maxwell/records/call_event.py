@@ -14,6 +14,7 @@ _RARE_FIELDS: Final = (
     "delayed_by", "retries", "is_deferred", "price_ppm", "premium_credits", "recomputed_tokens",
     "recomputed_microusd", "error", "blocker", "is_discarded", "conversation_name", "labels",
     "changes", "cache_saved_microusd", "flex_saved_microusd", "cache_missed_microusd",
+    "prepaid_uj",
 )  # fmt: skip
 """The fields that events omit unless they are set."""
 
@@ -38,12 +39,13 @@ class CallEvent(msgspec.Struct, frozen=True, array_like=True):
         """Returns the fields of the event."""
         step = self.step
         is_paid = self.is_paid and step.step != "refused"
+        chargeable_uj = max(0, (step.amount - step.overrun).energy_uj - step.call.prepaid_uj)
         fields: dict[str, object] = {
             "process": self.process,
             "step": step.step,
             "number": step.number,
             "start_id": self.start_id,
-            "paid_credits": (step.amount - step.overrun).energy_uj if is_paid else 0,
+            "paid_credits": chargeable_uj if is_paid else 0,
             **asdict(step.call),
             **asdict(step.amount),
         }

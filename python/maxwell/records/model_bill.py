@@ -128,6 +128,8 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Output tokens, including reasoning tokens."""
     unrated_tokens: int = 0
     """Input tokens whose energy is left out because the tariff file has no `input_energy`."""
+    prepaid_uj: int = 0
+    """The energy that is not charged, because the model server is a job that pays for it."""
     energy_source: str = ""
     energy_kind: EnergyKind = ""
     cost_source: str = ""
@@ -265,6 +267,7 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
         estimated_microusd: the part of `cost_microusd` for those calls.
         unconfirmed_uj: the part of `energy_uj` assumed for calls with unknown usage.
         unconfirmed_microusd: the part of `cost_microusd` assumed for calls with unknown usage.
+        prepaid_uj: the part of `energy_uj` that the model server's own job pays for.
         overrun_uj: the part of `energy_uj` that exceeded a limit.
         overrun_microusd: the part of `cost_microusd` that exceeded a limit.
         wanted_microusd: the worst-case cost of the job's largest call, if funds cut or refused any.
@@ -335,10 +338,16 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
     cache_saved_microusd: int = 0
     flex_saved_microusd: int = 0
     cache_missed_microusd: int = 0
+    prepaid_uj: int = 0
 
     def __post_init__(self) -> None:
         if self.energy_source and not self.energy_kind:
             force_setattr(self, "energy_kind", kind_of_old_record(self.energy_source))
+
+    @property
+    def chargeable_uj(self) -> int:
+        """The energy that the caller pays for, if its calls are charged."""
+        return max(0, self.energy_uj - self.overrun_uj - self.prepaid_uj)
 
     def merged(self, later: ModelBill) -> ModelBill:
         """Returns the sum of both bills, keeping this bill's provider and model name.
@@ -427,6 +436,8 @@ def _incidents(call: CallRecord, cost: Amount, overrun: Amount) -> dict[str, Any
         fields["delayed_by"] = call.delayed_by
     if call.premium_credits:
         fields["premium_credits"] = call.premium_credits
+    if call.prepaid_uj:
+        fields["prepaid_uj"] = call.prepaid_uj
     if call.unrated_tokens:
         fields["unrated_tokens"] = call.unrated_tokens
     if call.recomputed_tokens:
@@ -530,7 +541,7 @@ def worst_case(
 
 def unpaid_credits(models: Iterable[ModelBill], paid_credits: int) -> int:
     """Returns the chargeable energy of some calls that `paid_credits` does not cover."""
-    return max(0, sum(model.energy_uj - model.overrun_uj for model in models) - paid_credits)
+    return max(0, sum(model.chargeable_uj for model in models) - paid_credits)
 
 
 def with_blocker(models: Iterable[ModelBill], blocker: str) -> tuple[ModelBill, ...]:

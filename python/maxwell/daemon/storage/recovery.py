@@ -327,7 +327,7 @@ def _charge_calls_in_flight(
     for pid, claim_uj in claims:
         lease, bill = leases[pid].lease, bills[pid]
         paid = lease.requests_paid + lease.requests_open
-        if (held := min(bill.energy_uj - bill.overrun_uj - paid, claim_uj, unassigned)) > 0:
+        if (held := min(bill.chargeable_uj - paid, claim_uj, unassigned)) > 0:
             ledger.settle_call(lease.account, held, held, process=pid)
             unassigned -= held
 

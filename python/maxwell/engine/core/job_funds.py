@@ -153,7 +153,8 @@ class JobFunds:
         limit_uj = self._entry.config.energy_max_uj
         if limit_uj is None:
             return None
-        calls_uj = 0 if self._entry.calls is None else self._entry.calls.energy.outside_purse
+        calls = self._entry.calls
+        calls_uj = 0 if calls is None else calls.energy.outside_purse + calls.energy.waived
         limit_uj -= self._entry.sandboxes.bill(is_worst_case=True).used_uj
         return limit_uj - self._entry.job.prior.used_uj - self.received_credits(ledger) - calls_uj
 

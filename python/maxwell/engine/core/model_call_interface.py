@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 class CallCredits(Protocol):
     """The credits that pay for model calls; see `CallEnergy`."""
 
+    waived: int
     is_paid: bool
     account_paid: int
     pending: int

@@ -479,6 +479,8 @@ class Gateway:
     def _settle(self, call: Call, record: CallRecord, answer: Answer | None = None) -> None:
         request = call.request
         self._unanswered.on_settled(record)
+        if record.prepaid_uj:
+            self._owner.on_prepaid(record.prepaid_uj)
         overrun = self.calls.settle(call, record, answer)
         if call.funds.is_soft:
             overrun += Amount(0, self._excess_microusd(call, record))

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.energy import ProcessCpuClock
 from maxwell.errors import ConfigError
+from maxwell.executor.guest_environment import HELD_GPUS_VARIABLE
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
 _TICK_NS: Final = NS_PER_S // os.sysconf("SC_CLK_TCK")
 _TCP_LISTEN: Final = "0A"
 _HAS_CHILDREN_FILES: Final = os.path.exists("/proc/thread-self/children")
+_SUPERVISOR_COMM: Final = b"maxwell-supervi\n"
+"""The name of the process above every job, which the kernel cuts to 15 bytes."""
 _CACHED_SERVERS: Final = 64
 """Each restart of a server adds an entry of about 200 bytes."""
 
@@ -59,6 +62,10 @@ class ServerProcesses(NamedTuple):
     """The processes of one run of a server."""
 
     roots: tuple[ProcessRoot, ...]
+    is_job: bool = False
+    """Whether the server runs in a job, of any run or node, which pays for its CPU time."""
+    holds_gpus: bool = False
+    """Whether that job has assigned cards, and so pays for their energy too."""
 
     def cpu_ns(self) -> int:
         """Returns the CPU time of the server and its descendants, including reaped ones.
@@ -169,7 +176,19 @@ def _identify(address: LoopbackAddress, listeners: frozenset[_Listener]) -> Serv
                 "container, or add its models to the tariff file",
             )
     roots = (ProcessRoot(pid, stats[pid].start_ticks, pid not in ancestors) for pid in sorted(pids))
-    return ServerProcesses(tuple(roots))
+    # A job that also encloses this run pays for all of it, and the run has its own books.
+    is_job = all(any(map(_is_supervisor, _ancestors(pid, stats) - ancestors)) for pid in pids)
+    return ServerProcesses(tuple(roots), is_job, is_job and all(map(_holds_gpus, pids)))
+
+
+def _is_supervisor(pid: int) -> bool:
+    return _read(f"/proc/{pid}/comm") == _SUPERVISOR_COMM
+
+
+def _holds_gpus(pid: int) -> bool:
+    prefix = f"{HELD_GPUS_VARIABLE}=".encode()
+    variables = _read(f"/proc/{pid}/environ").split(b"\0")
+    return any(variable.startswith(prefix) and variable != prefix for variable in variables)
 
 
 def _topmost(pids: set[int], stats: dict[int, _Stat]) -> set[int]:

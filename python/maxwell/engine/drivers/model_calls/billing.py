@@ -323,6 +323,10 @@ class ModelCalls(PurseOwner):
         for text in mismatch_warnings('a sub-budget\'s "budget"', energy_uj, cost_microusd):
             self._monitor.warn("sub-budget", None, text)
 
+    def on_prepaid(self, energy_uj: int) -> None:
+        """Counts energy against the command's limits without charging for it."""
+        self.energy.waive(energy_uj)
+
     def on_served(self) -> None:
         """Has the scheduler retry the calls that wait."""
         context, entry, calls = self._context, self._entry, self.gateway.calls

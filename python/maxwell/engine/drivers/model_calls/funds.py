@@ -249,6 +249,7 @@ class CallEnergy(_CallFunds):
     Attributes:
         account_paid: the credits that the account has paid.
         pending: the credits requested from the process's balance that have not arrived yet.
+        waived: the energy of settled calls that counts against limits, but is not charged.
     """
 
     def __init__(
@@ -270,6 +271,9 @@ class CallEnergy(_CallFunds):
         self.is_paid = is_paid
         self.account_paid = 0
         self.pending = 0
+        self.waived = 0
+        self._waiver = 0
+        """The part of the next spending that will be waived."""
         self._outside_held = 0
         """Energy reserved from the account, or against `energy_max` if calls are not charged."""
         self._purse_held = 0
@@ -281,8 +285,8 @@ class CallEnergy(_CallFunds):
 
     @property
     def outside_spent(self) -> int:
-        """The energy of settled calls that the process's own balance has not paid for."""
-        return self.spent - self._unrecorded - self._purse_paid
+        """The energy of settled calls that is neither waived nor paid from the balance."""
+        return self.spent - self.waived - self._unrecorded - self._purse_paid
 
     @property
     def outside_purse(self) -> int:
@@ -340,6 +344,8 @@ class CallEnergy(_CallFunds):
             limit -= self._entry.funds.shutdown_reserve(limit_uj) if keeps_reserves else 0
         if self.is_paid:
             payer = self._in_account(keeps_reserves) + self._in_purse(keeps_reserves)
+            if not self._uses_account:  # A standalone command's budget is also its limit.
+                payer -= self.waived
         return Room(limit, payer)
 
     def _in_purse(self, keeps_reserve: bool) -> int:
@@ -403,6 +409,10 @@ class CallEnergy(_CallFunds):
             self.pending += units - outside
             self._purse.withdraw(self._entry, units - outside)
 
+    def waive(self, units: int) -> None:
+        """Has the next `units` of spending refunded instead of charged."""
+        self._waiver += units
+
     def pay_premium(self, credits: int) -> None:
         """Charges the process's balance for a turn. Like a premium on CPU time, it is a fee."""
         self._premium_due += credits
@@ -429,7 +439,10 @@ class CallEnergy(_CallFunds):
         """Moves `units` from the reserved amount to the spent amount."""
         self.reserved -= units
         self.spent += units
-        self._unrecorded += units
+        waived = min(units, self._waiver)
+        self._waiver -= waived
+        self.waived += waived
+        self._unrecorded += units - waived
         self._reconcile()
 
     def _reconcile(self) -> None:

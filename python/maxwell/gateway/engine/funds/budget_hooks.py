@@ -55,6 +55,9 @@ class PurseOwner:
     def on_sub_budget(self, energy_uj: int | None, cost_microusd: int | None) -> None:
         """Called with the limits of each new sub-budget."""
 
+    def on_prepaid(self, energy_uj: int) -> None:
+        """Called before a call is settled, with the energy that its server's job pays for."""
+
     def on_step(self, step: CallStep, call: Call | None) -> None:
         """Called for each reservation and settlement with its call, and for each refusal."""
 

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from maxwell.errors import ConfigError
 from maxwell.gateway.shared.error_responses import Refusal
-from maxwell.gateway.shared.server_processes import find_server
+from maxwell.gateway.shared.server_processes import ServerProcesses, find_server
 from maxwell.gateway.worker.calls.paid_call_lifecycle import Call
 from maxwell.gateway.worker.model_servers.call_share import CallShare
 from maxwell.gateway.worker.model_servers.server_gpus import ServerGpus, server_gpus
@@ -134,6 +134,7 @@ class MeteredCall(Call):
             record = replace(
                 record,
                 used=Amount(self._energy_uj(cpu_ns), record.used.cost_microusd),
+                prepaid_uj=self._prepaid_uj(cpu_ns),
                 energy_source=self._energy_source(),
                 energy_kind=self._energy_kind(),
                 # Only a price depends on the token counts that the server reports.
@@ -158,6 +159,11 @@ class MeteredCall(Call):
         assert self._upstream.core_power_mw is not None
         return cpu_ns * self._upstream.core_power_mw // 1_000_000
 
+    def _prepaid_uj(self, cpu_ns: int) -> int:
+        """Returns the part of the call's energy that the server's own job pays for."""
+        del cpu_ns
+        return 0
+
     def _metering_failure(self, error: ConfigError | OSError) -> Refusal:
         if isinstance(error, ConfigError):
             return Refusal("unreachable", error.message)
@@ -172,6 +178,7 @@ class ModelServerCall(MeteredCall):
     usage, so that concurrent metered calls do not pay for its work.
     """
 
+    _server: ServerProcesses | None = None
     _gpus: ServerGpus | None = None
     _share: CallShare | None = None
 
@@ -179,7 +186,7 @@ class ModelServerCall(MeteredCall):
         self._is_sent = False
         async with AsyncExitStack() as stack:
             try:
-                server = find_server(parse_loopback_address(self._upstream.address))
+                server = self._server = find_server(parse_loopback_address(self._upstream.address))
                 self._gpus = await stack.enter_async_context(server_gpus(server))
                 if self._gpus is not None:
                     self._gpus.check()
@@ -213,3 +220,10 @@ class ModelServerCall(MeteredCall):
 
     def _energy_uj(self, cpu_ns: int) -> int:
         return super()._energy_uj(cpu_ns) + (0 if self._share is None else self._share.gpu_uj)
+
+    def _prepaid_uj(self, cpu_ns: int) -> int:
+        if self._server is None or not self._server.is_job:
+            return 0
+        if self._server.holds_gpus:
+            return self._energy_uj(cpu_ns)
+        return super()._energy_uj(cpu_ns)
