@@ -269,12 +269,6 @@ def command(
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     start_logging(settings)
     del sandboxes  # `_RunCommand` hands it to another command.
-    if image_cache_max is not None:
-        from maxwell.vm.images.cache_limit import set_limit
-
-        set_limit(image_cache_max)
-        if not (is_enabled(process_table(job, options_of("run")), "vm") or is_fleet(target)):
-            raise click.UsageError("--image-cache-max applies only to VMs and --sandboxes")
     if budget is not None and power is not None:
         raise click.UsageError("--budget and --power are mutually exclusive")
     context = click.get_current_context()
@@ -284,6 +278,14 @@ def command(
             raise click.UsageError(f"--wasm and {FLAG_NAMES[key]} are mutually exclusive")
     if duration is not None:
         check_values({"deadline": duration})
+    if image_cache_max is not None:
+        from maxwell.vm.images.cache_limit import set_limit
+
+        set_limit(image_cache_max)
+        is_vm = is_enabled(process_table(job, options_of("run")), "vm")
+        is_command = is_script or is_command_target(context, target, args)
+        if not is_vm and (is_command or not is_fleet(target)):
+            raise click.UsageError("--image-cache-max applies only to VMs and --sandboxes")
     if wasm and not is_script:
         raise click.UsageError("--wasm requires a SCRIPT.py before `--`")
     if interactive or tty:
