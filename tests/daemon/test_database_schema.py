@@ -15,7 +15,7 @@ FINGERPRINTS = {
     2: "3d87447f013de642",
     3: "eac2f1cf242c8fa8",
     4: "c9c831a6ab405036",
-    5: "a7026c09fc247a39",
+    5: "8e00b95015359424",
 }
 """Never change the entry of a released version. Version 1 had several schemas."""
 
