@@ -197,6 +197,12 @@ def test_varied_batch_is_compared_above_the_charts(site, tmp_path):
             batch.wait()
             await page.wait_until("!document.querySelector('#batches button')")
             await page.screenshot(tmp_path / "comparison.png")
+            status = batch.info()
+            total, metered = await page.run(
+                f"[{status.used_uj}, {status.energy_uj}].map(n => energy(n))"
+            )
+            await page.await_text("#batch-details", f"Used {total}: {metered} metered")
+            await page.await_text("#solved output", total)
             comparison = batch.compare()
             share = comparison.groups[0].share
             _, best, close, worst = await page.texts("#groups tr")

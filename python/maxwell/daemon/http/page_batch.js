@@ -31,7 +31,7 @@ class BatchView {
     { title: "Status", style: "reason status", text: job => job.label },
     { title: "Node", style: "node more", text: ({ process }) => process?.node || "–" },
     { title: "Duration", style: "number", text: ({ process }) => process ? duration(process.age_ms) : "–" },
-    { title: "Energy", style: "number more", text: ({ process }) => process ? energy(process.energy_uj) : "–" },
+    { title: "Metered energy", style: "number more", text: ({ process }) => process ? energy(process.energy_uj) : "–" },
     { title: "Model cost", style: "number more", text: ({ process }) => process ? dollars(process) : "–" },
   ], job => job.hasFailed ? "failed" : "", job => `${job.name}/${job.hasStarted}`);
   // The responses for the visible jobs that are not in the process list, by job name.

@@ -24,6 +24,14 @@ function lossText({ scores }) {
   return `An attempt of ${tasks} could not be judged again: ${Object.keys(group.causes ?? {}).join(" or ")}`;
 }
 
+// Relates the total of the charts and tasks to the metered energy in the lists.
+function energyParts(batch) {
+  const total = Number(batch.used_uj), metered = Number(batch.energy_uj), calls = modelTotal(batch, "energy_uj");
+  const parts = [[metered, "metered"], [calls, "for model calls"], [total - metered - calls, "of memory rent and other charges"]];
+  const texts = parts.filter(([amount]) => amount > 0).map(([amount, words]) => `${energy(amount)} ${words}`);
+  return total ? `Used ${energy(total)}: ${texts.join(", ")}` : "";
+}
+
 // This follows maxwell/observe/batch_explanation.py.
 function batchDetails(batch) {
   const progress = batch.batch, spent = modelTotal(batch, "cost_microusd");
@@ -41,6 +49,7 @@ function batchDetails(batch) {
     progress.omitted && `${integer(progress.omitted)} left for maxwell resume`,
     cancelled && `${integer(cancelled)} cancelled: ${batch.reason ?? "the batch is ending"}`,
     (spent || limit) && `Spent ${money(spent)}${limit ? ` of ${money(Number(limit))}${batch.has_soft_limit ? " (soft limit)" : ""}` : ""}${confirmedSplit(batch)}`,
+    energyParts(batch),
     progress.succeeded && `Per successful task: ${spent ? `${money(confirmed / progress.succeeded)} and ` : ""}${energy(used / progress.succeeded)}`,
     bits && used && `Verified ${round(bits)} bits, or ${round(bits / used * 1e6)} bits per joule`,
     ...largestFirst(progress.delays_ns).map(([kind, ns]) => `Time lost to ${waitedFor(kind)}: ${duration(Number(ns) / 1e6)}, summed over calls`),
