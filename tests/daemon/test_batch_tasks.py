@@ -217,6 +217,24 @@ def test_earlier_call_that_ends_later_does_not_unblock_a_task(daemon, provider, 
         assert [task.result.cause for task in batch.tasks()] == ["provider_credit"]
 
 
+def test_grant_compares_only_its_own_batch(daemon, tmp_path):
+    with connect_sync(daemon.state) as node:
+        own, other = (node.make_grant(NewGrant(energy="1kJ")).token for _ in range(2))
+    terms = {"tasks": ["1"], "vary": {"m": ["a", "b"]}, "cwd": tmp_path}
+    with connect_sync(daemon.state, grant=own) as node:
+        batch = node.submit(["true", "{task}", "{m}"], name="varied", **terms)
+        batch.wait()
+        assert batch.compare().compared_tasks == 1
+        qualified = f"varied@{node.grants()[0].id}"
+    with connect_sync(daemon.state) as node:
+        assert node.process(qualified).compare().compared_tasks == 1
+    for token in (other, narrow(own, Terms(energy_uj=100_000_000))):
+        with connect_sync(daemon.state, grant=token) as node:
+            for name in ("varied", qualified):
+                with pytest.raises(NodeError, match="not found"):
+                    node.process(name).compare()
+
+
 def test_sub_grant_cannot_retry_the_batch_of_its_parent(daemon, tmp_path):
     with connect_sync(daemon.state) as node:
         token = node.make_grant(NewGrant(energy="1kJ")).token

@@ -44,11 +44,13 @@ def result_of(initials, steps):
     return TaskResult(outcome=outcome, history=history, **usage)
 
 
-def compare(tasks, vary=None, *, by=(), steps=0, models=()):
+def compare(tasks, vary=None, *, by=(), steps=0, models=(), parallel=1):
     """Each task has a word for each row, with the initials of its attempts' verdicts."""
     vary = {"m": ["a", "b"]} if vary is None else vary
     columns = ("id", "odd", *vary)
-    progress = record(BatchProgress, columns=columns, vary=vary, steps=(StepResult(),) * steps)
+    progress = record(
+        BatchProgress, columns=columns, vary=vary, steps=(StepResult(),) * steps, parallel=parallel
+    )
     builder = ComparisonBuilder(
         record(Process, name="b", what="", batch=progress, models=models), by
     )
@@ -156,3 +158,31 @@ def test_values_stay_text():
     assert "\x1b" not in text(comparison)
     rows = list(csv.DictReader(comparison_csv(comparison).decode("utf-8-sig").splitlines()))
     assert (rows[0]["task_share"], rows[1]["difference"]) == ("'=1+1", "-1.0")
+
+
+def test_unfinished_escalation_says_that_its_shares_are_too_high():
+    stopped = compare(["s s", "s u", "u ui", "- -"], steps=2)
+    assert [group.share.value for group in stopped.groups] == [1, 1]
+    assert "too high: wrong answers in 2 tasks" in text(stopped)
+    assert "too high" not in text(compare(["s uu", "s -"], steps=2))
+
+
+@pytest.mark.parametrize("scored", [[], ["s s"]])
+def test_value_that_keeps_tasks_out_is_named(scored):
+    assert "runs that ended without a score: 3 of b" in compare(["s i"] * 3 + scored).notes
+    assert "3 of b" in text(compare(["s i"] * 3 + scored))
+    assert "without a score" not in text(compare(["s -", *scored]))
+
+
+def test_long_values_that_differ_in_the_middle_stay_distinct():
+    prompts = ["x" * 500 + word + "y" * 500 for word in ("brief", "exact")]
+    shown = text(compare(["s u"], {"prompt": prompts}))
+    assert "brief" in shown
+    assert "exact" in shown
+
+
+@pytest.mark.parametrize("parallel", [1, 2])
+def test_shared_energy_of_a_model_server_is_noted(parallel):
+    bill = ModelBill(provider="p", model="local", calls=2, energy_kind="server_cpu")
+    shown = text(compare(["s u"], models=(bill,), parallel=parallel))
+    assert ("--parallel 1" in shown) == (parallel > 1)

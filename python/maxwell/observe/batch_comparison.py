@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from maxwell.config.variants import REPETITION, rows_per_task
+from maxwell.config.variants import added_columns, rows_per_task
 from maxwell.errors import ConfigError, choices_hint
 from maxwell.observe.batch_scores import progress_of
+from maxwell.observe.comparison_format import group_labels
 from maxwell.observe.group_ranking import GroupTally, ranked_groups
 from maxwell.observe.model_call_format import uncounted_text
 from maxwell.records.comparison import Comparison
@@ -21,6 +23,7 @@ if TYPE_CHECKING:
 
 GROUPS_MAX: Final = 1_000
 """A column with more values identifies tasks rather than grouping them. Varied ones always fit."""
+_NAMED_GROUPS_MAX: Final = 3
 
 
 class _Run(NamedTuple):
@@ -47,17 +50,18 @@ class ComparisonBuilder:
         self._progress = progress_of(batch)
         self._rows_per_task = rows_per_task(self._progress.vary)
         self._tallies: dict[tuple[str, ...], GroupTally] = {}
-        self._task_rows: list[tuple[GroupTally, _Run | None]] = []
+        self._task_rows: list[tuple[GroupTally, TaskResult]] = []
         self._compared_tasks = 0
         self._excluded_tasks = 0
+        self._escalating_tasks = 0
+        self._unscored_runs = Counter[tuple[str, ...]]()
         self._runs_without_calls = 0
         self._has_unconfirmed_calls = False
         self._has_extra_tries = False
 
     def add(self, row: Task) -> None:
         """Adds the next row; raises `ConfigError` if the columns have too many values."""
-        run = _scored_run(row.result, len(self._progress.steps))
-        self._task_rows.append((self._tally_of(row), run))
+        self._task_rows.append((self._tally_of(row), row.result))
         if len(self._task_rows) == self._rows_per_task:
             self._count_task()
             self._task_rows.clear()
@@ -66,9 +70,11 @@ class ComparisonBuilder:
         """`has_energy_meter` says that a hardware counter measured the jobs' own energy."""
         estimates = list(self._estimated_energy(has_energy_meter))
         omissions = list(self._uncounted_calls())
-        notes = list(self._task_notes())
-        if estimates:
-            notes.append(f"energy is only estimated: {'; '.join(estimates)}")
+        notes = list(self._exclusion_notes())
+        if self._compared_tasks:
+            notes += self._method_notes()
+            if estimates:
+                notes.append(f"energy is only estimated: {'; '.join(estimates)}")
         return Comparison(
             columns=self._columns,
             groups=tuple(ranked_groups(self._tallies.values())),
@@ -93,9 +99,18 @@ class ComparisonBuilder:
         return self._tallies[values]
 
     def _count_task(self) -> None:
-        scored = [(tally, run) for tally, run in self._task_rows if run is not None]
+        scored: list[tuple[GroupTally, _Run]] = []
+        is_escalating = False
+        for tally, result in self._task_rows:
+            if (run := _scored_run(result, len(self._progress.steps))) is not None:
+                scored.append((tally, run))
+            elif self._progress.steps and _has_wrong_answer(result):
+                is_escalating = True
+            elif result.history:
+                self._unscored_runs[tally.values] += 1
         if len(scored) < self._rows_per_task:
             self._excluded_tasks += 1
+            self._escalating_tasks += is_escalating
             return
         self._compared_tasks += 1
         task = self._compared_tasks
@@ -110,22 +125,39 @@ class ComparisonBuilder:
 
     def _ordinary_columns(self) -> list[str]:
         """Returns the chosen columns in which all rows of a task have the same value."""
-        varied = list(self._progress.vary)
-        if varied and self._progress.columns[-1] == REPETITION:  # A list's own one comes earlier.
-            varied.append(REPETITION)
+        varied = added_columns(self._progress.vary, self._progress.columns)
         return [column for column in self._columns if column not in varied]
 
-    def _task_notes(self) -> Iterator[str]:
+    def _exclusion_notes(self) -> Iterator[str]:
+        """Counts the tasks that are left out, and says how that can favour a value."""
         if self._excluded_tasks:
             tasks = format_count(self._excluded_tasks, "task")
             where = " under every value and repetition" if self._progress.vary else ""
             yield f"{tasks} left out: not scored{where}, or only by an extra try"
+        if self._escalating_tasks:
+            tasks = format_count(self._escalating_tasks, "task")
+            yield (
+                f"the shares may be far too high: wrong answers in {tasks} are left out, "
+                "because their escalation is unfinished"
+            )
+        if self._unscored_runs:
+            labels = dict(zip(self._tallies, group_labels([*self._tallies]), strict=True))
+            named = self._unscored_runs.most_common(_NAMED_GROUPS_MAX)
+            parts = [f"{count:,} of {labels[values]}" for values, count in named]
+            if len(named) < len(self._unscored_runs):
+                parts.append("…")
+            yield f"runs that ended without a score: {'; '.join(parts)}"
+
+    def _method_notes(self) -> Iterator[str]:
         if self._has_extra_tries:
             yield "extra tries and their costs are left out"
         if ordinary := self._ordinary_columns():
             yield f"values of {', '.join(ordinary)} share no tasks, so they are not paired"
         if not self._progress.has_judge:
             yield "the batch has no judge, so solved means that the command exited with 0"
+        has_server = any(is_local_server(model.energy_kind) for model in self._batch.models)
+        if has_server and self._progress.parallel > 1:
+            yield "concurrent calls share a model server's energy equally; --parallel 1 avoids that"
 
     def _estimated_energy(self, has_energy_meter: bool) -> Iterator[str]:
         models = [model for model in self._batch.models if model.calls and model.energy_kind]
@@ -209,6 +241,10 @@ def _scored_run(result: TaskResult, steps: int) -> _Run | None:
         has_unconfirmed_calls=bool(result.unconfirmed_microusd or result.unconfirmed_uj),
         has_extra_tries=bool(extra),
     )
+
+
+def _has_wrong_answer(result: TaskResult) -> bool:
+    return any(attempt.verdict == "unsolved" for attempt in result.history)
 
 
 def _has_failed_last_step(tries: Sequence[TaskAttempt], steps: int) -> bool:

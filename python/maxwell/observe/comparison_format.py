@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+import os.path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.call_table import escaped
-from maxwell.observe.column_fitting import Column, plain_lines, short_name
+from maxwell.observe.column_fitting import Column, plain_lines
 from maxwell.observe.number_format import joules
 from maxwell.observe.process_csv import csv_lines
 from maxwell.observe.task_table import input_titles
 from maxwell.units import format_cost, format_count
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from maxwell.records.comparison import ComparedGroup, Comparison, Estimate
 
 SUMMARY_GROUPS_MAX: Final = 20
-_VALUE_WIDTH_MAX: Final = 48
+_VALUE_CHARS_MAX: Final = 46
 _CSV_COLUMNS: Final = (
     "tasks", "runs", "solved", "share", "share_low", "share_high", "difference", "difference_low",
     "difference_high", "is_within_noise", "cost_microusd", "energy_uj", "cost_per_solved_microusd",
@@ -24,17 +27,34 @@ _CSV_COLUMNS: Final = (
 )  # fmt: skip
 
 
-def group_label(group: ComparedGroup) -> str:
-    """Returns a group's values, escaped and shortened."""
-    return ", ".join(short_name(escaped(value), _VALUE_WIDTH_MAX) or '""' for value in group.values)
+def group_labels(groups: Sequence[Sequence[str]]) -> list[str]:
+    """Returns a label for each group, given its values."""
+    columns = [_shortened(values) for values in zip(*groups, strict=True)]
+    return [", ".join(values) for values in zip(*columns, strict=True)]
+
+
+def _shortened(values: Sequence[str]) -> list[str]:
+    """Escapes values, and shortens the long ones to the part where they begin to differ."""
+    texts = [escaped(value) or '""' for value in values]
+    long_texts = list({text for text in texts if len(text) > _VALUE_CHARS_MAX})
+    shared = len(os.path.commonprefix(long_texts)) if len(long_texts) > 1 else 0  # noqa: RUF071
+    start = max(0, shared - _VALUE_CHARS_MAX // 4)
+    return [_excerpt(text, start) if len(text) > _VALUE_CHARS_MAX else text for text in texts]
+
+
+def _excerpt(text: str, start: int) -> str:
+    if start:
+        text = f"…{text[start:]}"
+    half = _VALUE_CHARS_MAX // 2
+    return text if len(text) <= _VALUE_CHARS_MAX else f"{text[:half]}…{text[1 - half :]}"
 
 
 def comparison_lines(comparison: Comparison, groups_max: int | None = None) -> list[str]:
     """Returns a heading, a table of the best groups, and the notes."""
     names = escaped(", ".join(comparison.columns))
     if not comparison.compared_tasks:
-        tasks = format_count(comparison.excluded_tasks, "task")
-        return [f"nothing to compare by {names}: 0 of {tasks} fully scored without extra tries"]
+        notes = (f"  {escaped(note)}" for note in comparison.notes)
+        return [f"nothing to compare by {names}:", *notes]
     groups = comparison.groups[:groups_max]
     cells = {
         "solved": [f"{group.solved:,}/{group.runs:,}" for group in groups],
@@ -45,7 +65,8 @@ def comparison_lines(comparison: Comparison, groups_max: int | None = None) -> l
         cells["cost/solved"] = ["–" if cost is None else format_cost(cost) for cost in costs]
     energies = [group.energy_per_solved_uj for group in groups]
     cells["energy/solved"] = ["–" if energy is None else joules(energy) for energy in energies]
-    columns = [Column(title=names, cells=list(map(group_label, groups)), rank=0, justify="left")]
+    labels = group_labels([group.values for group in groups])
+    columns = [Column(title=names, cells=labels, rank=0, justify="left")]
     columns += [Column(title=title, cells=texts, rank=0) for title, texts in cells.items()]
     if any(group.difference for group in groups):
         differences = list(map(_difference_text, groups))

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import os.path
 import textwrap
 from typing import TYPE_CHECKING, Final
 
@@ -13,6 +12,7 @@ import msgspec
 from matplotlib.ticker import NullFormatter, PercentFormatter, StrMethodFormatter
 
 from maxwell.observe.call_table import escaped
+from maxwell.observe.comparison_format import group_labels
 from maxwell.observe.price_plot import COLOURS, GRID
 from maxwell.observe.solved_plot import render_svg
 from maxwell.records.comparison import Estimate
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
 POINTS_MAX: Final = 30
 """Three shapes in ten colours; more are unreadable."""
 _STYLES: Final = tuple((shape, colour) for shape in "osD" for colour in COLOURS)
-_VALUE_CHARS_MAX: Final = 40
 _NOTE_CHARS_MAX: Final = 110
 _LOG_RATIO_MIN: Final = 100
 """Costs that differ by this factor get a logarithmic axis, which then has at least two ticks."""
@@ -90,7 +89,7 @@ def _draw(axes: Axes, comparison: Comparison) -> None:
     _scale_costs(axes, [point.cost for point in points])
     _draw_ranks(axes, points)
     axes.legend(
-        title=", ".join(_shortened(comparison.columns)),
+        title=group_labels([comparison.columns])[0],
         alignment="left",
         frameon=False,
         loc="upper left",
@@ -100,30 +99,14 @@ def _draw(axes: Axes, comparison: Comparison) -> None:
 
 def _points(comparison: Comparison, *, has_dollars: bool) -> list[_Point]:
     groups = comparison.groups[:POINTS_MAX]
-    columns = [_shortened(values) for values in zip(*(g.values for g in groups), strict=True)]
+    labels = group_labels([group.values for group in groups])
     points: list[_Point] = []
     for index, group in enumerate(groups):
         if group.share is not None:
-            label = f"{index + 1}. {', '.join(column[index] for column in columns)}"
+            label = f"{index + 1}. {labels[index]}"
             total = (group.cost_microusd if has_dollars else group.energy_uj) / 1e6
             points.append(_Point(index + 1, label, total / group.runs, group.share))
     return points
-
-
-def _shortened(values: Sequence[str]) -> list[str]:
-    """Escapes values, and shortens the long ones to the part where they begin to differ."""
-    texts = [escaped(value) or '""' for value in values]
-    long_texts = list({text for text in texts if len(text) > _VALUE_CHARS_MAX})
-    shared = len(os.path.commonprefix(long_texts)) if len(long_texts) > 1 else 0  # noqa: RUF071
-    start = max(0, shared - _VALUE_CHARS_MAX // 4)
-    return [_excerpt(text, start) if text in long_texts else text for text in texts]
-
-
-def _excerpt(text: str, start: int) -> str:
-    if start:
-        text = f"…{text[start:]}"
-    half = _VALUE_CHARS_MAX // 2
-    return text if len(text) <= _VALUE_CHARS_MAX else f"{text[:half]}…{text[1 - half :]}"
 
 
 def _scale_costs(axes: Axes, costs: Sequence[float]) -> None:
