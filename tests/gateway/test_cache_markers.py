@@ -2,6 +2,7 @@
 
 import json
 from contextlib import closing, contextmanager
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -9,7 +10,7 @@ import pytest
 from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.worker.caching import cache_discount
 from support.bedrock_provider import SONNET, serving_bedrock
-from support.provider import ANSWER, MarkedCache
+from support.provider import ANSWER, MarkedCache, billing
 
 from .conftest import GatewayHarness, ThreadGateway
 from .session import session
@@ -208,3 +209,37 @@ def test_a_call_that_fits_only_unmarked_goes_unmarked(
         assert converse(s, 2, maximum=maximum) == [False, is_marked]
     assert s.last_body["max_tokens"] >= min(maximum, 5_000)
     assert s.billed_microusd + 15 * (s.last_body["max_tokens"] - 10) <= microusd
+
+
+def test_markers_continue_up_to_a_soft_limit():
+    with caching(options={"is_soft": True, "conversation_spend_max_microusd": 38_000}) as s:
+        assert converse(s, 4) == [False, True, True, True]
+        refused = s.call("messages", maximum=500, model=MODELS["messages"], messages=history(4))
+    assert refused.status_code == 400
+    assert cost_ratio(s) < 0.7
+
+
+def test_savings_of_both_discounts_add_up(tmp_path, monkeypatch):
+    name = billing.canonical_name(MODELS["openrouter"])
+    tiers = {"default": "4 0.4 20", "flex": "2 0.2 10"}
+    monkeypatch.setitem(billing.MODELS, name, replace(billing.MODELS[name], tiers=tiers))
+    tariff = tmp_path / "tariff.toml"
+    tariff.write_text(f"""
+        ["{MODELS["openrouter"]}"]
+        input = "4 USD"
+        cached_input = "0.4 USD"
+        output = "20 USD"
+        ["{MODELS["openrouter"]}@flex"]
+        input = "2 USD"
+        cached_input = "0.2 USD"
+        output = "10 USD"
+    """)
+    gateway = {"discounts": ("cache", "flex")}
+    with session(tariff=tariff, gateway=gateway, output_tokens=10) as s:
+        s.provider.traffic.marked_cache = MarkedCache()
+        assert converse(s, 4, api="openrouter") == [False, True, True, True]
+    assert s.last_body["service_tier"] == "flex"
+    assert s.billed_microusd == s.invoice.total_microusd
+    for call in s.records():
+        saved = call.cache_saved_microusd + call.flex_saved_microusd
+        assert call.used.cost_microusd + saved == 4 * call.input_tokens + 20 * call.output_tokens

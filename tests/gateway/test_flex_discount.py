@@ -2,12 +2,13 @@
 
 import json
 import socket
+import urllib.request
 from contextlib import contextmanager
 from urllib.parse import urlsplit
 
 import pytest
 
-from maxwell.gateway.worker.calls import flex_policy
+from maxwell.gateway.worker.calls import flex_discount, flex_policy, waiting_client
 from maxwell.gateway.worker.calls.flex_discount import lacks_capacity
 from maxwell.gateway.worker.calls.request_changes import Needs, encode_request
 from maxwell.gateway.worker.parsing.model_request import parse_request
@@ -171,7 +172,7 @@ def test_rate_limits_are_told_from_refusals_of_the_tier(status, text, expected):
 
 
 @contextmanager
-def raw_call(s, timeout_header, *, stream):
+def raw_call(s, timeout_header, *, stream, agent="test"):
     """Yields the lines that a client with a short timeout receives."""
     url = urlsplit(s.run.variables["OPENAI_BASE_URL"])
     messages = [{"role": "user", "content": "hi"}]
@@ -179,6 +180,7 @@ def raw_call(s, timeout_header, *, stream):
     request = (
         f"POST {url.path}/chat/completions HTTP/1.1\r\nHost: {url.netloc}\r\n"
         f"Authorization: Bearer {s.run.variables['OPENAI_API_KEY']}\r\n{timeout_header}: 0.1\r\n"
+        f"User-Agent: {agent}\r\n"
         f"Connection: close\r\nContent-Length: {len(body)}\r\n\r\n{body}"
     )
     with socket.create_connection((url.hostname, url.port), HANG_S) as client:
@@ -219,3 +221,59 @@ def test_client_that_gave_up_gets_the_standard_tier_next():
         s.call("chat", model="gpt-5")
         wait_until(lambda: len(s.records()) == 2)
     assert sent_tiers(s) == ["flex", None]
+
+
+@pytest.mark.parametrize("agent", ["Python-urllib/3.12", "python-requests/2.32", "Boto3/1.40"])
+def test_clients_of_pythons_http_module_get_a_limited_number_of_signs(agent, monkeypatch):
+    monkeypatch.setattr(waiting_client, "_CONTINUES_MAX", 3)
+    with flex_session() as s:
+        s.provider.traffic.flex.refuses_next = 5
+        with raw_call(s, "x-unknown", stream=False, agent=agent) as lines:
+            assert lines.read().startswith(b"HTTP/1.1 100 Continue\r\n\r\n" * 3 + b"HTTP/1.1 200")
+
+
+def test_slow_reply_keeps_urllib_alive():
+    with (
+        flex_session(hold=True) as s,
+        raw_call(s, "x-server-timeout", stream=False, agent="Python-urllib/3.12") as lines,
+    ):
+        assert lines.readline() == b"HTTP/1.1 100 Continue\r\n"
+        s.provider.release.set()
+        assert b"four." in lines.read()
+
+
+@pytest.mark.parametrize("stream", [False, True])
+def test_urllib_skips_its_signs(stream):
+    body = {"model": "gpt-5", "stream": stream, "messages": [{"role": "user", "content": "hi"}]}
+    with flex_session() as s:
+        s.provider.traffic.flex.refuses_next = 3
+        request = urllib.request.Request(
+            s.run.variables["OPENAI_BASE_URL"] + "/chat/completions",
+            json.dumps(body).encode(),
+            {"Authorization": f"Bearer {s.run.variables['OPENAI_API_KEY']}"},
+        )
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request) as reply:
+            assert b"four." in reply.read()
+
+
+def test_tier_that_never_answers_is_left(monkeypatch):
+    monkeypatch.setattr(flex_discount, "_REPLY_S_MAX", 0)
+    with flex_session(hold=True) as s:
+        with raw_call(s, "x-stainless-read-timeout", stream=False):
+            wait_until(lambda: s.invoice.lines)
+        s.provider.release.set()
+        s.call("chat", model="gpt-5")
+        wait_until(lambda: len(s.records()) == 2)
+    assert sent_tiers(s) == ["flex", None]
+
+
+def test_reply_that_states_its_cost_still_has_a_saving(monkeypatch):
+    def chat(request):
+        reply = openai_api.chat(request)
+        reply["usage"]["cost_usd"] = s.invoice.total_microusd / 1e6
+        return reply
+
+    monkeypatch.setitem(openai_api.ROUTES, "/chat/completions", chat)
+    with flex_session() as s:
+        s.call("chat", model="gpt-5")
+    assert saved(s) == pytest.approx(s.billed_microusd, abs=1)

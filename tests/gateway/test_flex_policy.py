@@ -93,3 +93,13 @@ def test_long_retry_after_leaves_one_more_try():
 def test_call_gives_up_in_time_for_its_client():
     agent = Agent(FlexCapacity(refused_percent=100))
     assert (agent.call(due_s=30), agent.now_s) == ("default", 30)
+
+
+def test_short_tasks_do_not_each_wait_for_a_slow_refusal():
+    capacity, shortage, now_s = FlexCapacity(refused_percent=100), FlexShortage(), 0
+    for _ in range(500):
+        task = Agent(capacity, shortage=shortage, now_s=now_s, refusal_s=60)
+        assert task.relative_cost(1) == 1
+        now_s = task.now_s
+    assert now_s < 1.15 * 500 * STEP_S
+    assert Agent(FlexCapacity(), shortage=shortage, now_s=now_s + 900).call() == "flex"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 import h11
@@ -48,9 +47,9 @@ async def relay_call(
     try:
         while True:
             match event := http.next_event():
-                case h11.InformationalResponse(status_code=HTTPStatus.PROCESSING):
+                case h11.InformationalResponse(status_code=status, reason=reason):
                     # ASGI has no interim responses.
-                    scope["state"]["transport"].write(b"HTTP/1.1 102 Processing\r\n\r\n")
+                    scope["state"]["transport"].write(b"HTTP/1.1 %d %b\r\n\r\n" % (status, reason))
                 case h11.Response(status_code=status):
                     has_begun, headers = True, _response_headers(event, scope, *keys)
                     start = {"status": status, "headers": headers}

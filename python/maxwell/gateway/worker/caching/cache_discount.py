@@ -17,16 +17,15 @@ from maxwell.gateway.worker.caching.marker_places import (
     prompt_digests,
 )
 from maxwell.gateway.worker.caching.marker_policy import MarkerPolicy, SentPrompt
-from maxwell.gateway.worker.calls.discounts import CallDiscount
+from maxwell.gateway.worker.calls.discounts import CallDiscount, with_cache
 from maxwell.gateway.worker.parsing.large_requests import with_body, with_history
-from maxwell.gateway.worker.pricing.usage_pricing import STATED_SOURCE, price_usage
+from maxwell.gateway.worker.pricing.usage_pricing import STATED_SOURCE
 from maxwell.gateway.worker.protocols.anthropic import Messages
 from maxwell.gateway.worker.protocols.bedrock import Converse, Invoke
 from maxwell.gateway.worker.protocols.openai import Chat
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from datetime import datetime
 
     from maxwell.gateway.worker.calls.request_changes import Needs
     from maxwell.gateway.worker.calls.reservation import Reserved
@@ -54,18 +53,12 @@ def marker_key(api: ApiAdapter, request: ModelRequest, upstream: Upstream) -> st
 
 
 class CacheDiscount(CallDiscount):
-    """The cache markers of one call. Without `--discount cache`, the policy runs but sends none.
-
-    Args:
-        at: the time used to look up prices.
-    """
+    """One call's cache markers. Without `--discount cache`, the policy runs but sends none."""
 
     words = ("cache", "caching")
 
-    def __init__(self, request: ModelRequest, upstream: Upstream, at: datetime) -> None:
+    def __init__(self, request: ModelRequest, upstream: Upstream) -> None:
         self._request = request
-        self._upstream = upstream
-        self._at = at
         facts = upstream.facts(request.model)
         self._policy = facts.markers = facts.markers or MarkerPolicy()
         self._is_enabled = upstream.adds_markers
@@ -125,19 +118,21 @@ class CacheDiscount(CallDiscount):
             sent_s=self._sent_s,
             is_rejected=self._is_rejected,
         )
+        listed = price(usage) if record.cost_source == STATED_SOURCE else record
+        listed_microusd = listed.used.cost_microusd
         is_long = prompt.tokens >= self._tokens_min
         if self.is_active:
             prompt.is_written = is_long or bool(read or written)
             # A small hit on an old entry does not pay for writing the rest again.
             prompt.has_read = 2 * read > min(written, self._stored_tokens() or written)
-            saved = self._added_microusd(usage, _with_cache(usage, 0, 0), record)
+            saved = price(with_cache(usage, 0, 0)).used.cost_microusd - listed_microusd
             record = replace(record, cache_saved_microusd=saved)
         elif self._is_worthwhile and is_long and self._can_estimate(usage):
             read = min(prompt.tokens, self._stored_tokens())
             prompt.is_written = True
             prompt.has_read = read > 0
-            marked = _with_cache(usage, read, prompt.tokens - read)
-            missed = -self._added_microusd(usage, marked, record)
+            marked = with_cache(usage, read, prompt.tokens - read)
+            missed = listed_microusd - price(marked).used.cost_microusd
             record = replace(record, cache_missed_microusd=missed)
         self._policy.add(self._digest, prompt, self._previous)
         return record
@@ -154,21 +149,3 @@ class CacheDiscount(CallDiscount):
         if previous is not None and previous.is_written and previous.is_recent(self._sent_s):
             return previous.tokens
         return 0
-
-    def _added_microusd(self, usage: Usage, other: Usage, record: CallRecord) -> int:
-        """Returns how much more `other` costs than the call's usage, at list prices."""
-        price = partial(price_usage, self._upstream, self._request, at=self._at, call=record)
-        try:
-            listed = price(usage) if record.cost_source == STATED_SOURCE else record
-            return price(other).used.cost_microusd - listed.used.cost_microusd
-        except ValueError:  # Only the provider knows the price of its fallback model.
-            return 0
-
-
-def _with_cache(usage: Usage, read: int, written: int) -> Usage:
-    """Returns the same usage with other cache reads and writes."""
-    passes: list[tuple[str, dict[str, int]]] = []
-    for model, counts in usage.passes:
-        plain = {name: count for name, count in counts.items() if not name.startswith("cache_")}
-        passes.append((model, plain | {"cache_read_tokens": read, "cache_write_tokens": written}))
-    return replace(usage, passes=passes)

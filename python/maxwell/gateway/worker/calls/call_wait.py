@@ -202,6 +202,7 @@ class CallWait:
         self._flex_refusals += 1
         self._retry_after_ms = -1
         self._client.keep_alive()
+        self._client.send_continue()
 
     async def pause_for_flex(self, pause_s: float) -> None:
         """Waits between two attempts, unless the client goes."""
@@ -216,17 +217,16 @@ class CallWait:
             self._wait_max_s += flex_s
 
     async def keep_client(self, duration_s: float) -> bool:
-        """Keeps the client waiting for a slow reply. Returns whether it left before that began."""
+        """Keeps the client waiting for a slow reply. Returns whether none began in time."""
         client, due_s = self._client, time.monotonic() + duration_s
         opens_s = self._started_s + client.opens_after_s(client.timeout_s * _FLEX_SHARE)
-        while (now_s := time.monotonic()) < due_s:
-            if is_disconnected(self._request):
-                return not client.is_released
+        while (now_s := time.monotonic()) < due_s and not is_disconnected(self._request):
             if now_s >= opens_s and not (client.is_open or client.is_released):
                 client.open_early()
             wakes_s = now_s + client.sign_interval_s
             await self._sleep_until(opens_s if now_s < opens_s < wakes_s else wakes_s)
-        return False
+            client.send_continue()
+        return not client.is_released
 
     def _start_watching(self, withdraw: Callable[[bool], None]) -> None:
         self._watcher = asyncio.create_task(self._withdraw_when_due(withdraw))

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from contextlib import suppress
 from typing import TYPE_CHECKING, ClassVar
+
+from msgspec.structs import replace
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -76,7 +79,17 @@ class CallDiscounts:
     def on_usage(
         self, usage: Usage, record: CallRecord, price: Callable[[Usage], CallRecord]
     ) -> CallRecord:
-        """Adds the savings and losses to the record of a reply."""
+        """Adds the savings and losses to the record of a reply. `price` ignores a stated cost."""
         for discount in self._discounts:
-            record = discount.on_usage(usage, record, price)
+            with suppress(ValueError):  # Only the provider knows the price of its fallback model.
+                record = discount.on_usage(usage, record, price)
         return record
+
+
+def with_cache(usage: Usage, read: int, written: int) -> Usage:
+    """Returns the same usage with other cache reads and writes."""
+    passes: list[tuple[str, dict[str, int]]] = []
+    for model, counts in usage.passes:
+        plain = {name: count for name, count in counts.items() if not name.startswith("cache_")}
+        passes.append((model, plain | {"cache_read_tokens": read, "cache_write_tokens": written}))
+    return replace(usage, passes=passes)

@@ -14,9 +14,10 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.gateway.worker.calls.call_demand import CACHE_S, as_cached
-from maxwell.gateway.worker.calls.discounts import CallDiscount
+from maxwell.gateway.worker.calls.discounts import CallDiscount, with_cache
 from maxwell.gateway.worker.calls.flex_policy import REST_S_MIN, FlexHistory, FlexTries
 from maxwell.gateway.worker.calls.request_changes import FLEX_TIER
+from maxwell.gateway.worker.pricing.usage_pricing import STATED_SOURCE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Mapping
@@ -168,12 +169,15 @@ class FlexDiscount(CallDiscount):
         is_flex = usage.context.get(_SETTING) == FLEX_TIER
         if self.is_active:
             self._tries.on_served(time.monotonic())
+        actual = price(usage) if record.cost_source == STATED_SOURCE else record
         if self.is_active and is_flex:
             usage = replace(usage, context=usage.context | {_SETTING: "default"})
-        if len(usage.passes) == 1 and (lost := self._lost_tokens(record, is_flex=is_flex)):
+        if record.cache_saved_microusd:  # Without discounts, nothing would have been cached.
+            usage = with_cache(usage, 0, 0)
+        elif len(usage.passes) == 1 and (lost := self._lost_tokens(record, is_flex=is_flex)):
             usage = as_cached(usage, lost)
-        saved = price(usage).used.cost_microusd - record.used.cost_microusd
-        return replace(record, flex_saved_microusd=saved)
+        saved = price(usage).used.cost_microusd - actual.used.cost_microusd
+        return replace(record, flex_saved_microusd=saved - record.cache_saved_microusd)
 
     def _lost_tokens(self, record: CallRecord, *, is_flex: bool) -> int:
         """Estimates the input that missed the cache because of a change of tier or a delay."""

@@ -16,6 +16,8 @@ REST_S_MIN: Final = 30.0
 _REST_S_MAX: Final = 900.0
 _REST_FACTOR: Final = 10
 """A job leaves the tier alone for this many times as long as its last refusal took to arrive."""
+_LASTING_S: Final = 90
+"""After so long a shortage, other jobs leave the tier alone too."""
 _MEMORY_S: Final = 1_800
 _SHORTAGES_MAX: Final = 1_024
 
@@ -30,10 +32,15 @@ def patience_s(urgency_millis: int) -> float:
 
 
 class FlexShortage:
-    """The time for which calls have waited in vain since a model's flex tier last served one."""
+    """The time for which calls have waited in vain since a model's flex tier last served one.
+
+    Attributes:
+        resumes_s: the time until which the new calls of all jobs go straight to the standard tier.
+    """
 
     def __init__(self) -> None:
         self.waited_s = 0.0
+        self.resumes_s = -math.inf
         self._counted_until_s = self._refused_s = -math.inf
 
     def on_refused(self, now_s: float, waiting_since_s: float) -> None:
@@ -47,6 +54,7 @@ class FlexShortage:
 
     def on_served(self, now_s: float) -> None:
         self.waited_s, self._counted_until_s = 0, now_s
+        self.resumes_s = -math.inf
 
 
 class FlexShortages:
@@ -90,7 +98,7 @@ class FlexTries:
     def begins(self, now_s: float) -> bool:
         """Returns whether a new call tries the tier."""
         self._tried_s = now_s
-        return now_s >= self._history.resumes_s
+        return now_s >= max(self._history.resumes_s, self._history.shortage.resumes_s)
 
     def pause_s(
         self, now_s: float, wait_max_s: float, retry_after_s: float = 0, due_s: float = math.inf
@@ -108,7 +116,10 @@ class FlexTries:
         waited_s = max(shortage.waited_s, now_s - self._first_refused_s)
         left_s = min(wait_max_s - waited_s, due_s - now_s)
         if round(left_s, 3) <= 0:
-            self._history.rest(now_s, max(REST_S_MIN, _REST_FACTOR * (now_s - self._tried_s)))
+            rest_s = min(_REST_S_MAX, _REST_FACTOR * (now_s - self._tried_s))
+            self._history.rest(now_s, max(REST_S_MIN, rest_s))
+            if shortage.waited_s >= _LASTING_S:
+                shortage.resumes_s = now_s + rest_s
             return None
         pause_s = min(left_s, max(self._backoff_s, retry_after_s))
         self._backoff_s = min(_PAUSE_S_MAX, 2 * self._backoff_s)

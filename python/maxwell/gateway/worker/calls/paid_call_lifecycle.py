@@ -187,7 +187,7 @@ class Call:
         region = upstream.check_client(self._request)
         discounts: list[CallDiscount] = []
         if conversation is not None and (key := marker_key(self._api, parsed, upstream)):
-            self._cache = CacheDiscount(parsed, upstream, self._bounds.at)
+            self._cache = CacheDiscount(parsed, upstream)
             await self._cache.plan(key, is_continued=conversation.state.requests > 1)
             discounts.append(self._cache)
         self._demand = DemandEstimate(parsed, upstream, record.conversation, region)

@@ -42,8 +42,9 @@ class ReplyPricing:
         """
         parsed, upstream = self.parsed, self.upstream
         cache_response_metadata(upstream, parsed, usage, self.bounds.digest, tier)
-        price = partial(price_usage, upstream, parsed, at=self.bounds.at, call=call, stated=stated)
-        record = self.discounts.on_usage(usage, price(usage), price)
+        list_price = partial(price_usage, upstream, parsed, at=self.bounds.at, call=call)
+        price = list_price if stated is None else partial(list_price, stated=stated)
+        record = self.discounts.on_usage(usage, price(usage), list_price)
         facts = upstream.facts(parsed.model)
         facts.longest_output = max(facts.longest_output, record.output_tokens // parsed.choices)
         tokens, microusd = self.demand.on_usage(usage, record, price)

@@ -17,6 +17,7 @@ from maxwell.gateway.worker.serving.client_timeouts import (
     header_timeout_s,
     is_codex,
     skips_interim_responses,
+    skips_only_continue,
 )
 from maxwell.gateway.worker.serving.connections import connection_of
 from maxwell.gateway.worker.serving.job_limits import hold_bytes, is_disconnected, release_bytes
@@ -29,6 +30,12 @@ if TYPE_CHECKING:
     from maxwell.gateway.worker.serving.routes import Route
 
 _INTERIM_RESPONSE: Final = b"HTTP/1.1 102 Processing\r\n\r\n"
+_CONTINUE_RESPONSE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
+_CONTINUES_MAX: Final = 98
+"""A client may refuse to skip a hundred."""
+_FREQUENT_CONTINUES: Final = 75
+_LATE_CONTINUE_INTERVAL_S: Final = 45.0
+"""Makes the remaining ones last for a flex tier's longest queue."""
 _STREAM_HEADERS: Final = {"Content-Type": "text/event-stream", "Cache-Control": "no-cache"}
 _SILENCE_S: Final = 1.0
 """How long a client may hear nothing of data that has arrived for it."""
@@ -59,6 +66,8 @@ class WaitingClient:
         self.is_released = False
         """Whether the client gets the events of a stream as they arrive."""
         self._opened_s = 0.0
+        self._continues = 0
+        self._continue_due_s = 0.0
         self._signalled_bytes = 0
         """The length of the withheld data that a sign of life has stood for."""
 
@@ -135,6 +144,19 @@ class WaitingClient:
         elif self._stream is not None and self._opening.done():
             is_due = time.monotonic() - self._opened_s >= self._sign.after_s
             self._stream.send(self._sign.event if may_send_event and is_due else COMMENT)
+
+    def send_continue(self) -> None:
+        """Restarts the timeout of a client that skips only `100 Continue`, for a limited time."""
+        request, now_s = self._request, time.monotonic()
+        if request.version != HTTP_1_1 or not skips_only_continue(request.headers):
+            return
+        if self.is_open or self.is_released or is_disconnected(request) or not request.transport:
+            return
+        if self._continues < _CONTINUES_MAX and now_s >= self._continue_due_s:
+            request.transport.write(_CONTINUE_RESPONSE)
+            self._continues += 1
+            if self._continues >= _FREQUENT_CONTINUES:
+                self._continue_due_s = now_s + _LATE_CONTINUE_INTERVAL_S
 
     def begin(self, headers: Mapping[str, str], *, is_trial: bool) -> ClientStream:
         """Starts to withhold a stream, and returns the stream to write to after `release`."""

@@ -18,6 +18,7 @@ _DEFAULTS_S: Final = (
 )
 """The timeouts of clients that retry a 429, by their `User-Agent`."""
 _HTTPX_AGENTS: Final = ("python-httpx", "litellm", "ollama-python")
+_HTTP_CLIENT_AGENTS: Final = ("python-urllib", "python-requests", "boto3/", "botocore/")
 _HTTP_LIBRARY: Final = re.compile(
     r"python[-/]|node|undici|bun/|deno/|axios/|curl/|go-http-client/|java-http-client/|okhttp/",
     re.IGNORECASE,
@@ -46,6 +47,11 @@ def skips_interim_responses(headers: Mapping[str, str]) -> bool:
     """Returns whether a `102 Processing` restarts a client's timeout, as it does in httpx."""
     agent = headers.get("user-agent", "")
     return "x-stainless-read-timeout" in headers or agent.startswith(_HTTPX_AGENTS)
+
+
+def skips_only_continue(headers: Mapping[str, str]) -> bool:
+    """Returns whether a client uses `http.client`, which takes any status but 100 for final."""
+    return headers.get("user-agent", "").lower().startswith(_HTTP_CLIENT_AGENTS)
 
 
 def has_no_header_timeout(headers: Mapping[str, str]) -> bool:
