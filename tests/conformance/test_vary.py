@@ -95,6 +95,7 @@ def test_resume_and_retry_refer_to_the_original_tasks(daemon):
         ("--count=2 --vary=n=1,2", "--vary requires --tasks"),
         ("--tasks=tasks.csv --vary=n=uniform(1,2)", "only a race"),
         ("--tasks=tasks.csv --vary=n=1 --vary=n=2", "given twice"),
+        ("--tasks=tasks.csv --vary=n=1,2,", "without empty values"),
         ("--tasks=tasks.csv --vary=n=1,1 --workdir=work/{id}/{n}", "put {repetition} in"),
         ("--tasks=tasks.csv --vary=n=1,2 --judge=true --judge-only=n", "comes from --vary"),
     ],

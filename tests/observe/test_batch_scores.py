@@ -92,6 +92,7 @@ def test_advice_counts_a_varied_pilot_in_original_tasks():
     paused = status(batch)
     varied = replace(paused, batch=replace(paused.batch, vary={"model": ["a", "b", "c"]}))
     assert "`maxwell resume b --tasks-max 2`" in ending_hint(varied)
+    assert "the pilot left out 6 runs" in ending_hint(varied)
 
 
 def test_pilot_is_finished_before_it_grows():

@@ -134,7 +134,9 @@ def test_several_names_and_ordinary_columns():
     tasks = ["u s u u", "s s s u"]
     assert compare(tasks, vary).groups[0].values == ("a", "y")
     assert [(g.tasks, g.solved) for g in compare(tasks, vary, by=["m"]).groups] == [(2, 3), (2, 1)]
-    assert compare(tasks, vary, by=["odd,m"]).groups[0].values == ("1", "a")
+    mixed = compare(tasks, vary, by=["odd,m"])
+    assert mixed.groups[0].values == ("1", "a")
+    assert "paired only in rows with the same odd" in text(mixed)
     plain = compare(["s", "u"] * 10, {}, by=["odd"])
     assert not plain.is_paired
     assert bounds(plain.groups[1].difference) == (-1, -0.6075)

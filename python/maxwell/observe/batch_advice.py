@@ -48,7 +48,7 @@ def ending_hint(batch: Process) -> str:
     parts = [_failure_text(batch), *avoided_lines(progress)]
     if progress.omitted:
         subject = "the pilot" if progress.tasks_max else "the retry"
-        parts.append(f"{subject} left out {format_count(progress.omitted, 'task')}")
+        parts.append(f"{subject} left out {format_count(progress.omitted, _row_noun(progress))}")
     if not cut_warning(batch):
         parts.append(_advice(batch))
     return "; ".join(filter(None, parts))
@@ -98,6 +98,11 @@ def total_option(batch: Process, tasks: int) -> str:
     return f"--total-spend-max {'COST' if higher is None else cost_argument(higher)}"
 
 
+def _row_noun(progress: BatchProgress) -> str:
+    """A varied batch has several runs of each task, and its comparison counts both."""
+    return "run" if progress.vary else "task"
+
+
 def _unscored(progress: BatchProgress) -> int:
     return progress.count - progress.succeeded - scores_of(progress).unsolved.count
 
@@ -122,8 +127,8 @@ def _failure_text(batch: Process) -> str:
     if not (count := progress.failed + progress.cancelled - progress.omitted):
         return ""
     if batch.paused_by_user and not progress.failed:
-        return f"the pause left {format_count(count, 'task')}"
-    text = f"{format_count(count, 'task')} did not succeed"
+        return f"the pause left {format_count(count, _row_noun(progress))}"
+    text = f"{format_count(count, _row_noun(progress))} did not succeed"
     failures = [words for words, _ in ranked_failures(progress)]
     if failures and not batch.reason:  # The outcome line has the reason.
         more = "; …" if len(failures) > _FAILURES_SHOWN else ""

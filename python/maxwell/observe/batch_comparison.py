@@ -152,7 +152,11 @@ class ComparisonBuilder:
         if self._has_extra_tries:
             yield "extra tries and their costs are left out"
         if ordinary := self._ordinary_columns():
-            yield f"values of {', '.join(ordinary)} share no tasks, so they are not paired"
+            names = ", ".join(ordinary)
+            if len(ordinary) < len(self._columns):
+                yield f"differences are paired only in rows with the same {names} as the best"
+            else:
+                yield f"values of {names} share no tasks, so they are not paired"
         if not self._progress.has_judge:
             yield "the batch has no judge, so solved means that the command exited with 0"
         has_server = any(is_local_server(model.energy_kind) for model in self._batch.models)

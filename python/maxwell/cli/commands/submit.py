@@ -205,7 +205,8 @@ def _read_vary(texts: tuple[str, ...]) -> dict[str, list[str]]:
     """Parses `--vary` as a race does, but without its ranges and the advice to use them."""
     from maxwell.race.grid import parse_vary
 
-    hint = """give each name one list, such as model=a,b or 'shape="[8,8]","[4,4]"'"""
+    examples = """model=a,b or 'shape="[8,8]","[4,4]"'"""
+    hint = f"give each name one list without empty values, such as {examples}"
     try:
         axes = parse_vary(texts)
     except ConfigError as error:
