@@ -83,11 +83,17 @@ def test_only_tasks_scored_everywhere_count_and_extra_tries_do_not():
     comparison = compare(["s u", "is us", "u s", "s i", "s -", "s ui"])
     assert (comparison.compared_tasks, comparison.excluded_tasks) == (4, 2)
     a, b = comparison.groups
-    assert (a.solved, a.cost_microusd, a.energy_per_solved_uj) == (3, 50, 166)
+    assert (a.solved, a.cost_microusd, a.energy_per_solved_uj) == (3, 40, 133)
     assert (b.solved, b.cost_per_solved_microusd, b.energy_uj) == (1, 40, 400)
     assert (a.difference, b.difference.value, b.is_within_noise) == (None, -0.5, True)
     for note in ("2 tasks left out", "extra tries", "no judge", "unconfirmed", "within noise"):
         assert note in text(comparison)
+
+
+def test_interruptions_do_not_make_a_value_look_expensive():
+    comparison = compare(["iis s"])
+    assert [(g.cost_microusd, g.energy_uj) for g in comparison.groups] == [(10, 100)] * 2
+    assert "the cost of 2 interrupted attempts is left out" in comparison.notes
 
 
 def test_escalation_is_scored_after_its_last_step():

@@ -27,7 +27,7 @@ _NAMED_GROUPS_MAX: Final = 3
 
 
 class _Run(NamedTuple):
-    """A scored row, without its extra tries and its unconfirmed calls."""
+    """A scored row, without its extra tries, interrupted attempts and unconfirmed calls."""
 
     is_solved: bool
     cost_microusd: int
@@ -35,6 +35,7 @@ class _Run(NamedTuple):
     has_calls: bool
     has_unconfirmed_calls: bool
     has_extra_tries: bool
+    interruptions: int
 
 
 class ComparisonBuilder:
@@ -55,6 +56,7 @@ class ComparisonBuilder:
         self._excluded_tasks = 0
         self._escalating_tasks = 0
         self._unscored_runs = Counter[tuple[str, ...]]()
+        self._interruptions = 0
         self._runs_without_calls = 0
         self._has_unconfirmed_calls = False
         self._has_extra_tries = False
@@ -122,6 +124,7 @@ class ComparisonBuilder:
             self._runs_without_calls += not run.has_calls
             self._has_unconfirmed_calls |= run.has_unconfirmed_calls
             self._has_extra_tries |= run.has_extra_tries
+            self._interruptions += run.interruptions
 
     def _ordinary_columns(self) -> list[str]:
         """Returns the chosen columns in which all rows of a task have the same value."""
@@ -151,6 +154,9 @@ class ComparisonBuilder:
     def _method_notes(self) -> Iterator[str]:
         if self._has_extra_tries:
             yield "extra tries and their costs are left out"
+        if self._interruptions:
+            attempts = format_count(self._interruptions, "interrupted attempt")
+            yield f"the cost of {attempts} is left out"
         if ordinary := self._ordinary_columns():
             names = ", ".join(ordinary)
             if len(ordinary) < len(self._columns):
@@ -219,6 +225,7 @@ def _chosen_columns(batch: Process, by: Sequence[str]) -> tuple[str, ...]:
 def _scored_run(result: TaskResult, steps: int) -> _Run | None:
     """Returns a row as it was before any extra try; None if it had no score then."""
     extra: list[TaskAttempt] = []
+    interrupted: list[TaskAttempt] = []
     if result.history:
         extra_tries = result.extra_tries
         tries = [one for one in result.history if one.is_try and one not in extra_tries]
@@ -227,6 +234,7 @@ def _scored_run(result: TaskResult, steps: int) -> _Run | None:
             return None
         last_number = tries[-1].number
         extra = [one for one in result.history if one.number > last_number or one in extra_tries]
+        interrupted = [one for one in result.history if not (one.is_try or one in extra)]
     elif result.score == "unscored":
         return None
     else:  # A release before 0.4.0 ran it.
@@ -234,16 +242,18 @@ def _scored_run(result: TaskResult, steps: int) -> _Run | None:
 
     cost_microusd = result.cost_microusd - result.unconfirmed_microusd
     energy_uj = result.energy_uj - result.unconfirmed_uj
-    for attempt in extra:
+    left_out = [*extra, *interrupted]
+    for attempt in left_out:
         cost_microusd -= attempt.cost_microusd - attempt.unconfirmed_microusd
         energy_uj -= attempt.energy_uj - attempt.unconfirmed_uj
     return _Run(
         is_solved=is_solved,
         cost_microusd=max(0, cost_microusd),
         energy_uj=max(0, energy_uj),
-        has_calls=result.calls > sum(attempt.calls for attempt in extra),
+        has_calls=result.calls > sum(attempt.calls for attempt in left_out),
         has_unconfirmed_calls=bool(result.unconfirmed_microusd or result.unconfirmed_uj),
         has_extra_tries=bool(extra),
+        interruptions=len(interrupted),
     )
 
 

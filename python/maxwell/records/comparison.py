@@ -30,7 +30,7 @@ class ComparedGroup(msgspec.Struct, frozen=True, kw_only=True):
     is_within_noise: bool | None
     """Whether chance can explain `difference`, given that any group could have been the best."""
     cost_microusd: int
-    """That of all its runs. Like the energy, it leaves out unconfirmed calls."""
+    """That of its runs. Like the energy, it omits interrupted attempts and unconfirmed calls."""
     energy_uj: int
     cost_per_solved_microusd: int | None
     """Rounded down, like the energy; None if no run was solved."""
