@@ -16,7 +16,7 @@ BENCHES = sorted((REPOSITORY / "benches").glob("[a-z]*.py"))
 KEYS = {"bench", "value", "unit", "target", "peer", "peer_value", "ok", "what"}
 
 SLOW = {"escalation", "cluster_scale", "microvm", "node_loss", "sandboxes", "schedulers"}
-SLOW |= {"discounts", "evaluation", "node", "rate_limits", "remote_agents"}
+SLOW |= {"discounts", "evaluation", "local_models", "node", "rate_limits", "remote_agents"}
 # The code that these measure rarely changes.
 SLOW |= {"proofs", "proofs_vs_ezkl", "transformer_accuracy", "transformer_proofs", "verifier_page"}
 SLOW |= {"onnx_agreement", "secret_vectors", "heat_cost", "heat_scenarios", "scientist_vs_leech"}
@@ -33,7 +33,7 @@ VIRTUAL_TIME = {"call_replay", "heat_scenarios"}
 def test_expected_benchmarks_exist() -> None:
     names = ["active_agents", "agents", "batch", "call_cost", "call_replay"]
     names += ["books", "cluster", "cluster_scale", "command", "erasure", "gateway", "grants"]
-    names += ["cluster_simulation", "discounts", "heat_cost", "heat_scenarios"]
+    names += ["cluster_simulation", "discounts", "heat_cost", "heat_scenarios", "local_models"]
     names += ["information", "market_cost", "metering", "microvm", "multicore", "node"]
     names += ["onnx_agreement", "proofs", "proofs_vs_ezkl", "receipts", "schedulers"]
     names += ["evaluation", "node_loss", "rate_limits", "sandboxes", "scientist_vs_leech"]
