@@ -1,4 +1,4 @@
-"""The environment variables through which a command finds the guest API and its GPUs."""
+"""The environment variables through which a command finds the guest API."""
 
 from __future__ import annotations
 
@@ -12,9 +12,6 @@ API_VARIABLE: Final = "MAXWELL_GUEST_API"
 """Holds the path of the HTTP API's socket."""
 REPORT_VARIABLE: Final = "MAXWELL_GUEST"
 """Holds the path of the datagram socket for results, if the command has rewards."""
-GPUS_VARIABLE: Final = "CUDA_VISIBLE_DEVICES"
-HELD_GPUS_VARIABLE: Final = "MAXWELL_GPUS"
-"""Holds the UUIDs of the command's cards, so that a nested run does not wait for them."""
 PACKAGE_DIRECTORY: Final = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 MODULE_SUBDIRECTORY: Final = "client/guest"
 """The directory of `maxwell_guest.py`. It holds no other module, so it shadows nothing."""

@@ -14,9 +14,9 @@ from maxwell.config.cores import check_gpus, gpus_text
 from maxwell.engine.core.gpu_locks import CardLocks, is_locked
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.errors import ConfigError
-from maxwell.executor.guest_environment import HELD_GPUS_VARIABLE
 from maxwell.gpu.monitor import GpuMonitor
 from maxwell.gpu.readings import POLL_NS
+from maxwell.gpu.variables import HELD_GPUS_VARIABLE
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:

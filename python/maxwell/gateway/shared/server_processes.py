@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.energy import ProcessCpuClock
 from maxwell.errors import ConfigError
-from maxwell.executor.guest_environment import HELD_GPUS_VARIABLE
+from maxwell.gpu.variables import HELD_GPUS_VARIABLE
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:

@@ -15,13 +15,12 @@ from maxwell.engine.drivers.process.state_machine import CommandMonitor
 from maxwell.errors import ConfigError
 from maxwell.executor.guest_environment import (
     API_VARIABLE,
-    GPUS_VARIABLE,
-    HELD_GPUS_VARIABLE,
     REPORT_VARIABLE,
 )
 from maxwell.executor.handle import chosen_meter
 from maxwell.gateway.shared.environment import is_set_up
 from maxwell.gateway.shared.providers import SERVERS_VARIABLE
+from maxwell.gpu.variables import GPUS_VARIABLE, HELD_GPUS_VARIABLE
 from maxwell.records.states import exit_code
 
 if TYPE_CHECKING:
