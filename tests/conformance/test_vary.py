@@ -104,3 +104,11 @@ def test_refusal_creates_nothing(daemon, flags, problem):
     result = cli("submit", "--node", daemon.state, *flags.split(), "--", "touch", "{id}")
     assert problem in result.err
     assert [path.name for path in Path().iterdir()] == ["tasks.csv"]
+
+
+@pytest.mark.parametrize("words", ["--vary model=a b", "--discount cache, flex"])
+def test_space_in_a_list_gets_the_corrected_option(words):
+    flag, first, second = words.split()
+    done = cli("run", "--tasks", "tasks.csv", flag, first, second, "--", "true")
+    assert done.code == 2
+    assert f"{flag} {first.rstrip(',')},{second}" in done.err

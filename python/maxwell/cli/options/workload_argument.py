@@ -44,6 +44,8 @@ class TargetCommand(Command):
         ctx.meta[_DASHES] = after
         if not ctx.resilient_parsing:
             _reject_soft_amount(args[: len(args) - after])
+            if after:
+                _reject_spaced_list(args[: len(args) - after])
         try:
             return super().parse_args(ctx, list(args))
         except click.NoSuchOption as error:
@@ -100,6 +102,19 @@ def _reject_soft_amount(options: Sequence[str]) -> None:
                 "--soft-limit takes no amount; it makes the dollar limits soft",
                 f"use `--spend-max {amount[1]}USD --soft-limit`, or --total-spend-max for a "
                 "whole batch",
+            )
+
+
+def _reject_spaced_list(options: Sequence[str]) -> None:
+    """Rejects a list's second value after a space, which would be taken for the target."""
+    for flag, value, word in zip(options, options[1:], options[2:], strict=False):
+        if flag not in ("--vary", "--discount") or word.startswith(("-", *_MODULES)):
+            continue
+        if not (os.path.exists(word) or word.endswith((".toml", ".wasm", ".py"))):
+            values = shlex.quote(f"{value.removesuffix(',')},{word}")
+            raise HintedUsage(
+                f"unexpected argument {word!r} after {flag}",
+                f"separate the values with commas and no spaces: `{flag} {values}`",
             )
 
 
