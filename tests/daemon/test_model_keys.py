@@ -233,6 +233,23 @@ def test_a_waiting_call_gets_signs_of_life_and_ends_with_its_client(node, http, 
         await_true("the call is withdrawn", lambda: not node.status(env).call_wait)
 
 
+def test_a_slow_flex_call_gets_the_sign_that_its_client_skips(node, provider):
+    env = node.owner.grant_env(node.grant(), discount="flex")
+    url, body = httpx.URL(target(env)["url"]), json.dumps(chat("hold", model="gpt-5"))
+    request = (
+        f"POST {url.path} HTTP/1.1\r\nhost: x\r\napi-key: {env.variables['OPENAI_API_KEY']}\r\n"
+        "user-agent: Python-urllib\r\nx-server-timeout: 1\r\n"
+        f"connection: close\r\ncontent-length: {len(body)}\r\n\r\n"
+    )
+    provider.released.clear()
+    with socket.create_connection((url.host, url.port), HANG_S) as client:
+        client.sendall((request + body).encode())
+        with client.makefile("rb") as reply:
+            assert reply.readline() == b"HTTP/1.1 100 Continue\r\n"
+            provider.released.set()
+            assert b"HTTP/1.1 200" in reply.read()
+
+
 def test_the_key_its_bill_and_its_calls_survive_restarts(node, http, provider):
     env = node.owner.grant_env(token := node.grant())
     assert http.post(**target(env), json=chat()).status_code == 200

@@ -1,6 +1,7 @@
 """`--discount cache` against a provider that follows Claude's cache rules and keeps an invoice."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from types import SimpleNamespace
@@ -10,9 +11,9 @@ import pytest
 from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.worker.caching import cache_discount
 from support.bedrock_provider import SONNET, serving_bedrock
-from support.provider import ANSWER, MarkedCache, billing
+from support.provider import ANSWER, MarkedCache, billing, directive
 
-from .conftest import GatewayHarness, ThreadGateway
+from .conftest import GatewayHarness, ThreadGateway, wait_until
 from .session import session
 
 MODELS = {"messages": "claude-sonnet-4-5", "openrouter": "anthropic/claude-sonnet-4-5"}
@@ -243,3 +244,19 @@ def test_savings_of_both_discounts_add_up(tmp_path, monkeypatch):
     for call in s.records():
         saved = call.cache_saved_microusd + call.flex_saved_microusd
         assert call.used.cost_microusd + saved == 4 * call.input_tokens + 20 * call.output_tokens
+
+
+def test_a_call_waits_for_the_funds_of_its_markers():
+    other_call = "messages", directive(hold=True), 2_000
+    with caching(1_000_000) as s:
+        s.provider.release.set()
+        s.call(*other_call)
+    held_microusd = s.steps[0].amount.cost_microusd
+    with caching(41_500 + held_microusd) as s, ThreadPoolExecutor() as pool:
+        send(s, history(0))
+        pool.submit(s.call, *other_call)
+        wait_until(lambda: len(s.invoice.lines) == 2)
+        is_marked = pool.submit(send, s, history(1))
+        wait_until(lambda: is_marked.done() or s.run.gateway.calls.needs_retry)
+        s.provider.release.set()
+        assert is_marked.result()

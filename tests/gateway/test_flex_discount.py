@@ -277,3 +277,13 @@ def test_reply_that_states_its_cost_still_has_a_saving(monkeypatch):
     with flex_session() as s:
         s.call("chat", model="gpt-5")
     assert saved(s) == pytest.approx(s.billed_microusd, abs=1)
+
+
+def test_prompt_that_is_too_long_is_sent_once(monkeypatch):
+    def reject(_):
+        raise ApiError(400, "context_length_exceeded")
+
+    fail_flex(monkeypatch, reject)
+    with flex_session() as s:
+        assert s.call("chat", model="gpt-5").status_code == 400
+    assert sent_tiers(s) == ["flex"]

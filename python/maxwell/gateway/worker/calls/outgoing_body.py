@@ -37,6 +37,7 @@ _BAD_KEY: Final = re.compile(
     r"unsupported|not support|unrecognized|unknown|unexpected|extra|same time|both|only one"
 )
 _CONTEXT: Final = re.compile(r"context (?:length|window|limit)|tokens per minute|token limit")
+_TOO_LONG: Final = re.compile(r"context[ _](?:length|window)|(?:prompt|input) is too long")
 _FILTERED: Final = re.compile(r"filter|policy|safety|moderat|flagged|inappropriate|sensitive")
 """Matches verdicts on content, which may have been generated and billed."""
 _HIGHEST: Final = re.compile(
@@ -166,7 +167,8 @@ class OutgoingBody:
             return False
         if status not in _MAY_REJECT_DISCOUNT:
             return await self._adjust_setting(status, headers, text)
-        if self._discounts.withdraw(text, must_be_named=bool(_FILTERED.search(text))):
+        has_other_cause = bool(_FILTERED.search(text) or _TOO_LONG.search(text))
+        if self._discounts.withdraw(text, must_be_named=has_other_cause):
             return True
         is_adjusted = status in _REJECTED and await self._adjust_setting(status, headers, text)
         if is_adjusted:

@@ -59,6 +59,8 @@ class _Offer(NamedTuple):
     is_optional: bool = False
     """Whether the offer is larger than necessary, so that the request can go out unchanged."""
     expires_on_reply: bool = False
+    awaits_markers: bool = False
+    """Whether the offer waits for other calls to release the funds for its cache markers."""
 
 
 async def conversation_room(
@@ -110,6 +112,8 @@ class Reserver:
         self._upstream = upstream
         self._bounds = bounds
         self._is_limited = is_limited
+        self._cost_left: int | None = None
+        """The free micro-dollars after the latest offer."""
 
     async def reserve(
         self,
@@ -136,10 +140,10 @@ class Reserver:
             record = msgspec.structs.replace(record, uncapped=self._parsed.uncapped)
         # A generator that has begun and is dropped would need a task and a wake-up to close it.
         first, later = self._first_offers(conversation), self._later_offers()
-        cost_left: int | None = None
+        self._cost_left = None
         while offer := first.pop(0) if first else await anext(later, None):
-            bound, shortest, mode, tier, is_optional, expires_on_reply = offer
-            if _fits_only_unmarked(bound, cost_left):
+            bound, shortest, mode, tier, is_optional, expires_on_reply, awaits_markers = offer
+            if _fits_only_unmarked(bound, self._cost_left) and not awaits_markers:
                 if mode == "immediate":
                     continue  # Counting the input may make room for the markers.
                 bound = bound.without_markers()
@@ -176,7 +180,7 @@ class Reserver:
                 longest = bound.affordable(funds)
                 most = bound.amount(longest)
                 least = least.at_most(most)
-            if may_try and not is_optional:
+            if may_try and not (is_optional or awaits_markers):
                 thinking = self._parsed.thinking_tokens
                 trial = TrialTerms(base, bound.shortest, longest, thinking, cut_tokens)
             granted = await budget_client.reserve(
@@ -198,6 +202,7 @@ class Reserver:
             if granted.outcome == "refused":
                 raise Refusal("purse", granted.reason)
             energy_left, cost_left = granted.left
+            self._cost_left = cost_left
             if granted.outcome == "offer_again":
                 continue
             needs_limit = (energy_left is not None and most.energy_uj > base.energy_uj) or (
@@ -249,7 +254,12 @@ class Reserver:
             yield self._offer("tentative")._replace(expires_on_reply=True)
             if self._bounds.account_default() is None:
                 yield self._offer("tentative")
-        yield self._offer("final")
+        final = self._offer("final")
+        if _fits_only_unmarked(final.bound, self._cost_left):
+            # Without markers, cached input costs ten times as much.
+            longest = final.bound.longest
+            yield final._replace(shortest=longest, mode="tentative", awaits_markers=True)
+        yield final
 
     def _offer(self, mode: ReserveMode) -> _Offer:
         value = self._bounds.account_default()
