@@ -89,3 +89,12 @@ def test_race_uses_the_discount(shared_deployment, provider, tmp_path):
     agent = (sys.executable, "-IS", "agent.py", "{n}")
     done = cli("race", *flags, "--", *agent, cwd=tmp_path, environ=provider.environ("openai"))
     assert tiers(provider) == ["flex"] * 2, done.err
+
+
+@pytest.mark.slow
+def test_time_limit_says_that_it_left_out_a_wait(provider, tmp_path):
+    provider.traffic.flex.refuses_next = 2
+    agent = (sys.executable, "-IS", "-c", AGENT + "import signal; signal.pause()")
+    flags = ("--discount=flex", "--timeout=15s")
+    done = cli("run", *flags, "--", *agent, cwd=tmp_path, environ=provider.environ("openai"))
+    assert "not counting the waits" in done.err

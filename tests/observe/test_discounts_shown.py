@@ -37,7 +37,9 @@ def test_losses_are_subtracted_from_savings():
 
 
 def test_discount_without_effect_is_named():
-    assert discount_lines(bill_of(call()), ("flex",)) == ["--discount flex saved nothing"]
+    (line,) = discount_lines(bill_of(call()), ("cache", "flex"))
+    assert "--discount cache saved nothing (it marks only" in line
+    assert "--discount flex saved nothing (no flex tier" in line
 
 
 @pytest.mark.parametrize(

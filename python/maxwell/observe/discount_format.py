@@ -22,7 +22,7 @@ def discount_lines(bill: ModelBill, discounts: tuple[str, ...] = ()) -> list[str
     lines: list[str] = []
     savings = _savings(bill)
     parts = [
-        f"--discount {name} {_saving_text(saved_microusd)}"
+        f"--discount {name} {_saving_text(saved_microusd)}{_unused_text(bill, name)}"
         for name, saved_microusd in savings.items()
         if saved_microusd or (name in discounts and bill.cost_microusd)
     ]
@@ -46,6 +46,14 @@ def call_savings_text(call: ModelCall) -> str:
 
 def _savings(charge: ModelBill | ModelCall) -> dict[str, int]:
     return {"cache": charge.cache_saved_microusd, "flex": charge.flex_saved_microusd}
+
+
+def _unused_text(bill: ModelBill, name: str) -> str:
+    if _savings(bill)[name]:
+        return ""
+    if name == "cache":
+        return "" if bill.marked else " (it marks only continued, unmarked Claude conversations)"
+    return "" if bill.flexed else " (no flex tier was available, or the program chose a tier)"
 
 
 def _saving_text(saved_microusd: int) -> str:

@@ -38,6 +38,11 @@ class ExitStatus(msgspec.Struct, frozen=True):
 
 CELLS_LOST: Final = ExitStatus("lost", "supervisor_lost", "all worker processes failed")
 JOB_TIMEOUT: Final = ExitStatus("deadline", "timeout", "reached its deadline")
-RUN_TIMEOUT: Final = ExitStatus("deadline", "timeout", "the run reached its time limit")
 NODE_SHUTDOWN: Final = ExitStatus("killed", "node_shutdown", "the node was shut down")
 NODE_CRASH: Final = ExitStatus("lost", "node_lost", "the node shut down unexpectedly")
+
+
+def run_timeout(held_ns: int) -> ExitStatus:
+    """Returns the status at a run's time limit, which waits for model calls have extended."""
+    note = ", not counting the waits of its model calls" if held_ns else ""
+    return ExitStatus("deadline", "timeout", f"the run reached its time limit{note}")

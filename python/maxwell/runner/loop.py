@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from maxwell.config import check_fleet
 from maxwell.engine.auction_engine import AuctionEngine
 from maxwell.engine.core.clock import EPOCH_NS, RunClock
-from maxwell.records.exit_status import CELLS_LOST, RUN_TIMEOUT, ExitStatus
+from maxwell.records.exit_status import CELLS_LOST, ExitStatus, run_timeout
 from maxwell.runner.fleet_record import finish_fleet
 from maxwell.units import NS_PER_S
 from maxwell.util.clock import SYSTEM_CLOCK
@@ -192,7 +192,7 @@ class FleetRunner:
         duration = self._fleet.node.duration_ns
         held_ns = 0 if engine.model_calls is None else engine.model_calls.held_time.common_ns
         if duration is not None and self._clock.run_ns - held_ns >= duration:
-            self._stop = RUN_TIMEOUT
+            self._stop = run_timeout(held_ns)
         elif not engine.processes.current:
             self._stop = ExitStatus("deadline", "run_ended", "all other processes exited")
         elif not engine.cell_pool.has_open:

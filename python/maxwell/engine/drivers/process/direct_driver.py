@@ -17,7 +17,7 @@ from maxwell.engine.core.spending_limits import (
 from maxwell.engine.drivers.process.launch_setup import CommandDriver, prepare_launch
 from maxwell.errors import MaxwellError
 from maxwell.executor.handle import chosen_meter
-from maxwell.records.exit_status import RUN_TIMEOUT
+from maxwell.records.exit_status import run_timeout
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
@@ -181,7 +181,7 @@ class DirectDriver(CommandDriver):
         if entry.gpu is not None:
             self._bill_gpus(entry, entry.gpu, now_ns)
         if self._deadline_ns is not None and now_ns >= self._deadline_ns:
-            monitor.terminate(RUN_TIMEOUT, now_ns)
+            monitor.terminate(run_timeout(self._scheduler.entry.call_status.held_ns), now_ns)
         warn_of_default_budget(entry, self._engine.journal, now_ns)
         if status := stop_status(entry, now_ns):
             monitor.terminate(status, now_ns)
