@@ -95,7 +95,12 @@ def test_adapters_accept_or_refuse_arbitrary_json(api) -> None:
             assert request.choices >= 1
             json.dumps(api.count_request(request))
             original = json.dumps(request.body)
-            needs = Needs(request.hides_usage, "", 3, ("max_tokens",), request.search and 1)
+            needs = Needs(
+                usage=request.hides_usage,
+                output_max=3,
+                chat_keys=("max_tokens",),
+                searches_max=request.search and 1,
+            )
             sent, changes = encode_request(api, needs, request)
             assert bool(changes) == (json.loads(sent) != request.body)
             assert json.dumps(request.body) == original

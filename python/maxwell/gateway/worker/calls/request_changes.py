@@ -26,7 +26,7 @@ FLEX_TIER: Final = "flex"
 _SHOWN_LENGTH_MAX: Final = 40
 
 
-class Needs(msgspec.Struct, frozen=True, gc=False):
+class Needs(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The settings on which a call's bill and its reservation rely. The defaults need nothing.
 
     Attributes:
