@@ -112,8 +112,8 @@ class _RunCommand(TargetCommand):
     heading=_SCHEDULING,
     metavar="ENERGY",
     help="Energy that all processes of the run share, such as 5J.  [default: the fleet file's "
-    "setting, else --energy-max, else 1MJ per GPU, else 10kJ of CPU time for a command or VM, "
-    "and 10J for a module]",
+    "setting, else --energy-max, else 1MJ per GPU, else 10kJ of CPU time for a command or VM "
+    "(10J or 100J before 0.4), and 10J for a module]",
 )
 @click.option(
     "--power",
