@@ -16,7 +16,7 @@ def test_default_energy_names_the_extra_only_if_it_is_missing(monkeypatch):
 
 def test_a_task_killed_before_its_first_call_is_not_said_to_bypass_the_gateway():
     config = SimpleNamespace(
-        sandbox=None, model_servers=(), limits_cost=True, confine=False, batch_name="b"
+        sandbox=None, model_servers=(), expects_model_calls=True, confine=False, batch_name="b"
     )
     assert exit_warnings(config, [], is_killed=True) == []
     assert "bypass" in exit_warnings(config, [])[0]
@@ -26,7 +26,9 @@ def test_a_task_killed_before_its_first_call_is_not_said_to_bypass_the_gateway()
 
 def test_a_jobs_sandbox_without_calls_is_not_said_to_bypass_the_gateway():
     sandbox = SimpleNamespace(owner="agent")
-    config = SimpleNamespace(sandbox=sandbox, model_servers=(), limits_cost=True, confine=True)
+    config = SimpleNamespace(
+        sandbox=sandbox, model_servers=(), expects_model_calls=True, confine=True
+    )
     assert exit_warnings(config, []) == []
     sandbox.owner = ""
     assert "gateway" in exit_warnings(config, [])[0]
