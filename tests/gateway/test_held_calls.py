@@ -284,7 +284,7 @@ def test_cost_of_a_cache_that_expired_during_a_wait_is_reported(monkeypatch):
         s.provider.traffic.fail("overload")
         third = pool.submit(step)
         wait_until(lambda: len(sent(s)) >= 4)
-        monkeypatch.setattr(call_demand, "_CACHE_S", 0)
+        monkeypatch.setattr(call_demand, "CACHE_S", 0)
         s.provider.traffic.cache = PromptCache()
         s.provider.traffic.fail(None)
         third.result()
