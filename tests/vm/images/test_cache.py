@@ -120,7 +120,7 @@ def test_clients_image_is_awaited_unless_the_client_is_idle():
 
 
 @pytest.mark.parametrize(("claim", "is_build"), [("build", True), ("stalled", False)])
-def test_nobody_waits_for_waiters_or_paused_vms(claim, is_build, here):
+def test_image_does_not_wait_for_waiters_or_paused_vms(claim, is_build, here):
     pin_image(cached("paused").path, here)
     with held(base := cached("base")), claimed(base.path, claim):
         assert (admit(is_build=is_build), names()) == (["images"], {"paused", "base", "new"})
