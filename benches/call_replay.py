@@ -30,6 +30,7 @@ from maxwell.daemon.rpc.messages import Submit
 from maxwell.daemon.services.batches.service import BatchServices
 from maxwell.daemon.storage.database import Store
 from maxwell.daemon.storage.task_store import TaskStore
+from maxwell.engine.core.process_waits import Waits
 from maxwell.market.batch_totals import BatchTotals
 
 sys.path.append(str(REPOSITORY / "tests"))
@@ -77,7 +78,7 @@ def batch_services(crowd: Crowd, agents: list[Agent], store: Store) -> BatchServ
         agent = agents[config.index - 1]
         agent.batch, agent.on_end = config.batch, partial(batches.exits.on_job_exit, config, None)
         crowd.start([agent])
-        return Stub(exit_status=None)
+        return Stub(exit_status=None, waits=Waits())
 
     engine: Any = Stub(
         clock=Stub(
