@@ -160,7 +160,7 @@ class Reserver:
                 least = most if allowance_tokens else Amount(least.energy_uj, most.cost_microusd)
             if allowance_tokens:
                 most += bound.allowance(allowance_tokens)
-            room = None
+            room: int | None = None
             if conversation and (conversation.is_limited or conversation.state.refusal):
                 room = await conversation_room(
                     conversation,
