@@ -1,4 +1,6 @@
-"""Maxwell runs Linux commands and WebAssembly modules on an energy budget.
+"""Maxwell runs AI agents and other untrusted programs on one budget of dollars and joules.
+
+It schedules Linux commands, microVMs and WebAssembly modules by information gained per joule.
 
     import maxwell
 

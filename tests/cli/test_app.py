@@ -7,12 +7,12 @@ import os
 import shlex
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import click
 import pytest
 
+from cli.command_tree import walk_commands
 from cli.conftest import REPOSITORY, Maxwell, subprocess_maxwell
 from maxwell.cli.app import SUBCOMMAND_GROUPS, SUBCOMMANDS, LazyGroup, program
 from maxwell.error_catalog import EXPLANATIONS
@@ -45,28 +45,14 @@ def test_help_imports_no_subcommand(tmp_path: Path) -> None:
     assert "rich" not in {line.split("|")[-1].strip() for line in result.stderr.splitlines()}
 
 
-@pytest.mark.parametrize(
-    ("words", "omitted"),
-    [
-        (["--help"], {"mint", "lab", "heat", "sdk", "replies", "key", "calibrate"}),
-        (["help", "--all"], {"mint"}),
-    ],
-)
-def test_help_groups_subcommands_by_task(maxwell: Maxwell, words, omitted) -> None:
+@pytest.mark.parametrize("words", [["--help"], ["help", "--all"]])
+def test_help_groups_subcommands_by_task(maxwell: Maxwell, words) -> None:
     assert [name for group in SUBCOMMAND_GROUPS.values() for name in group] == list(SUBCOMMANDS)
     sections = [" ".join(text.split()) for text in maxwell(*words).out.split("\n\n")]
     for heading, group in SUBCOMMAND_GROUPS.items():
-        rows = " ".join(f"{name} {s.help}" for name, s in group.items() if name not in omitted)
+        rows = " ".join(f"{name} {s.help}" for name, s in group.items() if name in LISTED)
         assert f"{heading}: {rows}" in sections
-    assert "maxwell help --all" in sections[-1]
-
-
-def walk_commands(path: str, command: click.Command) -> Iterator[tuple[str, click.Command]]:
-    yield path, command
-    if isinstance(command, click.Group):
-        context = click.Context(command)
-        for name in command.list_commands(context):
-            yield from walk_commands(f"{path} {name}", command.get_command(context, name))
+    assert "maxwell SUBCOMMAND -h" in sections[-1]
 
 
 def test_every_option_has_help() -> None:
@@ -88,12 +74,6 @@ def test_help_has_examples_that_parse(maxwell: Maxwell, name: str) -> None:
         while isinstance(command, click.Group):
             command = command.get_command(click.Context(command), words.pop(0))
         command.make_context(name, words)
-
-
-def test_no_arguments_show_the_help(maxwell: Maxwell) -> None:
-    result = maxwell()
-    assert result.code == 0
-    assert "Usage: maxwell" in result.out
 
 
 @pytest.mark.parametrize("name", SUBCOMMANDS)

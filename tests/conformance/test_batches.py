@@ -42,11 +42,13 @@ def assert_script_ran(journal, work):
     assert len(list(work.glob("result-*"))) == 4
 
 
-@pytest.mark.parametrize("flag", ["--count", "--parallel"])
-def test_run_rejects_batch_flags_by_name(flag):
+@pytest.mark.parametrize(
+    ("flag", "needed"), [("--count", "a node or a fleet file"), ("--parallel", "--tasks")]
+)
+def test_run_rejects_batch_flags_by_name(flag, needed):
     done = cli("run", flag, "2", "--", "true")
     assert done.code == 2
-    assert f"{flag} requires a node or a fleet file" in done.err
+    assert f"{flag} requires {needed}" in done.err
 
 
 @pytest.mark.parametrize("kind", ["run", *DAEMON_MODES])

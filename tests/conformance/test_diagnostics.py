@@ -34,7 +34,7 @@ def test_waiting_and_funding_report_a_paused_job(mode, tmp_path, is_batch):
             terminate(client)
 
 
-@pytest.mark.parametrize("option", ["--top-up", "--on-exhausted=pause", "--retries"])
+@pytest.mark.parametrize("option", ["--wait", "--account=team", "--carry"])
 def test_run_identifies_options_of_submit(option):
     done = cli("run", option, "--", "true")
     assert done.code == 2

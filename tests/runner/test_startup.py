@@ -85,6 +85,7 @@ def test_warm_start_spawns_only_a_cell_and_reuses_the_calibration(traced_cli, tm
     [
         (["--version"], {}),
         (["--help"], {}),
+        (["run", "-h"], {}),
         ([], {"_MAXWELL_COMPLETE": "bash_complete", "COMP_WORDS": "maxwell ", "COMP_CWORD": "1"}),
         ([], {"_MAXWELL_COMPLETE": "bash_complete", "COMP_WORDS": "maxwell run --",
               "COMP_CWORD": "2"}),

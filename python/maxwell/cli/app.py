@@ -6,10 +6,16 @@ import errno
 import os
 import sys
 from importlib import import_module
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 
+from maxwell.cli.options.help_layout import (
+    ShortPage,
+    TwoLevelHelp,
+    print_short_page,
+    write_aligned_sections,
+)
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.advised_commands import select_node
 from maxwell.cli.ui.console import configure_encoding
@@ -19,7 +25,7 @@ from maxwell.util.address_space import with_limit_hint
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
     from click.shell_completion import CompletionItem
 
@@ -40,17 +46,22 @@ class Subcommand(NamedTuple):
 
     module: str
     help: str
-    listed: Literal["always", "extended", "never"] = "always"
-    """Which help shows it: every one, only `maxwell help --all`, or none, if it is an alias."""
+    is_alias: bool = False
+    """Whether help and completion omit it."""
 
 
 SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
     "Running workloads": {
         "run": Subcommand(
-            "maxwell.cli.commands.run", "Run a Linux command, a WebAssembly module or a fleet file."
+            "maxwell.cli.commands.run", "Run an agent, a batch of tasks or any program on a budget."
         ),
         "submit": Subcommand(
-            "maxwell.cli.commands.submit", "Submit a command, a module or a fleet file to a node."
+            "maxwell.cli.commands.submit",
+            "Submit a job, a batch of tasks or a fleet file to a node.",
+        ),
+        "resume": Subcommand(
+            "maxwell.cli.commands.resume",
+            "Continue a batch, replace its judge, or resume paused jobs.",
         ),
         "retry": Subcommand(
             "maxwell.cli.commands.retry", "Run the failed and cancelled tasks of a batch again."
@@ -62,32 +73,42 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
             "maxwell.cli.commands.demo", "Run a six-second demo with the bundled samples."
         ),
     },
-    "Managing processes": {
-        "ps": Subcommand("maxwell.cli.commands.ps", "List the processes on a node."),
+    "Managing jobs": {
+        "ps": Subcommand("maxwell.cli.commands.ps", "List the jobs and batches on a node."),
         "top": Subcommand(
-            "maxwell.cli.commands.top", "Monitor and control processes interactively."
+            "maxwell.cli.commands.top", "Monitor and control a node's jobs interactively."
         ),
-        "logs": Subcommand("maxwell.cli.commands.logs", "Print the output of a process."),
-        "calls": Subcommand("maxwell.cli.commands.calls", "List the model calls of a process."),
+        "logs": Subcommand("maxwell.cli.commands.logs", "Print the output of a job."),
+        "calls": Subcommand(
+            "maxwell.cli.commands.calls", "List the model calls of a job or batch, with their cost."
+        ),
         "cp": Subcommand("maxwell.cli.commands.cp", "Copy files to or from a running job."),
         "why": Subcommand(
-            "maxwell.cli.commands.why", "Explain a process's state, or why it stopped."
+            "maxwell.cli.commands.why",
+            "Explain a job's state and cost, or a batch's score and failures.",
         ),
         "exec": Subcommand("maxwell.cli.commands.exec", "Run a command inside a running job."),
-        "wait": Subcommand("maxwell.cli.commands.wait", "Wait for processes to exit."),
+        "wait": Subcommand("maxwell.cli.commands.wait", "Wait for jobs or batches to end."),
         "pause": Subcommand("maxwell.cli.commands.pause", "Pause jobs or batches."),
-        "resume": Subcommand(
-            "maxwell.cli.commands.resume", "Resume paused jobs, or continue batches."
+        "kill": Subcommand(
+            "maxwell.cli.commands.kill",
+            "Kill jobs or batches, and refund their remaining balances.",
         ),
-        "kill": Subcommand("maxwell.cli.commands.kill", "Stop processes."),
         "recover": Subcommand(
             "maxwell.cli.commands.recover", "Recover the files that a VM could not copy back."
         ),
-        "fund": Subcommand("maxwell.cli.commands.fund", "Add energy to a process's balance."),
-        "bid": Subcommand("maxwell.cli.commands.bid", "Change a process's bid for CPU time."),
+        "fund": Subcommand(
+            "maxwell.cli.commands.fund",
+            "Add energy to a job, or raise a job's or batch's dollar limit.",
+        ),
+        "bid": Subcommand(
+            "maxwell.cli.commands.bid", "Change a job's bid for CPU time and model calls."
+        ),
     },
     "Operating nodes": {
-        "up": Subcommand("maxwell.cli.commands.up", "Start the node daemon."),
+        "up": Subcommand(
+            "maxwell.cli.commands.up", "Start a node, the daemon that runs submitted jobs."
+        ),
         "status": Subcommand("maxwell.cli.commands.status", "Show a node's status."),
         "cluster": Subcommand("maxwell.cli.commands.cluster", "Set up the machines of a cluster."),
         "node": Subcommand("maxwell.cli.commands.node", "List, drain and remove cluster nodes."),
@@ -99,16 +120,20 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
     },
     "Budgets and usage": {
         "account": Subcommand(
-            "maxwell.cli.commands.account", "Manage the accounts that pay for processes."
+            "maxwell.cli.commands.account", "Manage the accounts that pay for a node's jobs."
         ),
         "grant": Subcommand(
-            "maxwell.cli.commands.grant", "Manage tokens that delegate an energy budget."
+            "maxwell.cli.commands.grant",
+            "Manage tokens that delegate a budget of dollars or joules.",
         ),
-        "report": Subcommand("maxwell.cli.commands.usage_report", "Show daily usage per account."),
+        "report": Subcommand(
+            "maxwell.cli.commands.usage_report",
+            "Show or compare a batch's results, or show daily usage.",
+        ),
         "mint": Subcommand(
             "maxwell.cli.commands.mint",
             "Compare the credits a node issued with its power cap.",
-            "never",
+            is_alias=True,
         ),
     },
     "Auditing": {
@@ -117,7 +142,7 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
         ),
         "receipt": Subcommand("maxwell.cli.commands.receipt", "Verify, show and export receipts."),
         "key": Subcommand(
-            "maxwell.cli.commands.signing_key", "Print the node's public signing key.", "extended"
+            "maxwell.cli.commands.signing_key", "Print the node's public signing key."
         ),
     },
     "Inference proofs": {
@@ -131,22 +156,19 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
             "maxwell.cli.commands.verify_proof", "Verify a proof without running the model."
         ),
         "replies": Subcommand(
-            "maxwell.cli.commands.replies",
-            "Print the model replies that sponsors paid for.",
-            "extended",
+            "maxwell.cli.commands.replies", "Print the model replies that sponsors paid for."
         ),
     },
     "Writing workloads": {
         "image": Subcommand(
-            "maxwell.cli.commands.image", "Build, import, list and remove VM images."
+            "maxwell.cli.commands.image", "Manage VM images, or build a bootable node."
         ),
         "examples": Subcommand(
-            "maxwell.cli.commands.examples", "List the example fleets, or copy them to a directory."
+            "maxwell.cli.commands.examples",
+            "List or copy the example agents, task lists and fleets.",
         ),
         "sdk": Subcommand(
-            "maxwell.cli.commands.sdk",
-            "Print the directory of the C headers for Wasm guests.",
-            "extended",
+            "maxwell.cli.commands.sdk", "Print the directory of the C headers for Wasm guests."
         ),
         "guest": Subcommand(
             "maxwell.cli.commands.guest",
@@ -155,22 +177,16 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
     },
     "Diagnostics": {
         "doctor": Subcommand(
-            "maxwell.cli.commands.doctor", "Check this machine's cores, sensors and limits."
+            "maxwell.cli.commands.doctor", "Check that this machine can run and meter jobs."
         ),
         "calibrate": Subcommand(
-            "maxwell.cli.commands.calibrate",
-            "Measure this machine's energy or thermal constants.",
-            "extended",
+            "maxwell.cli.commands.calibrate", "Measure this machine's energy or thermal constants."
         ),
         "heat": Subcommand(
-            "maxwell.cli.commands.heat",
-            "Run a simulated heat node, or show its status.",
-            "extended",
+            "maxwell.cli.commands.heat", "Run a simulated heat node, or show its status."
         ),
         "lab": Subcommand(
-            "maxwell.cli.commands.lab",
-            "Run scheduling, market and thermal experiments.",
-            "extended",
+            "maxwell.cli.commands.lab", "Run scheduling, market and thermal experiments."
         ),
     },
     "Help": {
@@ -187,8 +203,15 @@ SUBCOMMANDS: Final = {
     name: subcommand for group in SUBCOMMAND_GROUPS.values() for name, subcommand in group.items()
 }
 
-_LISTED: Final = {name: s for name, s in SUBCOMMANDS.items() if s.listed != "never"}
-_SHOWS_ALL: Final = "maxwell.help_all"
+_LISTED: Final = {name: s for name, s in SUBCOMMANDS.items() if not s.is_alias}
+
+_MOST_USED: Final = {
+    "Running workloads": ("run", "resume", "retry", "race", "image", "model"),
+    "Reading results": ("why", "report", "logs", "audit"),
+    "Using a node": ("up", "submit", "ps", "wait", "kill", "grant", "node"),
+    "Getting started": ("demo", "examples", "doctor", "docs"),
+}
+"""The subcommands of `maxwell -h`, which are those that the guides use most."""
 
 SUBCOMMAND_HINTS: Final = {
     "ls": "use `maxwell ps` to list a node's processes, or `ls runs` to list run directories",
@@ -203,7 +226,7 @@ SUBCOMMAND_HINTS: Final = {
 """Hints for subcommands that users know from other tools."""
 
 
-class LazyGroup(click.Group):
+class LazyGroup(TwoLevelHelp, click.Group):
     """A click group that imports subcommands lazily and suggests fixes for typos."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
@@ -226,8 +249,7 @@ class LazyGroup(click.Group):
         """Resolves a subcommand, or raises a usage error with a suggestion."""
         word = args[0] if args else ""
         if word == "help":
-            ctx.meta[_SHOWS_ALL] = args[1:] in (["--all"], ["-a"])
-            if len(args) > 1 and not ctx.meta[_SHOWS_ALL]:
+            if args[1:] not in ([], ["--all"], ["-a"]):
                 return self.resolve_command(ctx, [*args[1:], "--help"])
             click.echo(ctx.get_help())
             ctx.exit()
@@ -259,13 +281,23 @@ class LazyGroup(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Lists subcommands by task in the help, without importing their modules."""
-        shown = ("always", "extended") if ctx.meta.get(_SHOWS_ALL) else ("always",)
-        width = max(map(len, SUBCOMMANDS))  # Aligns the summaries across groups.
-        for heading, group in SUBCOMMAND_GROUPS.items():
-            with formatter.section(heading):
-                formatter.write_dl(
-                    [(name.ljust(width), s.help) for name, s in group.items() if s.listed in shown]
-                )
+        del ctx
+        write_aligned_sections(formatter, _summaries(SUBCOMMAND_GROUPS))
+
+    def short_page(self, ctx: click.Context) -> ShortPage:
+        del ctx
+        return ShortPage(
+            text="Start with `maxwell run -h`, or read `maxwell docs getting-started`.",
+            sections=_summaries(_MOST_USED),
+        )
+
+
+def _summaries(groups: Mapping[str, Iterable[str]]) -> dict[str, dict[str, str]]:
+    """Returns the summary of each subcommand in `groups`, by heading."""
+    return {
+        heading: {name: _LISTED[name].help for name in names if name in _LISTED}
+        for heading, names in groups.items()
+    }
 
 
 class UnknownSubcommand(click.UsageError):
@@ -281,20 +313,21 @@ class UnknownSubcommand(click.UsageError):
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     invoke_without_command=True,
     subcommand_metavar="SUBCOMMAND ...",
-    epilog="Run `maxwell SUBCOMMAND --help` for more information on a subcommand, and "
-    "`maxwell help --all` to also list specialist subcommands.",
+    epilog="Run `maxwell SUBCOMMAND -h` for its most used options, and "
+    "`maxwell SUBCOMMAND --help` for all of them.",
 )
 @click.version_option(__version__, "-V", "--version", message="maxwell %(version)s")
 @common_options
 @click.pass_context
 def program(context: click.Context) -> None:
-    """Run Linux commands and WebAssembly modules on an energy budget.
+    """Run AI agents and other untrusted programs on one budget of dollars and joules.
 
-    Workloads pay for the CPU time, memory and model calls that they use. Maxwell stops a workload
-    that exhausts its budget, and records its usage in signed receipts.
+    Programs need no changes. They pay for their model calls, CPU time and memory, and Maxwell
+    schedules them by information gained per joule. It enforces their limits, and records their
+    usage in signed receipts.
     """
     if context.invoked_subcommand is None:
-        click.echo(context.get_help())
+        print_short_page(context)
 
 
 def run_command_line(arguments: Sequence[str], *, is_program: bool = False) -> int:

@@ -15,7 +15,7 @@ from maxwell.api.node_address import Address
 from maxwell.cli.batch_run import BatchRun
 from maxwell.cli.commands import submit
 from maxwell.cli.daemon_connection import print_json
-from maxwell.cli.options.workload_argument import HintedUsage, TargetCommand
+from maxwell.cli.options.workload_argument import SUBMIT_ONLY, HintedUsage, TargetCommand
 from maxwell.cli.run_fleet import claim_run_directory, select_run_directory
 from maxwell.cli.run_sandboxes import take_sandbox_options
 from maxwell.cli.ui.console import print_note, print_warning
@@ -40,27 +40,26 @@ _NODE_FLAGS: Final[dict[str, NodeFlag]] = {
     "model_power": "--model-power",
     "cells": "--cells",
 }
-_SUBMIT_ONLY: Final = {"node", "wait", "carry", "account", "requests", "models", "rewards"}
 _BATCH_ONLY: Final = {
     *("tasks", "tasks_max", "count", "parallel", "failures_max"),
     *("total_spend_max", "vary", "escalate", "judge_only"),
 }
 _RUN_OPTIONS: Final = {"out", "sandboxes", "image_cache_max", *_NODE_FLAGS}
 _BATCH_HELP: Final = (
-    "Run a batch on a private node, and save it in a run directory. Limits apply to each job, "
+    "Run a batch on a private node, and save it in a run directory.\n\nLimits apply to each job, "
     "except for --total-spend-max. Exits with 1 unless every task succeeds."
 )
 _SINGLE_HELP: Final = (
-    "Run a command on a private node that serves its sandboxes, and save it in a run directory. "
-    "Its input, output and exit code are passed through."
+    "Run a command on a private node that serves its sandboxes, and save it in a run directory."
+    "\n\nIts input, output and exit code are passed through."
 )
 
 
 def private_node_command(
     run: click.Command, flags: Collection[str], *, is_batch: bool
-) -> click.Command:
+) -> TargetCommand:
     """Returns the command that replaces `run`; raises a usage error if it lacks one of `flags`."""
-    omitted = _SUBMIT_ONLY if is_batch else _SUBMIT_ONLY | _BATCH_ONLY
+    omitted = SUBMIT_ONLY if is_batch else SUBMIT_ONLY | _BATCH_ONLY
     added = _RUN_OPTIONS if is_batch else _RUN_OPTIONS | {"budget"}
     params = [_without_budget(p) for p in submit.command.params if p.name not in omitted]
     params += [p for p in run.params if p.name in added]

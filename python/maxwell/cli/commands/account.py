@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 @click.group(subcommand_metavar="new|ls|fund|limit|close|supply ...")
 @common_options
 def command() -> None:
-    """Manage the accounts that pay for a node's processes.
+    """Manage the accounts that pay for a node's jobs.
 
     The `default` account receives all income that is not assigned to another account, and pays for
     processes that do not specify an account. In a cluster, NAME@NODE selects the account on a node.
@@ -108,7 +108,7 @@ def fund(*, name: str, energy: str, json: bool, node: str | None) -> int:
 @node_option
 @common_options
 def limit(*, name: str, spend_max: str, json: bool, node: str | None) -> int:
-    """Set an account's daily limit on model calls, such as 5USD/day, or remove it with `none`.
+    """Set an account's daily dollar limit, such as 5USD/day or `none`.
 
     All jobs of the account and of its grants share the limit, which resets at 00:00 UTC.
     """

@@ -30,7 +30,7 @@ from maxwell.cli.options.output_flags import common_options
 def command(
     *, name: str, price: float | None, urgency: float | None, json: bool, node: str | None
 ) -> int:
-    """Change a process's bid for CPU time and model calls.
+    """Change a job's bid for CPU time and model calls.
 
     PRICE is in credits per microjoule, such as 1.5.
     """

@@ -16,6 +16,7 @@ from maxwell.cli.commands.why import (
     run_option,
 )
 from maxwell.cli.daemon_connection import node_option
+from maxwell.cli.options.help_layout import Command
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.errors import ConfigError
@@ -34,7 +35,7 @@ if TYPE_CHECKING:
     from maxwell.client.sync import SyncProcess
 
 
-@click.command()
+@click.command(cls=Command)
 @click.argument("process", required=False, shell_complete=complete_process)
 @click.option(
     "-f",
@@ -64,7 +65,7 @@ def command(
     run: Path | None,
     node: str | None,
 ) -> int:
-    """List the model calls of a process or a batch.
+    """List the model calls of a job or batch, with their cost.
 
     Shows each call's start time, model, the tools that its response called, its input and output
     tokens, its cost, how long it waited for funds or a rate limit (delay), its duration, and the

@@ -62,7 +62,7 @@ def init(*, hosts: tuple[str, ...], directory: Path) -> int:
 @click.argument("name")
 @common_options
 def permissions(*, name: str) -> int:
-    """Print the permissions that node NAME needs on your own NATS servers."""
+    """Print the permissions for node NAME on your own NATS servers."""
     from maxwell.cluster.transport.join_option_validation import check_name
     from maxwell.cluster.transport.permissions import node_permissions
 

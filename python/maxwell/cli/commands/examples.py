@@ -27,7 +27,7 @@ from maxwell.errors import ConfigError
 @common_options
 @click.pass_obj
 def command(settings: Settings, *, directory: Path | None, inputs: bool) -> int:
-    """List the example fleets, or copy them to a new or empty DIRECTORY.
+    """List the examples, or copy them to a new or empty DIRECTORY.
 
     Only fleet.toml needs additional inputs: an FPGA place-and-route tool, CPython for WASI and a
     chip design. Use --inputs to install them in the cache directory.

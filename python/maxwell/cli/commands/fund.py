@@ -40,7 +40,7 @@ def command(
     json: bool,
     node: str | None,
 ) -> int:
-    """Add energy to a process's balance.
+    """Add energy to a job, or raise a job's or batch's dollar limit.
 
     Transfers ENERGY, such as 2J, from the account that pays for the process. A paused process
     resumes once its balance exceeds its pause reserve, unless `maxwell pause` paused it.

@@ -37,7 +37,7 @@ _module_option = click.option(
 @click.group(subcommand_metavar="new|limit|narrow|env|e2b|show|ls|revoke ...")
 @common_options
 def command() -> None:
-    """Manage tokens that delegate a budget.
+    """Manage tokens that delegate a budget of dollars or joules.
 
     A grant is a bearer token. A client that sets MAXWELL_GRANT to the token can submit jobs without
     other credentials, and the grant pays for them. The holder can derive a more restricted token
@@ -217,7 +217,7 @@ def env(
     node: str | None,
     **options: str | None,
 ) -> int:
-    """Print the variables with which any program spends a grant on model calls.
+    """Print the variables that bill a program's model calls to a grant.
 
     The grant needs a dollar limit, and the node a provider's key. For use on another machine, pass
     the node's HTTPS URL as --node. TOKEN defaults to MAXWELL_GRANT.

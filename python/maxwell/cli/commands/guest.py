@@ -42,7 +42,7 @@ def command() -> None:
 @_json_option
 @common_options
 def status(*, as_json: bool) -> int:
-    """Show the energy and dollars spent and remaining, and the current price."""
+    """Show the energy and dollars spent and remaining, and the price."""
     return _call(maxwell_guest.status, _status_text, as_json)
 
 
@@ -91,7 +91,7 @@ def report(*, lines: tuple[str, ...], as_json: bool) -> int:
 @_json_option
 @common_options
 def believe(*, probabilities: tuple[float, ...], reward: str | None, as_json: bool) -> int:
-    """Predict the next chunk of a stream, with one PROBABILITY per symbol of its alphabet."""
+    """Predict the next chunk of a stream. Give one PROBABILITY per symbol of its alphabet."""
     return _call(lambda: maxwell_guest.believe(probabilities, reward=reward), None, as_json)
 
 
@@ -115,7 +115,8 @@ def order(*, reward: str | None, as_json: bool) -> int:
 
     \b
     Examples:
-      maxwell guest order --json | maxwell guest infer --json | maxwell guest deliver
+      maxwell guest order --json | maxwell guest infer --json |
+        maxwell guest deliver
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     return _call(lambda: maxwell_guest.order(reward=reward), _order_text, as_json)
 

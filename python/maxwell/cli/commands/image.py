@@ -76,7 +76,7 @@ def build(
     update_kernel: bool,
     json: bool,
 ) -> int:
-    """Build an image with Python, pip and git from this system's package sources.
+    """Build an image with Python, pip and git. Uses this system's package sources.
 
     Prints the image's digest. Also downloads the guest kernel if it is not cached, so that VMs then
     start without a network. The name code-interpreter-v1 adds IPython, matplotlib, NumPy, pandas

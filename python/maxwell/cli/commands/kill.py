@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 @node_option
 @common_options
 def command(*, names: tuple[str, ...], reason: str | None, json: bool, node: str | None) -> int:
-    """Kill processes and refund their remaining balances.
+    """Kill jobs or batches, and refund their remaining balances.
 
     The name of a batch kills its running jobs and cancels the queued ones. A VM copies its files
     back before it ends; a second kill interrupts that and keeps its disk for `maxwell recover`.

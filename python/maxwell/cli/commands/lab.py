@@ -14,6 +14,7 @@ from maxwell.cli.commands.lab_heat import command as heat
 from maxwell.cli.commands.lab_honest_inference import command as thinker
 from maxwell.cli.commands.lab_market import economy, information, jevons, race
 from maxwell.cli.lab_result_files import prepare_directory, save_files
+from maxwell.cli.options.help_layout import Command
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.quantities import JOULES
 from maxwell.cli.ui.console import print_data, print_note, stderr_console
@@ -54,7 +55,7 @@ def command() -> None:
     """
 
 
-@command.command("scientist-vs-leech")
+@command.command("scientist-vs-leech", cls=Command)
 @click.option(
     "--leeches",
     type=click.IntRange(0, 64),
@@ -119,7 +120,7 @@ def scientist_vs_leech_command(
     scientists_bid: str,
     json: bool,
 ) -> int:
-    """Compare results per joule with conventional schedulers.
+    """Compare results per joule with other schedulers.
 
     Scientists are workloads that find primes for a reward. Leeches use energy without producing
     results. The same workloads run under Maxwell's market, Linux's fair scheduler with and without
@@ -146,7 +147,7 @@ def scientist_vs_leech_command(
     return EXIT_INTERRUPTED if result.interrupted else 0
 
 
-@command.command("leech-sweep")
+@command.command("leech-sweep", cls=Command)
 @click.option(
     "--leeches",
     default="0,1,3,10",
@@ -223,7 +224,7 @@ def leech_sweep_command(
     out: Path,
     json: bool,
 ) -> int:
-    """Run scientist-vs-leech for several leech counts and seeds.
+    """Repeat scientist-vs-leech over leech counts and seeds.
 
     Writes the results as JSON, a table and a plot.
     """

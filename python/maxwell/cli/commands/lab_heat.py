@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from maxwell.cli.options.help_layout import Command
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_data, print_note
 from maxwell.lab.heat.sim.policy import POLICIES
@@ -22,7 +23,7 @@ EXIT_MISSED: Final = 0
 """Exit code even if the simulation misses a target, which is a result and not an error."""
 
 
-@click.command()
+@click.command(cls=Command)
 @click.option(
     "--nodes", type=int, default=100, show_default=True, help="Number of simulated nodes."
 )

@@ -74,7 +74,7 @@ def command(
     out: Path | None,
     json: bool,
 ) -> int:
-    """Compare honest, cheating and wasteful inference workloads.
+    """Compare honest, cheating and wasteful inference.
 
     Five workloads start with equal balances, and a sponsor pays for verified inferences. One
     workload is honest, one replays its first result, one runs a smaller model than requested, one

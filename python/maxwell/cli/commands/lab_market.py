@@ -74,7 +74,7 @@ def _options(seeds: str) -> Callable[[Callable[..., int]], Callable[..., int]]:
 def information(
     settings: Settings, *, seeds: str, out: Path | None, json: bool, **keys: object
 ) -> int:
-    """Measure how weighting bids affects verified bits per joule.
+    """Measure how weighting bids affects bits per joule.
 
     Five agents of different skill write small programs that must pass hidden tests. They run in
     virtual time under equal shares, a lottery, the market, and the market with bids weighted by
@@ -119,7 +119,7 @@ def jevons(settings: Settings, *, seeds: str, out: Path | None, json: bool, **ke
 @common_options
 @click.pass_obj
 def economy(settings: Settings, *, seeds: str, out: Path | None, json: bool, **keys: object) -> int:
-    """Measure auction fairness and the payoff of strategic bidding.
+    """Measure fairness and the payoff of strategic bidding.
 
     Simulates the node's auction with equal and unequal incomes, using stride scheduling as the
     baseline. Takes a few seconds.

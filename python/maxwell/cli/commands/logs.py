@@ -60,7 +60,7 @@ def command(
     run: Path | None,
     node: str | None,
 ) -> int:
-    """Print the output of a process.
+    """Print the output of a job.
 
     Writes the captured stdout to stdout and the captured stderr to stderr. A fleet run retains the
     newest 16 MiB per stream, and a node retains the newest 8 to 16 MiB per attempt. `maxwell run

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from maxwell.cli.commands import model_catalog
+from maxwell.cli.options.help_layout import Command
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.prompt_flags import reject_options
 from maxwell.cli.ui.console import (
@@ -160,7 +161,7 @@ def import_model(
     return network
 
 
-@command.command()
+@command.command(cls=Command)
 @click.argument("file", metavar="hf:OWNER/NAME|DIRECTORY|MODEL.onnx", type=click.Path())
 @import_options
 @click.option(

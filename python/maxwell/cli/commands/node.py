@@ -37,7 +37,7 @@ def command() -> None:
 @node_option
 @common_options
 def ls(*, json: bool, node: str | None) -> int:
-    """List nodes with their price, spare capacity, job count and version."""
+    """List nodes with their price, spare capacity, jobs and version."""
     found = _list_nodes(node)
     if json:
         print_json(found if isinstance(found, list) else [found])
@@ -61,7 +61,7 @@ def ls(*, json: bool, node: str | None) -> int:
 def drain(
     *, name: str, off: bool, deadline: str | None, detach: bool, json: bool, node: str | None
 ) -> int:
-    """Stop scheduling jobs on a node and move VMs and restartable jobs away.
+    """Close a node to new jobs, and move VMs and restartable jobs away.
 
     Other jobs stay on the node until they exit. `maxwell ps` shows where each job runs.
     The node stays drained, also across restarts, until you pass `--off`.

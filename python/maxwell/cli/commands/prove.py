@@ -17,6 +17,7 @@ from maxwell.cli.commands.model import (
     quantisation_options,
     security_option,
 )
+from maxwell.cli.options.help_layout import Command
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.prompt_flags import PromptFlags, prompt_options, reject_options
 from maxwell.cli.ui.console import print_note
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
     from maxwell.proofs.prover import Model
 
 
-@click.command()
+@click.command(cls=Command)
 @click.argument("model", metavar="MODEL")
 @click.argument("x", metavar="[X.npy]", type=click.Path(path_type=Path), required=False)
 @prompt_options(

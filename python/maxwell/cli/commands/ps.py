@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 def command(
     settings: Settings, *, names: tuple[str, ...], ended: bool, json: bool, node: str | None
 ) -> int:
-    """List a node's processes with their state, energy use and balance.
+    """List a node's jobs and batches with their state, energy use and balance.
 
     With names, lists only those processes or batches, even if they have exited.
 

@@ -60,7 +60,7 @@ def command(
     node: str | None,
     **options: Any,  # noqa: ANN401 - `ResumeTerms` has the types
 ) -> int:
-    """Resume paused jobs, or continue the unfinished tasks of batches.
+    """Continue a batch, replace its judge, or resume paused jobs.
 
     For a job, returns once it can run. One that is out of credits or at a limit needs `maxwell
     fund`. The options of limits, variables and tasks apply only to batches.

@@ -13,6 +13,7 @@ import click
 from maxwell.cli.options.help_layout import Option
 from maxwell.cli.options.image_cache import image_cache_option
 from maxwell.cli.options.job import (
+    TASKS_HELP,
     check_flags,
     check_values,
     job_flags,
@@ -37,12 +38,20 @@ from maxwell.cli.run_terminal import check_terminal_flags
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.cli.ui.logging_setup import start_logging
 from maxwell.cli.ui.run_progress import WaitingLine
-from maxwell.config.job_options import FLAG_NAMES, HEADINGS, ISOLATION, LIMITS, MODELS, options_of
+from maxwell.config.job_options import (
+    BATCHES,
+    FLAG_NAMES,
+    HEADINGS,
+    ISOLATION,
+    LIMITS,
+    MODELS,
+    options_of,
+)
 from maxwell.config.job_rules import is_enabled, process_table
 from maxwell.records.run_directory import RunDirectory
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterator, Mapping
 
     from maxwell.config import FleetConfig
 
@@ -54,6 +63,8 @@ INTERRUPTED_S: Final = 1.0
 
 
 _SCHEDULING: Final = "Scheduling"
+_WITH_TASKS: Final = "Batches and restarts (with --tasks)"
+_WITH_PRIVATE_NODE: Final = "Other job options (with --tasks or --sandboxes)"
 
 
 class _RunCommand(TargetCommand):
@@ -77,15 +88,22 @@ class _RunCommand(TargetCommand):
         private = private_node_command(self, checked, is_batch="--tasks" in flags)
         return private.make_context(info_name, args, parent, **extra)
 
+    def listed_options(self, ctx: click.Context) -> Iterator[tuple[str, click.Option]]:
+        """Also yields the options that only the command for a private node accepts."""
+        from maxwell.cli.run_tasks import private_node_command
 
-@click.command(cls=_RunCommand, headings=(*HEADINGS, _SCHEDULING))
+        yield from super().listed_options(ctx)
+        skipped = {parameter.opts[0] for parameter in self.get_params(ctx)}
+        skipped.add("--count")  # It cannot be combined with --tasks.
+        for heading, option in private_node_command(self, (), is_batch=True).listed_options(ctx):
+            if option.opts[0] not in skipped:
+                yield (_WITH_TASKS if heading == BATCHES else _WITH_PRIVATE_NODE), option
+
+
+@click.command(cls=_RunCommand, headings=(_WITH_TASKS, *HEADINGS, _SCHEDULING, _WITH_PRIVATE_NODE))
 @target_arguments
 @click.option(
-    "--tasks",
-    metavar="FILE",
-    expose_value=False,
-    help="Run one job for each task in the file, on a private node, with the job options of "
-    "`maxwell submit`. Add --help to list them.",
+    "--tasks", cls=Option, heading=_WITH_TASKS, metavar="FILE", expose_value=False, help=TASKS_HELP
 )
 @click.option(
     "--sandboxes",
@@ -104,7 +122,7 @@ class _RunCommand(TargetCommand):
     cls=Option,
     heading=LIMITS,
     metavar="TIME",
-    help="Time limit for the run, such as 75s.",
+    help="Time limit for the run, such as 75s. With --tasks, it applies to each job.",
 )
 @click.option(
     "--budget",
@@ -112,8 +130,8 @@ class _RunCommand(TargetCommand):
     heading=_SCHEDULING,
     metavar="ENERGY",
     help="Energy that all processes of the run share, such as 5J.  [default: the fleet file's "
-    "setting, else --energy-max, else 1MJ per GPU, else 10kJ of CPU time for a command or VM "
-    "(10J or 100J before 0.4), and 10J for a module]",
+    "setting, else --energy-max, else 1MJ per GPU, else 10kJ of CPU time for a command or VM, "
+    "and 10J for a module]  For scale, a 5W core uses 100J in 20 seconds.",
 )
 @click.option(
     "--power",
@@ -243,14 +261,18 @@ def command(
     models: tuple[str, ...],
     **job: Any,  # noqa: ANN401 - the table of job options has the types
 ) -> int:
-    """Run a Linux command, a WebAssembly module or a fleet file.
+    """Run an agent, a batch of tasks or any program on a budget.
 
     To run a command, put it after `--`. Maxwell meters the command and its child processes, and
     stops them at a limit. SCRIPT.py runs as a sandboxed command (see --confine). With --image and
     no command, the image's entry point runs.
 
-    A module is a path, pypi:PACKAGE/FILE.wasm or samples:FILE.wasm. Its output and exit code are
-    passed through, and a usage summary is printed to standard error.
+    With --tasks, a batch runs on a private node, and `maxwell resume --run DIR` continues it.
+    Limits apply to each job, except for --total-spend-max. `maxwell run --tasks FILE --help` lists
+    only the options that a batch accepts.
+
+    A WebAssembly module is a path, pypi:PACKAGE/FILE.wasm or samples:FILE.wasm. Its output and exit
+    code are passed through, and a usage summary is printed to standard error.
 
     A fleet file describes several workloads. Maxwell shows a live table while they run, then prints
     a report and saves it in the run directory.

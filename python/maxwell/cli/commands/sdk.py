@@ -20,7 +20,7 @@ def command(settings: Settings) -> int:
 
     \b
     Examples:
-      python -m ziglang cc -target wasm32-wasi -I "$(maxwell sdk)" agent.c -o agent.wasm
+      python -m ziglang cc -target wasm32-wasi -I "$(maxwell sdk)" a.c -o a.wasm
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     del settings
     click.echo(str(files("maxwell").joinpath("sdk")))

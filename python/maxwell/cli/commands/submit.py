@@ -12,6 +12,7 @@ import click
 from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
 from maxwell.cli.options.help_layout import Option
 from maxwell.cli.options.job import (
+    TASKS_HELP,
     check_flags,
     files_to_mask,
     job_flags,
@@ -43,15 +44,7 @@ UPLOAD_NOTICE_BYTES: Final = 16 << 20
 
 @click.command(cls=TargetCommand, headings=HEADINGS)
 @target_arguments
-@click.option(
-    "--tasks",
-    cls=Option,
-    heading=BATCHES,
-    metavar="FILE",
-    help="Run a batch with one job for each row of a CSV, JSON or Excel file, or each line of a "
-    "text file; - is standard input. Columns fill {name} in the arguments, --env and --workdir, "
-    "and set MAXWELL_TASK_NAME. A line of text is {task}.",
-)
+@click.option("--tasks", cls=Option, heading=BATCHES, metavar="FILE", help=TASKS_HELP)
 @click.option(
     "--vary",
     cls=Option,
@@ -93,7 +86,7 @@ def command(
     node: str | None,
     **options: Any,  # noqa: ANN401 - `Terms` has the types
 ) -> int:
-    """Submit a command, a module or a fleet file to a node.
+    """Submit a job, a batch of tasks or a fleet file to a node.
 
     Accepts the same targets as `maxwell run`. Prints the name of each accepted process and returns
     without waiting. Use `maxwell logs -f NAME` to follow the output.

@@ -69,7 +69,7 @@ def _key_lines() -> list[str]:
 @node_option
 @common_options
 def command(*, json: bool, node: str | None) -> int:
-    """Monitor and manage a node's processes interactively.
+    """Monitor and control a node's jobs interactively.
 
     Select a process with the arrow keys, then press k to kill it, f to fund it, b to change its bid
     or w to explain its status. Press P, E, M, T, U, B or N to sort by power, energy, memory, time,

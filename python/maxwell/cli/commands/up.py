@@ -6,7 +6,7 @@ import os
 import sys
 from contextlib import ExitStack, closing
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -22,39 +22,56 @@ if TYPE_CHECKING:
     from maxwell.daemon.e2b.settings import E2bSettings
     from maxwell.daemon.http.bind_address import BindAddress
 
+_SCHEDULING: Final = "Scheduling"
+_NETWORK: Final = "Network and cluster"
+_TENANTS: Final = "Grant holders"
+_STATE: Final = "State and records"
 
-@click.command(cls=Command)
+
+@click.command(cls=Command, headings=(_SCHEDULING, _NETWORK, _TENANTS, _STATE))
 @click.argument("file", required=False, type=click.Path(path_type=Path), metavar="[NODE.toml]")
 @click.option(
     "--power",
+    cls=Option,
+    heading=_SCHEDULING,
     metavar="POWER",
     help="Power cap, such as 12W.  [default: enough for all cells, GPUs and memory]",
 )
 @click.option(
     "--budget",
+    cls=Option,
+    heading=_SCHEDULING,
     metavar="ENERGY",
     help="Total energy budget to use instead of a power cap, such as 500J.",
 )
 @click.option(
     "--model-power",
+    cls=Option,
+    heading=_SCHEDULING,
     metavar="POWER",
     help="Cap on the estimated average power of model calls, such as 2kW. Calls are delayed to "
     "stay under it.",
 )
 @click.option(
     "--cells",
+    cls=Option,
+    heading=_SCHEDULING,
     type=click.IntRange(1),
     metavar="N",
     help="Number of CPU cores to run workloads on.  [default: all]",
 )
 @click.option(
     "--scheduler",
+    cls=Option,
+    heading=_SCHEDULING,
     type=click.Choice(["freezer", "kernel"]),
     help="How to schedule Linux commands and VMs: by freezing them from user space, or inside the "
     "kernel, which requires root and sched_ext.  [default: freezer]",
 )
 @click.option(
     "--state",
+    cls=Option,
+    heading=_STATE,
     type=click.Path(path_type=Path),
     metavar="DIR",
     help="State directory. Clients select it with --node.  [default: "
@@ -62,6 +79,8 @@ if TYPE_CHECKING:
 )
 @click.option(
     "--port",
+    cls=Option,
+    heading=_NETWORK,
     type=click.IntRange(0, 65_535),
     default=7654,
     show_default=True,
@@ -73,12 +92,15 @@ if TYPE_CHECKING:
     "--no-page",
     "no_page",
     cls=Option,
+    heading=_NETWORK,
     is_flag=True,
     help="Disable the local web UI port.",
 )
 @click.option(
     "--http",
     "http_address",
+    cls=Option,
+    heading=_NETWORK,
     metavar="ADDRESS",
     help="Accept remote clients over HTTPS with token authentication. Use HOST:PORT, or a port "
     "such as 7654 to listen on all addresses.",
@@ -86,44 +108,63 @@ if TYPE_CHECKING:
 @click.option(
     "--e2b",
     "e2b_address",
+    cls=Option,
+    heading=_NETWORK,
     metavar="[HOST:]PORT",
     help="Serve sandboxes to E2B's SDKs on this port of 127.0.0.1, or over HTTPS on HOST. The "
     "client's variables are written to e2b.env in the state directory.",
 )
 @click.option(
     "--tls-cert",
+    cls=Option,
+    heading=_NETWORK,
     type=click.Path(path_type=Path),
     metavar="FILE",
     help="PEM certificate chain for --http and --e2b.  [default: a self-signed certificate]",
 )
 @click.option(
-    "--tls-key", type=click.Path(path_type=Path), metavar="FILE", help="Private key for --tls-cert."
+    "--tls-key",
+    cls=Option,
+    heading=_NETWORK,
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Private key for --tls-cert.",
 )
 @image_cache_option
 @click.option(
     "--allow-emulated-tenants",
+    cls=Option,
+    heading=_TENANTS,
     is_flag=True,
     help="Let remote grant holders run VMs under emulation, which isolates less than KVM.",
 )
 @click.option(
     "--allow-tenant-builds",
+    cls=Option,
+    heading=_TENANTS,
     is_flag=True,
     help="Let grant holders build templates and save snapshots through --e2b.",
 )
 @click.option(
     "--tenant-memory-max",
+    cls=Option,
+    heading=_TENANTS,
     metavar="SIZE",
     help="Limit on the total --memory-max of the VMs that one grant's remote holders run; 0B "
     "rejects them all.  [default: 2GiB]",
 )
 @click.option(
     "--tenant-disk-max",
+    cls=Option,
+    heading=_TENANTS,
     metavar="SIZE",
     help="Limit on the total --disk-max of those VMs.  [default: 40 times --tenant-memory-max]",
 )
 @click.option(
     "--tenant-host",
     "tenant_hosts",
+    cls=Option,
+    heading=_TENANTS,
     multiple=True,
     metavar="NAME[:PORT]",
     help="Let remote grant holders pass this host to --allow-host, and sandboxes connect to "
@@ -131,6 +172,8 @@ if TYPE_CHECKING:
 )
 @click.option(
     "--tenant-ports-max",
+    cls=Option,
+    heading=_TENANTS,
     type=int,
     metavar="N",
     help="Let the VMs of one grant --publish up to N ports in total, on host ports that the node "
@@ -138,6 +181,8 @@ if TYPE_CHECKING:
 )
 @click.option(
     "--usage-days",
+    cls=Option,
+    heading=_STATE,
     type=click.IntRange(1),
     default=400,
     show_default=True,
@@ -146,6 +191,8 @@ if TYPE_CHECKING:
 )
 @click.option(
     "--join",
+    cls=Option,
+    heading=_NETWORK,
     metavar="BUNDLE|URL",
     envvar="MAXWELL_JOIN",
     help="Join a cluster with a bundle from `maxwell cluster init`, or through your own NATS "
@@ -156,12 +203,15 @@ if TYPE_CHECKING:
     "--as",
     "name",
     cls=Option,
+    heading=_NETWORK,
     metavar="NAME",
     help="Name of this node in the cluster.  [default: the bundle's, or generated]",
 )
 @service_options
 @click.option(
     "--keep",
+    cls=Option,
+    heading=_STATE,
     default="1 GiB",
     show_default=True,
     metavar="SIZE",
@@ -169,6 +219,8 @@ if TYPE_CHECKING:
 )
 @click.option(
     "--keep-days",
+    cls=Option,
+    heading=_STATE,
     type=click.IntRange(1),
     default=90,
     show_default=True,
@@ -210,7 +262,7 @@ def command(
     keep_days: int,
     cancel_batches: bool,
 ) -> int:
-    """Start the node daemon.
+    """Start a node, the daemon that runs submitted jobs.
 
     The daemon runs in the foreground until Ctrl-C or SIGTERM. Submit jobs with `maxwell submit`,
     and manage them with `ps`, `top`, `logs`, `fund` and `kill`. Accounts and restartable jobs

@@ -20,6 +20,7 @@ from maxwell.cli.daemon_connection import (
     print_json,
 )
 from maxwell.cli.options.dates import parse_days
+from maxwell.cli.options.help_layout import Command
 from maxwell.cli.options.output_flags import common_options
 from maxwell.cli.ui.console import print_note, terminal_width
 from maxwell.errors import ConfigError, NodeError
@@ -34,7 +35,7 @@ if TYPE_CHECKING:
     from maxwell.records.task_results import Task
 
 
-@click.command()
+@click.command(cls=Command)
 @click.argument("batch", required=False, shell_complete=complete_node_process)
 @click.option(
     "--since",
@@ -74,7 +75,7 @@ def command(
     run: Path | None,
     node: str | None,
 ) -> int:
-    """Show daily usage per account, or the result of each task of a batch.
+    """Show or compare a batch's results, or show daily usage.
 
     With BATCH or --run, prints one row per task: its input columns, outcome, cause, attempts,
     tokens, cost, energy and verified bits. Usage includes restarts and retries. With --by, prints

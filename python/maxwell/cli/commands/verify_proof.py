@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from maxwell.cli.commands.prove import parse_hex
+from maxwell.cli.options.help_layout import Command
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.prompt_flags import PromptFlags, prompt_options, reject_options
 from maxwell.cli.ui.console import print_maxwell_error, print_note
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 EXIT_REFUSED: Final = 1
 
 
-@click.command()
+@click.command(cls=Command)
 @click.argument("proof", metavar="PROOF", type=click.Path(path_type=Path))
 @click.option(
     "--model", metavar="DIGEST|NAME", required=True,

@@ -45,7 +45,7 @@ def command(
     json: bool,
     node: str | None,
 ) -> int:
-    """Wait for processes to exit and print each exit status.
+    """Wait for jobs or batches to end, and print each exit status.
 
     Exits with the code of the last process listed, using the same codes as `maxwell run`. The
     name of a batch waits for all of its jobs, and gives exit code 1 if any of them failed.

@@ -84,7 +84,7 @@ def complete_process(
 def command(
     settings: Settings, *, process: str | None, run: Path | None, json: bool, node: str | None
 ) -> int:
-    """Explain why a process exited, or show its current status.
+    """Explain a job's state and cost, or a batch's score and failures.
 
     Shows the outcome and its cause, the balance over time, a cost breakdown, recent bids and
     prices, and changes that would let the process run longer. For a process that calls models,

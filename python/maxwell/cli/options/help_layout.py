@@ -1,15 +1,19 @@
-"""Click options with a help heading and hidden aliases, and the command class that lists them."""
+"""The layout of help: a short page for `-h`, and all options under headings for `--help`.
+
+A command whose full help fits in 40 lines at 80 columns is a plain `click.Command`, which prints
+it for both flags. A longer one is a `Command`, and has a page in `short_pages`.
+"""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
 
 from maxwell.errors import near_miss
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
     from click.shell_completion import CompletionItem
 
@@ -43,7 +47,89 @@ class Option(click.Option):
         return f"'{self.opts[0]}'"
 
 
-class Command(click.Command):
+class ShortPage(NamedTuple):
+    """The content of `-h`, apart from the command's summary."""
+
+    text: str
+    """The paragraph after the summary."""
+    sections: Mapping[str, Mapping[str, str]]
+    """Options or subcommands with their descriptions, by heading."""
+    examples: Sequence[str] = ()
+    """Lines that are printed without wrapping."""
+    usage: str = ""
+    """Replaces the arguments in the usage line with their most common form."""
+
+
+class TwoLevelHelp(click.Command):
+    """A command or group that prints a short page for `-h`, and everything for `--help`."""
+
+    def get_help_option_names(self, ctx: click.Context) -> list[str]:
+        return [name for name in super().get_help_option_names(ctx) if name != "-h"]
+
+    def get_params(self, ctx: click.Context) -> list[click.Parameter]:
+        parameters = super().get_params(ctx)
+        return [*parameters, _SHORT_HELP] if "-h" in ctx.help_option_names else parameters
+
+    def short_page(self, ctx: click.Context) -> ShortPage:
+        """Returns the content of `-h`."""
+        from maxwell.cli.options.short_pages import SHORT_PAGES
+
+        return SHORT_PAGES[ctx.command_path]
+
+    def render_short_page(self, ctx: click.Context) -> str:
+        """Returns the output of `-h`, wrapped to the terminal."""
+        page = self.short_page(ctx)
+        formatter = ctx.make_formatter()
+        usage = page.usage or " ".join(self.collect_usage_pieces(ctx))
+        formatter.write_usage(ctx.command_path, usage)
+        formatter.write_paragraph()
+        summary = (self.help or "").partition("\n\n")[0]
+        with formatter.indentation():
+            formatter.write_text(f"{summary}\n\n{page.text}")
+        write_aligned_sections(formatter, page.sections)
+        if page.examples:
+            with formatter.section("Examples"):
+                # Click does not wrap a paragraph whose first line is a backspace.
+                formatter.write_text("\n".join(("\b", *page.examples)))
+        formatter.write_paragraph()
+        omitted = "subcommands" if isinstance(self, click.Group) else "options"
+        formatter.write_text(f"Run `{ctx.command_path} --help` for all {omitted} and more details.")
+        return formatter.getvalue().rstrip("\n")
+
+
+def write_aligned_sections(
+    formatter: click.HelpFormatter, sections: Mapping[str, Mapping[str, str]]
+) -> None:
+    """Writes lists of terms under headings, with all their descriptions in one column."""
+    width = max(len(term) for rows in sections.values() for term in rows)
+    for heading, rows in sections.items():
+        with formatter.section(heading):
+            formatter.write_dl([(term.ljust(width), text) for term, text in rows.items()])
+
+
+def print_short_page(ctx: click.Context) -> None:
+    """Prints the `-h` page of the context's command."""
+    assert isinstance(ctx.command, TwoLevelHelp), "BUG: the command has no short page"
+    click.echo(ctx.command.render_short_page(ctx))
+
+
+def _on_short_help(ctx: click.Context, _option: click.Parameter, is_set: bool) -> None:
+    if is_set and not ctx.resilient_parsing:
+        print_short_page(ctx)
+        ctx.exit()
+
+
+_SHORT_HELP: Final = click.Option(
+    ["-h"],
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_on_short_help,
+    help="Show a one-page summary and exit.",
+)
+
+
+class Command(TwoLevelHelp):
     """A command that groups its options under `headings`, and completes no aliases."""
 
     def __init__(
@@ -75,11 +161,18 @@ class Command(click.Command):
         options = (parameter for parameter in self.params if isinstance(parameter, Option))
         return {alias: option.opts[0] for option in options for alias in option.opts[1:]}
 
+    def listed_options(self, ctx: click.Context) -> Iterator[tuple[str, click.Option]]:
+        """Yields the options of `--help`, each with its heading."""
+        for parameter in self.get_params(ctx):
+            if isinstance(parameter, Option):
+                yield parameter.heading, parameter
+            elif isinstance(parameter, click.Option):
+                yield OTHER_HEADING, parameter
+
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         sections: dict[str, list[tuple[str, str]]] = {heading: [] for heading in self._headings}
-        for parameter in self.get_params(ctx):
-            if isinstance(parameter, click.Option) and (record := parameter.get_help_record(ctx)):
-                heading = parameter.heading if isinstance(parameter, Option) else OTHER_HEADING
+        for heading, option in self.listed_options(ctx):
+            if record := option.get_help_record(ctx):
                 sections[heading].append(record)
         for heading, records in sections.items():
             if records:

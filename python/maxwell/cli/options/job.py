@@ -56,6 +56,12 @@ def target_arguments(function: _Function) -> _Function:
     return click.argument("target", cls=TargetArgument, metavar=metavar)(function)
 
 
+TASKS_HELP: Final = (
+    "Run a batch with one job for each row of a CSV, JSON or Excel file, or each line of a "
+    "text file; - is standard input. Columns fill {name} in the arguments, --env and --workdir, "
+    "and set MAXWELL_TASK_NAME. A line of text is {task}."
+)
+
 tasks_max_option: Final = click.option(
     "--tasks-max",
     cls=Option,

@@ -18,6 +18,9 @@ from maxwell.errors import ModuleError
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+SUBMIT_ONLY: Final = {"node", "wait", "carry", "account", "requests", "models", "rewards"}
+"""The parameters of `submit` that `run` lacks even with --tasks."""
+
 _DASHES: Final = "maxwell.words_after_dashes"
 _MODULES: Final = ("pypi:", "samples:", "cache:")
 _BATCH_FLAGS: Final = (
@@ -26,6 +29,7 @@ _BATCH_FLAGS: Final = (
     "--judge-only",
     "--total-spend-max",
     "--failures-max",
+    "--parallel",
     "--tasks-max",
     "--vary",
 )
@@ -51,8 +55,11 @@ class TargetCommand(Command):
         except click.NoSuchOption as error:
             before = args[: args.index(error.option_name)] if error.option_name in args else []
             first = next((at for at, word in enumerate(before) if _is_program(word)), None)
+            of_submit = _submit_option(ctx, error.option_name)
+            if after and of_submit is not None:
+                first = None  # The word is a value, as in `--name test --judge true -- agent`.
             if first is None or "--" in before:
-                if error.option_name in ("--count", "--parallel"):
+                if error.option_name == "--count":
                     raise HintedUsage(
                         f"{error.option_name} requires a node or a fleet file",
                         "use `maxwell submit`, or set count and parallel in a fleet file",
@@ -68,7 +75,12 @@ class TargetCommand(Command):
                         f"{error.option_name} requires --tasks",
                         "add `--tasks FILE`, or use `maxwell submit`",
                     ) from error
-                if _is_submit_option(ctx, error.option_name):
+                if of_submit is not None and of_submit.name not in SUBMIT_ONLY:
+                    raise HintedUsage(
+                        f"{error.option_name} requires --tasks or --sandboxes",
+                        "add `--tasks FILE`, or use `maxwell submit`",
+                    ) from error
+                if of_submit is not None:
                     raise HintedUsage(
                         f"{error.option_name} is an option of `maxwell submit`, not of "
                         f"`maxwell {ctx.info_name}`",
@@ -118,10 +130,12 @@ def _reject_spaced_list(options: Sequence[str]) -> None:
             )
 
 
-def _is_submit_option(context: click.Context, option: str) -> bool:
+def _submit_option(context: click.Context, flag: str) -> click.Parameter | None:
     program = context.find_root().command
     submit = program.get_command(context, "submit") if isinstance(program, click.Group) else None
-    return submit is not None and any(option in parameter.opts for parameter in submit.params)
+    if submit is None:
+        return None
+    return next((parameter for parameter in submit.params if flag in parameter.opts), None)
 
 
 class HintedUsage(click.UsageError):
