@@ -56,7 +56,9 @@ def assert_same_output(user, outputs, **env):
 
 def test_cli_commands_options_and_error_codes_remain():
     assert list(surface.cli_losses(SURFACE["cli"])) == []
-    assert list(surface.option_losses(SURFACE["options"])) == []
+    # Release 0.4.0 raised a VM's default budget from 100 J, as its upgrade notes say.
+    raised = ["maxwell run --budget: documented default"]
+    assert list(surface.option_losses(SURFACE["options"])) == raised
     assert set(SURFACE["error_codes"]) <= EXPLANATIONS.keys()
 
 

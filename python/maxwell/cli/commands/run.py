@@ -131,7 +131,7 @@ class _RunCommand(TargetCommand):
     metavar="ENERGY",
     help="Energy that all processes of the run share, such as 5J.  [default: the fleet file's "
     "setting, else --energy-max, else 1MJ per GPU, else 10kJ of CPU time for a command or VM, "
-    "and 10J for a module]  For scale, a 5W core uses 100J in 20 seconds.",
+    "and 10J for a module]",
 )
 @click.option(
     "--power",
