@@ -18,16 +18,16 @@ from cli.shell import DOCS, README, README_SETUP, check_readme_example, commands
 pytestmark = pytest.mark.native
 
 
-def test_readme_starts_with_example_and_lists_setup_commands() -> None:
-    first, *rest = commands(README)
-    assert " maxwell run " in first
-    assert rest == README_SETUP
+def test_readme_starts_with_setup_commands_and_one_example() -> None:
+    *setup, example = commands(README)
+    assert setup == README_SETUP
+    assert " maxwell run " in example
     first_screen = README.read_text(encoding="utf-8").splitlines()[:30]
     assert f"$ {README_SETUP[-1]}" in first_screen
 
 
 def test_getting_started_opens_with_the_same_command() -> None:
-    assert commands("getting-started.md")[0] == commands(README)[0]
+    assert commands("getting-started.md")[0] == commands(README)[-1]
 
 
 @pytest.mark.parametrize("page", [README, DOCS / "getting-started.md"], ids=lambda page: page.name)

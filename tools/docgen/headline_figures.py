@@ -10,15 +10,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 ROWS: Final = (
-    ("rate_limits", "rate_limits.openai.used",
-     "Share of a rate limit that 200 waiting agents use", None),
-    ("evaluation", "evaluation.used",
-     "Share of its dollar limit that a 1,000-task batch spends before it stops", None),
     ("gateway", "gateway.adds_to_call_p50", "Latency added to a model call, p50",
      "for the direct call"),
     ("active_agents", "active_agents.capacity",
-     "Streaming agents with a median first byte under 250 ms, of at most 2,000 tried",
-     "with nginx"),
+     "Streaming agents with a median first byte under 250 ms", "with nginx"),
     ("active_agents", "active_agents.anthropic.cpu", "CPU time of a streamed Anthropic call",
      "with nginx"),
     ("market/decision", "auction_decide_n1000000", "Auction decision among a million bidders",
@@ -26,7 +21,7 @@ ROWS: Final = (
     ("transformer_proofs", "verify.gpt2.ms", "Verify a GPT-2 reply, 32 + 32 tokens",
      "to run it again with NumPy"),
 )  # fmt: skip
-"""The benchmark, measurement, label and baseline description, if any, of each row."""
+"""The benchmark, measurement, label and baseline description of each row."""
 
 REPLAYS: Final = (
     ("oh-swe", "SWE-bench Verified", 261),
@@ -41,6 +36,43 @@ POLICIES: Final = {
 }
 MICROUSD_PER_RECORDED_USD: Final = 100_000
 """The replay pays its mock a tenth of each recorded cost."""
+
+LOCAL_RUNS: Final = {
+    "smol_135m": "SmolLM2-135M alone",
+    "smol_360m": "SmolLM2-360M alone (baseline)",
+    "escalation": "`--escalate` through both",
+}
+"""The label of each run in `benches/local_models.py`."""
+
+DISCOUNTS: Final = {
+    "unmarked": "`cache`, for Claude",
+    "marked": "`cache`, if the agent already sets cache markers",
+    "refusals": "`flex`, OpenAI's slower tier",
+}
+"""The label of each selected case in `benches/discounts.py`."""
+
+
+def _value(benchmark: str, name: str) -> float:
+    results = read_results(benchmark, RESULTS_FILE)[1]
+    (value,) = (one.value for one in results if one.bench == f"{benchmark}.{name}")
+    assert value is not None
+    return value
+
+
+def solved_per_joule() -> Iterator[str]:
+    """Yields the lines of the table of real models."""
+    yield from ("| Models | Solved | Solved per kJ |", "|---|---|---|")
+    for name, label in LOCAL_RUNS.items():
+        solved = _value("local_models", f"{name}.solved")
+        energy_kj = _value("local_models", f"{name}.energy") / 1_000
+        yield f"| {label} | {solved:.0f} | {solved / energy_kj:.1f} |"
+
+
+def discounted_invoices() -> Iterator[str]:
+    """Yields the lines of the table of discounts."""
+    yield from ("| Discount | Share of the baseline |", "|---|---|")
+    for name, label in DISCOUNTS.items():
+        yield f"| {label} | {100 * _value('discounts', name):.0f} % |"
 
 
 def solved_within_budget() -> Iterator[str]:
@@ -73,8 +105,5 @@ def headline_figures() -> Iterator[str]:
         (result,) = (one for one in read_results(benchmark, RESULTS_FILE)[1] if one.bench == name)
         assert result.value is not None
         value = quantity(result.value, result.unit) + ("" if result.ok else " (target missed)")
-        if baseline is None:
-            yield f"| {label} | {value} | |"
-            continue
         assert result.peer_value is not None
         yield f"| {label} | {value} | {quantity(result.peer_value, result.unit)} {baseline} |"

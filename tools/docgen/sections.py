@@ -15,7 +15,12 @@ from typing import TYPE_CHECKING, Final
 from docgen import DOCS, REPOSITORY
 from docgen.benchmark_tables import render_benchmark
 from docgen.cli_reference import error_codes, subcommands
-from docgen.headline_figures import headline_figures, solved_within_budget
+from docgen.headline_figures import (
+    discounted_invoices,
+    headline_figures,
+    solved_per_joule,
+    solved_within_budget,
+)
 from docgen.python_reference import python_api
 from docgen.report_schema import report_schema
 
@@ -35,11 +40,13 @@ def include(path: str) -> list[str]:
 
 GENERATORS: Final[Mapping[str, Callable[..., Iterable[str]]]] = {
     "bench": render_benchmark,
+    "discounted-invoices": discounted_invoices,
     "error-codes": error_codes,
     "headline-figures": headline_figures,
     "include": include,
     "python": python_api,
     "report-schema": report_schema,
+    "solved-per-joule": solved_per_joule,
     "solved-within-budget": solved_within_budget,
     "subcommands": subcommands,
 }
