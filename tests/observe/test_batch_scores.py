@@ -19,7 +19,7 @@ from batch.driver import (
     run,
     spending,
 )
-from batch.test_resume import ACCEPTED, REJECTED, judged, pass_delay
+from batch.test_resume import ACCEPTED, DECLINED, REJECTED, judged, pass_delay
 from maxwell.daemon.services.batches.status import batch_status
 from maxwell.observe.attempt_verdicts import verdict_lines
 from maxwell.observe.batch_advice import ending_hint
@@ -31,6 +31,8 @@ from maxwell.records.exit_causes import Cancellation
 from maxwell.records.task_results import Task
 
 CRASH = Cancellation("killed", "the run was interrupted", "node_lost")
+CTRL_C = Cancellation("killed", "interrupted by the user", "kill_requested")
+KILLED = replace(SOLVED, outcome="killed", cause="kill_requested", exit_code=None)
 
 
 def status(batch):
@@ -186,3 +188,35 @@ def test_new_judge_leaves_a_record_of_what_it_replaced_and_missed():
     ]
     row = exported(batch, 2)
     assert (row["step_1_solved"], row["step_2_solved"]) == (1, 0)
+
+
+def test_interruption_is_not_blamed_for_earlier_failures():
+    batch = new_batch(3, judge="check", parallel=2)
+    running = batch.start_attempt(spending(batch))
+    run(batch, replace(REJECTED, reason="its judge rejected it"))
+    for _ in range(3):
+        run(batch, DECLINED)
+        pass_delay(batch)
+    batch.cursor.cancel(CTRL_C)
+    batch.end_attempt(running, KILLED)
+    assert " s (interrupted by the user): 3 failed; score" in batch_summary(status(batch))
+    failures = "1 failed: its judge rejected it; 1 failed: not scored: exit code 75"
+    assert f"are unscored; {failures}; to continue" in ending_hint(status(batch))
+    assert "for the first failure, see `maxwell why b-2`" in explain_batch(status(batch))
+
+
+def test_interruption_does_not_hide_an_error_that_was_being_repeated():
+    batch = new_batch(3, judge="check", parallel=2)
+    run(batch, DECLINED, DECLINED, judged(75))
+    pass_delay(batch)
+    run(batch, ACCEPTED)
+    running = batch.start_attempt(spending(batch))
+    batch.cursor.cancel(CTRL_C)
+    batch.end_attempt(running, KILLED)
+    assert "exit code 75" in batch.cursor.current(2, batch.result(2)).reason
+    batch.close()
+    assert "b-1 and 1 more had exited with 75" in status(batch).warnings[0]
+    run(batch := resumed(batch), ACCEPTED)
+    batch.cursor.cancel(CTRL_C)
+    batch.close()
+    assert "of b-2 had exited with 75" in status(batch).warnings[0]

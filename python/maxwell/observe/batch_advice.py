@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, Literal
 from maxwell.config.batches import member_name
 from maxwell.config.variants import original_task
 from maxwell.observe.batch_estimates import higher_total_microusd
-from maxwell.observe.batch_explanation import avoided_lines, ranked_failures
+from maxwell.observe.batch_explanation import avoided_lines, failure_lines, ranked_failures
 from maxwell.observe.batch_scores import progress_of, scores_of
 from maxwell.observe.limit_advice import cost_argument, cut_notice, cut_text, higher_limit
 from maxwell.records.model_bill import total
@@ -45,7 +45,7 @@ def ending_hint(batch: Process) -> str:
     progress = progress_of(batch)
     if batch.outcome is None or not (progress.failed or progress.cancelled):
         return ""
-    parts = [_failure_text(batch), *avoided_lines(progress)]
+    parts = [_failure_text(batch), *_failures_before_stop(batch), *avoided_lines(progress)]
     if progress.omitted:
         subject = "the pilot" if progress.tasks_max else "the retry"
         parts.append(f"{subject} left out {format_count(progress.omitted, _row_noun(progress))}")
@@ -129,13 +129,24 @@ def _failure_text(batch: Process) -> str:
     if batch.paused_by_user and not progress.failed:
         return f"the pause left {format_count(count, _row_noun(progress))}"
     text = f"{format_count(count, _row_noun(progress))} did not succeed"
-    failures = [words for words, _ in ranked_failures(progress)]
+    failures = [words for words, _ in ranked_failures(progress.failures)]
     if failures and not batch.reason:  # The outcome line has the reason.
         more = "; …" if len(failures) > _FAILURES_SHOWN else ""
         text += f" ({'; '.join(failures[:_FAILURES_SHOWN])}{more})"
     if 0 < (unscored := _unscored(progress) - progress.omitted) < count:
         text += f", and {unscored:,} of them {'is' if unscored == 1 else 'are'} unscored"
     return text if progress.retryable else f"{text} on any step"
+
+
+def _failures_before_stop(batch: Process) -> list[str]:
+    """Lists the failures of a stopped batch that the reason for its stop does not explain."""
+    if not batch.reason:
+        return []
+    failures = dict(progress_of(batch).failures)
+    failures.pop(batch.reason, None)
+    failures.pop(batch.cause or "", None)
+    lines = failure_lines(failures)
+    return [*lines[:_FAILURES_SHOWN], "…"] if len(lines) > _FAILURES_SHOWN else lines
 
 
 def _advice(batch: Process) -> str:

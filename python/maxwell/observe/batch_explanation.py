@@ -21,6 +21,8 @@ from maxwell.records.overruns import soft_overrun_text
 from maxwell.units import NS_PER_S, format_cost, format_count
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from maxwell.api.models import BatchProgress, Process
 
 CAUSE_WORDS: Final = {
@@ -50,10 +52,7 @@ CAUSE_WORDS: Final = {
 def detail_lines(batch: Process) -> list[str]:
     """Describes failures by cause, spending, the cost of a success, and the time lost to limits."""
     progress = progress_of(batch)
-    lines = [
-        f"{count:,} {words}" if words == CAUSE_WORDS["loop"] else f"{count:,} failed: {words}"
-        for words, count in ranked_failures(progress)
-    ]
+    lines = failure_lines(progress.failures)
     if progress.judge_error:
         lines.append(judge_error_text(progress))
     lines += avoided_lines(progress)
@@ -76,10 +75,18 @@ def detail_lines(batch: Process) -> list[str]:
         cause = delay_cause("" if kind == "funds" else kind)
         lines.append(f"time lost to {cause}: {seconds(delay_ns / NS_PER_S)}, summed over calls")
     lines += change_lines(total(batch.models))
-    if progress.failed_indexes:
-        job = shlex.quote(member_name(batch.name, progress.failed_indexes[0]))
+    if (index := _first_failure(batch)) is not None:
+        job = shlex.quote(member_name(batch.name, index))
         lines.append(f"for the first failure, see `maxwell why {job}` and `maxwell logs {job}`")
     return lines
+
+
+def _first_failure(batch: Process) -> int | None:
+    """Returns the index of a failed task. In a killed batch, an unsolved one comes first."""
+    progress = progress_of(batch)
+    if batch.cause == "kill_requested" and progress.scores and progress.scores.unsolved.names:
+        return min(progress.scores.unsolved.names)
+    return min(progress.failed_indexes, default=None)
 
 
 def excess_lines(batch: Process) -> list[str]:
@@ -156,9 +163,16 @@ def progress_line(batch: Process) -> str:
     return ", ".join(parts)
 
 
-def ranked_failures(progress: BatchProgress) -> list[tuple[str, int]]:
+def failure_lines(failures: Mapping[str, int]) -> list[str]:
+    return [
+        f"{count:,} {words}" if words == CAUSE_WORDS["loop"] else f"{count:,} failed: {words}"
+        for words, count in ranked_failures(failures)
+    ]
+
+
+def ranked_failures(failures: Mapping[str, int]) -> list[tuple[str, int]]:
     """Returns each kind of failure in words, with its count, the most frequent first."""
-    groups = sorted(progress.failures.items(), key=lambda item: -item[1])
+    groups = sorted(failures.items(), key=lambda item: -item[1])
     return [(CAUSE_WORDS.get(cause, cause), count) for cause, count in groups]
 
 

@@ -98,13 +98,14 @@ def batch_summary(status: Process) -> str:
     counts = ", ".join(f"{n:,} {key}" for key, n in tasks.items() if n)
     is_paused = status.paused_by_user and status.outcome == "finished"
     state = "paused" if is_paused else status.outcome or status.state
-    text = f"{status.name} {state} after {seconds(status.age_ms / 1_000)}: {counts}"
+    text = f"{status.name} {state} after {seconds(status.age_ms / 1_000)}"
+    if status.reason and not is_paused:  # After a count, it would seem to explain those tasks.
+        text += f" ({status.reason})"
+    text += f": {counts}"
     if progress.failed and not (progress.columns and progress.scores):
         more = ",…" if progress.failed > len(progress.failed_indexes) else ""
         states = " or ".join(key for key in ("failed", "stopped") if tasks[key])
         text += f"; {states} indexes: {_ranges(progress.failed_indexes)}{more}"
-    if status.reason and not is_paused:
-        text += f" ({status.reason})"
     if score := _score(progress):
         text += f"; score: {score}"
     return text + model_error_suffix(status)

@@ -16,6 +16,7 @@ from maxwell.batch.core.step_totals import rebuilt_curve
 from maxwell.batch.core.stop_rules import after_failure
 from maxwell.batch.core.template import step_count
 from maxwell.batch.core.total import describe_shortfall
+from maxwell.batch.core.unfinished_repeats import unfinished_repeats_warning
 from maxwell.batch.core.verdicts import blocker_of
 from maxwell.records.exit_causes import Cancellation
 
@@ -118,6 +119,15 @@ class Batch:
         """Ends the waits that are over by a monotonic clock; returns whether to store the batch."""
         self._agenda.advance(now_s)
         return self._conclude_judge_checks()
+
+    def close(self) -> None:
+        """Completes the cursor of a batch that has no work left."""
+        cursor = self.cursor
+        cursor.close(self.config.count)
+        if cursor.cancellation and cursor.has_follow_ups and self.results.is_recorded():
+            warning = unfinished_repeats_warning(self.config.name, self.results.all())
+            if warning and warning not in cursor.warnings:
+                cursor.warnings.append(warning)
 
     # Pauses.
 

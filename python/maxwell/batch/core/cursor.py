@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from maxwell.batch.core.judge_checks import FirstStepCheck, NewJudgeCheck, RepeatedError
 from maxwell.batch.core.node_tallies import NodeTally
 from maxwell.batch.core.step_totals import StepTotals, counted_attempts, extended_curve
+from maxwell.batch.core.unfinished_repeats import declined_attempt
 from maxwell.config.batches import member_name
 from maxwell.file_trees.write_back.report import RENAMED
 from maxwell.records.exit_causes import Cancellation, is_old_stop_at_total
@@ -376,6 +377,8 @@ class BatchCursor(msgspec.Struct):
 def cancelled(result: TaskResult, cancellation: Cancellation) -> TaskResult:
     """Returns the result of a task whose next job does not run."""
     cause, reason = cancellation.cause or "", cancellation.reason
+    if (declined := declined_attempt(result)) is not None:
+        reason += f" (attempt {declined.number}: {declined.reason})"
     return replace(result, outcome="cancelled", cause=cause, reason=reason, exit_code=None)
 
 

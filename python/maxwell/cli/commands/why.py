@@ -188,6 +188,10 @@ def _explain_job(job: SyncProcess, *, json: bool) -> None:
         for title, body in sections(dollars, stdout_console().width - 2).items():
             lines += ["", title, *(f"  {line}" for line in body)]
     click.echo("\n".join(map(str.rstrip, lines)))
+    if status.batch and status.reason:  # A stop can leave errors that only its warnings show.
+        for warning in status.warnings:
+            if warning not in text:
+                print_warning(warning)
 
 
 def _verdicts_text(job: SyncProcess, status: Process) -> str:

@@ -125,7 +125,7 @@ class BatchRegistry:
             self._cursors.save(batch.number, core.config, core.cursor)
             self.changes.mark(batch)
             return
-        core.cursor.close(core.config.count)
+        core.close()
         self._archive.save_record(core)
         self.finish(batch, batch.status())
 
