@@ -220,3 +220,13 @@ def test_interruption_does_not_hide_an_error_that_was_being_repeated():
     batch.cursor.cancel(CTRL_C)
     batch.close()
     assert "of b-2 had exited with 75" in status(batch).warnings[0]
+
+
+def test_soft_limit_is_advised_only_for_the_latest_run():
+    batch = new_batch(2, total=100 * CENT)
+    run(batch, *[billed(WRONG, refused=1, hindered=1, blocker="total")] * 2)
+    assert "delayed 2 calls; --soft-limit" in explain_batch(status(batch))
+    run(batch := resumed(batch), billed(SOLVED))
+    assert "--soft-limit" not in explain_batch(status(batch))
+    run(batch, billed(SOLVED, hindered=1))
+    assert "delayed 1 call; --soft-limit" in explain_batch(status(batch))

@@ -36,7 +36,7 @@ def soft_limit_advice(
 ) -> list[str]:
     """Returns a line that names `--soft-limit`, if that would have helped a job or batch."""
     bill = total(job.models)
-    if not bill.hindered or job.has_soft_limit or bill.blocker == "daily":
+    if bill.hindered <= 0 or job.has_soft_limit or bill.blocker == "daily":
         return []
     if limit_microusd is not None and is_spent(limit_microusd - bill.cost_microusd, limit_microusd):
         return []

@@ -272,7 +272,7 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
         overrun_microusd: the part of `cost_microusd` that exceeded a limit.
         wanted_microusd: the worst-case cost of the job's largest call, if funds cut or refused any.
         hindered: number of calls that a hard dollar limit refused, cut or delayed for long, if
-            the job could have avoided that with `--soft-limit`.
+            the job could have avoided that with `--soft-limit`. A batch counts only its latest run.
         usage_asked: number of calls in which the gateway asked for a stream's usage.
         max_added: number of calls whose output maximum it added or renamed, but did not lower.
         max_lowered: number of calls whose output maximum it lowered, apart from trials.

@@ -170,6 +170,8 @@ class BatchCursor(msgspec.Struct):
     def for_next_run(self) -> BatchCursor:
         """Returns a copy that has the batch's usage, and counts no task yet."""
         nodes = self.nodes if self.succeeded else {}  # Without a success, no node stands out.
+        # Errors and hindered calls lead to advice, which must be about the latest run.
+        models = [replace(model, hindered=0) for model in self.models]
         return replace(
             self,
             last_index=0,
@@ -191,7 +193,7 @@ class BatchCursor(msgspec.Struct):
             failures_in_row=0,
             cancellation=None,
             is_stopped_by_total=False,
-            models=with_last_errors(self.models, {}),
+            models=with_last_errors(models, {}),
             warnings=[],
             omitted_warnings=0,
             nodes={node: replace(tally, ended_since=0) for node, tally in nodes.items()},
