@@ -58,3 +58,7 @@ def test_unknown_process_hint_considers_exited_processes(node: SyncNode) -> None
     assert "maxwell ps --all" in str(hint("unknown"))
     node.submit(["true"], name="trainer").wait()
     assert hint("trainr") == "did you mean 'trainer'?"
+    assert hint("unknown") == "expected one of: trainer"
+    node.submit(["true"], name="quiz", tasks=["a", "b"]).wait()
+    assert hint("unknown") == "expected one of: quiz"
+    assert hint("quizz") == "did you mean 'quiz'?"

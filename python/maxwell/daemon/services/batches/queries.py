@@ -40,6 +40,11 @@ class BatchQueries:
     def active_count(self) -> int:
         return len(self._active)
 
+    def names(self) -> Iterator[str]:
+        """Yields the names of the unfinished batches, and then those of the finished ones."""
+        yield from self._active
+        yield from self.finished
+
     @property
     def templates(self) -> list[BatchTemplate]:
         """The templates of the unfinished batches that were submitted to this node."""
