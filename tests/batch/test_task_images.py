@@ -23,9 +23,11 @@ from maxwell.grants.token import PREFIX
 from maxwell.records.task_results import TaskList
 from maxwell.vm.images.image_file import Metadata, TemplateInfo, append_metadata
 from maxwell.vm.images.job_images import obtain_job_image
+from maxwell.vm.images.origins import Origin
+from maxwell.vm.images.removal import evict_image
 from maxwell.vm.images.store import add_image
 from support.program import await_true
-from vm.images.samples import stored_image
+from vm.images.samples import image_file, stored_image
 
 REMOTE = "registry.invalid/agent:1"
 
@@ -48,6 +50,19 @@ def test_local_built_in_and_registry_images_are_accepted():
     config, request = parsed("agent:1", digest, "default", REMOTE, f"{REMOTE}@sha256:{'a' * 64}")
     check_task_images(config, request)
     assert request.tasks.apply(config, ["agent:1"]).image == "agent:1"
+
+
+def test_evicted_image_is_accepted_if_it_would_be_pulled_again(tmp_path):
+    def evicted(name, origin):
+        image = add_image(image_file(tmp_path / name, name.encode()), names=[name], origin=origin)
+        evict_image(image)
+        return image
+
+    pulled = evicted("pulled", Origin(source=f"registry.invalid/agent@sha256:{'a' * 64}"))
+    check_task_images(*parsed("pulled", pulled.digest))
+    evicted("built", Origin(recipe="{}"))
+    with pytest.raises(VmError, match="row 1: no such image"):
+        check_task_images(*parsed("built"))
 
 
 @pytest.mark.parametrize(

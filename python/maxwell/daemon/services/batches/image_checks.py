@@ -11,6 +11,7 @@ from maxwell.daemon.services.tenants import IMAGE_HINT
 from maxwell.errors import ConfigError, VmError
 from maxwell.vm.images.job_images import may_pull, permitted_reference
 from maxwell.vm.images.names import BUILTIN_NAMES, is_reference, parse_name
+from maxwell.vm.images.origins import find_evicted
 from maxwell.vm.images.store import find_image, name_link, not_found_error
 
 if TYPE_CHECKING:
@@ -45,17 +46,20 @@ def _check_row(job: ProcessConfig, number: int) -> None:
         raise invalid_name_error(number, job.image)
     try:
         if not may_pull(job):
-            _require_local(permitted_reference(job))
+            _require_available(permitted_reference(job))
     except VmError as error:
         message = f"image: row {number}: {error.message}"
         hint = IMAGE_HINT if job.is_tenant else error.hint
         raise VmError(message, code=error.code, hint=hint) from None
 
 
-def _require_local(reference: str) -> None:
+def _require_available(reference: str) -> None:
+    """Accepts the images that `resolve_image` would find, build or pull again."""
     name = parse_name(reference)
     # This avoids `find_image`, which reads every name in the store.
     if name is not None and (name in BUILTIN_NAMES or name_link(name).exists()):
+        return
+    if (evicted := find_evicted(reference)) and evicted.origin.source:
         return
     if find_image(reference) is None:
         raise not_found_error(reference)
