@@ -15,7 +15,8 @@ from maxwell.gateway.shared.conversation_state import Recent
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-CACHE_LIFE_S: Final = 300
+CACHE_S: Final = 300
+"""The default lifetime of a cached prompt at its provider."""
 _MISSES_MAX: Final = 2
 """A conversation's markers pause after this many calls in a row that did not read its writes."""
 _PAUSE_CALLS: Final = 30
@@ -49,7 +50,7 @@ class SentPrompt(msgspec.Struct, kw_only=True, gc=False):
     paused_calls: int = 0
 
     def is_recent(self, now_s: float) -> bool:
-        return now_s - self.sent_s < CACHE_LIFE_S
+        return now_s - self.sent_s < CACHE_S
 
 
 class MarkerPolicy:
@@ -87,7 +88,7 @@ class MarkerPolicy:
             return False
         if previous.is_written:
             return True
-        if self._failures >= _FAILURES_MAX and now_s - self._failed_s < CACHE_LIFE_S:
+        if self._failures >= _FAILURES_MAX and now_s - self._failed_s < CACHE_S:
             return False
         return previous.depth > 0 or self._abandoned < _ABANDONED_MAX
 

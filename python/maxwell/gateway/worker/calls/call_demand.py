@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.gateway.shared.providers import ANTHROPIC, AZURE, BEDROCK, GEMINI
 from maxwell.gateway.shared.rate_limit_ipc import INPUT_TOKENS, Demand
+from maxwell.gateway.worker.caching.marker_policy import CACHE_S
 from maxwell.gateway.worker.calls.request_changes import FLEX_TIER
 from maxwell.gateway.worker.parsing.model_request import HIDDEN_TOKENS, UNBOUNDED_TOKENS
 from maxwell.gateway.worker.providers.upstream import Prompt
@@ -31,7 +32,6 @@ _COUNTING: Final[dict[str, Counting]] = {
     "cerebras": "sum",
     "mistral": "usage",
 }
-CACHE_S: Final = 300
 _LONG_CACHE_S: Final = 3_600
 _CACHED_TOKENS_MIN: Final = 1_024
 """Hosted providers do not cache shorter prompts."""

@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.gateway.worker.calls.call_demand import CACHE_S, as_cached
+from maxwell.gateway.worker.caching.marker_policy import CACHE_S
+from maxwell.gateway.worker.calls.call_demand import as_cached
 from maxwell.gateway.worker.calls.discounts import CallDiscount, with_cache
 from maxwell.gateway.worker.calls.flex_policy import REST_S_MIN, FlexHistory, FlexTries
 from maxwell.gateway.worker.calls.request_changes import FLEX_TIER
