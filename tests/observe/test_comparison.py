@@ -175,11 +175,29 @@ def test_unfinished_escalation_says_that_its_shares_are_too_high():
     assert "too high" not in text(compare(["s uu", "s -"], steps=2))
 
 
-@pytest.mark.parametrize("scored", [[], ["s s"]])
-def test_value_that_keeps_tasks_out_is_named(scored):
-    assert "runs that ended without a score: 3 of b" in compare(["s i"] * 3 + scored).notes
-    assert "3 of b" in text(compare(["s i"] * 3 + scored))
-    assert "without a score" not in text(compare(["s -", *scored]))
+def test_value_that_keeps_tasks_out_is_named():
+    comparison = compare(["s i"] * 3 + ["s s"])
+    assert comparison.compared_tasks == 1
+    assert "runs that ended without a score: 3 of b" in text(comparison)
+    assert "without a score" not in text(compare(["s -", "s s"]))
+
+
+@pytest.mark.parametrize("by", [["m"], ["odd"]])
+def test_misspelt_value_leaves_the_comparison_of_the_others(by):
+    comparison = compare(["s i u", "s i s", "u - u", "s i i"], {"m": ["a", "typo", "b"]}, by=by)
+    assert comparison.groups[:2] == compare(["s u", "s s", "u u", "s i"], by=by).groups
+    assert (comparison.compared_tasks, comparison.excluded_tasks) == (3, 1)
+    assert "left out, with no scored run: m=typo" in comparison.notes
+    assert "a new batch with only the right one" in text(comparison)
+
+
+def test_only_a_whole_value_without_any_verdict_is_left_out():
+    vary = {"m": ["a", "b"], "p": ["x", "y"]}
+    assert [group.runs for group in compare(["s u i i"], vary, by=["p"]).groups] == [1, 1]
+    assert not compare(["s u s i"], vary, by=["p"]).compared_tasks
+    assert not compare(["s s s i"], {"m": list("aabb")}).compared_tasks
+    assert not compare(["s ui"], steps=2).compared_tasks
+    assert not compare(["i i"]).compared_tasks
 
 
 def test_long_values_that_differ_in_the_middle_stay_distinct():

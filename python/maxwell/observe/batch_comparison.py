@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
-from maxwell.config.variants import added_columns, rows_per_task
+from maxwell.config.variants import added_columns, combinations
 from maxwell.errors import ConfigError, choices_hint
 from maxwell.observe.batch_scores import progress_of
 from maxwell.observe.comparison_format import group_labels
@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 GROUPS_MAX: Final = 1_000
 """A column with more values identifies tasks rather than grouping them. Varied ones always fit."""
 _NAMED_GROUPS_MAX: Final = 3
+_Value: TypeAlias = tuple[str, str]
+"""A varied name and one of its values."""
 
 
 class _Run(NamedTuple):
@@ -38,6 +40,16 @@ class _Run(NamedTuple):
     interruptions: int
 
 
+class _Row(NamedTuple):
+    """The part of a row that is kept until all rows show which values can be compared."""
+
+    tally: GroupTally
+    variant: tuple[_Value, ...]
+    run: _Run | None
+    has_attempts: bool
+    is_escalating: bool
+
+
 class ComparisonBuilder:
     """Takes all of a batch's rows in order. `by` defaults to the varied names.
 
@@ -49,9 +61,10 @@ class ComparisonBuilder:
         self._columns = _chosen_columns(batch, by)
         self._batch = batch
         self._progress = progress_of(batch)
-        self._rows_per_task = rows_per_task(self._progress.vary)
+        vary = self._progress.vary
+        self._variants = [tuple((name, row[name]) for name in vary) for row in combinations(vary)]
         self._tallies: dict[tuple[str, ...], GroupTally] = {}
-        self._task_rows: list[tuple[GroupTally, TaskResult]] = []
+        self._rows: list[_Row] = []
         self._compared_tasks = 0
         self._excluded_tasks = 0
         self._escalating_tasks = 0
@@ -63,16 +76,27 @@ class ComparisonBuilder:
 
     def add(self, row: Task) -> None:
         """Adds the next row; raises `ConfigError` if the columns have too many values."""
-        self._task_rows.append((self._tally_of(row), row.result))
-        if len(self._task_rows) == self._rows_per_task:
-            self._count_task()
-            self._task_rows.clear()
+        steps = len(self._progress.steps)
+        run = _scored_run(row.result, steps)
+        kept = _Row(
+            tally=self._tally_of(row),
+            variant=self._variants[len(self._rows) % len(self._variants)],
+            run=run,
+            has_attempts=bool(row.result.history),
+            is_escalating=run is None and steps > 0 and _has_wrong_answer(row.result),
+        )
+        self._rows.append(kept)
 
     def comparison(self, *, has_energy_meter: bool = False) -> Comparison:
-        """`has_energy_meter` says that a hardware counter measured the jobs' own energy."""
+        """Counts the rows. Call it once, after the last one.
+
+        `has_energy_meter` says that a hardware counter measured the jobs' own energy.
+        """
+        left_out = self._values_without_scores()
+        self._count_tasks(set(left_out))
         estimates = list(self._estimated_energy(has_energy_meter))
         omissions = list(self._uncounted_calls())
-        notes = list(self._exclusion_notes())
+        notes = [*self._value_notes(left_out), *self._exclusion_notes()]
         if self._compared_tasks:
             notes += self._method_notes()
             if estimates:
@@ -91,7 +115,7 @@ class ComparisonBuilder:
     def _tally_of(self, row: Task) -> GroupTally:
         values = tuple(row.values.get(column, "") for column in self._columns)
         if values not in self._tallies:
-            if len(self._tallies) >= max(GROUPS_MAX, self._rows_per_task):
+            if len(self._tallies) >= max(GROUPS_MAX, len(self._variants)):
                 raise ConfigError(
                     f"cannot compare over {GROUPS_MAX:,} values of {', '.join(self._columns)}",
                     code="MX1006",
@@ -100,19 +124,37 @@ class ComparisonBuilder:
             self._tallies[values] = GroupTally(values)
         return self._tallies[values]
 
-    def _count_task(self) -> None:
+    def _values_without_scores(self) -> list[_Value]:
+        """Returns the varied values that were tried, but never got a verdict while others did.
+
+        Each would keep every task out. Without it, the comparison is that of a batch that never
+        listed it. A single combination is not left out, because pooled groups would then differ.
+        """
+        tried: set[_Value] = set()
+        scored: set[_Value] = set()
+        for row in self._rows:
+            if row.run is not None or row.is_escalating:
+                scored.update(row.variant)
+            elif row.has_attempts:
+                tried.update(row.variant)
+        return sorted(tried - scored) if scored else []
+
+    def _count_tasks(self, left_out: set[_Value]) -> None:
+        size = len(self._variants)
+        for end in range(size, len(self._rows) + 1, size):
+            rows = self._rows[end - size : end]
+            self._count_task([row for row in rows if left_out.isdisjoint(row.variant)])
+
+    def _count_task(self, rows: Sequence[_Row]) -> None:
         scored: list[tuple[GroupTally, _Run]] = []
-        is_escalating = False
-        for tally, result in self._task_rows:
-            if (run := _scored_run(result, len(self._progress.steps))) is not None:
-                scored.append((tally, run))
-            elif self._progress.steps and _has_wrong_answer(result):
-                is_escalating = True
-            elif result.history:
-                self._unscored_runs[tally.values] += 1
-        if len(scored) < self._rows_per_task:
+        for row in rows:
+            if row.run is not None:
+                scored.append((row.tally, row.run))
+            elif row.has_attempts and not row.is_escalating:
+                self._unscored_runs[row.tally.values] += 1
+        if len(scored) < len(rows):
             self._excluded_tasks += 1
-            self._escalating_tasks += is_escalating
+            self._escalating_tasks += any(row.is_escalating for row in rows)
             return
         self._compared_tasks += 1
         task = self._compared_tasks
@@ -131,11 +173,25 @@ class ComparisonBuilder:
         varied = added_columns(self._progress.vary, self._progress.columns)
         return [column for column in self._columns if column not in varied]
 
+    def _value_notes(self, left_out: Sequence[_Value]) -> Iterator[str]:
+        """Names the values that are left out, and says how to correct one."""
+        if not left_out:
+            return
+        labels = group_labels([[f"{name}={value}"] for name, value in left_out[:_NAMED_GROUPS_MAX]])
+        if more := len(left_out) - len(labels):
+            labels.append(f"and {more:,} more")
+        yield f"left out, with no scored run: {', '.join(labels)}"
+        if self._batch.outcome in (None, "finished"):  # Otherwise, its stop is the likely cause.
+            yield (
+                "resuming cannot correct a misspelt value; run a new batch with only the right "
+                "one, so that the others are not paid for again"
+            )
+
     def _exclusion_notes(self) -> Iterator[str]:
         """Counts the tasks that are left out, and says how that can favour a value."""
         if self._excluded_tasks:
             tasks = format_count(self._excluded_tasks, "task")
-            where = " under every value and repetition" if self._progress.vary else ""
+            where = " under every compared value and repetition" if self._progress.vary else ""
             yield f"{tasks} left out: not scored{where}, or only by an extra try"
         if self._escalating_tasks:
             tasks = format_count(self._escalating_tasks, "task")
@@ -191,7 +247,7 @@ class ComparisonBuilder:
         if self._has_unconfirmed_calls:
             yield "not counted: unconfirmed calls, whose usage is unknown"
         if self._runs_without_calls:
-            runs = format_count(self._compared_tasks * self._rows_per_task, "run")
+            runs = format_count(sum(tally.runs for tally in self._tallies.values()), "run")
             yield f"no model call was counted in {self._runs_without_calls:,} of {runs}"
 
 

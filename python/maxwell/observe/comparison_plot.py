@@ -76,8 +76,9 @@ def _draw(axes: Axes, comparison: Comparison) -> None:
     axes.grid(color=GRID, linewidth=0.7)
     axes.set_axisbelow(True)
     title = f"Tasks: {comparison.compared_tasks:,} compared, {comparison.excluded_tasks:,} left out"
-    if 0 < len(points) < len(comparison.groups):
-        title += f"; showing the best {len(points)} of {len(comparison.groups):,} values"
+    compared = sum(group.share is not None for group in comparison.groups)
+    if len(points) < compared:
+        title += f"; showing the best {len(points)} of {compared:,} values"
     axes.set_title(title)
     _draw_notes(axes, comparison.notes)
     if not points:

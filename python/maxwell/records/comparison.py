@@ -44,10 +44,10 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
     groups: tuple[ComparedGroup, ...]
     """The best comes first: it has the highest share, and among equals the least energy."""
     is_paired: bool
-    """Whether all groups ran the same tasks."""
+    """Whether all groups that have tasks ran the same ones."""
     compared_tasks: int
     excluded_tasks: int
-    """The tasks that lack a score, without extra tries, under any value or repetition."""
+    """The tasks that lack a score, without extra tries, under a compared value or repetition."""
     is_energy_estimated: bool
     """Whether any of the energy is an estimate, rather than a meter's reading."""
     has_uncounted_calls: bool
