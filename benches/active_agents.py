@@ -5,6 +5,9 @@ Every 10 s, an agent sends 17,000 tokens, and receives 280 chunks, 20 ms apart, 
 provider. CPU time is that of all of the node's processes, and includes each agent's first TLS
 handshake. The run fails unless the node's bill is exact. Without nginx, there is no baseline.
 
+The number of agents then rises until the proxy or the load generator fails. A failed call ends that
+search, and leaves its bill unchecked.
+
 `python benches/active_agents.py [--smoke]`
 """
 
@@ -17,15 +20,17 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from statistics import median
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from harness import emit, note, parse_options, percentile
 from harness.agent_calls import CHUNKS, LARGE, MEDIUM, SMALL
-from harness.proxy_targets import NGINX, Rig, resident_kib
+from harness.agent_capacity import FIRST_BYTE_MS_MAX, Calls, agent_counts, failed_side
+from harness.proxy_targets import NGINX, Rig, agents_max, resident_kib
+from maxwell.errors import MaxwellError
 from maxwell.util.descriptor_limit import raise_descriptor_limit
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Iterable
 
     from harness.agent_calls import Agent, Result
     from harness.proxy_targets import Target
@@ -35,10 +40,26 @@ PERIOD_S: Final = 10.0
 GAP_MS: Final = 20
 LARGE_CALLS: Final = 200
 LARGE_AT_ONCE: Final = 32
-CAPACITIES: Final = (500, 1_000, 1_500, 2_000)
-FIRST_BYTE_MS_MAX: Final = 250
+CONTROL_AGENTS: Final = 20
 EXTRA_DELAY_MS_MAX: Final = 25
 FORMATS: Final = {"openai": "OpenAI", "anthropic": "Anthropic"}
+
+_Measured = TypeVar("_Measured")
+
+
+class Capacity(NamedTuple):
+    """The end of the search for the most agents that a target serves.
+
+    Attributes:
+        ending: says what prevented a higher number.
+        first_byte_ms: the median of the load that failed, if one did.
+        control_ms: the same for its control agents.
+    """
+
+    agents: int
+    ending: str
+    first_byte_ms: float | None = None
+    control_ms: float | None = None
 
 
 class Workload:
@@ -55,18 +76,31 @@ class Workload:
         target.owed_microusd += result.cost_microusd
         return result
 
-    async def _two_periods(self, target: Target, api: str, agents: list[Agent]) -> list[Result]:
+    async def _two_periods(self, api: str, agents: list[Agent]) -> Calls:
         """Starts each agent's call once a period, or as soon as its previous one has ended."""
-        begin, results = time.monotonic(), list["Result"]()
+        begin, calls = time.monotonic(), Calls()
 
         async def run(number: int, agent: Agent) -> None:
             for period in range(2):
-                due_s = (period + number / len(agents)) * self._period_s
-                await asyncio.sleep(begin + due_s - time.monotonic())
-                results.append(await self._call(target, agent, api, MEDIUM, self._chunks, GAP_MS))
+                due_at = begin + (period + number / len(agents)) * self._period_s
+                await asyncio.sleep(due_at - time.monotonic())
+                calls.start_delays_ms.append((time.monotonic() - due_at) * 1e3)
+                try:
+                    calls.results.append(await agent.call(api, MEDIUM, self._chunks, GAP_MS))
+                except OSError as error:
+                    calls.errors.append(error)
+                    agent.close()
+                    return
 
         await asyncio.gather(*(run(*pair) for pair in enumerate(agents)))
-        return results
+        return calls
+
+    async def _load(self, target: Target, api: str) -> Calls:
+        """Runs all of a target's agents for two periods, and records what they owe."""
+        calls = await self._two_periods(api, target.agents)
+        target.owed_microusd += sum(result.cost_microusd for result in calls.results)
+        target.has_failed_calls |= bool(calls.errors)
+        return calls
 
     async def streams(self, target: Target, api: str) -> dict[str, float]:
         """Returns the costs and delays of streamed calls."""
@@ -74,14 +108,18 @@ class Workload:
         await asyncio.sleep(self._period_s / 5)
         pids = target.forwarding_pids()
         cpu_ms, idle_kib, peak_kib = target.cpu_ms(), resident_kib(pids), 0
-        work = asyncio.ensure_future(self._two_periods(target, api, target.agents))
+        work = asyncio.ensure_future(self._load(target, api))
         while not work.done():
             peak_kib = max(peak_kib, resident_kib(pids))
             await asyncio.wait([work], timeout=0.5)
-        results, open_s = work.result(), self._chunks * GAP_MS / 1e3
+        calls = work.result()
+        if calls.errors:
+            raise calls.errors[0]
+        results, open_s = calls.results, self._chunks * GAP_MS / 1e3
         delays_ms = sorted(delay for result in results for delay in result.chunk_delays_ms)
         return {
             "cpu": (target.cpu_ms() - cpu_ms) / len(results),
+            "first_byte": percentile(sorted(result.first_byte_ms for result in results), 99),
             "delay": percentile(delays_ms or [0], 99),
             "memory": (peak_kib - idle_kib) / (len(target.agents) * open_s / self._period_s),
         }
@@ -110,26 +148,48 @@ class Workload:
         """Returns the results of `streams` and `large`."""
         return await self.streams(target, api) | await self.large(target, api)
 
-    async def capacity(self, target: Target) -> dict[str, float]:
-        """Returns the most agents, of `CAPACITIES`, whose median first byte is soon enough."""
+    async def _load_with_control(self, target: Target, rig: Rig) -> tuple[Calls, Calls]:
+        """Returns the calls of a target's agents, and of control agents that run meanwhile."""
+        direct = [rig.direct_agent() for _ in range(CONTROL_AGENTS)]
+        begin, target_ms, generator_ms = time.monotonic(), target.cpu_ms(), rig.generator_cpu_ms()
+        calls, control = await asyncio.gather(
+            self._load(target, "openai"), self._two_periods("openai", direct)
+        )
+        elapsed_ms = (time.monotonic() - begin) * 1e3
+        generator_cores = (rig.generator_cpu_ms() - generator_ms) / elapsed_ms
+        target_cores = (target.cpu_ms() - target_ms) / elapsed_ms
+        note(f"{target.name}, {len(target.agents):,} agents: {calls}, {target_cores:.2f} cores")
+        note(f"  load generator: {control}, {generator_cores:.2f} cores")
+        for agent in direct:
+            agent.close()
+        return calls, control
+
+    async def capacity(self, target: Target, rig: Rig, counts: Iterable[int]) -> Capacity:
+        """Raises the number of agents through `counts` until something fails."""
         served = 0
-        for count in CAPACITIES:
-            results = await self._two_periods(target, "openai", target.agents[:count])
-            first_byte_ms = median(result.first_byte_ms for result in results)
-            workers = len(target.forwarding_pids())
-            note(f"{count} agents: first byte {first_byte_ms:.0f} ms, {workers} processes")
-            if first_byte_ms >= FIRST_BYTE_MS_MAX:
-                break
+        for count in counts:
+            if count > agents_max():
+                return Capacity(served, f"too few descriptors or ports for {count:,} agents")
+            try:
+                # Meanwhile, the loop must notice the idle connections that the target closes.
+                await asyncio.to_thread(target.grow_to, count)
+            except (MaxwellError, TimeoutError) as error:
+                note(str(error))
+                return Capacity(served, f"{target.name} failed to start {count:,} agents")
+            calls, control = await self._load_with_control(target, rig)
+            if side := failed_side(target.name, calls, control):
+                ending = f"{side} failed at {count:,} agents"
+                return Capacity(served, ending, calls.first_byte_ms, control.first_byte_ms)
             served = count
-        return {"agents": served}
+        return Capacity(served, "nothing failed")
 
 
 def beside_nginx(
-    rig: Rig, count: int, measure: Callable[[Target], Awaitable[dict[str, float]]]
-) -> tuple[dict[str, float], dict[str, float]]:
-    """Returns the results of a new node and of a new nginx."""
+    rig: Rig, count: int, measure: Callable[[Target], Awaitable[_Measured]]
+) -> tuple[_Measured, _Measured | None]:
+    """Returns the results of a new node and, if it is installed, of a new nginx."""
 
-    async def run(target: Target) -> dict[str, float]:
+    async def run(target: Target) -> _Measured:
         try:
             return await measure(target)
         finally:
@@ -139,7 +199,7 @@ def beside_nginx(
     with rig.node(count) as target:
         ours = asyncio.run(run(target))
     if NGINX is None:
-        return ours, {}
+        return ours, None
     with rig.nginx(count) as target:
         return ours, asyncio.run(run(target))
 
@@ -149,6 +209,7 @@ def report_costs(api: str, ours: dict[str, float], peer: dict[str, float]) -> No
     allowed_ms = peer.get("delay", 0) + EXTRA_DELAY_MS_MAX
     for name, unit, what, times in (
         ("cpu", "ms", "CPU time per streamed call", 1.5),
+        ("first_byte", "ms", "first byte of a stream, p99", None),
         ("delay", "ms", "delay of a chunk, p99", round(allowed_ms / (peer.get("delay") or 1), 2)),
         ("memory", "KiB", "memory per open stream", 2),
         ("large_cpu", "ms", "CPU time per call with 100,000 tokens", 6),
@@ -165,6 +226,31 @@ def report_costs(api: str, ours: dict[str, float], peer: dict[str, float]) -> No
         )
 
 
+def report_capacity(ours: Capacity, peer: Capacity | None) -> None:
+    """Prints the number of agents served, and how each search ended."""
+    emit(
+        "active_agents.capacity",
+        ours.agents,
+        "agents",
+        what=f"agents served with the median first byte under {FIRST_BYTE_MS_MAX} ms",
+        minimum=peer.agents / 2 if peer else None,
+        peer="nginx" if peer else None,
+        peer_value=peer.agents if peer else None,
+        more={"ending": ours.ending, "peer_ending": peer.ending if peer else None},
+    )
+    for name, capacity in (("Maxwell", ours), ("nginx", peer)):
+        if capacity is None:
+            continue
+        for route, value in (("proxy", capacity.first_byte_ms), ("control", capacity.control_ms)):
+            emit(
+                f"active_agents.overload.{name.lower()}.{route}",
+                value,
+                "ms",
+                what=f"median first byte, {route}",
+                row=f"With {name}: {capacity.ending}",
+            )
+
+
 def main() -> None:
     """Measures a node and nginx in turn, in each format."""
     options = parse_options(__doc__ or "")
@@ -174,18 +260,13 @@ def main() -> None:
         rig = Rig(stack, Path(directory))
         for api in list(FORMATS)[: 1 if options.smoke else None]:
             measure = partial(workload.costs, api=api)
-            report_costs(api, *beside_nginx(rig, workload.agent_count, measure))
+            ours, peer = beside_nginx(rig, workload.agent_count, measure)
+            report_costs(api, ours, peer or {})
         if not options.smoke:
-            ours, peer = beside_nginx(rig, max(CAPACITIES), workload.capacity)
-            emit(
-                "active_agents.capacity",
-                ours["agents"],
-                "agents",
-                what=f"agents served with the median first byte under {FIRST_BYTE_MS_MAX} ms",
-                minimum=peer["agents"] / 2 if peer else None,
-                peer="nginx" if peer else None,
-                peer_value=peer.get("agents"),
+            found = beside_nginx(
+                rig, 0, lambda target: workload.capacity(target, rig, agent_counts())
             )
+            report_capacity(*found)
 
 
 if __name__ == "__main__":

@@ -8,9 +8,12 @@ import random
 import re
 import time
 from functools import cache
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from harness.streaming_provider import MODELS, STAMP, dumps
+
+if TYPE_CHECKING:
+    import ssl
 
 SMALL: Final = 0
 MEDIUM: Final = 28
@@ -118,10 +121,14 @@ class Agent:
 
     Args:
         has_prefix: whether paths start with the provider's name, as the gateway's do.
+        tls: verifies the server, if the port uses TLS.
     """
 
-    def __init__(self, port: int, key: str, *, has_prefix: bool) -> None:
+    def __init__(
+        self, port: int, key: str, *, has_prefix: bool, tls: ssl.SSLContext | None = None
+    ) -> None:
         self._port, self._key, self._has_prefix = port, key, has_prefix
+        self._tls = tls
         self._turn = random.randrange(8)
         self._connection: _Connection | None = None
 
@@ -147,7 +154,7 @@ class Agent:
         begin, connection = time.monotonic(), self._connection
         if connection is None or connection.transport.is_closing():
             connect = asyncio.get_running_loop().create_connection
-            _, connection = await connect(_Connection, "127.0.0.1", self._port)
+            _, connection = await connect(_Connection, "127.0.0.1", self._port, ssl=self._tls)
         self._connection = connection
         async with asyncio.timeout(_TIMEOUT_S):
             start = await connection.request(head.encode() + body)

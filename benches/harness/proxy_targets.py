@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import os
+import random
+import resource
 import shutil
 import socket
+import ssl
 import subprocess
 import sys
 import time
@@ -22,7 +25,7 @@ if TYPE_CHECKING:
 
 NGINX: Final = shutil.which("nginx", path=f"{os.defpath}:/usr/sbin:{REPOSITORY}/build/nginx/bin")
 _NGINX_CONFIG: Final = """daemon off; master_process off; pid nginx.pid; error_log stderr;
-events { worker_connections 16000; }
+events { worker_connections %d; }
 http { access_log off; client_max_body_size 64m; client_body_buffer_size 1m;
   client_body_temp_path t1; proxy_temp_path t2; fastcgi_temp_path t3; uwsgi_temp_path t4;
   scgi_temp_path t5; upstream mock { server 127.0.0.1:%d; keepalive 1000; }
@@ -30,6 +33,8 @@ http { access_log off; client_max_body_size 64m; client_body_buffer_size 1m;
     proxy_http_version 1.1; proxy_set_header Connection ""; proxy_buffering off; } } }
 """
 _START_S: Final = 240.0
+_DESCRIPTORS_PER_AGENT: Final = 3
+"""A proxy needs two. The third leaves room for its idle connections and its reserve."""
 
 
 @dataclass
@@ -38,12 +43,16 @@ class Target:
 
     Attributes:
         pid: the root of its processes.
-        owed_microusd: what the calls so far have cost at list prices.
+        grow_to: adds agents until there are that many.
+        owed_microusd: what the completed calls have cost at list prices.
     """
 
-    agents: list[Agent]
+    name: str
     pid: int
+    grow_to: Callable[[int], None]
+    agents: list[Agent] = field(default_factory=list[Agent])
     owed_microusd: int = 0
+    has_failed_calls: bool = False
     excluded: set[int] = field(default_factory=set[int])
 
     def pids(self) -> list[int]:
@@ -56,11 +65,14 @@ class Target:
 
     def cpu_ms(self) -> float:
         """Returns the CPU time of `pids`."""
-        total_ns = 0
-        for pid in self.pids():
-            with suppress(OSError):
-                total_ns += time.clock_gettime_ns((~pid << 3) | 2)
-        return total_ns / 1e6
+        return _cpu_ms(self.pids())
+
+
+def agents_max() -> int:
+    """Returns the number of agents for which this machine has enough descriptors and ports."""
+    descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    first, last = map(int, Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split())
+    return min(descriptors // _DESCRIPTORS_PER_AGENT, last - first)
 
 
 def resident_kib(pids: list[int]) -> int:
@@ -68,6 +80,14 @@ def resident_kib(pids: list[int]) -> int:
     return (
         sum(int(_proc(pid, "statm").split()[1]) for pid in pids) * os.sysconf("SC_PAGESIZE") >> 10
     )
+
+
+def _cpu_ms(pids: list[int]) -> float:
+    total_ns = 0
+    for pid in pids:
+        with suppress(OSError):
+            total_ns += time.clock_gettime_ns((~pid << 3) | 2)
+    return total_ns / 1e6
 
 
 def _proc(pid: int, name: str) -> str:
@@ -88,7 +108,7 @@ def _wait_for(is_ready: Callable[[], bool], what: str) -> None:
     deadline = time.monotonic() + _START_S
     while not is_ready():
         if time.monotonic() > deadline:
-            raise RuntimeError(f"{what} did not start")
+            raise TimeoutError(f"{what} did not start")
         time.sleep(0.05)
 
 
@@ -135,6 +155,16 @@ class Rig:
             )
         stack.enter_context(process)
         stack.callback(process.terminate)
+        self._mock_pid = process.pid
+        self._tls = ssl.create_default_context(cafile=files[0])
+
+    def generator_cpu_ms(self) -> float:
+        """Returns the CPU time of the mock and of this process, which is the client."""
+        return _cpu_ms([self._mock_pid, os.getpid()])
+
+    def direct_agent(self) -> Agent:
+        """Returns an agent that calls the mock without a proxy."""
+        return Agent(self._port, "fake", has_prefix=False, tls=self._tls)
 
     @contextmanager
     def nginx(self, count: int) -> Generator[Target]:
@@ -143,14 +173,20 @@ class Rig:
         with socket.create_server(("127.0.0.1", 0)) as unused:
             port = unused.getsockname()[1]
         user = "user root;\n" * (os.getuid() == 0)  # The default group may not exist.
-        (self._directory / "nginx.conf").write_text(user + _NGINX_CONFIG % (self._port, port))
+        config = _NGINX_CONFIG % (agents_max() * _DESCRIPTORS_PER_AGENT, self._port, port)
+        (self._directory / "nginx.conf").write_text(user + config)
         words = [NGINX, "-p", self._directory, "-e", "stderr", "-c", "nginx.conf"]
+
+        def grow_to(total: int) -> None:
+            while len(target.agents) < total:
+                target.agents.append(Agent(port, "fake", has_prefix=False))
+
         with subprocess.Popen(words) as process:
             try:
                 _wait_for(lambda: _listens(port), "nginx")
-                yield Target(
-                    [Agent(port, "fake", has_prefix=False) for _ in range(count)], process.pid
-                )
+                target = Target("nginx", process.pid, grow_to)
+                grow_to(count)
+                yield target
             finally:
                 process.terminate()
 
@@ -167,23 +203,27 @@ class Rig:
         script = 'echo $$ $OPENAI_BASE_URL $OPENAI_API_KEY > "$0"; exec sleep 3600'
         state = self._directory / f"state-{self._count}"
         with _running_node(checkout, state) as pid, maxwell.connect_sync(state) as node:
-            for number in range(count):
-                command = ["sh", "-c", script, str(keys / str(number))]
-                node.submit(command, env=env, spend_max="1000 USD")
-            _wait_for(
-                lambda: sum(bool(p.stat().st_size) for p in keys.iterdir()) == count, "agents"
-            )
-            target = Target([], pid)
-            for path in keys.iterdir():
-                agent_pid, base_url, key = path.read_text().split()
-                port = int(base_url.split(":")[2].partition("/")[0])
-                target.agents.append(Agent(port, key, has_prefix=True))
-                target.excluded.add(int(agent_pid))
+
+            def grow_to(total: int) -> None:
+                paths = [keys / str(number) for number in range(len(target.agents), total)]
+                for path in paths:
+                    path.touch()
+                    node.submit(["sh", "-c", script, str(path)], env=env, spend_max="1000 USD")
+                _wait_for(lambda: all(path.stat().st_size for path in paths), "agents")
+                for path in paths:
+                    agent_pid, base_url, key = path.read_text().split()
+                    port = int(base_url.split(":")[2].partition("/")[0])
+                    target.agents.append(Agent(port, key, has_prefix=True))
+                    target.excluded.add(int(agent_pid))
+                # Consecutive jobs share a worker, and must not all call at the same time.
+                random.shuffle(target.agents)
+
+            target = Target("Maxwell", pid, grow_to)
+            grow_to(count)
             yield target
-
-            def billed_microusd() -> int:
-                return sum(bill.cost_microusd for job in node.processes() for bill in job.models)
-
+            if target.has_failed_calls:
+                return  # The client does not know what they have cost.
             time.sleep(0.5)
-            if (billed := billed_microusd()) != target.owed_microusd:
+            billed = sum(bill.cost_microusd for job in node.processes() for bill in job.models)
+            if billed != target.owed_microusd:
                 raise RuntimeError(f"billed {billed} microdollars for {target.owed_microusd}")
