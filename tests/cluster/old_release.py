@@ -19,7 +19,7 @@ from pathlib import Path
 from support.guests import REPOSITORY
 
 ROOT = Path(os.environ.get("MAXWELL_TEST_RELEASES", REPOSITORY / ".cache/maxwell"))
-MANIFESTS = ("Cargo.toml", "Cargo.lock", "crates/python/Cargo.toml", "crates/kernel/Cargo.toml")
+MANIFESTS = ("Cargo.toml", "Cargo.lock")
 BUILD_SCRIPTS = ("build_supervisor.py", "build_agent.py")
 UNOPTIMISED = "[profile.release.package]\n" + "".join(
     f"maxwell-{crate} = {{ opt-level = 0, debug = false }}\n"
@@ -66,8 +66,11 @@ def extract(release: Release) -> None:
         shutil.copy(REPOSITORY / name, directory / name)
     # The manifests also name crates that were added later. The release does not call them.
     for crate in (REPOSITORY / "crates").iterdir():
-        if not (directory / "crates" / crate.name).exists():
-            shutil.copytree(crate, directory / "crates" / crate.name)
+        old_crate = directory / "crates" / crate.name
+        if old_crate.exists():
+            shutil.copy(crate / "Cargo.toml", old_crate)
+        else:
+            shutil.copytree(crate, old_crate)
 
 
 def build(release: Release) -> None:
