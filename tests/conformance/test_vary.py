@@ -9,7 +9,7 @@ import pytest
 import maxwell
 from conformance.batch_interfaces import CommandLine
 from conformance.deployment import cli
-from maxwell.errors import ConfigError
+from maxwell.errors import ConfigError, NodeError
 from maxwell.records.run_directory import HISTORY_FILE
 
 
@@ -59,6 +59,22 @@ def test_pilot_and_added_rows_have_every_variant(mode, shared_deployment):
         assert "2 compared, 1 left out" in Path("out/comparison.svg").read_text()
         first, _ = json.loads(Path("out", HISTORY_FILE).read_text())["runs"]
         assert first["options"]["vary"] == {"model": ["x", "y", "x"]}
+
+
+@pytest.mark.extended
+def test_saved_run_finds_a_task_by_its_name_in_the_summary():
+    cli("run", "--out=out", "--tasks=tasks.csv", "--vary=n=1,2", "--", "echo", "{id}{n}")
+    assert cli("logs", "b/1", "--run=out").out == "b1\n"
+    assert "b/1, b/2" in cli("why", "b", "--run=out").err
+
+
+def test_name_with_a_slash_is_not_taken_for_a_route(daemon):
+    with maxwell.connect_sync(daemon.state) as node:
+        name = node.submit(["true"]).wait().name
+        for wrong in ("a/x", f"{name}/wait"):
+            with pytest.raises(NodeError) as caught:
+                node.process(wrong).info()
+            assert caught.value.code == "MX2002"
 
 
 def test_resume_and_retry_refer_to_the_original_tasks(daemon):

@@ -232,6 +232,9 @@ def upload_path(digest: str) -> str:
 
 def process_path(name: str, detail: str = "") -> str:
     """Returns the URL path of a process or one of its subresources."""
+    if "/" in name:  # Even a quoted slash would select another route.
+        hint = "for a task, pass the name of its job; `maxwell report` lists a batch's jobs"
+        raise NodeError(f"process {name!r} not found", code="MX2002", hint=hint)
     return f"{API}/processes/{quote(name, safe='@')}{detail}"
 
 

@@ -95,7 +95,7 @@ def command(
     For one of its jobs, also shows the verdict on each attempt, and those that a new judge
     replaced.
 
-    With --run, PROCESS defaults to the run's only batch or job.
+    With --run, PROCESS defaults to the run's only batch or job, and can be a task's ID.
     """
     if process is None:
         process = only_name(run)
@@ -265,8 +265,10 @@ def process_of_node(
     run_dir = _newest_run() if run is None else _resolve_run_directory(run)
     if run_dir is None or not run_dir.batch.is_file():
         return None
+    from maxwell.cli.task_lookup import job_or_task
+
     saved = batch_run(chosen_run(run, settings).path, node)
-    return click.get_current_context().with_resource(saved.reading()).process(name)
+    return job_or_task(click.get_current_context().with_resource(saved.reading()), saved.name, name)
 
 
 def _process_of_daemon(

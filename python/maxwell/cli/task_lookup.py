@@ -1,0 +1,51 @@
+"""Finds the job of a task by the name that a batch's summary gives it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.config.tasks import TaskTemplate
+from maxwell.errors import NodeError, choices_hint
+
+if TYPE_CHECKING:
+    from maxwell.client.sync import SyncNode, SyncProcess
+
+
+def job_or_task(client: SyncNode, batch: str, name: str) -> SyncProcess:
+    """Returns the job with this name or, if there is none, that of the batch's task with this ID.
+
+    Raises:
+        NodeError: MX2002 if several tasks, or several variants of one, have the ID.
+    """
+    try:
+        client.process(name).info()
+    except NodeError as error:
+        if error.code != "MX2002":
+            raise
+    else:
+        return client.process(name)
+    row_ids = _matching_rows(client.process(batch), name)
+    if len(row_ids) > 1:
+        is_distinct = len(set(row_ids.values())) == len(row_ids)
+        raise NodeError(
+            f"task {name!r} has {len(row_ids):,} jobs",
+            code="MX2002",
+            hint=choices_hint("", list(row_ids.values() if is_distinct else row_ids)),
+        )
+    return client.process(next(iter(row_ids), name))
+
+
+def _matching_rows(batch: SyncProcess, wanted: str) -> dict[str, str]:
+    """Maps the job of each row with this ID to the ID with the row's varied values."""
+    if (progress := batch.info().batch) is None:
+        return {}
+    template = TaskTemplate(list(progress.columns), vary=progress.vary)
+    if (position := template.id_position) is None:
+        return {}
+    row_ids: dict[str, str] = {}
+    for task in batch.tasks():
+        row = [task.values.get(column, "") for column in template.columns]
+        (row_id,) = template.row_ids([row])
+        if wanted in (row_id, row[position]):
+            row_ids[task.name] = row_id
+    return row_ids
