@@ -204,6 +204,7 @@ def test_command_resumes_several_batches_and_exits_with_their_code(daemon, node,
     done = daemon.cli("resume", unsolved, pilot, "--wait", "--json")
     assert (done.code, ran(tmp_path)) == (1, "abc"), done.err
     assert "nothing to resume" in done.err
+    assert f"`maxwell resume {unsolved} --judge COMMAND" in done.err
     assert [status["exit_code"] for status in json.loads(done.out)] == [1, 0]
 
 

@@ -1,6 +1,8 @@
 """A judge's input comes from a log, its output is summarised, and its errors are no verdicts."""
 
 import io
+import subprocess
+import sys
 
 import pytest
 
@@ -34,6 +36,13 @@ def test_rotated_log_gives_what_the_first_judge_read(tmp_path):
 def test_displaced_or_incomplete_output_is_lost(tmp_path, later):
     with pytest.raises(OutputLostError):
         input_from_copy(tmp_path, (STDOUT, b"42"), *later)
+
+
+def test_traceback_is_reduced_to_its_place_and_error(tmp_path):
+    (judge := tmp_path / "judge.py").write_text("def check():\n    return {}['answer']\ncheck()\n")
+    output = JudgeOutput([])
+    output.add(subprocess.run([sys.executable, judge], capture_output=True, check=False).stderr)
+    assert output.tail() == f"{judge}:2: KeyError: 'answer'"
 
 
 def test_digest_depends_neither_on_the_directory_nor_on_the_chunks():

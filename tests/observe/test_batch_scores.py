@@ -173,6 +173,13 @@ def test_broken_judge_is_quoted_and_can_be_replaced_or_overruled():
     assert "overrules" in ending_hint(status(batch))
 
 
+def test_judge_that_silently_rejects_everything_can_be_replaced():
+    batch = new_batch(3, judge="check")
+    run(batch, REJECTED, REJECTED, REJECTED)
+    assert "`maxwell logs b-1`" in ending_hint(status(batch))
+    assert advised(batch) == ["resume b --judge COMMAND"]
+
+
 def test_new_judge_leaves_a_record_of_what_it_replaced_and_missed():
     batch = new_batch(2, judge="check", escalate="m=a,b")
     run(batch, ACCEPTED, REJECTED, ACCEPTED)

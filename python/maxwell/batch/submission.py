@@ -123,8 +123,8 @@ def check_withheld(
             f"batch {process.get('name')!r} was submitted with {', '.join(sorted(needed))}, "
             "which the node does not keep",
             code="MX1004",
-            hint=f"pass each with --env NAME or --env-file, or in Python's env; --env {needed[0]}= "
-            "runs without a value",
+            hint="export each, or pass it with --env, --env-file or Python's env; if no job will "
+            f"need it, as when only judging again, pass --env {needed[0]}=",
         )
     if missing:
         on_warning(

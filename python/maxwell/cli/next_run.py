@@ -116,7 +116,11 @@ class RunStarter:
         elif batch.omitted:
             text = f"the pilot of {name} has {nothing}; `maxwell resume {name}` runs the rest"
         else:
-            text = f"{name} has {nothing}; {batch.succeeded:,} of {batch.count:,} tasks succeeded"
-        if self._terms["judge"]:
-            text += f"; to judge it again, run `maxwell resume {name} --judge COMMAND`"
+            rows = "runs" if batch.vary else "tasks"
+            text = f"{name} has {nothing}; {batch.succeeded:,} of {batch.count:,} {rows} succeeded"
+        if self._terms["judge"] or batch.has_judge:
+            text += (
+                "; to judge it again, also after editing the judge's script, run "
+                f"`maxwell resume {name} --judge COMMAND`"
+            )
         return text

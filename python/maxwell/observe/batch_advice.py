@@ -163,7 +163,11 @@ def _advice(batch: Process) -> str:
     if _unscored(progress):
         return _resume_advice(batch)
     parts = [_extra_try_advice(batch)]
-    if progress.judge_error:
+    rejects_all = not progress.succeeded and "wrong_answer" in scores_of(progress).unsolved.causes
+    if rejects_all and not progress.judge_error and progress.failed_indexes:
+        job = shlex.quote(member_name(batch.name, progress.failed_indexes[0]))
+        parts.append(f"the judge accepted no answer, so check one with `maxwell logs {job}`")
+    if progress.judge_error or rejects_all:
         command = f"maxwell resume {shlex.quote(batch.name)} --judge COMMAND"
         parts.append(f"if the judge is broken, `{command}` judges the kept attempts again")
     return "; ".join(filter(None, parts))

@@ -37,6 +37,7 @@ _NEXT_RUN: Final = {
     **_JOB_LIMITS,
     "--soft-limit": "Only stop new calls at a dollar limit; the calls in flight can exceed it.",
     "--parallel N": "Run at most N jobs at once.",
+    "--env NAME=VALUE": "Set or replace a variable of the jobs.",
     "--wait": "Wait for a batch on a node. --run always waits.",
 }
 _JSON: Final = {"--json": "Print as JSON."}

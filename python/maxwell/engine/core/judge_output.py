@@ -18,6 +18,10 @@ _LINE_BYTES_MAX: Final = 64 << 10
 """A longer line is digested in parts, so a path that spans two of them is not ignored."""
 _DURATION: Final = re.compile(rb" in \d+\.\d+s\b")
 """As pytest and unittest print it, even if they could not run any test."""
+_PYTHON_FRAMES: Final = re.compile(
+    r"(?:Traceback \(most recent call last\):\n)?"
+    r'(?:  File "([^"\n]*)", line (\d+)(?:,.*)?\n(?:    .*\n)*)+'
+)
 
 
 class JudgeOutput:
@@ -41,8 +45,8 @@ class JudgeOutput:
         self._open_line = pending[end:]
 
     def tail(self) -> str:
-        """Returns the end of the output as one printable line."""
-        text = self._tail.decode(errors="replace")
+        """Returns the end of the output as one printable line, with a traceback's last frame."""
+        text = _PYTHON_FRAMES.sub(r"\1:\2: ", self._tail.decode(errors="replace"))
         words = "".join(c if c.isprintable() else " " for c in text).split()
         line = " ".join(words)
         return line if len(line) <= TAIL_LENGTH_MAX else "…" + line[1 - TAIL_LENGTH_MAX :]

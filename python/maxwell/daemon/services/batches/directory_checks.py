@@ -74,6 +74,6 @@ def shared_directory_warnings(config: ProcessConfig, request: Submit) -> Iterato
     has_own_files = request.cluster_job or (request.tasks and request.tasks.folder)
     if request.is_resume and request.has_new_judge and config.command and not has_own_files:
         yield (
-            "the tasks share one directory, so the judge sees its files as they are now, "
-            "not as each attempt left them"
+            "the tasks share one directory, so a judge that reads files sees them as they are "
+            "now, not as each attempt left them"
         )
