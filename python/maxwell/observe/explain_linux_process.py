@@ -134,7 +134,7 @@ def what_happened(process: ProcessRecord) -> list[str]:
     if process.claims_refused:
         facts.append(f"Rejected deliveries: {process.claims_refused:,}.")
     if total(job_models(process)).calls:
-        facts.append(f"With its model calls, it {job_energy_line(process, 'metered locally')}.")
+        facts.append(f"With its model calls, it {job_energy_line(process, 'local work')}.")
     return facts + describe_model_calls(process)
 
 

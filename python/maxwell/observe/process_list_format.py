@@ -176,7 +176,7 @@ def _energy_text(process: Process) -> str:
         return f"used {joules(process.energy_uj)}"
     total_uj = process.used_uj or process.energy_uj + total(process.models).energy_uj
     limit_uj = None if process.batch else process.energy_max_uj
-    return total_energy_line(process.models, total_uj, limit_uj, "metered locally")
+    return total_energy_line(process.models, total_uj, limit_uj, "local work")
 
 
 def bill_text(process: Process, *, has_cost: bool = True) -> str:
