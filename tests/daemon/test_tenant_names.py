@@ -79,6 +79,14 @@ def test_tenant_cannot_detect_other_jobs(tenants):
     assert bob.processes(ended=True) == []
 
 
+def test_hint_names_no_batch_of_another_tenant(tenants):
+    alice, bob = tenants
+    alice.submit("samples:hello.wasm", name="secret", count=2, funds="2 J").wait()
+    with pytest.raises(ConfigError, match="not a batch") as caught:
+        list(sleeper(bob, "secrets").tasks())
+    assert "secret" not in caught.value.hint
+
+
 def test_generated_names_and_idempotency_keys_are_per_tenant(tenants):
     process = {"module": "samples:hello.wasm", "funds": "2 J"}
     for client in tenants:

@@ -174,10 +174,10 @@ class JobQueries:
 
     def _require_batch(self, name: str) -> api.Process:
         if not (found := self._batches.queries.find(name) or self.find(name)).batch:
-            hint = "list batches with `maxwell ps --all`"
-            if batches := self._batch_names():
-                hint = choices_hint(name, batches)
-            raise ConfigError(f"{name!r} is a single job, not a batch", hint=hint)
+            raise ConfigError(
+                f"{name!r} is a single job, not a batch",
+                hint="list batches with `maxwell ps --all`",
+            )
         return found
 
     def _find_batch(self, name: str) -> api.Process | None:
@@ -187,15 +187,12 @@ class JobQueries:
         jobs = self.statuses(messages.ListProcesses(prefix=unqualified_name(name), batches=False))
         return with_active_usage([batch, *jobs])[0]
 
-    def _batch_names(self) -> list[str]:
-        return list(islice(self._batches.queries.names(), HINT_NAMES_MAX))
-
     def _name_hint(self, name: str) -> str:
         """Returns the hint for an unknown process name."""
         current = self._engine.processes.current
         active = [entry.name for entry in islice(reversed(current.values()), HINT_NAMES_MAX)]
         exited = list(islice(reversed(self._exited.recent_names), HINT_NAMES_MAX))
-        batches = self._batch_names()
+        batches = list(islice(self._batches.queries.names(), HINT_NAMES_MAX))
         if close := near_miss(name, [*batches, *active, *exited]):
             return f"did you mean {close!r}?"
         if 0 < len(current) <= HINT_NAMES_MAX:
