@@ -63,9 +63,9 @@ def test_pilot_and_added_rows_have_every_variant(mode, shared_deployment):
 
 @pytest.mark.extended
 def test_saved_run_finds_a_task_by_its_name_in_the_summary():
-    cli("run", "--out=out", "--tasks=tasks.csv", "--vary=n=1,2", "--", "echo", "{id}{n}")
-    assert cli("logs", "b/1", "--run=out").out == "b1\n"
-    assert "b/1, b/2" in cli("why", "b", "--run=out").err
+    cli("run", "--name=e", "--tasks=tasks.csv", "--vary=n=1,2", "--", "echo", "{id}{n}")
+    assert cli("logs", "b/1").out == "b1\n"
+    assert "b/1, b/2" in cli("why", "b", "--run=runs/e-1").err
 
 
 def test_name_with_a_slash_is_not_taken_for_a_route(daemon):

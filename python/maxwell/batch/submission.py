@@ -123,8 +123,8 @@ def check_withheld(
             f"batch {process.get('name')!r} was submitted with {', '.join(sorted(needed))}, "
             "which the node does not keep",
             code="MX1004",
-            hint="export each, or pass it with --env, --env-file or Python's env; if no job will "
-            f"need it, as when only judging again, pass --env {needed[0]}=",
+            hint="export each, or pass it with --env, --env-file or Python's env; if no task is "
+            f"left to run and the judge does not need it, pass --env {needed[0]}=",
         )
     if missing:
         on_warning(

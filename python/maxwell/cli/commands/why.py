@@ -292,6 +292,8 @@ def _process_of_daemon(
         process.info()
         return process
     run_dir = _newest_run()
+    if "/" in name and run_dir is not None:  # It can only be a task of a saved batch.
+        return None
     try:
         found = process.info()
     except MaxwellError as error:
