@@ -64,7 +64,7 @@ def test_pilot_and_added_rows_have_every_variant(mode, shared_deployment):
 @pytest.mark.extended
 def test_saved_run_finds_a_task_by_its_name_in_the_summary():
     cli("run", "--name=e", "--tasks=tasks.csv", "--vary=n=1,2", "--", "echo", "{id}{n}")
-    assert cli("logs", "b/1").out == "b1\n"
+    assert cli("logs", "b/1").out == b"b1\n"
     assert "b/1, b/2" in cli("why", "b", "--run=runs/e-1").err
 
 
