@@ -23,6 +23,9 @@ BATCH_FLAGS = {"--judge", "--judge-only", "--total-spend-max", "--vary", "--esca
 def output(maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch):
     """Returns a function that gives the output of a command line at 80 columns."""
     monkeypatch.setenv("COLUMNS", "80")
+    # Click caches this at a command's first use, which in other tests lacks the program's `-h`.
+    for command in COMMANDS.values():
+        monkeypatch.setattr(command, "_help_option", None)
 
     def run(line: str) -> str:
         result = maxwell(*line.split()[1:])
