@@ -119,6 +119,12 @@ def test_script_gets_no_warning_about_the_default_run_directory(tmp_path, env):
 
 
 @pytest.mark.slow
+def test_unknown_name_in_a_run_without_tasks_is_not_found(tmp_path, env):
+    maxwell("run", "--sandboxes", "--out=out", "--", "true", cwd=tmp_path, env=env)
+    assert "MX2002" in maxwell("why", "other", "--run=out", cwd=tmp_path, env=env).err
+
+
+@pytest.mark.slow
 def test_budget_stops_a_single_command_as_in_a_plain_run(tmp_path, env):
     words = ("--budget=1J", "--energy-max=1MJ", "--", "sh", "-c", "while :; do :; done")
     plain = maxwell("run", *words, cwd=tmp_path, env=env)

@@ -37,7 +37,7 @@ def job_or_task(client: SyncNode, batch: str, name: str) -> SyncProcess:
 
 def _matching_rows(batch: SyncProcess, wanted: str) -> dict[str, str]:
     """Maps the job of each row with this ID to the ID with the row's varied values."""
-    if (progress := batch.info().batch) is None:
+    if not (progress := batch.info().batch):
         return {}
     template = TaskTemplate(list(progress.columns), vary=progress.vary)
     if (position := template.id_position) is None:
