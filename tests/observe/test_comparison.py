@@ -58,7 +58,9 @@ def compare(tasks, vary=None, *, by=(), steps=0, models=(), parallel=1):
         for varied, initials in zip(combinations(vary), task.split(), strict=True):
             values = {"id": str(number), "odd": str(number % 2), **varied}
             builder.add(Task(index=0, name="", values=values, result=result_of(initials, steps)))
-    return builder.comparison()
+    comparison = builder.comparison()
+    assert builder.comparison() == comparison
+    return comparison
 
 
 def text(comparison):

@@ -1,0 +1,157 @@
+"""Decides which of a batch's rows can be compared, and counts them."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+
+from maxwell.observe.group_ranking import GroupTally
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from maxwell.records.task_results import TaskAttempt, TaskResult
+
+Value: TypeAlias = tuple[str, str]
+"""A varied name and one of its values."""
+Group: TypeAlias = tuple[str, ...]
+"""A row's values in the compared columns."""
+
+
+class _Run(NamedTuple):
+    """A scored row, without its extra tries, interrupted attempts and unconfirmed calls."""
+
+    is_solved: bool
+    cost_microusd: int
+    energy_uj: int
+    has_calls: bool
+    has_unconfirmed_calls: bool
+    has_extra_tries: bool
+    interruptions: int
+
+
+class Row(NamedTuple):
+    """The part of a row that is kept until all rows show which values can be compared."""
+
+    group: Group
+    variant: tuple[Value, ...]
+    run: _Run | None
+    has_attempts: bool
+    is_escalating: bool
+
+
+def kept_row(group: Group, variant: tuple[Value, ...], result: TaskResult, steps: int) -> Row:
+    """Reduces a result to what `Counts` needs. `steps` is the length of the batch's escalation."""
+    run = _scored_run(result, steps)
+    return Row(
+        group=group,
+        variant=variant,
+        run=run,
+        has_attempts=bool(result.history),
+        is_escalating=run is None and steps > 0 and _has_wrong_answer(result),
+    )
+
+
+class Counts:
+    """The totals of all rows, in which each task has `variants` consecutive ones."""
+
+    def __init__(self, rows: Sequence[Row], variants: int) -> None:
+        groups = dict.fromkeys(row.group for row in rows)
+        self.tallies = {group: GroupTally(group) for group in groups}
+        self.left_out = _values_without_scores(rows)
+        self.compared_tasks = 0
+        self.excluded_tasks = 0
+        self.escalating_tasks = 0
+        self.unscored_runs = Counter[Group]()
+        self.interruptions = 0
+        self.runs_without_calls = 0
+        self.has_unconfirmed_calls = False
+        self.has_extra_tries = False
+        left_out = set(self.left_out)
+        for end in range(variants, len(rows) + 1, variants):
+            task = rows[end - variants : end]
+            self._count_task([row for row in task if left_out.isdisjoint(row.variant)])
+
+    def _count_task(self, rows: Sequence[Row]) -> None:
+        scored: list[tuple[GroupTally, _Run]] = []
+        for row in rows:
+            if row.run is not None:
+                scored.append((self.tallies[row.group], row.run))
+            elif row.has_attempts and not row.is_escalating:
+                self.unscored_runs[row.group] += 1
+        if len(scored) < len(rows):
+            self.excluded_tasks += 1
+            self.escalating_tasks += any(row.is_escalating for row in rows)
+            return
+        self.compared_tasks += 1
+        task = self.compared_tasks
+        for tally, run in scored:
+            tally.solved_by_task[task] = tally.solved_by_task.get(task, 0) + run.is_solved
+            tally.runs += 1
+            tally.cost_microusd += run.cost_microusd
+            tally.energy_uj += run.energy_uj
+            self.runs_without_calls += not run.has_calls
+            self.has_unconfirmed_calls |= run.has_unconfirmed_calls
+            self.has_extra_tries |= run.has_extra_tries
+            self.interruptions += run.interruptions
+
+
+def _values_without_scores(rows: Sequence[Row]) -> list[Value]:
+    """Returns the varied values that were tried, but never got a verdict while others did.
+
+    Each would keep every task out. Without it, the comparison is that of a batch that never
+    listed it. A single combination is not left out, because pooled groups would then differ.
+    """
+    tried: set[Value] = set()
+    scored: set[Value] = set()
+    for row in rows:
+        if row.run is not None or row.is_escalating:
+            scored.update(row.variant)
+        elif row.has_attempts:
+            tried.update(row.variant)
+    return sorted(tried - scored) if scored else []
+
+
+def _scored_run(result: TaskResult, steps: int) -> _Run | None:
+    """Returns a row as it was before any extra try; None if it had no score then."""
+    extra: list[TaskAttempt] = []
+    interrupted: list[TaskAttempt] = []
+    if result.history:
+        extra_tries = result.extra_tries
+        tries = [one for one in result.history if one.is_try and one not in extra_tries]
+        is_solved = any(one.verdict == "solved" for one in tries)
+        if not (is_solved or _has_failed_last_step(tries, steps)):
+            return None
+        last_number = tries[-1].number
+        extra = [one for one in result.history if one.number > last_number or one in extra_tries]
+        interrupted = [one for one in result.history if not (one.is_try or one in extra)]
+    elif result.score == "unscored":
+        return None
+    else:  # A release before 0.4.0 ran it.
+        is_solved = result.score == "solved"
+
+    cost_microusd = result.cost_microusd - result.unconfirmed_microusd
+    energy_uj = result.energy_uj - result.unconfirmed_uj
+    left_out = [*extra, *interrupted]
+    for attempt in left_out:
+        cost_microusd -= attempt.cost_microusd - attempt.unconfirmed_microusd
+        energy_uj -= attempt.energy_uj - attempt.unconfirmed_uj
+    return _Run(
+        is_solved=is_solved,
+        cost_microusd=max(0, cost_microusd),
+        energy_uj=max(0, energy_uj),
+        has_calls=result.calls > sum(attempt.calls for attempt in left_out),
+        has_unconfirmed_calls=bool(result.unconfirmed_microusd or result.unconfirmed_uj),
+        has_extra_tries=bool(extra),
+        interruptions=len(interrupted),
+    )
+
+
+def _has_wrong_answer(result: TaskResult) -> bool:
+    return any(attempt.verdict == "unsolved" for attempt in result.history)
+
+
+def _has_failed_last_step(tries: Sequence[TaskAttempt], steps: int) -> bool:
+    if not tries or any(attempt.awaits_judge for attempt in tries):
+        return False
+    return tries[-1].verdict == "unsolved" and tries[-1].step >= steps - 1
