@@ -180,6 +180,12 @@ def test_judge_that_silently_rejects_everything_can_be_replaced():
     assert advised(batch) == ["resume b --judge COMMAND"]
 
 
+def test_job_that_crashed_is_not_offered_as_a_rejected_answer():
+    batch = new_batch(3, judge="check")
+    run(batch, WRONG, REJECTED, REJECTED)
+    assert "`maxwell logs JOB`" in ending_hint(status(batch))
+
+
 def test_new_judge_leaves_a_record_of_what_it_replaced_and_missed():
     batch = new_batch(2, judge="check", escalate="m=a,b")
     run(batch, ACCEPTED, REJECTED, ACCEPTED)

@@ -11,6 +11,7 @@ from maxwell.cli.commands.submit import send_work, start_work
 from maxwell.cli.options.job import check_values, files_to_mask, read_variables
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.config.job_rules import is_enabled, process_table
+from maxwell.units import format_count
 
 if TYPE_CHECKING:
     from maxwell.api.models import Process, Submission
@@ -108,6 +109,8 @@ class RunStarter:
         return work
 
     def _describe_idle(self, status: Process) -> str:
+        from maxwell.observe.batch_advice import row_noun
+
         name, batch = status.name, status.batch
         assert batch, "BUG: not a batch"
         nothing = f"nothing to {self._command}"
@@ -116,8 +119,8 @@ class RunStarter:
         elif batch.omitted:
             text = f"the pilot of {name} has {nothing}; `maxwell resume {name}` runs the rest"
         else:
-            rows = "runs" if batch.vary else "tasks"
-            text = f"{name} has {nothing}; {batch.succeeded:,} of {batch.count:,} {rows} succeeded"
+            rows = format_count(batch.count, row_noun(batch))
+            text = f"{name} has {nothing}; {batch.succeeded:,} of {rows} succeeded"
         if self._terms["judge"] or batch.has_judge:
             text += (
                 "; to judge it again, also after editing the judge's script, run "

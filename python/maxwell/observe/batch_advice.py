@@ -48,7 +48,7 @@ def ending_hint(batch: Process) -> str:
     parts = [_failure_text(batch), *_failures_before_stop(batch), *avoided_lines(progress)]
     if progress.omitted:
         subject = "the pilot" if progress.tasks_max else "the retry"
-        parts.append(f"{subject} left out {format_count(progress.omitted, _row_noun(progress))}")
+        parts.append(f"{subject} left out {format_count(progress.omitted, row_noun(progress))}")
     if not cut_warning(batch):
         parts.append(_advice(batch))
     return "; ".join(filter(None, parts))
@@ -98,7 +98,7 @@ def total_option(batch: Process, tasks: int) -> str:
     return f"--total-spend-max {'COST' if higher is None else cost_argument(higher)}"
 
 
-def _row_noun(progress: BatchProgress) -> str:
+def row_noun(progress: BatchProgress) -> str:
     """A varied batch has several runs of each task, and its comparison counts both."""
     return "run" if progress.vary else "task"
 
@@ -127,8 +127,8 @@ def _failure_text(batch: Process) -> str:
     if not (count := progress.failed + progress.cancelled - progress.omitted):
         return ""
     if batch.paused_by_user and not progress.failed:
-        return f"the pause left {format_count(count, _row_noun(progress))}"
-    text = f"{format_count(count, _row_noun(progress))} did not succeed"
+        return f"the pause left {format_count(count, row_noun(progress))}"
+    text = f"{format_count(count, row_noun(progress))} did not succeed"
     failures = [words for words, _ in ranked_failures(progress.failures)]
     if failures and not batch.reason:  # The outcome line has the reason.
         more = "; …" if len(failures) > _FAILURES_SHOWN else ""
@@ -164,8 +164,8 @@ def _advice(batch: Process) -> str:
         return _resume_advice(batch)
     parts = [_extra_try_advice(batch)]
     rejects_all = not progress.succeeded and "wrong_answer" in scores_of(progress).unsolved.causes
-    if rejects_all and not progress.judge_error and progress.failed_indexes:
-        job = shlex.quote(member_name(batch.name, progress.failed_indexes[0]))
+    if rejects_all and not progress.judge_error:
+        job = _typical_unsolved_job(batch)
         parts.append(f"the judge accepted no answer, so check one with `maxwell logs {job}`")
     if progress.judge_error or rejects_all:
         command = f"maxwell resume {shlex.quote(batch.name)} --judge COMMAND"
@@ -231,7 +231,12 @@ def _extra_try_advice(batch: Process) -> str:
     text = f"for extra tries {change}, run `{command}`"
     if "loop" not in causes:
         return text
-    job = "JOB"
-    if len(causes) == 1 and progress.failed_indexes:
-        job = shlex.quote(member_name(batch.name, progress.failed_indexes[0]))
-    return f"a loop may recur, so see `maxwell why {job}` first; {text}"
+    return f"a loop may recur, so see `maxwell why {_typical_unsolved_job(batch)}` first; {text}"
+
+
+def _typical_unsolved_job(batch: Process) -> str:
+    """Names a job only if all have the same cause, since a status lists no cause by job."""
+    progress = progress_of(batch)
+    if len(scores_of(progress).unsolved.causes) == 1 and progress.failed_indexes:
+        return shlex.quote(member_name(batch.name, progress.failed_indexes[0]))
+    return "JOB"
