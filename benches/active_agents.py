@@ -14,6 +14,7 @@ search, and leaves its bill unchecked.
 from __future__ import annotations
 
 import asyncio
+import os
 import tempfile
 import time
 from contextlib import ExitStack
@@ -156,10 +157,10 @@ class Workload:
             self._load(target, "openai"), self._two_periods("openai", direct)
         )
         elapsed_ms = (time.monotonic() - begin) * 1e3
-        generator_cores = (rig.generator_cpu_ms() - generator_ms) / elapsed_ms
-        target_cores = (target.cpu_ms() - target_ms) / elapsed_ms
-        note(f"{target.name}, {len(target.agents):,} agents: {calls}, {target_cores:.2f} cores")
-        note(f"  load generator: {control}, {generator_cores:.2f} cores")
+        control.cores = (rig.generator_cpu_ms() - generator_ms) / elapsed_ms
+        calls.cores = (target.cpu_ms() - target_ms) / elapsed_ms
+        note(f"{target.name}, {len(target.agents):,} agents: {calls}")
+        note(f"  load generator: {control}")
         for agent in direct:
             agent.close()
         return calls, control
@@ -177,7 +178,7 @@ class Workload:
                 note(str(error))
                 return Capacity(served, f"{target.name} failed to start {count:,} agents")
             calls, control = await self._load_with_control(target, rig)
-            if side := failed_side(target.name, calls, control):
+            if side := failed_side(target.name, calls, control, cores=len(os.sched_getaffinity(0))):
                 ending = f"{side} failed at {count:,} agents"
                 return Capacity(served, ending, calls.first_byte_ms, control.first_byte_ms)
             served = count

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 FIRST_BYTE_MS_MAX: Final = 250
 LATENESS_MS_MAX: Final = 1_000
 """Agents that fall further behind their schedule no longer offer the stated load."""
+SATURATED_SHARE: Final = 0.8
+"""Of all cores, on average over a load, which includes its quieter start and end."""
 GENERATOR: Final = "the load generator"
 
 
@@ -29,11 +31,13 @@ class Calls:
 
     Attributes:
         start_delays_ms: how long after its scheduled time each call started.
+        cores: the mean CPU usage of the proxy or, for control agents, of the load generator.
     """
 
     results: list[Result] = field(default_factory=list["Result"])
     errors: list[OSError] = field(default_factory=list[OSError])
     start_delays_ms: list[float] = field(default_factory=list[float])
+    cores: float = 0
 
     @property
     def first_byte_ms(self) -> float:
@@ -47,6 +51,7 @@ class Calls:
 
     def __str__(self) -> str:
         text = f"first byte {self.first_byte_ms:,.0f} ms, {self.lateness_ms:,.0f} ms late"
+        text += f", {self.cores:.2f} cores"
         if self.errors:
             text += f", {len(self.errors):,} failed calls, such as {self.errors[0]!r}"
         return text
@@ -62,17 +67,23 @@ def agent_counts() -> Iterator[int]:
         count *= 2
 
 
-def failed_side(proxy: str, calls: Calls, control: Calls) -> str | None:
+def failed_side(proxy: str, calls: Calls, control: Calls, *, cores: int) -> str | None:
     """Returns `proxy` or `GENERATOR`, or None if the agents were served.
 
-    An excessive delay counts against the side that has caused more than half of it.
+    An excessive delay counts against the generator if the control agents see more than half of
+    it, unless the proxy has starved the generator: the machine's `cores` were saturated, and the
+    proxy had the larger part.
     """
     if control.errors:
         return GENERATOR
     if calls.errors:
         return proxy
     if calls.first_byte_ms >= FIRST_BYTE_MS_MAX:
-        return GENERATOR if control.first_byte_ms > calls.first_byte_ms / 2 else proxy
-    if calls.lateness_ms >= LATENESS_MS_MAX:
-        return GENERATOR if control.lateness_ms > calls.lateness_ms / 2 else proxy
-    return None
+        is_control_slow = control.first_byte_ms > calls.first_byte_ms / 2
+    elif calls.lateness_ms >= LATENESS_MS_MAX:
+        is_control_slow = control.lateness_ms > calls.lateness_ms / 2
+    else:
+        return None
+    is_saturated = calls.cores + control.cores >= SATURATED_SHARE * cores
+    is_starved = is_saturated and calls.cores > control.cores
+    return GENERATOR if is_control_slow and not is_starved else proxy

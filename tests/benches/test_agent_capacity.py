@@ -16,11 +16,11 @@ import json, sys
 from harness.agent_calls import Result
 from harness.agent_capacity import Calls, failed_side
 
-def calls(first_byte_ms=1, lateness_ms=1, errors=0):
-    return Calls([Result(first_byte_ms, [], 0)], [OSError()] * errors, [lateness_ms])
+def calls(first_byte_ms=1, lateness_ms=1, errors=0, cores=0.5):
+    return Calls([Result(first_byte_ms, [], 0)], [OSError()] * errors, [lateness_ms], cores)
 
 for proxied, control, _ in json.loads(sys.argv[1]):
-    print(json.dumps(failed_side("nginx", calls(**proxied), calls(**control))))
+    print(json.dumps(failed_side("nginx", calls(**proxied), calls(**control), cores=2)))
 """
 SEARCH_WITH_WRONG_KEY = """
 import asyncio, contextlib, itertools, pathlib, sys
@@ -44,7 +44,8 @@ def run_script(script: str, argument: str) -> list[str]:
 
 
 def test_failure_counts_against_the_side_that_caused_most_of_it() -> None:
-    cases: list[tuple[dict[str, int], dict[str, int], str | None]] = [
+    slow = {"first_byte_ms": 250}
+    cases = [
         ({"first_byte_ms": 249}, {"first_byte_ms": 200}, None),
         ({"first_byte_ms": 250}, {"first_byte_ms": 125}, "nginx"),
         ({"first_byte_ms": 250}, {"first_byte_ms": 126}, "the load generator"),
@@ -52,6 +53,9 @@ def test_failure_counts_against_the_side_that_caused_most_of_it() -> None:
         ({"lateness_ms": 1_000}, {"lateness_ms": 900}, "the load generator"),
         ({"errors": 1}, {}, "nginx"),
         ({"errors": 1}, {"errors": 1}, "the load generator"),
+        (slow | {"cores": 1.2}, slow | {"cores": 0.7}, "nginx"),
+        (slow | {"cores": 0.6}, slow | {"cores": 1.3}, "the load generator"),
+        (slow | {"cores": 0.8}, slow | {"cores": 0.7}, "the load generator"),
     ]
     lines = run_script(VERDICTS, json.dumps(cases))
     assert [json.loads(line) for line in lines] == [side for _, _, side in cases]
