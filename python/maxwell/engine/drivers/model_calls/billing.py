@@ -407,7 +407,7 @@ class ModelCalls(PurseOwner):
     @property
     def is_exhausted(self) -> bool:
         """Whether a call exceeded a limit, or was refused repeatedly or with at most 10% left."""
-        return self._exhaustion.stop_at_ns is not None
+        return self._exhaustion.finishing is not None
 
     def stop_status(self, now_ns: int) -> ExitStatus | None:
         """Returns the command's exit status if it must stop."""

@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.engine.core.job_funds import SHUTDOWN_DIVISOR
 from maxwell.engine.core.spending_limits import out_of_funds
+from maxwell.engine.drivers.model_calls.finishing_time import FinishingTime
 from maxwell.engine.drivers.model_calls.refusals import refused_call
-from maxwell.engine.drivers.model_calls.retries import REFUSED_NS, FutileRetries
+from maxwell.engine.drivers.model_calls.retries import FutileRetries
 from maxwell.gateway.engine.funds.insufficient_funds_message import refusal_text
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.exit_status import ExitStatus
@@ -26,11 +27,11 @@ if TYPE_CHECKING:
 
 
 class Exhaustion:
-    """Follows one command's refusals and overruns, after which it may run for `REFUSED_NS`.
+    """Follows one command's refusals and overruns, after which it has some time to finish.
 
     Attributes:
         refusal: the last call refused for lack of funds, until another call is allowed.
-        stop_at_ns: the end of that time, if a limit is exhausted.
+        finishing: that time, if a limit is exhausted.
     """
 
     def __init__(
@@ -49,7 +50,7 @@ class Exhaustion:
         self._dollars = dollars
         self._in_flight = in_flight
         self.refusal: RefusedCall | None = None
-        self.stop_at_ns: int | None = None
+        self.finishing: FinishingTime | None = None
         self._charged_overrun = NOTHING
         """The overrun of hard limits that the shared limits already count."""
         self._advised: dict[str, int] = {}
@@ -70,7 +71,7 @@ class Exhaustion:
 
     def stop_status(self, now_ns: int) -> ExitStatus | None:
         """Returns the command's exit status if its time is up."""
-        if self.stop_at_ns is None or now_ns < self.stop_at_ns:
+        if self.finishing is None or not self.finishing.poll(now_ns, self._cpu_ns):
             return None
         if any(call.funds.is_soft for call in self._in_flight.values()):
             return self.overrun_status  # A soft limit lets the calls that have started finish.
@@ -83,7 +84,7 @@ class Exhaustion:
             self.refusal = None
             self._retries.reset()
             if not self.overrun_status:
-                self.stop_at_ns = None
+                self.finishing = None
 
     def on_step(self, step: CallStep, call: Call | None, now_ns: int, *, is_looping: bool) -> None:
         """Takes in a reservation, a settlement or a refusal that is already on the bill."""
@@ -95,10 +96,11 @@ class Exhaustion:
             self._charged_overrun = overrun
             self._stop_soon(now_ns)
         elif step.step == "settled":
-            if self.stop_at_ns is not None and call is not None and call.funds.is_soft:
-                self.stop_at_ns = now_ns + REFUSED_NS  # The command needs time for the reply.
+            if self.finishing is not None and call is not None and call.funds.is_soft:
+                # The command needs time for the reply.
+                self.finishing = FinishingTime(now_ns, self._cpu_ns)
         elif step.step == "reserved" and step.purse == 0:
-            self.stop_at_ns = None
+            self.finishing = None
             # An uncounted request may only be collecting work that the job has paid for.
             if step.call.operation != UNCOUNTED:
                 self.refusal = None
@@ -124,13 +126,20 @@ class Exhaustion:
                 self._stop_soon(now_ns)
         # Nothing refills a standalone command.
         is_final = self.refusal.is_final or self._mode == "command"
+        is_futile = False
         if not is_final or self._in_flight or slot is None:
             self._retries.reset()
-        elif self._retries.add(step, now_ns, slot.cpu_ns):
+        elif is_futile := self._retries.add(step, now_ns, slot.cpu_ns):
             shortfall = f"{self.refusal.shortfall}; the job kept repeating that call"
             self.refusal = self.refusal._replace(shortfall=shortfall)
-            self.stop_at_ns = now_ns
+            self._stop_soon(now_ns)
+        if self.finishing is not None:
+            self.finishing.on_refusal(is_futile=is_futile)
+
+    @property
+    def _cpu_ns(self) -> int:
+        return 0 if self._entry.slot is None else self._entry.slot.cpu_ns
 
     def _stop_soon(self, now_ns: int) -> None:
-        if self.stop_at_ns is None:
-            self.stop_at_ns = now_ns + REFUSED_NS
+        if self.finishing is None:
+            self.finishing = FinishingTime(now_ns, self._cpu_ns)

@@ -12,7 +12,7 @@ REFUSED_NS: Final = 30_000_000_000
 """Time that a command has to finish, or to fall back to something else, after a refusal."""
 _RETRY_CPU_NS: Final = 100_000_000
 """The CPU time that an SDK may need to send a long request again."""
-_IDLE_CPU_DIVISOR: Final = 10
+IDLE_CPU_DIVISOR: Final = 10
 """A command that otherwise uses a tenth of a core is working."""
 _GROWTH_DIVISOR: Final = 20
 """An agent may add the error to its history, which raises the cost of its call by up to 5 %."""
@@ -42,7 +42,7 @@ class FutileRetries:
         self._last = step
         self._repeats += 1
         elapsed_ns = now_ns - self._since_ns
-        allowed_ns = self._repeats * _RETRY_CPU_NS + elapsed_ns // _IDLE_CPU_DIVISOR
+        allowed_ns = self._repeats * _RETRY_CPU_NS + elapsed_ns // IDLE_CPU_DIVISOR
         if not is_repeat or cpu_ns - self._since_cpu_ns > allowed_ns:
             self._since_ns, self._since_cpu_ns, self._repeats = now_ns, cpu_ns, 0
             return False
