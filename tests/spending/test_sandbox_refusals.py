@@ -1,13 +1,15 @@
-"""A task whose sandbox has used up its limit ends at that limit, instead of being repeated."""
+"""The calls and the work of a task's sandboxes decide how it ends at its limit."""
 
 import pytest
 
 from maxwell.engine.core.spending_limits import apply_limits
 from maxwell.engine.drivers.model_calls.exhaustion import Exhaustion
 from maxwell.engine.drivers.model_calls.funds import CallDollars, CallEnergy
+from maxwell.engine.drivers.model_calls.retries import REFUSED_NS
 from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.market.payer_limits import LedgerLimits
 from maxwell.records.exit_status import ExitStatus
+from maxwell.records.job_usage import SandboxBill
 from maxwell.records.model_bill import CallStep
 from spending.parts import CALL, ManualClock, cost, funded_ledger, job_entry
 
@@ -33,3 +35,22 @@ def test_last_refusal_explains_a_task_that_declines_its_score(steps, exit_code, 
         exhaustion.on_step(call, None, 0, is_looping=False)
     status = ExitStatus("finished", "exited", "exited", exit_code)
     assert apply_limits(ledger, job, status).cause == cause
+
+
+@pytest.mark.parametrize("purse", [0, 1], ids=["own-key", "sub-budget"])
+def test_work_in_sandboxes_delays_the_stop_until_the_next_refusal(purse):
+    ledger = funded_ledger(ManualClock(), "lab")
+    job = job_entry(batch="b", spend_max_microusd=10)
+    energy = CallEnergy(ledger, job, None, is_paid=False, uses_account=True)
+    dollars = CallDollars(ledger, job, LedgerLimits(ledger, "lab", "b"))
+    exhaustion = Exhaustion(job, "node", Purse(None), energy, dollars, {})
+
+    def refuse(purse, now_ns):
+        step = CallStep("refused", 1, purse, CALL, cost(20), left=(None, 0))
+        exhaustion.on_step(step, None, now_ns, is_looping=False)
+
+    refuse(0, 0)
+    job.sandboxes.closed = SandboxBill(cpu_ns=REFUSED_NS)
+    assert exhaustion.stop_status(REFUSED_NS) is None
+    refuse(purse, REFUSED_NS)
+    assert exhaustion.stop_status(REFUSED_NS).cause == "spend_max"

@@ -25,8 +25,9 @@ RULES: Final = {
         "budget is used, it is bankrupt and receives SIGTERM. It is killed five seconds later, "
         "or as soon as the budget runs out. `--energy-max` and `--spend-max` include model "
         "calls and apply across restarts. A command is also bankrupt if a model call exceeds a "
-        "limit, if it fails after a refused call, or if it keeps running for 30 seconds after "
-        "exhausting its limit for model calls, or only repeats a refused call for that long."
+        "limit, if it fails after a refused call, or if it only repeats that call for 30 seconds. "
+        "With its limit for model calls exhausted, it has 30 seconds to finish, or up to ten "
+        "minutes while it computes."
     ),
     "out_of_memory": (
         "A command is killed when the combined memory of its processes exceeds `--memory-max`."
@@ -72,7 +73,8 @@ _LOOP_RULE: Final = (
 
 _SPEND_RULE: Final = (
     "A model call that a dollar limit cannot cover is refused. The command is stopped if it then "
-    "fails, or only repeats the call or keeps running for 30 seconds with its limit exhausted. "
+    "fails, or only repeats the call. With its limit exhausted, it has 30 seconds to finish, or up "
+    "to ten minutes while it computes. "
     "With `--on-spend-max pause`, it waits for a higher limit while it can pay for its memory."
 )
 

@@ -90,6 +90,8 @@ class Exhaustion:
         """Takes in a reservation, a settlement or a refusal that is already on the bill."""
         if step.step == "reserved":
             self._retries.reset()
+        elif step.step == "refused" and step.number and self.finishing is not None:
+            self.finishing.on_refusal()
         overrun = self._purse.overrun
         if step.overrun != NOTHING and overrun != self._charged_overrun:
             self._dollars.record_overrun((overrun - self._charged_overrun).cost_microusd)
@@ -126,19 +128,17 @@ class Exhaustion:
                 self._stop_soon(now_ns)
         # Nothing refills a standalone command.
         is_final = self.refusal.is_final or self._mode == "command"
-        is_futile = False
         if not is_final or self._in_flight or slot is None:
             self._retries.reset()
-        elif is_futile := self._retries.add(step, now_ns, slot.cpu_ns):
+        elif self._retries.add(step, now_ns, slot.cpu_ns):
             shortfall = f"{self.refusal.shortfall}; the job kept repeating that call"
             self.refusal = self.refusal._replace(shortfall=shortfall)
-            self._stop_soon(now_ns)
-        if self.finishing is not None:
-            self.finishing.on_refusal(is_futile=is_futile)
+            self.finishing = FinishingTime(now_ns, self._cpu_ns, is_over=True)
 
     @property
     def _cpu_ns(self) -> int:
-        return 0 if self._entry.slot is None else self._entry.slot.cpu_ns
+        own_ns = 0 if self._entry.slot is None else self._entry.slot.cpu_ns
+        return own_ns + self._entry.sandboxes.bill().cpu_ns
 
     def _stop_soon(self, now_ns: int) -> None:
         if self.finishing is None:

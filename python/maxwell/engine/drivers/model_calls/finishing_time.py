@@ -15,14 +15,14 @@ class FinishingTime:
     An evaluation can need minutes to score its samples and save them.
     """
 
-    def __init__(self, now_ns: int, cpu_ns: int) -> None:
+    def __init__(self, now_ns: int, cpu_ns: int, *, is_over: bool = False) -> None:
         self._since_ns, self._since_cpu_ns = now_ns, cpu_ns
         self._periods = 1
-        self._is_over = False
+        self._is_over = is_over
 
-    def on_refusal(self, *, is_futile: bool) -> None:
-        """Ends the time of a command that is only retrying, or still calls after one period."""
-        self._is_over |= is_futile or self._periods > 1
+    def on_refusal(self) -> None:
+        """Ends the time of a command that still makes calls after the first period."""
+        self._is_over |= self._periods > 1
 
     def poll(self, now_ns: int, cpu_ns: int) -> bool:
         """Starts the next period if it is due and earned. Returns whether the time is over."""
