@@ -15,6 +15,7 @@ import os
 import subprocess
 import sys
 import time
+import traceback
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -71,14 +72,28 @@ def measure_overhead(node: SyncNode, directory: Path, runs: int, *, has_target: 
 
 def use_sandbox(node: SyncNode, number: int) -> bool:
     """Returns whether a sandbox did its work."""
+    job = None
     try:
         with Sandbox.create() as sandbox:
+            job = sandbox.sandbox_id
             sandbox.files.write("number", str(number))
             sandbox.commands.run("sleep 1000", background=True)
             return sandbox.commands.run("cat number").stdout == str(number)
-    except Exception as error:
-        note(f"sandbox {number}: {error!r}")
-        if oldest := max(node.processes(), key=lambda job: job.age_ms, default=None):
+    except Exception:
+        note(f"sandbox {number}: {traceback.format_exc()}")
+        if job is not None:  # The node's state is deleted with the benchmark's directory.
+            for command in ("why", "logs"):
+                words = [
+                    sys.executable,
+                    "-m",
+                    "maxwell",
+                    command,
+                    "--node",
+                    node.address.socket,
+                    job,
+                ]
+                subprocess.run(words, stdout=sys.stderr, check=False)
+        elif oldest := max(node.processes(), key=lambda job: job.age_ms, default=None):
             note(f"the oldest job: {oldest}")
         return False
 
