@@ -2,7 +2,7 @@
 
 import pytest
 
-from maxwell.engine.drivers.model_calls.retries import FutileRetries
+from maxwell.engine.drivers.model_calls.retries import CpuTime, FutileRetries
 from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.model_bill import CallRecord, CallStep
 
@@ -17,7 +17,7 @@ def stopped_after_s(call_at, *, interval_s=2, cores=0.02, resets_every=0):
         if resets_every and number % resets_every == 0:
             retries.reset()
         step = CallStep("refused", number, 0, call, Amount(0, microusd))
-        if retries.add(step, int(now_s * 1e9), int(now_s * cores * 1e9)):
+        if retries.add(step, int(now_s * 1e9), CpuTime(int(now_s * cores * 1e9))):
             return now_s
     return None
 

@@ -1,5 +1,7 @@
 """The calls and the work of a task's sandboxes decide how it ends at its limit."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from maxwell.engine.core.spending_limits import apply_limits
@@ -11,6 +13,7 @@ from maxwell.market.payer_limits import LedgerLimits
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.job_usage import SandboxBill
 from maxwell.records.model_bill import CallStep
+from maxwell.units import NS_PER_S
 from spending.parts import CALL, ManualClock, cost, funded_ledger, job_entry
 
 
@@ -38,7 +41,7 @@ def test_last_refusal_explains_a_task_that_declines_its_score(steps, exit_code, 
 
 
 @pytest.mark.parametrize("purse", [0, 1], ids=["own-key", "sub-budget"])
-def test_work_in_sandboxes_delays_the_stop_until_the_next_refusal(purse):
+def test_own_work_delays_the_stop_until_the_next_refusal(purse):
     ledger = funded_ledger(ManualClock(), "lab")
     job = job_entry(batch="b", spend_max_microusd=10)
     energy = CallEnergy(ledger, job, None, is_paid=False, uses_account=True)
@@ -50,7 +53,24 @@ def test_work_in_sandboxes_delays_the_stop_until_the_next_refusal(purse):
         exhaustion.on_step(step, None, now_ns, is_looping=False)
 
     refuse(0, 0)
-    job.sandboxes.closed = SandboxBill(cpu_ns=REFUSED_NS)
+    job.slot = SimpleNamespace(cpu_ns=REFUSED_NS)
     assert exhaustion.stop_status(REFUSED_NS) is None
     refuse(purse, REFUSED_NS)
     assert exhaustion.stop_status(REFUSED_NS).cause == "spend_max"
+
+
+@pytest.mark.parametrize(("cores", "stop_s"), [(0.02, 30), (0.5, 600)])
+@pytest.mark.parametrize("left_microusd", [0, 10])
+def test_work_in_sandboxes_delays_the_stop_of_a_job_that_retries(left_microusd, cores, stop_s):
+    ledger = funded_ledger(ManualClock(), "lab")
+    job = job_entry(batch="b", spend_max_microusd=10)
+    job.slot = SimpleNamespace(cpu_ns=0)
+    energy = CallEnergy(ledger, job, None, is_paid=False, uses_account=True)
+    dollars = CallDollars(ledger, job, LedgerLimits(ledger, "lab", "b"))
+    exhaustion = Exhaustion(job, "node", Purse(None), energy, dollars, {})
+    step = CallStep("refused", 1, 0, CALL, cost(20), left=(None, left_microusd))
+    earlier_cpu_s = 1_000
+    for now_s in range(0, stop_s + 1, 2):
+        job.sandboxes.closed = SandboxBill(cpu_ns=int((earlier_cpu_s + cores * now_s) * NS_PER_S))
+        exhaustion.on_step(step, None, now_s * NS_PER_S, is_looping=False)
+        assert bool(exhaustion.stop_status(now_s * NS_PER_S)) == (now_s == stop_s)

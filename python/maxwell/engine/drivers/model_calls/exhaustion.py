@@ -8,7 +8,7 @@ from maxwell.engine.core.job_funds import SHUTDOWN_DIVISOR
 from maxwell.engine.core.spending_limits import out_of_funds
 from maxwell.engine.drivers.model_calls.finishing_time import FinishingTime
 from maxwell.engine.drivers.model_calls.refusals import refused_call
-from maxwell.engine.drivers.model_calls.retries import FutileRetries
+from maxwell.engine.drivers.model_calls.retries import CpuTime, FutileRetries
 from maxwell.gateway.engine.funds.insufficient_funds_message import refusal_text
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.exit_status import ExitStatus
@@ -71,7 +71,7 @@ class Exhaustion:
 
     def stop_status(self, now_ns: int) -> ExitStatus | None:
         """Returns the command's exit status if its time is up."""
-        if self.finishing is None or not self.finishing.poll(now_ns, self._cpu_ns):
+        if self.finishing is None or not self.finishing.poll(now_ns, self._cpu):
             return None
         if any(call.funds.is_soft for call in self._in_flight.values()):
             return self.overrun_status  # A soft limit lets the calls that have started finish.
@@ -100,7 +100,7 @@ class Exhaustion:
         elif step.step == "settled":
             if self.finishing is not None and call is not None and call.funds.is_soft:
                 # The command needs time for the reply.
-                self.finishing = FinishingTime(now_ns, self._cpu_ns)
+                self.finishing = FinishingTime(now_ns, self._cpu)
         elif step.step == "reserved" and step.purse == 0:
             self.finishing = None
             # An uncounted request may only be collecting work that the job has paid for.
@@ -130,16 +130,16 @@ class Exhaustion:
         is_final = self.refusal.is_final or self._mode == "command"
         if not is_final or self._in_flight or slot is None:
             self._retries.reset()
-        elif self._retries.add(step, now_ns, slot.cpu_ns):
+        elif self._retries.add(step, now_ns, self._cpu):
             shortfall = f"{self.refusal.shortfall}; the job kept repeating that call"
             self.refusal = self.refusal._replace(shortfall=shortfall)
-            self.finishing = FinishingTime(now_ns, self._cpu_ns, is_over=True)
+            self.finishing = FinishingTime(now_ns, self._cpu, is_over=True)
 
     @property
-    def _cpu_ns(self) -> int:
+    def _cpu(self) -> CpuTime:
         own_ns = 0 if self._entry.slot is None else self._entry.slot.cpu_ns
-        return own_ns + self._entry.sandboxes.bill().cpu_ns
+        return CpuTime(own_ns, self._entry.sandboxes.bill().cpu_ns)
 
     def _stop_soon(self, now_ns: int) -> None:
         if self.finishing is None:
-            self.finishing = FinishingTime(now_ns, self._cpu_ns)
+            self.finishing = FinishingTime(now_ns, self._cpu)

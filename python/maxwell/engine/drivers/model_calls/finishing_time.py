@@ -4,9 +4,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from maxwell.engine.drivers.model_calls.retries import IDLE_CPU_DIVISOR, REFUSED_NS
+from maxwell.engine.drivers.model_calls.retries import (
+    IDLE_CPU_DIVISOR,
+    REFUSED_NS,
+    REFUSED_PERIODS_MAX,
+    CpuTime,
+)
 
-_PERIODS_MAX: Final = 20
+_WORK_NS_MIN: Final = REFUSED_NS // IDLE_CPU_DIVISOR
 
 
 class FinishingTime:
@@ -15,20 +20,22 @@ class FinishingTime:
     An evaluation can need minutes to score its samples and save them.
     """
 
-    def __init__(self, now_ns: int, cpu_ns: int, *, is_over: bool = False) -> None:
-        self._since_ns, self._since_cpu_ns = now_ns, cpu_ns
+    def __init__(self, now_ns: int, cpu: CpuTime, *, is_over: bool = False) -> None:
+        self._since_ns, self._since_cpu = now_ns, cpu
         self._periods = 1
+        self._may_call = True
         self._is_over = is_over
 
     def on_refusal(self) -> None:
-        """Ends the time of a command that still makes calls after the first period."""
-        self._is_over |= self._periods > 1
+        """Ends a period that the command may have earned only by retrying its calls."""
+        self._is_over |= not self._may_call
 
-    def poll(self, now_ns: int, cpu_ns: int) -> bool:
+    def poll(self, now_ns: int, cpu: CpuTime) -> bool:
         """Starts the next period if it is due and earned. Returns whether the time is over."""
         if now_ns - self._since_ns >= REFUSED_NS:
-            is_idle = cpu_ns - self._since_cpu_ns < REFUSED_NS // IDLE_CPU_DIVISOR
-            self._is_over |= is_idle or self._periods >= _PERIODS_MAX
-            self._since_ns, self._since_cpu_ns = now_ns, cpu_ns
+            used = cpu.since(self._since_cpu)
+            self._is_over |= sum(used) < _WORK_NS_MIN or self._periods >= REFUSED_PERIODS_MAX
+            self._may_call = used.sandboxes_ns >= _WORK_NS_MIN
+            self._since_ns, self._since_cpu = now_ns, cpu
             self._periods += 1
         return self._is_over

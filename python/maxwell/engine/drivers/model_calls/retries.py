@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
     from maxwell.records.model_bill import CallStep
@@ -10,6 +10,8 @@ if TYPE_CHECKING:
 REPEATS_MIN: Final = 5
 REFUSED_NS: Final = 30_000_000_000
 """Time that a command has to finish, or to fall back to something else, after a refusal."""
+REFUSED_PERIODS_MAX: Final = 20
+"""The number of such periods to which work can extend that time."""
 _RETRY_CPU_NS: Final = 100_000_000
 """The CPU time that an SDK may need to send a long request again."""
 IDLE_CPU_DIVISOR: Final = 10
@@ -19,20 +21,31 @@ _GROWTH_DIVISOR: Final = 20
 _CALLS_MAX: Final = 1_024
 
 
+class CpuTime(NamedTuple):
+    """A command's CPU time so far. Its retries add to its own, but not to its sandboxes'."""
+
+    own_ns: int = 0
+    sandboxes_ns: int = 0
+
+    def since(self, earlier: CpuTime) -> CpuTime:
+        return CpuTime(self.own_ns - earlier.own_ns, self.sandboxes_ns - earlier.sandboxes_ns)
+
+
 class FutileRetries:
     """Counts the refusals since a command last made a new call or did other work."""
 
     def __init__(self) -> None:
         self._seen: set[tuple[str, int, int]] = set()
         self._last: CallStep | None = None
-        self._since_ns = self._since_cpu_ns = self._repeats = 0
+        self._since_ns = self._repeats = 0
+        self._since_cpu = CpuTime()
 
     def reset(self) -> None:
         """Forgets all refusals, because a call was allowed or may be allowed later."""
         self._seen.clear()
         self._last = None
 
-    def add(self, step: CallStep, now_ns: int, cpu_ns: int) -> bool:
+    def add(self, step: CallStep, now_ns: int, cpu: CpuTime) -> bool:
         """Records a refusal that is final, and returns whether the command should be stopped."""
         key = step.call.model, step.call.conversation, _size(step)
         is_repeat = key in self._seen or self._extends_last(step)
@@ -41,12 +54,15 @@ class FutileRetries:
         self._seen.add(key)
         self._last = step
         self._repeats += 1
-        elapsed_ns = now_ns - self._since_ns
+        elapsed_ns, used = now_ns - self._since_ns, cpu.since(self._since_cpu)
         allowed_ns = self._repeats * _RETRY_CPU_NS + elapsed_ns // IDLE_CPU_DIVISOR
-        if not is_repeat or cpu_ns - self._since_cpu_ns > allowed_ns:
-            self._since_ns, self._since_cpu_ns, self._repeats = now_ns, cpu_ns, 0
+        if not is_repeat or used.own_ns > allowed_ns:
+            self._since_ns, self._since_cpu, self._repeats = now_ns, cpu, 0
             return False
-        return self._repeats >= REPEATS_MIN and elapsed_ns >= REFUSED_NS
+        # A busy sandbox may be scoring another sample, or running a process that never ends.
+        is_busy = used.sandboxes_ns >= elapsed_ns // IDLE_CPU_DIVISOR
+        periods = REFUSED_PERIODS_MAX if is_busy else 1
+        return self._repeats >= REPEATS_MIN and elapsed_ns >= periods * REFUSED_NS
 
     def _extends_last(self, step: CallStep) -> bool:
         if self._last is None or self._last.call.model != step.call.model:
