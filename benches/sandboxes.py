@@ -82,17 +82,8 @@ def use_sandbox(node: SyncNode, number: int) -> bool:
     except Exception:
         note(f"sandbox {number}: {traceback.format_exc()}")
         if job is not None:  # The node's state is deleted with the benchmark's directory.
-            for command in ("why", "logs"):
-                words = [
-                    sys.executable,
-                    "-m",
-                    "maxwell",
-                    command,
-                    "--node",
-                    node.address.socket,
-                    job,
-                ]
-                subprocess.run(words, stdout=sys.stderr, check=False)
+            words = [sys.executable, "-m", "maxwell", "why", "--node", node.address.socket, job]
+            subprocess.run(words, stdout=sys.stderr, check=False)
         elif oldest := max(node.processes(), key=lambda job: job.age_ms, default=None):
             note(f"the oldest job: {oldest}")
         return False

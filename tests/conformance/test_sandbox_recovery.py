@@ -91,6 +91,7 @@ def test_failed_vm_restarts_with_its_start_command(tmp_path):
             with pytest.raises(SandboxException):
                 run(box, "echo c > /proc/sysrq-trigger", user="root")
             assert run(box, "cat work /dev/shm/log") == "one\nup\n"
+            assert "sysrq" in node.request("why", box.sandbox_id)
             box.pause()
             node.stop()
             next(node.state.glob("checkpoints/*/session")).write_text("damaged")
@@ -98,6 +99,8 @@ def test_failed_vm_restarts_with_its_start_command(tmp_path):
             node.await_ready()
             box = connect(node, box)
             assert (run(box, "cat work /dev/shm/log"), restarts_of(box)) == ("one\nup\n", 2)
+            (loss,) = (text for text in job_of(node, box).warnings if "lost its" in text)
+            assert "could not restore" in loss
             box.kill()
         finally:
             output_of("image", "rm", "--force", name)

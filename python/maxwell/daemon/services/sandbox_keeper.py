@@ -38,6 +38,7 @@ if TYPE_CHECKING:
 
 STABLE_NS: Final = 60 * NS_PER_S
 """A sandbox that fails this soon after a restart is stopped."""
+_LOSS: Final = "it lost its processes"
 _DELETING_CAUSES: Final = frozenset({"kill_requested", "timeout", "run_ended"})
 _COMMAND_CAUSES: Final = frozenset({"exited", "signal", "wrong_answer", "judge_failed"})
 
@@ -202,6 +203,9 @@ class SandboxKeeper:
             _drop_memory(entry)
             entry.job = replace(entry.job, restarts=entry.job.restarts + 1)
             self._engine.warn(f"{entry.name} lost its processes: {status.reason}")
+            # Only the latest cause is kept, because a sandbox can restart any number of times.
+            others = [text for text in entry.warnings if not text.startswith(_LOSS)]
+            entry.warnings = [f"{_LOSS}: {status.reason}", *others]
         if status.cause == "node_shutdown" or (is_unusable and vm.checkpoint is None):
             return
         if status.outcome == "bankrupt":
