@@ -123,7 +123,8 @@ def use_half(provider: Provider, limit: int, stop: threading.Event) -> None:
             while due_s <= (now_s := time.time()):
                 if limiter.admit(now_s, input_tokens=size, output_max=None).status != 200:
                     break
-                provider.traffic.log.append(Call(now_s, "", 200, limiter.units(size, 0, None)))
+                units = limiter.units(size, 0, None)
+                provider.traffic.log.append(Call(now_s, "", status=200, units=units))
                 due_s += 0.5
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 import time
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from math import inf
 from typing import TYPE_CHECKING
 
@@ -33,6 +33,7 @@ class Call:
     """Unix time of arrival."""
     marker: str
     """The first `<<name>>` in the request, without the brackets."""
+    _: KW_ONLY
     status: int = 0
     tier: str = "default"
     units: dict[str, int] = field(default_factory=dict)
