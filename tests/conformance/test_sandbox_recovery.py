@@ -41,6 +41,10 @@ def restarts_of(box):
     return int(box.get_info().metadata.get("maxwell.restarts", 0))
 
 
+def losses_of(node, box):
+    return [text for text in job_of(node, box).warnings if "lost its processes" in text]
+
+
 def test_crashes_of_the_node_lose_no_synced_file(tmp_path):
     with deploy("node", tmp_path, (*E2B, *AMPLE_SUPPLY)) as nodes, ThreadPoolExecutor() as pool:
         node = nodes.home
@@ -99,8 +103,13 @@ def test_failed_vm_restarts_with_its_start_command(tmp_path):
             node.await_ready()
             box = connect(node, box)
             assert (run(box, "cat work /dev/shm/log"), restarts_of(box)) == ("one\nup\n", 2)
-            (loss,) = (text for text in job_of(node, box).warnings if "lost its" in text)
-            assert "could not restore" in loss
+            latest, of_previous_boot = losses_of(node, box)
+            assert "could not restore" in latest
+            assert "sysrq" in of_previous_boot
+            with pytest.raises(SandboxException):
+                run(box, "echo c > /proc/sysrq-trigger", user="root")
+            await_true("it has failed again", lambda: job_of(node, box).restarts == 3)
+            assert {"sysrq" in text for text in losses_of(node, box)} == {True}
             box.kill()
         finally:
             output_of("image", "rm", "--force", name)

@@ -42,6 +42,7 @@ JOB = Job(
     command_conversations=SavedConversations(),
     usage_before_judge=JobUsage(50),
     may_reserve_more=True,
+    loss_warning="it lost its processes",
     bid_reasons=("urgent",),
     fleet_warnings=("unused account",),
 )
@@ -50,6 +51,7 @@ UNSTORED = {
     "conversations",
     "may_reserve_more",
     "stop_reason",
+    "loss_warning",
     "bid_reasons",
     "fleet_warnings",
     "command_conversations",

@@ -38,7 +38,6 @@ if TYPE_CHECKING:
 
 STABLE_NS: Final = 60 * NS_PER_S
 """A sandbox that fails this soon after a restart is stopped."""
-_LOSS: Final = "it lost its processes"
 _DELETING_CAUSES: Final = frozenset({"kill_requested", "timeout", "run_ended"})
 _COMMAND_CAUSES: Final = frozenset({"exited", "signal", "wrong_answer", "judge_failed"})
 
@@ -203,9 +202,7 @@ class SandboxKeeper:
             _drop_memory(entry)
             entry.job = replace(entry.job, restarts=entry.job.restarts + 1)
             self._engine.warn(f"{entry.name} lost its processes: {status.reason}")
-            # Only the latest cause is kept, because a sandbox can restart any number of times.
-            others = [text for text in entry.warnings if not text.startswith(_LOSS)]
-            entry.warnings = [f"{_LOSS}: {status.reason}", *others]
+            _warn_of_loss(entry, status.reason)
         if status.cause == "node_shutdown" or (is_unusable and vm.checkpoint is None):
             return
         if status.outcome == "bankrupt":
@@ -226,6 +223,14 @@ class SandboxKeeper:
         _mark_stopped(entry, f"{why}; its files are kept until {date}")
         self._kept_until_s[entry] = until_s
         _configure(entry, stop_reason=entry.job.stop_reason, kept_until_s=until_s)
+
+
+def _warn_of_loss(entry: ProcessEntry, reason: str) -> None:
+    """Replaces this boot's previous warning, because a sandbox can restart any number of times."""
+    with suppress(ValueError):
+        entry.warnings.remove(entry.job.loss_warning)
+    entry.job = replace(entry.job, loss_warning=f"it lost its processes: {reason}")
+    entry.warnings.insert(0, entry.job.loss_warning)
 
 
 def _mark_stopped(entry: ProcessEntry, reason: str) -> None:

@@ -95,6 +95,8 @@ class Job(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Whether a remote job's account may extend its reservation once it can be asked."""
     stop_reason: str = ""
     """Why a sandbox cannot run. It stays pending until it is resumed."""
+    loss_warning: str = ""
+    """The warning that says why a sandbox last lost its processes."""
     bid_reasons: tuple[str, ...] = ()
     """The latest reasons that clients gave for changing the bid, oldest first."""
     fleet_warnings: tuple[str, ...] = ()
