@@ -94,6 +94,25 @@ print(*call(box, 12), box.sandbox_id, os.environ["E2B_API_KEY"])
     assert httpx.get(url, headers={"x-api-key": key}, trust_env=False).status_code == 401
 
 
+def test_job_that_retries_is_not_stopped_while_its_sandbox_scores(node, tmp_path):
+    # The scoring outlasts the 30 seconds that an idle job has after a refusal.
+    source = """
+import time
+box = Sandbox.create(**PATIENT)
+while os.popen(CALL).read() == "200 ":
+    print("answered")
+box.commands.run("timeout 50 yes >/dev/null; touch score", background=True, **PATIENT)
+while not box.files.exists("score", request_timeout=PATIENT["request_timeout"]):
+    os.system(CALL)
+    time.sleep(2)
+print("scored")
+"""
+    done = submit(node, tmp_path, "scorer", "--wait", "--spend-max", "0.0002USD", *python(source))
+    assert done.out.startswith(b"answered"), done.err
+    assert done.out.endswith(b"402 scored\n"), done.err
+    assert done.code == 0, done.err
+
+
 def test_wait_for_a_rate_limit_is_a_warning_and_ends_with_the_job(node, tmp_path, registry):
     registry.refusals["a"] = ["7200"]
     template = f"Template().from_image({registry.publish('a')!r})"
