@@ -62,11 +62,12 @@ class Member(NodeProcess):
     def has_lease(self) -> bool:
         return bool(self.nodes()[self.name].has_lease)
 
-    def signal_all(self, number: int) -> None:
-        """Sends a signal to the node and all of its descendants."""
+    def lose_power(self) -> None:
+        """Kills the node and all of its descendants, none of which sees another's death."""
+        _freeze(self.process.pid)
         for pid in reversed(tree(self.process.pid)):
             with suppress(ProcessLookupError):
-                os.kill(pid, number)
+                os.kill(pid, signal.SIGKILL)
 
     def kill(self) -> None:
         self.stop(signal.SIGKILL)
@@ -74,6 +75,14 @@ class Member(NodeProcess):
     def stop(self, number: int = signal.SIGTERM) -> int:
         self.client.close()
         return super().stop(number)
+
+
+def _freeze(pid: int) -> None:
+    """Stops a process before its children, so that it cannot start or continue any."""
+    with suppress(ProcessLookupError):
+        os.kill(pid, signal.SIGSTOP)
+    for child in children_of(pid):
+        _freeze(child)
 
 
 def set_draining(members: list[Member], *names: str, on: bool) -> None:

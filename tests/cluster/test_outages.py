@@ -50,7 +50,7 @@ def test_crashed_peer_and_nats_outage_are_reported(tmp_path):
         await_state(a, "joined")
         assert gauges(a) == {"connected": 1, "lease_held": 1, "up": 2}
         assert run(a, "ps").err == ""
-        b.signal_all(signal.SIGKILL)
+        b.lose_power()
         job = a.client.process("absent")
         for action in (job.info, job.why, job.kill, lambda: list(job.logs())):
             with pytest.raises(NodeError, match="not found, but node b is down") as raised:
@@ -76,7 +76,7 @@ def test_crashed_peer_and_nats_outage_are_reported(tmp_path):
 def test_node_is_reported_as_down_until_its_accounts_are_taken_over(tmp_path):
     with cluster(tmp_path, "a", "b") as (a, b):
         b.client.open_account("lab", funds="1 J")
-        b.signal_all(signal.SIGKILL)
+        b.lose_power()
         for command in LISTS:
             result = run(a, command)
             assert result.code == 0

@@ -6,7 +6,6 @@ which shows how often it ran.
 
 import json
 import shutil
-import signal
 from collections import Counter
 from contextlib import ExitStack
 
@@ -104,7 +103,7 @@ class Deployment:
     def destroy(self, name):
         """Kills a node, deletes its state, and waits until a peer has its accounts."""
         node = self.nodes.pop(name)
-        node.signal_all(signal.SIGKILL)
+        node.lose_power()
         node.kill()
         shutil.rmtree(node.state)
         await_true(

@@ -1,6 +1,5 @@
 """A live node of release 0.3.0 is refused, and its cluster is upgraded with all nodes stopped."""
 
-import signal
 from collections import Counter
 from contextlib import ExitStack
 
@@ -89,7 +88,7 @@ def test_upgrade_keeps_unfinished_jobs_accounts_and_bills(start, tmp_path, provi
         await_true("the next jobs run", lambda: len(agents.starts("batch")) == 4)
     for node in nodes:
         if has_crashed:
-            node.signal_all(signal.SIGKILL)
+            node.lose_power()
         node.stop()
 
     nodes = a, b = [start(name, is_old=False) for name in "ab"]

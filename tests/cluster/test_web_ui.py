@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-import signal
 from pathlib import Path
 
 import pytest
@@ -33,7 +32,7 @@ def test_web_ui_lists_nodes_and_shows_outages(tmp_path: Path) -> None:
             ) as page:
                 await page.wait_until("document.querySelectorAll('#nodes tbody tr').length === 2")
                 await page.wait_until("!document.querySelector('#nodes').hidden")
-                b.signal_all(signal.SIGKILL)
+                b.lose_power()
                 await page.await_text("#outage", "Down or not responding: b")
                 nats.kill()
                 await page.await_text("#outage", "no connection to NATS")
