@@ -6,7 +6,6 @@ import hashlib
 import os
 import re
 import shutil
-import signal
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -15,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from cluster.accounting import check_accounting
-from cluster.nodes import Member, cluster, tree
+from cluster.nodes import Member, cluster
 from maxwell.api.log_reader import LogFormat, LogReader
 from maxwell.api.models import Process
 from maxwell.client.sync import SyncProcess
@@ -264,14 +263,7 @@ def test_vm_survives_a_clean_restart_of_its_node(tmp_path: Path) -> None:
 
 def crash(member: Member) -> None:
     """Kills all of a node's processes, so that it cannot announce that it is leaving."""
-    pids: list[int] = []
-    while not pids:
-        with suppress(OSError):  # A thread or child has just exited.
-            pids = tree(member.process.pid)
-    for number in (signal.SIGSTOP, signal.SIGKILL):
-        for pid in pids:
-            with suppress(ProcessLookupError):
-                os.kill(pid, number)
+    member.lose_power()
     member.kill()
 
 
