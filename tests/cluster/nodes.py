@@ -48,13 +48,13 @@ class Member(NodeProcess):
         super().start(*(options or self._options))
         self.client: SyncNode = connect_sync(self.state)
 
-    def await_joined(self) -> None:
-        await_true(f"{self.name} has joined", self._has_joined)
+    def await_joined(self, state: str = "up") -> None:
+        await_true(f"{self.name} has joined", lambda: self._has_joined(state))
 
-    def _has_joined(self) -> bool:
+    def _has_joined(self, state: str) -> bool:
         if not self.is_ready():
             return False
-        return any(node.is_here and node.state == "up" for node in self.nodes().values())
+        return any(node.is_here and node.state == state for node in self.nodes().values())
 
     def nodes(self) -> dict[str, ClusterNode]:
         return {node.name: node for node in self.client.ask(nodes())}

@@ -45,7 +45,7 @@ def test_source_stops_during_the_transfer(tmp_path: Path) -> None:
         await_true("the transfer starts", lambda: STAGES["sending"](a, b) or counter.steps_on(b))
         a.stop()
         a.start()
-        a.await_joined()
+        a.await_joined("draining")
         await_resumed(counter, a)
         counter.finish()
         assert counter.runs == 1

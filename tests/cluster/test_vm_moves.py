@@ -307,7 +307,7 @@ def test_node_is_killed_during_a_move(tmp_path: Path, stage: str, victim: str) -
         if restart == "lost":
             counter.await_progress(*survivors)
         killed.start()
-        killed.await_joined()
+        killed.await_joined("draining" if killed is a else "up")
         before = [counter.steps_on(member) for member in members]
 
         def has_settled() -> bool:
