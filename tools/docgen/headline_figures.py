@@ -10,18 +10,17 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 ROWS: Final = (
-    ("gateway", "gateway.adds_to_call_p50", "Latency added to a model call, p50",
-     "for the direct call"),
-    ("active_agents", "active_agents.capacity",
-     "Streaming agents with a median first byte under 250 ms", "with nginx"),
-    ("active_agents", "active_agents.anthropic.cpu", "CPU time of a streamed Anthropic call",
-     "with nginx"),
-    ("market/decision", "auction_decide_n1000000", "Auction decision among a million bidders",
-     "with a `BTreeMap`"),
-    ("transformer_proofs", "verify.gpt2.ms", "Verify a GPT-2 reply, 32 + 32 tokens",
-     "to run it again with NumPy"),
+    ("Latency added to a model call, p50", "gateway",
+     {"gateway.adds_to_call_p50": "for the direct call"}),
+    ("Streaming agents with a median first byte under 250 ms", "active_agents",
+     {"active_agents.capacity": "with nginx"}),
+    ("CPU time of a streamed Anthropic call", "active_agents",
+     {"active_agents.anthropic.cpu": "with nginx"}),
+    ("Auction decision among a million bidders", "market/decision",
+     {"auction_decide_n1000000_fenwick": "with a Fenwick sampler",
+      "auction_decide_n1000000": "with a `BTreeMap`"}),
 )  # fmt: skip
-"""The benchmark, measurement, label and baseline description of each row."""
+"""Each row's label and benchmark, and a measurement and description for each of its baselines."""
 
 REPLAYS: Final = (
     ("oh-swe", "SWE-bench Verified", 261),
@@ -52,9 +51,13 @@ DISCOUNTS: Final = {
 """The label of each selected case in `benches/discounts.py`."""
 
 
+def _measurement(benchmark: str, name: str) -> Measurement:
+    (result,) = (one for one in read_results(benchmark, RESULTS_FILE)[1] if one.bench == name)
+    return result
+
+
 def _value(benchmark: str, name: str) -> float:
-    results = read_results(benchmark, RESULTS_FILE)[1]
-    (value,) = (one.value for one in results if one.bench == f"{benchmark}.{name}")
+    value = _measurement(benchmark, f"{benchmark}.{name}").value
     assert value is not None
     return value
 
@@ -101,9 +104,27 @@ def _replay_cell(run: Measurement, tasks: int) -> str:
 def headline_figures() -> Iterator[str]:
     """Yields the performance table's lines."""
     yield from ("| Benchmark | Maxwell | Baseline |", "|---|---|---|")
-    for benchmark, name, label, baseline in ROWS:
-        (result,) = (one for one in read_results(benchmark, RESULTS_FILE)[1] if one.bench == name)
-        assert result.value is not None
-        value = quantity(result.value, result.unit) + ("" if result.ok else " (target missed)")
-        assert result.peer_value is not None
-        yield f"| {label} | {value} | {quantity(result.peer_value, result.unit)} {baseline} |"
+    for label, benchmark, baselines in ROWS:
+        results = {text: _measurement(benchmark, name) for name, text in baselines.items()}
+        peers = "; ".join(f"{_peer_figure(result)} {text}" for text, result in results.items())
+        yield f"| {label} | {_figure(*results.values())} | {peers} |"
+    prove = _measurement("transformer_proofs", "prove.gpt2.cpu_ms")
+    verify = _measurement("transformer_proofs", "verify.gpt2.ms")
+    yield (
+        "| Proof of a GPT-2 reply, 32 + 32 tokens "
+        f"| {_figure(prove)} of CPU time to prove; {_figure(verify)} to verify "
+        f"| {_peer_figure(verify)} to run it again with NumPy |"
+    )
+
+
+def _figure(*comparisons: Measurement) -> str:
+    """Formats one of Maxwell's figures, given its comparison with each baseline."""
+    first = comparisons[0]
+    assert first.value is not None
+    text = quantity(first.value, first.unit)
+    return text if all(one.ok for one in comparisons) else f"{text} (target missed)"
+
+
+def _peer_figure(result: Measurement) -> str:
+    assert result.peer_value is not None
+    return quantity(result.peer_value, result.unit)
