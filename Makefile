@@ -38,8 +38,13 @@ unexport PYTHONPATH PYTHONHOME
 unexport PYTHONDONTWRITEBYTECODE
 
 # The first interpreter that is Python 3.11 or later. Set PYTHON to try another one first.
-HOST_PYTHON := $(shell for p in $(PYTHON) python3.11 python3 python3.12 python3.13 python3.14; do \
-	"$$p" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && { echo "$$p"; break; }; done)
+# Distributions build Python with profile-guided optimisation, which pyenv omits by default, so
+# theirs is preferred if it can create a virtual environment without a further package.
+first_python = $(shell for p in $(1); do \
+	"$$p" -c 'import $(2), sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && { echo "$$p"; break; }; done)
+HOST_PYTHON := $(or $(call first_python,$(PYTHON),sys), \
+	$(call first_python,/usr/bin/python3.11 /usr/bin/python3,ensurepip), \
+	$(call first_python,python3.11 python3 python3.12 python3.13 python3.14,sys))
 
 RUST_SOURCES := $(shell find $(filter-out crates/verifier,$(wildcard crates/*)) -name '*.rs' -o -name Cargo.toml 2>/dev/null) \
 	$(wildcard Cargo.toml Cargo.lock rust-toolchain.toml .cargo/config.toml)
@@ -296,8 +301,10 @@ test-model-setup: $(EXTRAS_STAMP) ## Downloads MiniLM (90 MB) for the transforme
 
 # tests/proofs proves and verifies in `make test`, through the native module.
 .PHONY: test-proofs
-test-rust: CRATES := --workspace --exclude maxwell-proofs --exclude maxwell-python
-test-proofs: CRATES := --package maxwell-proofs
+# maxwell-python has no tests, but without it Cargo would select other features of the
+# dependencies, and compile them again.
+test-rust: CRATES := --workspace --exclude maxwell-proofs
+test-proofs: CRATES := --package maxwell-proofs --package maxwell-python
 test-rust test-proofs: $(NATIVE_STAMP)
 	$(share_target_dir)
 	@# The output is printed in one piece, because pytest may be writing too.
