@@ -105,7 +105,7 @@ async def _resume_jobs(world):
     nodes = world.survivors
     for job in world.jobs.values():
         if job.is_pause_sent and not job.is_over:  # Even a pause that failed may take effect.
-            await attempted(world.resume(job, nodes[0] if job.home.is_destroyed else job.home))
+            await attempted(world.undo_pause(job, nodes[0] if job.home.is_destroyed else job.home))
 
 
 async def _have_jobs_ended(world, nodes):

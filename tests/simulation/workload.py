@@ -118,7 +118,7 @@ class Workload:
             await attempted(world.pause(job, node))
         elif action < 0.45:
             paused = [one for one in jobs if one.is_pause_sent]
-            await attempted(world.resume(rng.choice(paused or jobs), node))
+            await attempted(world.undo_pause(rng.choice(paused or jobs), node))
         elif action < 0.6:
             await attempted(node.client.ask(requests.fund(job.name, "5 J"), grant=job.token))
         elif action < 0.7 and node.is_member:

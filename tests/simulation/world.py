@@ -304,6 +304,18 @@ class World:
         job.resumes += 1
         return status
 
+    async def undo_pause(self, job, via):
+        """Resumes a job, or a batch of which that starts only tasks that have not run.
+
+        `resume` also repeats a batch's unscored tasks, even after a kill, but only a `TaskBatch`
+        can tell such a repeat from a fault. A paused batch ends by itself.
+        """
+        if job.is_batch:
+            status = await self.status(job, via)
+            if job.is_killed or status.outcome is None or status.batch.failed:
+                return
+        await self.resume(job, via)
+
     async def running(self, job, count=1):
         """Waits until a job's `count`th attempt is on a cell, and returns it."""
         await self.until(lambda: len(job.attempts) >= count and job.attempts[count - 1].slot)
