@@ -17,6 +17,7 @@ from random import Random
 from maxwell.cluster.core import actions
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.core.state_schema import SCHEMA_VERSION, JobRow, NodeRow
+from maxwell.records.exit_policy import NODE_LOST, SUCCEEDED, ExitFacts
 
 
 class FakeStore:
@@ -179,7 +180,7 @@ class Node:
             case actions.Start(row):
                 key = (row.name, row.fence)
                 if key not in self.processes and row.state == "running":
-                    self.core.on_exited(row.name, row.fence, "lost", is_lost=True)
+                    self.core.on_exited(row.name, row.fence, "lost", NODE_LOST)
                     return
                 if key not in self.processes:
                     if self.simulation.rng.random() < self.simulation.rejection_rate:
@@ -192,13 +193,13 @@ class Node:
                 self.core.on_started(row.name, row.fence, process.pid)
                 if process.has_ended:
                     self.end(row.name, row.fence, process)
-            case actions.Stop(name, fence):
+            case actions.Stop(name, fence, cause):
                 process = self.processes.get((name, fence))
                 if process is None or process.has_ended:
-                    self.core.on_exited(name, fence, "stopped")
+                    self.core.on_exited(name, fence, "stopped", ExitFacts("killed", cause))
                 else:
                     process.has_ended = process.was_killed = True
-                    self.core.on_exited(name, fence, "stopped")
+                    self.core.on_exited(name, fence, "stopped", ExitFacts("killed", cause))
             case actions.Renew(name, epoch):
                 self.processes[name, self.core.attempts[name].fence].epoch = epoch
             case _:
@@ -214,7 +215,7 @@ class Node:
 
     def end(self, name: str, fence: int, process: Process) -> None:
         process.has_ended = True
-        self.core.on_exited(name, fence, "finished", is_lost=process.was_killed)
+        self.core.on_exited(name, fence, "finished", NODE_LOST if process.was_killed else SUCCEEDED)
 
     def run(self, by_ms: int) -> None:
         for name, fence, process in [*self.running()]:

@@ -12,6 +12,7 @@ from maxwell.cluster.core.capacity import ProcessLoad
 from maxwell.cluster.core.job_queue import STALL_MS
 from maxwell.cluster.core.membership import GROUP_SIZE
 from maxwell.cluster.core.state_schema import LEASE_MS, JobRow
+from maxwell.records.exit_policy import ExitFacts
 
 GIB = 1 << 30
 
@@ -114,7 +115,7 @@ def test_retry_waits_for_the_reservation_that_lets_it_leave_its_home_node(batch)
     cluster.add("j", restart="on-failure", retries=5, batch=batch)
     core.amend("j", "j", lambda row: replace(row, grants=()))
     cluster.wait()
-    cluster.finish("j", has_failed=True)
+    cluster.finish("j", exited=ExitFacts("finished", "exited", 1))
     core.amend("j", "j", lambda row: replace(row, grants=("new",)))
     cluster.wait()
     assert [node for _, _, node, _ in cluster.started] == ["n0", "n1"]

@@ -14,6 +14,7 @@ from cluster.simulation import Node, Process, Simulation
 from maxwell.cluster.core import actions, vm_rows
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.core.state_schema import AttemptCost, JobRow, VmCheckpoint, VmJob
+from maxwell.records.exit_policy import NODE_LOST, SUCCEEDED
 
 STAGES = ("prepared", "suspended", "received", "committed", "ended", "offered", "taken", "resumed")
 """The steps of a move. Each is followed by a delay in which a node can fail."""
@@ -146,7 +147,7 @@ class VmNode(Node):
     def resume(self, row: JobRow, checkpoint: VmCheckpoint) -> None:
         simulation, source = self.simulation, checkpoint.holders[-1]
         if checkpoint.id not in self.checkpoints:
-            self.core.on_exited(row.name, row.fence, "lost", is_lost=True)
+            self.core.on_exited(row.name, row.fence, "lost", NODE_LOST)
             return
         remaining_ms = self.checkpoints.pop(checkpoint.id)
 
@@ -174,7 +175,8 @@ class VmNode(Node):
         process.has_ended = True
         if not process.final_checkpoint:
             record = "lost" if process.was_killed else f"finished {process.cost.energy_uj}"
-            self.core.on_exited(name, fence, record, is_lost=process.was_killed, cost=process.cost)
+            exited = NODE_LOST if process.was_killed else SUCCEEDED
+            self.core.on_exited(name, fence, record, exited, cost=process.cost)
             return
         holders = (self.name,) if target is None else (target.name, self.name)
         checkpoint = VmCheckpoint(id=process.final_checkpoint, holders=holders)

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from engine.driver_harness import Harness
 from maxwell.engine.core import job_funds
+from maxwell.engine.core.exit_facts import decision_for
 from maxwell.engine.core.process_reports import process_record, process_view
-from maxwell.engine.core.restart_policy import policy_restarts
 from maxwell.engine.drivers.vm import driver as vm_driver
 from maxwell.engine.drivers.vm import overrun, suspension
 from maxwell.engine.drivers.vm.state_machine import VmMonitor
@@ -24,7 +24,7 @@ from support.fleets import run
 from support.program import HANG_S
 from support.vm_directory import copy_images
 
-pytestmark = [pytest.mark.native, pytest.mark.usefixtures("vm_environment")]
+pytestmark = [pytest.mark.slow, pytest.mark.native, pytest.mark.usefixtures("vm_environment")]
 
 J = 1_000_000
 COUNT = "i=0; while :; do j=0; while [ $((j += 1)) -lt 100 ]; do :; done; echo $((i += 1)); done"
@@ -76,7 +76,6 @@ def hold(node, entry):
     return results[0]
 
 
-@pytest.mark.extended
 def test_bankrupt_vm_is_warned_and_pays_rent_and_tax(node, tmp_path, monkeypatch):
     entry = start(node, SAVE + COUNT, tmp_path)
     node.run_until(lambda: numbers(node, entry))
@@ -90,7 +89,6 @@ def test_bankrupt_vm_is_warned_and_pays_rent_and_tax(node, tmp_path, monkeypatch
     assert record.memory_bytes_max > 32 << 20
 
 
-@pytest.mark.extended
 def test_broke_vm_waits_on_disk_and_resumes_when_funded(node, tmp_path):
     entry = start_suspended(node, tmp_path)
     checkpoint = entry.vm.checkpoint
@@ -107,7 +105,6 @@ def test_broke_vm_waits_on_disk_and_resumes_when_funded(node, tmp_path):
     assert numbers(node, entry) == list(range(1, len(numbers(node, entry)) + 1))
 
 
-@pytest.mark.extended
 def test_pause_reserve_covers_the_file_sync_before_the_snapshot(node, tmp_path):
     entry = start(node, COUNT, tmp_path, funds_uj=1_000 * J, on_broke="pause")
     node.run_until(lambda: len(numbers(node, entry)) > 5)
@@ -118,7 +115,6 @@ def test_pause_reserve_covers_the_file_sync_before_the_snapshot(node, tmp_path):
     assert reserve_credits >= 100 * J + 5 * J * 93 // 100
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("outcome", ["killed", "deadline", "bankrupt"])
 def test_suspended_vm_can_end_and_leaves_no_checkpoint(node, tmp_path, outcome):
     entry = start_suspended(node, tmp_path)
@@ -136,7 +132,6 @@ def test_suspended_vm_can_end_and_leaves_no_checkpoint(node, tmp_path, outcome):
     assert not checkpoint.exists()
 
 
-@pytest.mark.slow
 def test_vm_pauses_in_memory_if_its_checkpoint_cannot_be_written(node, tmp_path, monkeypatch):
     monkeypatch.setattr(node.driver, "_checkpoints", lambda: tmp_path / "file/checkpoints")
     (tmp_path / "file").touch()
@@ -151,7 +146,6 @@ def test_vm_pauses_in_memory_if_its_checkpoint_cannot_be_written(node, tmp_path,
     assert node.wait(entry, added_credits=100 * J).outcome == "killed"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("obstacle", ["low bid", "rival", "heat"])
 def test_vm_without_cpu_time_can_be_held_and_never_runs_again(node, tmp_path, obstacle):
     entry = start(node, SAVE + COUNT, tmp_path, bid_ppm=1_000_000)
@@ -183,7 +177,6 @@ def test_vm_without_cpu_time_can_be_held_and_never_runs_again(node, tmp_path, ob
     assert not (tmp_path / "result").exists()
 
 
-@pytest.mark.slow
 def test_shutdown_keeps_the_checkpoint_of_a_vm_that_is_being_moved(node, tmp_path):
     entry = start(node, COUNT, tmp_path)
     node.run_until(lambda: numbers(node, entry))
@@ -196,7 +189,6 @@ def test_shutdown_keeps_the_checkpoint_of_a_vm_that_is_being_moved(node, tmp_pat
     shutil.rmtree(checkpoint)
 
 
-@pytest.mark.slow
 def test_deadline_lets_the_guest_copy_its_files_back(node, tmp_path):
     entry = start(node, SAVE + COUNT, tmp_path, deadline_ns=1_000 * 10**9)
     node.run_until(lambda: numbers(node, entry))
@@ -205,7 +197,6 @@ def test_deadline_lets_the_guest_copy_its_files_back(node, tmp_path):
     assert (tmp_path / "result").exists()
 
 
-@pytest.mark.slow
 def test_end_of_a_fleet_run_lets_the_guest_copy_its_files_back(tmp_path):
     process = {"name": "vm", "vm": True, "command": ["sh", "-c", SAVE + "sleep 1000 & wait"]}
     process |= {"funds": "100 J", "folder": str(tmp_path)}
@@ -214,14 +205,12 @@ def test_end_of_a_fleet_run_lets_the_guest_copy_its_files_back(tmp_path):
     assert (tmp_path / "result").exists()
 
 
-@pytest.mark.slow
 def test_memory_limit_is_enforced_in_the_guest(node, tmp_path):
     script = "exec python3 -c 'bytearray(b\"x\") * (200 << 20)'"
     record = node.wait(start(node, script, tmp_path, memory_max_bytes=64 << 20))
     assert record.outcome == "out_of_memory"
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="needs two cores")
 def test_vm_with_two_cores_has_two_processors_and_can_pause(tmp_path):
     script = f"grep -c ^processor /proc/cpuinfo; {COUNT}"
@@ -237,7 +226,6 @@ def test_vm_with_two_cores_has_two_processors_and_can_pause(tmp_path):
     assert numbers(node, entry)[0] == 2
 
 
-@pytest.mark.slow
 def test_vm_starts_after_its_template_is_removed(node, tmp_path, vm_environment, monkeypatch):
     store, folder = tmp_path / "store", tmp_path / "work"
     copy_images(vm_environment, store)
@@ -250,7 +238,6 @@ def test_vm_starts_after_its_template_is_removed(node, tmp_path, vm_environment,
     assert node.wait(entry).outcome == "finished"
 
 
-@pytest.mark.extended
 def test_slow_preparation_blocks_neither_the_engine_nor_a_kill(node, monkeypatch):
     spec = node.spec("hello", deadline_ns=1)
     admitted = node.driver.prepare([spec], node.base)[spec.name]
@@ -282,7 +269,6 @@ def start_and_ruin(node, folder, count, **settings):
     return entry
 
 
-@pytest.mark.extended
 def test_vm_without_funds_copies_its_files_back_as_an_overrun(node, tmp_path):
     record = node.wait(start_and_ruin(node, tmp_path, 200))
     assert (record.outcome, len(os.listdir(tmp_path))) == ("bankrupt", 200)
@@ -290,12 +276,11 @@ def test_vm_without_funds_copies_its_files_back_as_an_overrun(node, tmp_path):
     assert all(disk.owner.directory != str(tmp_path) for disk in kept_disks())
 
 
-@pytest.mark.slow
 def test_overrun_is_limited_and_the_rest_is_recoverable(node, tmp_path, monkeypatch):
     monkeypatch.setattr(overrun, "OVERRUN_CPU_S_MAX", 0)
     entry = start_and_ruin(node, tmp_path, 3_000, restart="lost")
     record = node.wait(entry)
-    assert (record.cause, policy_restarts(entry)) == ("results_missing", False)
+    assert (record.cause, decision_for(entry)) == ("results_missing", "end")
     assert "overrun limit" in record.reason
     (disk,) = (disk for disk in kept_disks() if disk.path.name in record.reason)
     assert not recover(disk.path).failure
@@ -303,14 +288,12 @@ def test_overrun_is_limited_and_the_rest_is_recoverable(node, tmp_path, monkeypa
     assert len(os.listdir(tmp_path)) == 3_000
 
 
-@pytest.mark.slow
 def test_tenant_pays_for_the_copy_from_its_account(node, tmp_path):
     record = process_record(start_and_ruin(node, tmp_path, 1_000, is_tenant=True))
     assert (record.outcome, len(os.listdir(tmp_path))) == ("bankrupt", 1_000)
     assert record.paid_credits - 1_000 * J > record.uncollected_uj
 
 
-@pytest.mark.slow
 def test_snapshot_that_exceeds_its_estimate_is_an_overrun(node, tmp_path, monkeypatch):
     monkeypatch.setattr(suspension, "sync_credits", lambda *_: 0)
     script = f"for i in $(seq 5000); do echo $i > $i; done; {COUNT}"
@@ -323,7 +306,6 @@ def test_snapshot_that_exceeds_its_estimate_is_an_overrun(node, tmp_path, monkey
     assert node.wait(entry).outcome == "killed"
 
 
-@pytest.mark.slow
 def test_outbid_vm_copies_its_files_back_when_killed(node, tmp_path, monkeypatch):
     monkeypatch.setattr(VmMonitor, "grace_ns", 0)
     monkeypatch.setattr(node.engine.economy, "common_account", "a")
@@ -341,7 +323,6 @@ def test_outbid_vm_copies_its_files_back_when_killed(node, tmp_path, monkeypatch
     assert (tmp_path / "result").exists()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("kills", "outcome"), [(1, "killed"), (2, "lost")])
 def test_kill_before_a_restore_loses_no_files_silently(node, tmp_path, kills, outcome):
     first = start(node, SAVE + COUNT, tmp_path)
@@ -356,7 +337,6 @@ def test_kill_before_a_restore_loses_no_files_silently(node, tmp_path, kills, ou
     assert (node.wait(entry).outcome, (tmp_path / "result").exists()) == (outcome, kills == 1)
 
 
-@pytest.mark.slow
 def test_kill_during_a_move_keeps_the_disk(node, tmp_path):
     entry = start(node, f"touch result; sync; {COUNT}", tmp_path)
     node.run_until(lambda: numbers(node, entry))

@@ -31,6 +31,7 @@ class Job:
         scripts: replaces `script` for some jobs of a batch, by index.
         members: the jobs of a batch that have started, by index.
         judges: the runs of its `--judge`.
+        next_judges: scripts that replace those of the next judges to start.
         folder: the directory that it is submitted from, if not the shared one.
         row_id: the ID of its row in NATS, if other jobs may have had its name.
     """
@@ -43,7 +44,7 @@ class Job:
         self.account = grant.account if grant else options.get("account", "default")
         self.restart = options.get("restart", "never")
         self.attempts, self.members, self.scripts = [], {}, {}
-        self.judges = []
+        self.judges, self.next_judges = [], []
         self.answer = self.result = self.stored_result = None
         self.is_sent = self.is_over = self.is_killed = self.is_kill_confirmed = False
         self.is_pause_sent = self.is_pause_confirmed = False

@@ -38,8 +38,8 @@ class Judge(Job):
 
     def __init__(self, job, environ):
         script = Script((Sleep(0.5),), (int(environ[EXIT_CODE_VARIABLE] != "0"),))
-        if job.batch.next_judges:
-            script = job.batch.next_judges.pop(0)
+        if next_judges := (job.batch or job).next_judges:
+            script = next_judges.pop(0)
         super().__init__(f"{job}'s judge", script, job.home, job.kind, {"account": job.account})
         self._job = job
         job.judges.append(self)
@@ -64,7 +64,6 @@ class TaskBatch(Job):
     Attributes:
         failing: replaces `scripts` until the first retry, or on the first step.
         bad_node: the node on which its programs fail at once, if any.
-        next_judges: scripts that replace those of the next judges to start.
         retries: the number of retries that have been sent.
         succeeded: the indexes that any table has shown as succeeded.
     """
@@ -74,7 +73,6 @@ class TaskBatch(Job):
         super().__init__("eval", None, home, kind, options | {"tasks": tasks})
         self.scripts, self.failing, self.origin = scripts, {}, origin
         self.retries, self.succeeded, self.bad_node = 0, set(), None
-        self.next_judges = []
         self.folder = origin.state.parent / "work"
         self.folder.mkdir()
         (self.folder / "input").write_text("input\n")

@@ -223,8 +223,8 @@ class World:
                 await asyncio.sleep(interval_s)
 
     def job_of(self, key, environ):
-        if key == "-c":  # Only the judge of a `TaskBatch` runs in a shell.
-            return Judge(self.jobs["eval"].member_with(environ), environ)
+        if key == "-c":  # Only a judge runs in a shell, and only `eval` has one.
+            return Judge(self.job_of("eval", environ), environ)
         job = self.jobs[key]
         return job.member_with(environ) if job.is_batch else job
 

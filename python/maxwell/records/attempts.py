@@ -1,13 +1,10 @@
-"""The restart history of a job, and the retry rules that nodes and clusters share."""
+"""The restart history of a job, and the delays that nodes and clusters share."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
-
-if TYPE_CHECKING:
-    from maxwell.records.states import Outcome
 
 ATTEMPTS_MAX: Final = 16
 """Number of earlier attempts whose logs can be requested."""
@@ -36,15 +33,6 @@ class AttemptHistory(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 NO_ATTEMPTS: Final = AttemptHistory()
-
-
-def is_retryable_failure(outcome: Outcome | None, exit_code: int | None) -> bool:
-    """Returns whether the `on-failure` restart policy retries a job after this exit.
-
-    Assumes that the user did not request the exit. A bankrupt job is not retried, because each
-    retry would spend the same budget again.
-    """
-    return bool(exit_code) if outcome == "finished" else outcome != "bankrupt"
 
 
 def retry_delay_ns(failures: int) -> int:

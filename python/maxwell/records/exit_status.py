@@ -6,7 +6,6 @@ from typing import Final
 
 import msgspec
 
-from maxwell.records.attempts import is_retryable_failure
 from maxwell.records.exit_causes import Cause
 from maxwell.records.states import Outcome
 
@@ -20,11 +19,6 @@ class ExitStatus(msgspec.Struct, frozen=True):
     """The text that people see. No code may depend on it; a user's kill request can set it."""
     exit_code: int | None = None
     unsupported: tuple[str, ...] = ()
-
-    @property
-    def is_failure(self) -> bool:
-        """Whether the exit counts against `retries`. A daemon shutdown does not."""
-        return self.cause != "node_shutdown" and is_retryable_failure(self.outcome, self.exit_code)
 
     def message(self, op: str) -> dict[str, object]:
         """Returns the `kill` or `stop` message with which a cell records this status."""

@@ -39,7 +39,3 @@ def exit_code(outcome: Outcome, process_code: int | None) -> int:
     """
     # Exit codes are truncated to eight bits.
     return (process_code or 0) & 0xFF if outcome == "finished" else OUTCOME_EXIT_CODES[outcome]
-
-
-RESUMABLE_POLICIES: Final = frozenset({"lost", "on-failure", "always"})
-"""Restart policies under which a process resumes after a daemon restart."""

@@ -1,4 +1,4 @@
-"""Decides whether a task gets another job without a `resume`: an attempt, or only a judge."""
+"""Queues a task's next job without a `resume`: a bounded repeat, a judge or the next step."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from maxwell.batch.core.attempts import with_attempt
 from maxwell.batch.core.template import step_count
 from maxwell.batch.core.verdicts import blocker_of, declines_score, was_answered
+from maxwell.records.exit_policy import INTERRUPTIONS_MAX, ExitFacts, JobFacts, after_exit
 
 if TYPE_CHECKING:
     from maxwell.api.models import Process
@@ -17,9 +18,6 @@ if TYPE_CHECKING:
 
 REPEAT_DELAYS_S: Final = (3, 10)
 """The wait before each repeat of a command or judge that was not scored."""
-_NODE_CAUSES: Final = frozenset({"node_lost", "node_shutdown", "supervisor_lost"})
-_INTERRUPTIONS_MAX: Final = 3
-"""After this many in a row, a task waits for `resume`, because it may be what crashes the node."""
 
 
 def followed_up(
@@ -37,14 +35,12 @@ def followed_up(
         return after_verdict(config, result)
     if exited is None or result.outcome == "succeeded":
         return result
-    is_node_fault = bool(config.escalate) and (blames_node or result.cause in _NODE_CAUSES)
-    has_declined = declines_score(config, exited) and not blocker_of(exited)
-    has_left_node = bool(exited.node) and exited.cause in _NODE_CAUSES | {"migrated"}
-    if has_declined or (waiting is not None and (is_node_fault or has_left_node)):
-        is_first_judge = judged is None and waiting is not None
-        return _repeated(result, 0 if is_first_judge else before.repeats)
-    if is_node_fault and result.cause != "wrong_answer":
-        return _after_node_fault(result, exited)
+    if _is_left_to_batch(config, result, exited, blames_node=blames_node):
+        has_declined = declines_score(config, exited) and not blocker_of(exited)
+        if has_declined or waiting is not None:
+            is_first_judge = judged is None and waiting is not None
+            return _repeated(result, 0 if is_first_judge else before.repeats)
+        return _after_node_fault(config, result, exited)
     if result.score == "unsolved":
         return after_verdict(config, result)
     return result
@@ -58,18 +54,41 @@ def after_verdict(config: ProcessConfig, result: TaskResult) -> TaskResult:
     return result
 
 
+def _is_left_to_batch(
+    config: ProcessConfig, result: TaskResult, exited: Process, *, blames_node: bool
+) -> bool:
+    facts = ExitFacts(
+        exited.outcome,
+        exited.cause,
+        exited.exit_code,
+        is_blocked=bool(blocker_of(exited)),
+        has_unjudged_work=result.judged_next is not None,
+        blames_node=blames_node and result.cause != "wrong_answer",
+    )
+    job = JobFacts(
+        restart="never",  # The job has had its restarts.
+        is_scored=bool(config.judge or config.escalate),
+        escalates=bool(config.escalate),
+        is_portable_task=bool(exited.node),
+    )
+    return after_exit(facts, job) == "batch"
+
+
 def _repeated(result: TaskResult, repeats: int) -> TaskResult:
     if repeats >= len(REPEAT_DELAYS_S):
         return result
     return replace(result, outcome="queued", repeats=repeats + 1, follow_ups=result.follow_ups + 1)
 
 
-def _after_node_fault(result: TaskResult, exited: Process) -> TaskResult:
+def _after_node_fault(config: ProcessConfig, result: TaskResult, exited: Process) -> TaskResult:
     last = result.history[-1]
     if last.verdict == "unsolved":
         last = replace(last, verdict="interrupted", work=None, is_discarded=was_answered(exited))
         result = with_attempt(result, last)
-    verdicts = [attempt.verdict for attempt in result.history[-_INTERRUPTIONS_MAX:]]
-    if verdicts.count("interrupted") < _INTERRUPTIONS_MAX:
+    verdicts = [attempt.verdict for attempt in result.history[-INTERRUPTIONS_MAX:]]
+    interruptions = verdicts.count("interrupted")
+    if config.restart == "never":
+        interruptions += exited.attempts.failures  # See `JobFacts.is_restart_implied`.
+    if interruptions < INTERRUPTIONS_MAX:
         return replace(result, outcome="queued")
     return result

@@ -15,7 +15,8 @@ from msgspec.structs import replace
 
 from maxwell.batch.core.judge import provider_error
 from maxwell.batch.core.obstacles import obstacle_of
-from maxwell.records.judging import NOT_SCORED, Judgement
+from maxwell.records.exit_policy import is_declined
+from maxwell.records.judging import Judgement
 from maxwell.records.model_bill import error_status, total, unrecovered_error
 
 if TYPE_CHECKING:
@@ -44,7 +45,6 @@ BLOCKERS: Final = {
 """The failure for each `Blocker`."""
 ANSWERS: Final = frozenset({"exited", "wrong_answer", "signal", "trap", "timeout"})
 """The causes of a wrong answer, unless a model call has failed first."""
-_EXITS: Final = frozenset({"exited", "judge_failed", "wrong_answer"})
 _OWN_LIMITS: Final = frozenset({"energy_max", "loop", "memory_max", "processes_max"})
 _REASON_LENGTH_MAX: Final = 500
 
@@ -124,8 +124,7 @@ def declines_score(config: ProcessConfig, exited: Process) -> bool:
     """Returns whether a command or its judge has reported an error that is worth a repeat."""
     if not (config.judge or config.escalate):
         return False
-    # A 0.4.0 node reports the judge's code as a wrong answer.
-    return exited.exit_code == NOT_SCORED and exited.cause in _EXITS
+    return is_declined(exited.cause, exited.exit_code)
 
 
 def was_answered(exited: Process) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from maxwell.cluster.core.state_schema import NO_COST
+from maxwell.records.exit_policy import SUCCEEDED
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.actions import Amendment
@@ -54,10 +55,8 @@ class LocalAttempt:
         """The job's usage when this attempt ended; None if unknown."""
         self.cost = NO_COST
         """The cost of this attempt alone, once it has ended."""
-        self.is_lost = False
-        """Whether the attempt ended because its node or cell stopped."""
-        self.has_failed = False
-        """Whether the exit counts against the job's `retries`."""
+        self.exited = SUCCEEDED
+        """How the attempt ended, once it has."""
         self.is_final = False
         """Whether the job must not be retried. While it runs, this means that it was killed."""
         self.epoch = epoch

@@ -7,13 +7,16 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.cluster.core import vm_rows
+from maxwell.cluster.core.exit_facts import job_facts
 from maxwell.cluster.core.job_status import (
     checkpoint_lost_error,
     encode_error,
     ended_with_saved_work,
     killed_row,
+    lost_row,
 )
 from maxwell.cluster.core.lost_bills import with_lost_bill
+from maxwell.records.exit_policy import NODE_LOST, after_exit, counts_as_failure
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -98,7 +101,7 @@ class Coordination:
         return row if may_return and not self._assignment.choose_node(restarted) else restarted
 
     def take_over(self, row: JobRow, actions: list[Action]) -> None:
-        """Reassigns a restartable job whose node has failed or left, or ends a killed one."""
+        """Reassigns a restartable job whose node has failed or left, or else ends it."""
         node = self._members.nodes.get(row.node)
         if row.awaits_its_node or (node is not None and node.is_up):
             return
@@ -106,17 +109,21 @@ class Coordination:
             return
         if not self._coordinates(row):
             return
-        if row.kill_reason is not None:
-            actions.append(self._cache.write(killed_row(with_lost_bill(row))))
-        elif (ended := ended_with_saved_work(row)) is not None:
-            actions.append(self._cache.write(ended))
-        else:
+        saved, job = ended_with_saved_work(row), job_facts(row)
+        exited = replace(NODE_LOST, has_unjudged_work=saved is not None)
+        row, cause = with_lost_bill(row), f"node {row.node} went down"
+        if after_exit(exited, job) == "restart":
             # The failed node may have resumed a VM's checkpoint, so no other node may.
-            row = vm_rows.restarted(with_lost_bill(row), f"node {row.node} went down")
+            row = vm_rows.restarted(row, cause)
+            row = replace(row, failures=row.failures + counts_as_failure(exited, job))
             row = replace(row, refused=(), losses=0, retry_delay_ns=0, evacuated_from="")
             actions.append(
                 self._assignment.offer(replace(row, reason=f"node {row.node} is unreachable"))
             )
+        elif job.is_killed:
+            actions.append(self._cache.write(killed_row(row)))
+        else:
+            actions.append(self._cache.write(lost_row(row, cause)))
 
     def _coordinates(self, row: JobRow) -> bool:
         return self._members.ring.coordinator_of(row.home) == self._members.name

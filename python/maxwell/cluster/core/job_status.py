@@ -142,6 +142,15 @@ def killed_row(row: JobRow, clock: Clock | None = None) -> JobRow:
     return replace(row, ending=_encode(process).decode())
 
 
+def lost_row(row: JobRow, reason: str, clock: Clock | None = None) -> JobRow:
+    """Ends a job whose node is gone, and that does not restart."""
+    if (ended := ended_with_saved_work(row)) is not None:
+        return ended
+    status = process_of(replace(row, vm=None, overbilled=()), clock)  # Readers apply both.
+    status = replace(status, state="dead", outcome="lost", cause="node_lost", reason=reason)
+    return replace(row, state="ended", ending=_encode(status).decode())
+
+
 def ended_with_saved_work(row: JobRow) -> JobRow | None:
     """Ends a job that was lost, if its command's work was saved, so that its batch judges that."""
     saved = row.saved_work

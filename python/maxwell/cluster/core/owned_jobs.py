@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from maxwell.cluster.core import vm_rows
 from maxwell.cluster.core.actions import Abandon, Action, Amendment, Renew, Start, Stop
 from maxwell.cluster.core.attempts import LocalAttempt
+from maxwell.cluster.core.exit_facts import job_facts
 from maxwell.cluster.core.job_status import (
     ended_with_saved_work,
     exit_record_of,
@@ -17,6 +18,7 @@ from maxwell.cluster.core.job_status import (
 from maxwell.cluster.core.lost_bills import with_true_bill
 from maxwell.cluster.core.state_schema import NO_COST, AttemptCost, JobRow
 from maxwell.records.attempts import BACKOFF_RESET_NS, loss_delay_ns, retry_delay_ns
+from maxwell.records.exit_policy import NODE_LOST, SUCCEEDED, after_exit, counts_as_failure
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.assignment import JobAssignment
@@ -25,6 +27,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.core.membership import Membership
     from maxwell.cluster.core.state_schema import VmCheckpoint
     from maxwell.cluster.core.vm_moves import VmMoves
+    from maxwell.records.exit_policy import ExitFacts
     from maxwell.records.job_usage import JobUsage
 
 SHORT_JOB_MS: Final = 500
@@ -89,9 +92,8 @@ class OwnedJobs:
         name: str,
         fence: int,
         exit_record: str,
+        exited: ExitFacts = SUCCEEDED,
         *,
-        is_lost: bool = False,
-        has_failed: bool = False,
         is_final: bool = False,
         usage: JobUsage | None = None,
         cost: AttemptCost = NO_COST,
@@ -106,9 +108,8 @@ class OwnedJobs:
             name: the job name.
             fence: the attempt's fencing token.
             exit_record: the exit record, as JSON.
-            is_lost: whether the attempt ended because its cell or node stopped.
-            has_failed: whether the exit counts against the job's `retries`.
-            is_final: whether the job was killed or exhausted a lifetime limit.
+            exited: how it ended.
+            is_final: whether this node has killed the job for good.
             usage: the total across all attempts, if known.
             cost: the cost of this attempt alone.
             checkpoint: a VM's latest state, which no node has resumed.
@@ -118,9 +119,9 @@ class OwnedJobs:
         """
         attempt = self._cache.attempt_to_change(name, fence)
         if attempt is not None:
-            attempt.state, attempt.exit_record, attempt.is_lost = "ended", exit_record, is_lost
+            attempt.state, attempt.exit_record, attempt.exited = "ended", exit_record, exited
             attempt.is_final |= is_final
-            attempt.usage, attempt.cost, attempt.has_failed = usage, cost, has_failed
+            attempt.usage, attempt.cost = usage, cost
             attempt.checkpoint, attempt.event, attempt.results = checkpoint, event, results
             if successor:
                 attempt.target = successor
@@ -189,7 +190,7 @@ class OwnedJobs:
             if row.folder:
                 actions.append(Abandon(row))
             else:
-                self.on_exited(row.name, row.fence, "", is_lost=True)
+                self.on_exited(row.name, row.fence, "", NODE_LOST)
         elif row.epoch != self._leases.epoch:
             # Reclaim a job from an earlier epoch that no peer has taken over.
             actions.append(self._cache.write(replace(row, epoch=self._leases.epoch)))
@@ -212,7 +213,7 @@ class OwnedJobs:
         elif attempt.state == "ended":
             row = row if attempt.results is None else attempt.results(row)
             attempt.is_final |= is_killed
-            if attempt.checkpoint is None or attempt.is_final:
+            if attempt.checkpoint is None or attempt.is_final or attempt.exited.limit_reached:
                 self._finish_or_restart(row, attempt, actions)
             else:
                 self._vms.hand_over(_with_pid(row, attempt), attempt, actions)
@@ -257,31 +258,25 @@ class OwnedJobs:
             actions.append(self._cache.write(ended))
             return
         row = replace(row, saved_work=None)
-        has_failed = attempt.has_failed and not attempt.is_stopping
-        was_interrupted = attempt.is_lost or attempt.is_stopping
-        should_restart = {
-            "never": False,
-            "lost": attempt.is_lost or bool(attempt.target),
-            "on-failure": row.failures < row.retries if has_failed else was_interrupted,
-            "always": True,
-        }[row.restart]
-        if should_restart and not attempt.is_final:
-            row = vm_rows.restarted(row, _restart_cause(row, attempt))
-            row = replace(row, refused=(), reason="", usage=attempt.usage or row.usage)
-            is_evacuated = attempt.is_evacuating and bool(attempt.target)
-            row = replace(row, evacuated_from=self._members.name if is_evacuated else "")
-            row = replace(row, previous_cost=row.previous_cost + attempt.cost)
-            failures = row.failures + has_failed
-            delay_ns = retry_delay_ns(failures) if has_failed and row.retries else 0
-            losses = _losses(row, attempt)
-            delay_ns = max(delay_ns, loss_delay_ns(losses))
-            row = replace(row, failures=failures, losses=losses, retry_delay_ns=delay_ns)
-            if has_failed:
-                others = (node for node in row.failed_on if node != row.node)
-                row = replace(row, failed_on=(*others, row.node)[-FAILED_NODES_MAX:])
-            actions.append(self._assignment.offer(row, target=attempt.target))
-        else:
+        exited = replace(attempt.exited, was_told_to_move=attempt.is_stopping)
+        job = job_facts(row, is_killed=attempt.is_final)
+        if after_exit(exited, job) != "restart":
             actions.append(self._cache.write(self._ended_row(row, attempt)))
+            return
+        row = vm_rows.restarted(row, _restart_cause(row, attempt))
+        row = replace(row, refused=(), reason="", usage=attempt.usage or row.usage)
+        is_evacuated = attempt.is_evacuating and bool(attempt.target)
+        row = replace(row, evacuated_from=self._members.name if is_evacuated else "")
+        row = replace(row, previous_cost=row.previous_cost + attempt.cost)
+        failures = row.failures + counts_as_failure(exited, job)
+        delay_ns = retry_delay_ns(failures) if exited.is_failure and row.retries else 0
+        losses = _losses(row, attempt)
+        delay_ns = max(delay_ns, loss_delay_ns(losses))
+        row = replace(row, failures=failures, losses=losses, retry_delay_ns=delay_ns)
+        if exited.is_failure:
+            others = (node for node in row.failed_on if node != row.node)
+            row = replace(row, failed_on=(*others, row.node)[-FAILED_NODES_MAX:])
+        actions.append(self._assignment.offer(row, target=attempt.target))
 
     def _ended_row(self, row: JobRow, attempt: LocalAttempt) -> JobRow:
         if row.kill_reason is not None and not attempt.exit_record:
@@ -313,7 +308,8 @@ def _losses(row: JobRow, attempt: LocalAttempt) -> int:
     ended = exit_record_of(attempt.exit_record)
     if attempt.is_stopping or (ended and ended.cause == "node_shutdown"):
         return 0
-    if not attempt.is_lost and row.restart != "always":
+    is_lost = attempt.exited.is_loss or attempt.exited.lacked_space
+    if not is_lost and row.restart != "always":
         return 0
     run_ns = 0 if ended is None else ended.age_ms * 1_000_000 - row.retry_delay_ns
     return 0 if run_ns >= BACKOFF_RESET_NS else row.losses + 1
@@ -323,7 +319,9 @@ def _restart_cause(row: JobRow, attempt: LocalAttempt) -> str:
     """Explains why a VM loses its progress; empty if its command exited by itself."""
     if attempt.target:
         return f"no node could take its checkpoint from node {row.node}"
-    return f"its state was lost on node {row.node}" if attempt.is_lost else ""
+    if attempt.exited.is_loss or attempt.exited.is_move:
+        return f"its state was lost on node {row.node}"
+    return ""
 
 
 def _with_grant_released(row: JobRow) -> JobRow:

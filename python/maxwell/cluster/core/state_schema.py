@@ -299,7 +299,7 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     retries: int = 0
     """The maximum number of failed attempts to retry under `on-failure`."""
     failures: int = 0
-    """The number of earlier attempts that failed. Migrations and node failures do not count."""
+    """The number of earlier attempts that failed; see `exit_policy.counts_as_failure`."""
     retry_delay_ns: int = 0
     """The backoff before the next or current attempt starts."""
     restarts: int = 0

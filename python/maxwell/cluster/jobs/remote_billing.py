@@ -16,11 +16,10 @@ from collections import Counter
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-import msgspec
 from msgspec.structs import replace
 
 from maxwell.cluster.core.assignment import TOO_HOT
-from maxwell.cluster.core.job_status import encode_error, ended_with_saved_work, process_of
+from maxwell.cluster.core.job_status import encode_error, lost_row
 from maxwell.cluster.jobs.bill_delivery import BillSender, bills_of, without_attempt
 from maxwell.cluster.jobs.reservation_client import INSUFFICIENT_FUNDS, ReservationClient
 from maxwell.config.account_names import join_account, split_account
@@ -473,11 +472,6 @@ def _as_lost(fence: int, clock: Clock) -> Amendment:
     def change(row: JobRow) -> JobRow:
         if row.fence != fence or row.state not in ("reserved", "running"):
             return row
-        if (ended := ended_with_saved_work(row)) is not None:
-            return ended
-        # Readers of the record add the cost of a VM's earlier attempts.
-        status = replace(process_of(replace(row, vm=None), clock), state="dead", outcome="lost")
-        status = replace(status, cause="node_lost", reason=f"node {row.node} was removed")
-        return replace(row, state="ended", ending=msgspec.json.encode(status).decode())
+        return lost_row(row, f"node {row.node} was removed", clock)
 
     return change

@@ -1,4 +1,4 @@
-"""Decides what follows the exit of a job's process.
+"""Carries out what follows the exit of a job's process.
 
 A sandbox may be kept, a VM may be stored for the next boot, and a job with a judge continues as
 that judge. Any other exit is archived and published, and `job_restarts` applies the restart policy.

@@ -1,4 +1,4 @@
-"""Applies the restart policy to a job whose process has exited. `Job` says what it keeps."""
+"""Restarts a job if `records.exit_policy` asks for that. `Job` says what it keeps."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from maxwell.daemon.services.restarts import RestartTracker
 from maxwell.daemon.storage.process_status_views import (
     process_status,
 )
-from maxwell.records.states import RESUMABLE_POLICIES
+from maxwell.engine.core.exit_facts import decision_for, exit_facts
 
 if TYPE_CHECKING:
     from maxwell.daemon.services.batches.local_exits import LocalExits
@@ -39,9 +39,10 @@ class JobRestarts:
 
     def schedule(self, entry: ProcessEntry) -> bool:
         """Schedules a restart if the restart policy requires one; returns whether it did."""
-        delay_ns = self._tracker.backoff_ns(entry)
-        if delay_ns is None:
+        if decision_for(entry) != "restart":
+            self._tracker.forget(entry)
             return False
+        delay_ns = self._tracker.backoff_ns(entry)
         due_ns = self._engine.clock.elapsed_ns + delay_ns
         config = replace(entry.config, start_after_ns=due_ns)
         job = replace(_next_attempt(entry), registered_s=self._engine.clock.source.wall_s())
@@ -55,25 +56,17 @@ class JobRestarts:
 
     def persist_for_next_boot(self, entry: ProcessEntry) -> None:
         """Persists a process that exited during shutdown, if the next boot should run it."""
-        assert entry.exit_status is not None
-        is_suppressed = self._tracker.is_suppressed(entry)
-        # A process that exited for another reason follows its normal restart policy.
-        should_resume = self._tracker.backoff_ns(entry) is not None
-        has_run = entry.placed and not entry.waits.shortage
-        if entry.exit_status.cause == "node_shutdown":
-            should_resume = entry.config.restart in RESUMABLE_POLICIES or not has_run
-        if entry.is_attached or is_suppressed or not should_resume:
+        if decision_for(entry, is_node_stopping=True) != "restart":
             self._persistent.delete_process(entry)
             self._batches.on_job_exit(entry.config, process_status(entry))
             return
         now_ns = self._engine.clock.elapsed_ns
-        if has_run:
+        if exit_facts(entry).has_run:
             self._persistent.save_successor(entry, _next_attempt(entry), now_ns=now_ns)
         else:
             self._persistent.save_process(entry, now_ns=now_ns)
 
 
 def _next_attempt(entry: ProcessEntry) -> Job:
-    assert entry.exit_status is not None
-    has_failed = entry.exit_status.is_failure
+    has_failed = exit_facts(entry).is_failure
     return entry.job.for_restart(entry.bill.usage, entry.number, has_failed=has_failed)

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR, give_to_cluster, judge_continuation
 from maxwell.daemon.storage.process_status_views import exited_process
 from maxwell.daemon.storage.state import SINGLETON_KEY, BootRecord, balance_key
+from maxwell.engine.core.exit_facts import job_facts
 from maxwell.engine.core.gap_billing import GapBill, bill_gap
 from maxwell.engine.core.gpu_charges import GpuCharges
 from maxwell.engine.core.judged_exits import apply_judge
@@ -45,11 +46,11 @@ from maxwell.receipts.fields import (
     PRICES,
     REPLIES,
 )
+from maxwell.records.exit_policy import NODE_LOST, after_exit
 from maxwell.records.exit_status import NODE_CRASH, ExitStatus
 from maxwell.records.job_usage import JobUsage
 from maxwell.records.ledger_types import LedgerCounters
 from maxwell.records.model_bill import total
-from maxwell.records.states import RESUMABLE_POLICIES
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -64,6 +65,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.receipts.fields import Field
     from maxwell.receipts.receipt import Receipt
+    from maxwell.records.exit_policy import Decision
     from maxwell.records.ledger_types import ProcessStatement
     from maxwell.records.run_metrics import ProcessRecord
 
@@ -158,23 +160,20 @@ def recover(persistent: PersistentState, meters: MeterFiles, state: Path) -> Rec
     ledger.check({})
     waiting: dict[int, ProcessRow] = {}
     for number, row in rows.items():
+        decision = _after_crash(row) if number in lost_by_number else None
         if row.kill_reason is not None:
             del persistent.processes[number]
-        elif row.unjudged_exit is not None and number in lost_by_number:
+        elif decision == "judge" and row.unjudged_exit is not None:
             row = _first_judge(row, lost_by_number[number].exited)
             waiting[number] = persistent.processes[number] = row
-        elif number in paused or (_repeats_judge(row) and number in lost_by_number):
+        elif number in paused or decision == "judge":
             row = _continued(row, paused.get(number), lost_by_number[number].exited)
             waiting[number] = persistent.processes[number] = row
         elif row.config.sandbox is not None and not row.is_attached:
             if number in lost_by_number:
                 row = _restarted_sandbox(row, lost_by_number[number].exited, state)
             waiting[number] = persistent.processes[number] = row
-        elif (
-            number in lost_by_number
-            and row.config.restart in RESUMABLE_POLICIES
-            and not row.is_attached
-        ):
+        elif decision == "restart":
             last_attempt = lost_by_number[number].exited.process
             prior = JobUsage(last_attempt.used_uj, last_attempt.models)
             job = row.job.for_restart(prior, number, has_failed=False)
@@ -224,9 +223,11 @@ def _recover_vms(
     return notes, paused
 
 
-def _repeats_judge(row: ProcessRow) -> bool:
-    """Returns whether this node runs a judge again. A portable batch does that on any node."""
-    return row.job.judged_exit is not None and not row.config.cluster_batch
+def _after_crash(row: ProcessRow) -> Decision:
+    """Returns what follows a process that was running when the daemon crashed."""
+    needs_judge = row.unjudged_exit is not None or row.job.judged_exit is not None
+    exited = replace(NODE_LOST, needs_judge=needs_judge, is_node_stopping=True)
+    return after_exit(exited, job_facts(row.config, row.job, is_attached=row.is_attached))
 
 
 def _continued(row: ProcessRow, saved: PausedVm | None, exited: ExitedProcess) -> ProcessRow:

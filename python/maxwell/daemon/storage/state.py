@@ -29,9 +29,9 @@ from maxwell.daemon.storage.process_status_views import ExitedProcess, exited_pr
 from maxwell.daemon.storage.redo_log import RedoLog, RedoRecord
 from maxwell.daemon.storage.stored_clock import StoredClock
 from maxwell.daemon.storage.task_store import TaskStore
+from maxwell.engine.core.exit_facts import decision_for
 from maxwell.engine.core.job import Continuation, Job
 from maxwell.engine.core.process_reports import process_record
-from maxwell.engine.core.restart_policy import is_final_exit
 from maxwell.gateway.shared.conversation_state import ConversationState
 from maxwell.market.batch_totals import TotalSpend
 from maxwell.market.daily_limits import DailySpend
@@ -474,7 +474,7 @@ class PersistentState:
             # A paid call commits before exits are reaped. Without a lease, a row looks unstarted.
             if entry.judge.is_next:
                 self.save_for_judge(entry)
-            elif is_final_exit(entry):
+            elif _is_final_exit(entry):
                 self.ended[entry.number] = exited_process(entry)
                 self.delete_process(entry)
         if self._process_table.last_pid != self._boot.last_pid:
@@ -527,3 +527,11 @@ def balance_key(name: str) -> Key:
 def result_name(reward: str, key: str) -> str:
     """Returns the database key of a paid result."""
     return f"{reward}{KEY_SEPARATOR}{key}"
+
+
+def _is_final_exit(entry: ProcessEntry) -> bool:
+    """Returns whether neither a restart nor the next boot continues an exited job."""
+    assert entry.exit_status is not None
+    if entry.exit_status.cause == "node_shutdown":
+        return False  # A VM or a sandbox may have been stored.
+    return decision_for(entry) != "restart"

@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from maxwell.batch.core import judge as rules
+from maxwell.engine.core.exit_facts import job_facts
+from maxwell.records.exit_policy import ExitFacts, after_exit
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.judging import Judging
 
@@ -14,6 +16,7 @@ if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
     from maxwell.engine.core.judge_output import JudgeOutput
     from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.records.exit_policy import Decision
     from maxwell.records.judging import KeptAttempt
 
 
@@ -38,7 +41,7 @@ def is_judged_next(entry: ProcessEntry, status: ExitStatus) -> bool:
     """Returns whether a judge will continue a job whose command has ended with `status`."""
     if not entry.config.judge or entry.job.judged_exit is not None:
         return False
-    return entry.job.kill_reason is None and _needs_judge(entry, status)
+    return _decide(entry, status, is_node_stopping=False) == "judge"
 
 
 def apply_judge(entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | None) -> ExitStatus:
@@ -52,19 +55,41 @@ def apply_judge(entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | 
     entry.judge.unjudged_exit = None  # A limit may have changed the status since it was set.
     if _needs_judge(entry, status):
         entry.judge.unjudged_exit = command or status
-        if entry.job.kill_reason is not None:
-            return ExitStatus("killed", "kill_requested", entry.job.kill_reason)
-        if status.cause == "node_shutdown":  # A shutdown's grace period precedes `stopping`.
-            stopping = status
-        if entry.config.cluster_batch and stopping is not None:
-            return stopping  # Another node can judge it before this one starts again.
-        entry.judge.is_next = True
-        return status
+        return _before_judge(entry, status, stopping)
     if command is None or rules.is_ended_from_outside(status):
         return status
     if entry.judge.loss:
         return ExitStatus("trapped", "restore_failed", entry.judge.loss)
     return _apply_verdict(entry, command, status)
+
+
+def _before_judge(
+    entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | None
+) -> ExitStatus:
+    """Returns the exit status of a process whose job's work awaits a verdict."""
+    if status.cause == "node_shutdown":  # A shutdown's grace period precedes `stopping`.
+        stopping = status
+    match _decide(entry, status, is_node_stopping=stopping is not None):
+        case "judge":
+            entry.judge.is_next = True
+            return status
+        case "batch":
+            assert stopping is not None, "BUG: a running node has not judged a job"
+            return stopping
+        case _:
+            assert entry.job.kill_reason is not None, "BUG: only a kill skips a judge"
+            return ExitStatus("killed", "kill_requested", entry.job.kill_reason)
+
+
+def _decide(entry: ProcessEntry, status: ExitStatus, *, is_node_stopping: bool) -> Decision:
+    exited = ExitFacts(
+        status.outcome,
+        status.cause,
+        status.exit_code,
+        needs_judge=_needs_judge(entry, status),
+        is_node_stopping=is_node_stopping,
+    )
+    return after_exit(exited, job_facts(entry.config, entry.job, is_attached=entry.is_attached))
 
 
 def _needs_judge(entry: ProcessEntry, status: ExitStatus) -> bool:

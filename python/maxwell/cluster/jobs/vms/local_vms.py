@@ -53,7 +53,6 @@ class VmExit(NamedTuple):
 
     checkpoint: VmCheckpoint | None = None
     event: str = ""
-    is_lost: bool = False
 
 
 class _RunningVm:
@@ -223,7 +222,7 @@ class LocalVms:
             await asyncio.to_thread(self.store.remove, checkpoint_id)
             checkpoint_id = ""
         if not checkpoint_id:
-            return VmExit(is_lost=process.cause == "migrated")
+            return VmExit()
         holders, cause = (here,), "the node stopped"
         if vm.sent is not None:
             holders, cause = (vm.sent.target, here), vm.sent.cause
