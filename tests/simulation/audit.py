@@ -375,7 +375,8 @@ class Audit:
                 any(
                     (attempt.node.name, attempt.pid) == (node, status.pid)
                     and (attempt.exit_code == status.exit_code or status.exit_code > 128)
-                    for attempt in job.attempts
+                    for program in (job, *job.judges)
+                    for attempt in program.attempts
                 ),
                 "one result",
                 lambda: f"no attempt of {job.name} had this result: {status}",

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.recovery import RecoveryResult
     from maxwell.daemon.storage.shared_memory_counters import MeterFiles
     from maxwell.market.ledger import Ledger
+    from maxwell.records.run_metrics import ProcessRecord
     from maxwell.records.segments import RetentionPolicy
 
 
@@ -87,9 +88,7 @@ def open_and_recover(
     replay_calls(persistent, audit_log, state.logs)
     recovered = recover(persistent, meters, state.path)
     usage.grants = persistent.grants.load()
-    usage.recover(
-        replace(lost.exited.record, account=usage_account(lost.config)) for lost in recovered.lost
-    )
+    _recover_usage(usage, recovered)
     for lost in recovered.lost:
         name = lost.exited.process.name
         if lost.gap is not None:
@@ -120,3 +119,16 @@ def _mint_initial_credits(ledger: Ledger, boot: int, opening_uj: int, budget_uj:
     if raised_uj > 0:
         ledger.mint(raised_uj, line="budget")
         ledger.fund_account(DEFAULT_ACCOUNT, raised_uj)
+
+
+def _recover_usage(usage: UsageTracker, recovered: RecoveryResult) -> None:
+    ended: list[ProcessRecord] = []
+    continued: list[ProcessRecord] = []
+    for lost in recovered.lost:
+        record = replace(lost.exited.record, account=usage_account(lost.config))
+        successor = recovered.waiting.get(lost.number)
+        if successor is not None and successor.continuation is not None:
+            continued.append(record)
+        else:
+            ended.append(record)
+    usage.recover(ended, continued)

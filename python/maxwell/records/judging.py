@@ -41,6 +41,10 @@ class Judging(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     output_digest: str = ""
     """Identifies all of that output, without durations and the path of the job's directory."""
 
+    @property
+    def is_accepted(self) -> bool:
+        return self.has_verdict and not self.exit_code
+
 
 class Judgement(msgspec.Struct, frozen=True, omit_defaults=True):
     """A verdict, and unless it is `solved`, its cause."""

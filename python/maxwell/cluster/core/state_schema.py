@@ -171,6 +171,8 @@ class RemoteAttempt(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The same for `Bill.call_credits`."""
     call_counts: tuple[int, ...] = ()
     """The same for `Bill.call_counts`."""
+    is_accepted: bool = False
+    """Whether the results in `used` include its judge's acceptance."""
 
 
 class AttemptCost(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):

@@ -48,6 +48,7 @@ class BillSender:
                 used=usage.used.counters,
                 call_credits=usage.call_credits,
                 call_counts=usage.call_counts if usage.used.model_calls else (),
+                is_accepted=usage.is_accepted,
             )
         try:
             await self._outbox.add(row.home, bills_of(row, attempt))
@@ -90,7 +91,8 @@ def bills_of(row: JobRow, attempt: RemoteAttempt) -> list[Bill]:
     """Splits an attempt's cost over its shares. Retries split identically, so each is paid once."""
     used = Used()
     used.add(attempt.used or used.counters)
-    used = replace(used, earned_credits=0, results=0)  # The home node counted them on payment.
+    # The home node counted the results of rewards when it paid them, but not a judge's verdict.
+    used = replace(used, earned_credits=0, results=int(attempt.is_accepted))
     left = used.paid_credits
     left -= discount_credits(used.energy_uj, left, attempt.discount_ppm)
     # The first part includes automatic top-ups.
@@ -121,6 +123,7 @@ def _with_usage(attempt: RemoteAttempt) -> Amendment:
                 used=attempt.used,
                 call_credits=attempt.call_credits,
                 call_counts=attempt.call_counts,
+                is_accepted=attempt.is_accepted,
                 gifts=attempt.gifts,
             )
             if one.fence == attempt.fence and not one.used

@@ -82,10 +82,12 @@ class ClusterAttempts:
         if found is None or found.process.name != name:
             return messages.UsageResult(Used())
         record = with_sandboxes(found.total)
+        judging = found.process.judging
         return messages.UsageResult(
             final_usage(record),
             unpaid_credits(record.models, record.request_credits),
             call_counts(total(record.models)),
+            is_accepted=bool(judging and judging.is_accepted),
         )
 
 

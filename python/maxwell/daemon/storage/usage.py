@@ -93,18 +93,20 @@ class UsageTracker:
         self._sampled_ns = 0
         self._roll_over_day()
 
-    def recover(self, lost: Iterable[ProcessRecord]) -> None:
+    def recover(
+        self, lost: Iterable[ProcessRecord], continued: Iterable[ProcessRecord] = ()
+    ) -> None:
         """Counts the usage that accrued after the last sample, for processes lost in a crash.
 
-        Call in the transaction that settles their final charges.
+        Call in the transaction that settles their final charges. The attempts of the `continued`
+        processes go on in this boot, so their exits do not count.
         """
         before: dict[str, Used] = self._open.load()
         last: dict[str, Counters] = dict.fromkeys(before, _ZERO)
-        for record in lost:
-            counters = map(
-                add, last.get(reporting_account(record.account), _ZERO), _final_counters(record)
-            )
-            last[reporting_account(record.account)] = tuple(counters)
+        for records, exits in ((lost, 1), (continued, 0)):
+            for record in records:
+                account, final = reporting_account(record.account), _final_counters(record, exits)
+                last[account] = tuple(map(add, last.get(account, _ZERO), final))
         for account, counters in last.items():
             counted = _ZERO
             if account in before:

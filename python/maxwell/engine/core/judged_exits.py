@@ -128,8 +128,7 @@ def judging_of(entry: ProcessEntry) -> Judging | None:
         has_verdict=state.has_verdict,
         exit_code=state.exit_code,
     )
-    is_accepted = state.has_verdict and not state.exit_code
-    if state.output is None or is_accepted:
+    if state.output is None or judging.is_accepted:
         return judging
     return replace(judging, output=state.output.tail(), output_digest=state.output.digest())
 
