@@ -39,7 +39,7 @@ def apply_charges(results: TaskResults, cursor: BatchCursor, index: int) -> bool
     change: dict[str, int] = {key: getattr(new, key) - getattr(old, key) for key in _BILL_FIELDS}
 
     history = list(old.history)
-    position = _misbilled_attempt(old.history)
+    position = _misbilled_attempt(old.history, change["unconfirmed_microusd"])
     history[position] = _changed_attempt(history[position], change)
     new = replace(new, history=tuple(history))
     results.set(index, new)
@@ -68,8 +68,15 @@ def _charged(result: TaskResult, charges: Collection[CallUsage]) -> TaskResult:
     return replace(result, **sums, energy_uj=result.energy_uj + added_uj)
 
 
-def _misbilled_attempt(history: tuple[TaskAttempt, ...]) -> int:
-    """Returns the position of the latest attempt that was interrupted, or else of the last."""
+def _misbilled_attempt(history: tuple[TaskAttempt, ...], unconfirmed_change_microusd: int) -> int:
+    """Returns the position of the attempt that a correction belongs to.
+
+    Unconfirmed cost is taken from the attempt that has most of it. Any other change goes to the
+    latest attempt that was interrupted, or else to the last.
+    """
+    unconfirmed = [attempt.unconfirmed_microusd for attempt in history]
+    if unconfirmed_change_microusd < 0 and any(unconfirmed):
+        return unconfirmed.index(max(unconfirmed))
     interrupted = (n for n, attempt in enumerate(history) if attempt.verdict == "interrupted")
     return max(interrupted, default=len(history) - 1)
 
