@@ -11,6 +11,8 @@ from unittest.mock import patch
 
 import pytest
 
+from maxwell.cluster.ledger import replicator
+from maxwell.cluster.transport.jetstream import SUBJECTS
 from maxwell.records.call_approvals import REPORT_INTERVAL_S
 from maxwell.records.energy_cost_pair import Amount
 from maxwell.util.descriptor_limit import raise_descriptor_limit
@@ -28,6 +30,7 @@ WINDOW_S = math.lcm(PERIOD_S, REPORT_INTERVAL_S)
 STEPS = (CALL, Sleep(PERIOD_S - CALL.duration_s)) * 100
 RESULT = Write("result.{MAXWELL_INDEX}.{MAXWELL_FENCE}")
 AGENT = Script((*STEPS, RESULT))
+HOME = "n0"
 STEP_S = (0.005, 0.015)
 """The reaction time of a busy engine, in which several requests arrive."""
 
@@ -51,6 +54,8 @@ class LinearAudit(Audit):
 
     def on_store(self, subject, data, sender):
         self._counts["writes"] += 1
+        if sender != HOME and subject == f"{SUBJECTS}ledger.{sender}":
+            self._counts["worker_saves"] += 1
         return ""
 
 
@@ -115,6 +120,7 @@ def cost_per_call(node_count, agent_count):
         window, placed = counts - before, Counter(running(world).values())
         show(f"{node_count} nodes, per call", window, window["calls"])
         assert placed.total() == agent_count
+        assert window["worker_saves"] <= len(workers) * WINDOW_S / replicator.INTERVAL_S
 
         lost = max(workers, key=lambda node: placed[node.name])
         for job in batch.members.values():
@@ -140,6 +146,18 @@ def cost_per_call(node_count, agent_count):
         return world.run(scenario)
 
 
+def with_saves_of(reference, cost):
+    """Returns the cost of a call in a window with as many ledger saves as that of `reference`.
+
+    A worker saves its own ledger on a timer, if it has changed. How often depends on how its
+    agents' calls fall between the ticks, so no length of the window makes the numbers equal. A
+    save is a write and its acknowledgement. Those of the paying account stay as they are.
+    """
+    extra_saves = cost["worker_saves"] - reference["worker_saves"]
+    messages = cost["messages"] - 2 * extra_saves
+    return cost | {"messages": messages, "worker_saves": reference["worker_saves"]}
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(4 * 3_600)
 def test_ten_thousand_agents_on_a_hundred_nodes():
@@ -147,5 +165,6 @@ def test_ten_thousand_agents_on_a_hundred_nodes():
     few = cost_per_call(10, 10_000 * 9 // 99)  # As many for each node that runs jobs.
     many = cost_per_call(100, 10_000)
     assert many["messages"] <= few["messages"]
+    many = with_saves_of(few, many)
     # A node rereads rows at a bounded rate, which favours the larger cluster.
     assert many["messages"] - 2 * many["reads"] <= few["messages"] - 2 * few["reads"]
