@@ -32,6 +32,7 @@ export PIP_NO_INPUT := 1
 # tools/build_backend.py calls maturin.
 export MATURIN_NO_MISSING_BUILD_BACKEND_WARNING := 1
 export PYTHONHASHSEED ?= 0
+export PROPTEST_RNG_SEED ?= 0
 export RUST_BACKTRACE ?= 1
 unexport PYTHONPATH PYTHONHOME
 # Without a bytecode cache, every pytest worker recompiles all test modules.
@@ -232,8 +233,8 @@ boot: $(EXTRAS_STAMP) build node-image-tools ## Builds the node image and boots 
 # recipes clear MAKEFLAGS, which names a job server that Cargo cannot reach.
 CARGO_CHECKS := --release --config .cargo/test.toml --locked --quiet
 
-.PHONY: lint lint-ruff lint-python lint-types lint-stubs lint-rust
-lint: lint-python lint-types lint-stubs lint-rust ## Checks formatting, lints and types; warnings are errors.
+.PHONY: lint lint-ruff lint-python lint-types lint-stubs lint-rust lint-tiers
+lint: lint-python lint-types lint-stubs lint-rust lint-tiers ## Checks formatting, lints and types; warnings are errors.
 
 lint-ruff: $(DEV_STAMP)
 	$(BIN)/ruff check
@@ -258,16 +259,21 @@ lint-rust: $(NATIVE_STAMP)
 	cargo fmt --all --check
 	MAKEFLAGS= cargo clippy --workspace $(CARGO_CHECKS) --all-targets -- -D warnings
 
-.PHONY: test test-rust test-python test-parallel test-alone test-slow test-system
-# The Rust tests use the time that the Python tests spend waiting for subprocesses and timers.
-test: lint-ruff build ## Runs Ruff, the Rust tests and the default Python tests.
-	@$(MAKE) --no-print-directory --jobs 2 test-rust test-parallel
+lint-tiers: $(DEV_STAMP) build ## Checks that every test is in a tier.
+	@PYTHONPATH=tests $(PY) -m tiers.check
+
+# --- tests ---------------------------------------------------------------------------------
+
+.PHONY: test test-rust test-python test-parallel test-alone test-system
+# The Rust tests use the time that the Python tests spend on set-up, subprocesses and timers.
+test: build ## Runs Ruff, the quick tests and one end-to-end test of each feature that needs no download.
+	@$(MAKE) --no-print-directory --jobs 3 test-rust lint-ruff test-parallel
 	@$(MAKE) --no-print-directory test-alone
 
 # The default tests can run only these programs, the build's prerequisites and essential ones.
 TEST_PROGRAMS := bwrap curl git jq mcopy mkfs.vfat mmd mount openssl ps sfdisk systemd-analyze umount
 BLOCKED := $(CURDIR)/build/blocked-programs
-DEFAULT_PYTEST := PATH="$(BLOCKED):$$PATH" $(PY) -m pytest
+DEFAULT_PYTEST := PATH="$(BLOCKED):$$PATH" $(PY) -m pytest --tier test
 
 test-system:
 	@.ci/system-packages $(TEST_PROGRAMS)
@@ -299,8 +305,26 @@ test-scheduler-setup: test-vm-setup ## Downloads a sched_ext kernel and libbpf f
 test-model-setup: $(EXTRAS_STAMP) ## Downloads MiniLM (90 MB) for the transformer proof tests.
 	@PYTHONPATH=python:tests $(PY) -m support.published_models minilm
 
+.PHONY: test-setup test-language-model-setup test-mirror-setup test-nested-setup test-upgrade-setup
+# CI's tests and every shard may use these.
+test-setup: $(DEV_STAMP) guests test-vm-setup
+	@.ci/system-packages chromium faketime ip
+
+test-language-model-setup: $(EXTRAS_STAMP) build
+	@PYTHONPATH=python:tests $(PY) -m support.published_models
+
+test-mirror-setup: test-setup
+	@PYTHONPATH=tests $(PY) -m vm.images.prepare_mirror
+
+test-nested-setup: test-setup
+	@.ci/system-packages busybox
+	@$(PY) tests/vm/nested/prepare.py kvm
+
+test-upgrade-setup: $(DEV_STAMP) build
+	@PYTHONPATH=tests $(PY) -m cluster.old_release
+
 # tests/proofs proves and verifies in `make test`, through the native module.
-.PHONY: test-proofs
+.PHONY: test-proofs test-proofs-exhaustive test-proofs-scalar
 # maxwell-python has no tests, but without it Cargo would select other features of the
 # dependencies, and compile them again.
 test-rust: CRATES := --workspace --exclude maxwell-proofs
@@ -308,30 +332,51 @@ test-proofs: CRATES := --package maxwell-proofs --package maxwell-python
 test-rust test-proofs: $(NATIVE_STAMP)
 	$(share_target_dir)
 	@# The output is printed in one piece, because pytest may be writing too.
-	@status=0; output="$$(MAKEFLAGS= cargo test $(CRATES) $(CARGO_CHECKS) 2>&1)" || status=$$?; printf '\n%s\n' "$$output"; exit $$status
+	@status=0; output="$$(MAKEFLAGS= cargo test $(CRATES) $(CARGO_CHECKS) --no-fail-fast -- $(RUST_TEST_ARGS) 2>&1)" || status=$$?; \
+		printf '\n%s\n' "$$output"; exit $$status
+
+test-proofs-exhaustive:
+	@$(MAKE) --no-print-directory test-proofs RUST_TEST_ARGS=--ignored
+
+# This is another build of the crate, without SIMD and with debug assertions.
+test-proofs-scalar: | check-host
+	$(share_target_dir)
+	cargo test --package maxwell-proofs --locked --quiet --lib --features scalar
 
 # Many tests wait for subprocesses and timers, so two workers per core are needed to keep it busy.
 TEST_WORKERS ?= $(shell echo $$((2 * $$(nproc))))
 PARALLEL = --numprocesses $(TEST_WORKERS) --maxprocesses 8 --dist worksteal --cpu-time 20
 # Naming the files avoids collecting the whole suite for a few tests.
-ALONE_FILES = $(shell grep -rl --include='test_*.py' 'mark\.alone' tests)
+ALONE_FILES = $(shell grep -rl --include='test_*.py' 'mark\.alone' --exclude-dir=tiers tests)
 
 test-python: build
 	@$(MAKE) --no-print-directory test-parallel test-alone
 
-test-parallel: guests block-programs
-	$(DEFAULT_PYTEST) -m "not (slow or extended or alone)" $(PARALLEL)
+# In a new clone, every worker would otherwise compile all test modules at the same time.
+COMPILED_TESTS_STAMP := $(STAMPS)/compiled-tests
+$(COMPILED_TESTS_STAMP): $(DEV_STAMP) | $(NATIVE_STAMP)
+	@$(DEFAULT_PYTEST) --collect-only -qq >/dev/null || true  # The run itself reports errors.
+	@touch $@
+
+test-parallel: guests block-programs $(COMPILED_TESTS_STAMP)
+	$(DEFAULT_PYTEST) -m "not alone" $(PARALLEL)
 
 test-alone: guests block-programs
-	$(DEFAULT_PYTEST) -m "alone and not (slow or extended)" $(ALONE_FILES)
+	$(DEFAULT_PYTEST) -m alone $(ALONE_FILES)
 
-.PHONY: test-extended test-end-to-end
-test-extended: test-end-to-end test-proofs ## Runs the expensive tests that CI adds to `make test`.
-	$(PY) -m pytest -m "alone and extended and not slow" $(ALONE_FILES)
+.PHONY: test-ci test-full list-shards
+# `test-install` and `test-one-framework` run the ignored parts of this tier.
+test-ci: test-setup test-model-setup fleet verifier ## Runs one end-to-end test of each feature that `make test` omits.
+	$(PY) -m pytest --tier ci -m "not alone" $(PARALLEL) --durations 20 \
+		--ignore tests/cli/test_installed.py --ignore tests/frameworks
+	$(PY) -m pytest --tier ci -m alone $(ALONE_FILES)
 
-test-end-to-end: $(DEV_STAMP) build guests fleet test-vm-setup test-scheduler-setup test-model-setup verifier
-	@.ci/system-packages ip chromium
-	$(PY) -m pytest -m "(extended and not slow and not alone) or whole" $(PARALLEL) --durations 20
+SHARD ?=
+test-full: | check-host ## Runs all tests that CI omits, which takes hours. SHARD=7 runs about 20 minutes of them.
+	@PYTHONPATH=tests $(HOST_PYTHON) -m tiers --parallel='$(PARALLEL)' -- $(SHARD)
+
+list-shards: ## Lists the shards of `make test-full`.
+	@PYTHONPATH=tests $(HOST_PYTHON) -m tiers --list
 
 SEEDS ?= 1-100
 .PHONY: simulate
@@ -348,7 +393,7 @@ test-verifier-setup: verifier
 	@.ci/system-packages chromium
 
 test-verifier: $(DEV_STAMP) $(NATIVE_STAMP) test-verifier-setup ## Tests the verifier page in headless Chromium.
-	$(PY) -m pytest -m 'slow or extended' tests/verifier --ignore tests/verifier/test_published_model.py
+	$(PY) -m pytest -m slow tests/verifier --ignore tests/verifier/test_published_model.py
 
 .PHONY: test-install
 test-install: $(DEV_STAMP) build dist-native test-vm-setup ## Installs the wheel and a git URL into fresh environments and runs them; needs micromamba.
@@ -397,16 +442,14 @@ $(FRAMEWORKS)/llama/bin/llama-server:
 		printf 'error: llama-server is not on PATH\n\nhint: install llama.cpp, or micromamba to have it installed\n' >&2; exit 1; fi
 	micromamba create --quiet --yes --prefix '$(CURDIR)/$(FRAMEWORKS)/llama' --channel conda-forge 'llama.cpp=9222=cpu*'
 
-# usage: $(call pytest_offline,INSTALLATION) ARGUMENT...
-pytest_offline = PATH="$$PATH:/usr/sbin:/sbin" MAXWELL_TEST_FRAMEWORKS='$(CURDIR)/$(1)' \
-	unshare --net $$([ "$$UID" = 0 ] || echo --map-root-user) sh -c 'ip link set lo up && exec "$$@"' sh \
-	$(PY) -m pytest -m slow
-
 PYTEST_ARGS ?=
-.PHONY: test-frameworks
-test-frameworks: $(DEV_STAMP) build $(FRAMEWORKS_STAMP) $(HARNESSES_STAMP) $(HARBOR_STAMP) $(FRAMEWORKS)/model.gguf $(LLAMA_SERVER) ## Runs real agent frameworks and llama.cpp through the gateway, on loopback only.
+.PHONY: test-frameworks-setup test-frameworks
+test-frameworks-setup: $(DEV_STAMP) build $(FRAMEWORKS_STAMP) $(HARNESSES_STAMP) $(HARBOR_STAMP) $(FRAMEWORKS)/model.gguf $(LLAMA_SERVER)
 	@.ci/system-packages bwrap ip skopeo umoci
-	$(call pytest_offline,$(FRAMEWORKS)) -o faulthandler_timeout=1500 tests/frameworks $(PYTEST_ARGS)
+
+test-frameworks test-full: export MAXWELL_TEST_FRAMEWORKS = $(CURDIR)/$(FRAMEWORKS)
+test-frameworks: test-frameworks-setup ## Runs real agent frameworks and llama.cpp through the gateway, on loopback only.
+	tools/loopback-only $(PY) -m pytest -m slow -o faulthandler_timeout=1500 tests/frameworks $(PYTEST_ARGS)
 
 ONE_FRAMEWORK := build/one-framework
 ONE_FRAMEWORK_STAMP := build/stamps/one-framework-$(call pins,requirements/frameworks.txt)
@@ -420,34 +463,24 @@ $(ONE_FRAMEWORK_STAMP): | $(BASE_STAMP)
 .PHONY: test-one-framework
 test-one-framework: $(DEV_STAMP) build $(ONE_FRAMEWORK_STAMP) ## Runs only the OpenAI Agents SDK through the gateway, on loopback only.
 	@.ci/system-packages ip
-	$(call pytest_offline,$(ONE_FRAMEWORK)) tests/frameworks/test_readme_command.py -k openai_agents
+	MAXWELL_TEST_FRAMEWORKS='$(CURDIR)/$(ONE_FRAMEWORK)' tools/loopback-only $(PY) -m pytest --tier ci tests/frameworks
 
-.PHONY: test-arm64
-test-arm64: $(DEV_STAMP) build guests dist ## Tests the Arm64 wheel in an emulated system. PYTEST_ARGS='-k 16k' selects tests.
+.PHONY: test-arm64-setup test-arm64
+test-arm64-setup: $(DEV_STAMP) build guests dist
 	@.ci/system-packages qemu-system-aarch64 mkfs.ext4 zstd
 	@PYTHONPATH=tests $(PY) -m arm64.prepare
+
+test-arm64: test-arm64-setup ## Tests the Arm64 wheel in an emulated system. PYTEST_ARGS='-k 16k' selects tests.
 	$(PY) -m pytest -m slow --timeout 1800 -o faulthandler_timeout=1800 --numprocesses 2 --dist loadgroup \
 		tests/arm64 $(PYTEST_ARGS)
 
-.PHONY: test-node-image
-test-node-image: $(DEV_STAMP) build test-vm-setup node-image-tools ## Boots the node image in QEMU and tests it: more than an hour. PYTEST_ARGS='-k boot' selects tests.
+.PHONY: test-node-image-setup test-node-image
+test-node-image-setup: $(DEV_STAMP) build test-vm-setup node-image-tools
 	@.ci/system-packages faketime busybox mkfs.ext4
 	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' PYTHONPATH=tests $(PY) -m node_image.conformance_disk
-	$(PY) -m pytest -m slow -o faulthandler_timeout=0 tests/node_image $(PYTEST_ARGS)
 
-test-slow: test-verifier-setup
-test-slow: $(DEV_STAMP) build dist-native guests fleet test-vm-setup test-scheduler-setup ## Runs the slow tests. One takes an hour; MAXWELL_HOSTILE_S=60 shortens it.
-	@.ci/system-packages chromium ip faketime
-	@PYTHONPATH=tests $(PY) -m vm.images.prepare_mirror
-	@PYTHONPATH=tests $(PY) -m cluster.old_release
-	@$(PY) tests/vm/nested/prepare.py kvm
-	@PYTHONPATH=python:tests $(PY) -m support.published_models
-	$(PY) -m pytest -m slow --timeout 1800 -o faulthandler_timeout=1800 --ignore tests/frameworks --ignore tests/node_image --ignore tests/arm64
-	@$(MAKE) --no-print-directory test-arm64
-	@$(MAKE) --no-print-directory test-node-image
-	@$(MAKE) --no-print-directory test-frameworks
-	cargo test -p maxwell-proofs --release --locked --quiet --lib --test hostile -- --ignored
-	cargo test -p maxwell-proofs --locked --quiet --lib --features scalar
+test-node-image: test-node-image-setup ## Boots the node image in QEMU and tests it. PYTEST_ARGS='-k boot' selects tests.
+	$(PY) -m pytest -m slow -o faulthandler_timeout=0 tests/node_image $(PYTEST_ARGS)
 
 # --- benchmarks, documentation, packages ---------------------------------------------------
 

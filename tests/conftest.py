@@ -18,7 +18,7 @@ from support.vm import vm_environment
 
 __all__ = ["vm_environment"]
 
-pytest_plugins = ["support.cpu_time"]
+pytest_plugins = ["support.cpu_time", "tiers.plugin"]
 
 REPOSITORY = Path(__file__).resolve().parents[1]
 
@@ -52,7 +52,9 @@ os.environ["MAXWELL_NODE"] = str(REPOSITORY / ".cache/no-node")
 
 # Disable deadlines so that host speed does not matter. The "runs" profile also skips shrinking: its
 # examples share a directory and take up to a second each.
-settings.register_profile("maxwell", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile(
+    "maxwell", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow]
+)
 settings.load_profile("maxwell")
 settings.register_profile(
     "runs",

@@ -23,7 +23,7 @@ ADMINISTRATOR_DIRECTORIES = ("/usr/sbin", "/sbin")
 STAND_IN = """\
 #!/bin/sh
 echo "error: make test does not install ${0##*/}" >&2
-echo "hint: add it to TEST_PROGRAMS in the Makefile, or mark the test as extended" >&2
+echo "hint: add it to TEST_PROGRAMS in the Makefile, or mark the test as slow" >&2
 exit 127
 """
 

@@ -144,7 +144,7 @@ def test_a_run_in_real_time_passes(tmp_path: Path) -> None:
     )
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_a_run_under_a_power_cap_with_income_passes(tmp_path: Path) -> None:
     run(
         [

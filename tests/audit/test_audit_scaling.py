@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.native
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_audit_cost_is_linear_in_process_count(tmp_path: Path) -> None:
     audits: list[int] = []
     lists: list[int] = []

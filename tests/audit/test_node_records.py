@@ -28,6 +28,8 @@ from receipts.reference_verifier import Rejected
 from receipts.simulated_node import SimulatedNode
 from support.program import HANG_S, environment
 
+pytestmark = pytest.mark.slow
+
 
 def audit(node: SimulatedNode) -> Audit:
     return audit_folder(node.state)
@@ -65,9 +67,7 @@ def test_parallel_audit_does_not_run_the_calling_script_again(tmp_path: Path) ->
     assert subprocess.check_output(argv, env=environment(), timeout=HANG_S) == b"None\n"
 
 
-@pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 6))]
-)
+@pytest.mark.parametrize("seed", range(6))
 def test_crash_loses_no_committed_records(seed: int, tmp_path: Path) -> None:
     rng = random.Random(seed)
     node = SimulatedNode(tmp_path)
@@ -368,7 +368,6 @@ def test_records_verify_after_retention_pruning(tmp_path: Path) -> None:
         node.kill()
 
 
-@pytest.mark.slow
 def test_month_of_short_processes_stays_within_limits(tmp_path: Path) -> None:
     retention = RetentionPolicy(total_bytes=20 << 20)
     node = SimulatedNode(tmp_path, keep=retention, segment_bytes=1 << 20)

@@ -222,7 +222,7 @@ def test_task_cannot_have_the_records_as_its_directory(tmp_path):
         Run(tmp_path, "old", "{attempt}/{id}").claim(task=RECORDS_DIR)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_record_is_no_change_in_a_prepared_repository(tmp_path):
     (tmp_path / "a/src").mkdir(parents=True)
     subprocess.run(["git", "init", "-q", tmp_path / "a"], check=True)

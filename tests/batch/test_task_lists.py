@@ -441,7 +441,7 @@ def test_limits_apply_after_decompression():
             read("t.xlsx", out.getvalue())
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_oversize_list_takes_a_few_times_its_size(monkeypatch):
     monkeypatch.setattr("maxwell.batch.task_lists.reader.LIST_BYTES_MAX", 1 << 20)
     rows = ({f"c{n}": str(n) for n in range(200)} for _ in itertools.count())

@@ -62,7 +62,7 @@ def test_failure_counts_against_the_side_that_caused_most_of_it() -> None:
 
 
 @pytest.mark.native
-@pytest.mark.extended
+@pytest.mark.slow
 def test_failed_call_ends_the_search(tmp_path: Path) -> None:
     capacity = json.loads(run_script(SEARCH_WITH_WRONG_KEY, str(tmp_path))[0])
     assert capacity["bench"] == "active_agents.capacity"

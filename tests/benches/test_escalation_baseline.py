@@ -6,7 +6,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from support.program import HANG_S
+
+pytestmark = pytest.mark.slow
 
 BENCHES = Path(__file__).resolve().parents[2] / "benches"
 RECORDS = {

@@ -15,16 +15,6 @@ REPOSITORY = Path(__file__).resolve().parents[2]
 BENCHES = sorted((REPOSITORY / "benches").glob("[a-z]*.py"))
 KEYS = {"bench", "value", "unit", "target", "peer", "peer_value", "ok", "what"}
 
-SLOW = {"escalation", "cluster_scale", "microvm", "node_loss", "sandboxes", "schedulers"}
-SLOW |= {"discounts", "evaluation", "local_models", "node", "rate_limits", "remote_agents"}
-# The code that these measure rarely changes.
-SLOW |= {"proofs", "proofs_vs_ezkl", "transformer_accuracy", "transformer_proofs", "verifier_page"}
-SLOW |= {"onnx_agreement", "secret_vectors", "heat_cost", "heat_scenarios", "scientist_vs_leech"}
-BENCHES_MARKED = [
-    pytest.param(path, marks=pytest.mark.slow if path.stem in SLOW else pytest.mark.extended)
-    for path in BENCHES
-]
-
 TIME_UNITS = {"ns", "us", "ms", "s"}
 """Time units. Timings vary by CPU, so their targets must be relative to a baseline."""
 VIRTUAL_TIME = {"call_replay", "heat_scenarios"}
@@ -42,8 +32,9 @@ def test_expected_benchmarks_exist() -> None:
     assert [path.stem for path in BENCHES] == sorted(names)
 
 
+@pytest.mark.slow
 @pytest.mark.native
-@pytest.mark.parametrize("path", BENCHES_MARKED, ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", BENCHES, ids=lambda path: path.stem)
 def test_bench_runs_and_prints_result_lines(path: Path) -> None:
     timeout_s = 5 * HANG_S if path.stem == "schedulers" else HANG_S  # It emulates whole nodes.
     done = subprocess.run(

@@ -47,7 +47,7 @@ def messages() -> list[tuple[str, str]]:
     return found
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_no_message_names_a_file_that_only_a_checkout_has() -> None:
     texts = messages()
     assert len(texts) > 1000
@@ -59,7 +59,7 @@ def test_no_message_names_a_file_that_only_a_checkout_has() -> None:
     assert wrong == []
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_referenced_manual_pages_exist() -> None:
     texts = [text for _, text in messages()]
     texts += [file.read_text() for file in (ROOT / "sdk").glob("*.h")]

@@ -23,7 +23,7 @@ from support.program import HANG_S, await_true, children_of, kill
 from support.provider.request import Behavior
 from support.provider.server import serving
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 AGENT = """
 import json, os, urllib.request
@@ -112,7 +112,6 @@ def free_port():
         return listener.getsockname()[1]
 
 
-@pytest.mark.slow
 def test_cluster_guide_moves_a_job_and_replaces_a_failed_node(reader):
     project, port = reader.directory / "project", free_port()
     reader.read("guides/cluster.md", {":4222": f":{port}", "box-1": "a"})
@@ -159,7 +158,6 @@ def test_cluster_guide_moves_a_job_and_replaces_a_failed_node(reader):
     assert credits > 98e9, "the failed node's budget is kept"
 
 
-@pytest.mark.slow
 def test_vm_guide_runs_a_project_and_works_with_a_running_job(reader, vm_environment):
     project = reader.directory / "project"
     reader.read("guides/vms.md", {"8000": str(free_port())})
@@ -190,7 +188,6 @@ def test_vm_guide_runs_a_project_and_works_with_a_running_job(reader, vm_environ
     reader.type("maxwell recover")
 
 
-@pytest.mark.extended
 def test_node_guide_funds_a_paused_job(reader):
     project = reader.directory / "project"
     reader.read("guides/node.md", {"--funds 500J": "--funds 101J"})
@@ -204,7 +201,6 @@ def test_node_guide_funds_a_paused_job(reader):
     reader.run("maxwell wait train")
 
 
-@pytest.mark.extended
 def test_node_guide_offers_resources(reader):
     project = reader.directory / "project"
     reader.read("guides/node.md", {})
@@ -216,7 +212,6 @@ def test_node_guide_offers_resources(reader):
     assert reader.run("maxwell logs agent") == "hello, world\n"
 
 
-@pytest.mark.extended
 def test_agent_guide_raises_the_limit_of_a_paused_job(reader):
     reader.read("guides/agents.md", {})
     (reader.directory / "project/agent.py").write_text(AGENT.format(calls=30, model="gpt-4o"))
@@ -232,7 +227,6 @@ def test_agent_guide_raises_the_limit_of_a_paused_job(reader):
         assert len(provider.invoice.lines) == 30
 
 
-@pytest.mark.extended
 def test_agent_guide_loads_keys_and_meters_a_local_server(reader):
     project = reader.directory / "project"
     with serving() as provider, model_server() as server:
@@ -247,7 +241,6 @@ def test_agent_guide_loads_keys_and_meters_a_local_server(reader):
         assert len(provider.invoice.lines) == 1
 
 
-@pytest.mark.slow
 def test_race_guide_scores_agents_with_pytest(reader):
     reader.read("guides/races.md", {})
     del reader.environment["MAXWELL_NODE"]

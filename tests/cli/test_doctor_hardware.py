@@ -290,7 +290,7 @@ def test_broken_cuda_fails_and_a_busy_card_is_skipped(tmp_path, nvml, monkeypatc
     assert check_gpu().detail.startswith("2 × Test GPU; driver 570.00")
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_a_counter_that_reads_low_while_polled_fails(tmp_path, nvml, monkeypatch):
     install_cuda(nvml)
     nvml.set(count=1)

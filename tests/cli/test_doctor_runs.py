@@ -14,7 +14,7 @@ from maxwell.cli import doctor_run_checks
 from support.guests import REPOSITORY
 from support.program import maxwell
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 
 def doctor(cwd: Path, env: dict[str, str]) -> tuple[int, dict[str, Any]]:
@@ -31,7 +31,6 @@ def test_doctor_runs_workloads_and_leaves_nothing(tmp_path: Path) -> None:
     assert list(tmp_path.rglob("*")) == [tmp_path / "tmp"]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("file", "broken", "working"),
     [

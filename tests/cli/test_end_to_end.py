@@ -19,7 +19,7 @@ from cli.conftest import REPOSITORY, subprocess_maxwell
 from maxwell.records.run_directory import RunDirectory
 from support.program import HANG_S
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 SAMPLES = REPOSITORY / "python/maxwell/samples"
 
@@ -114,7 +114,6 @@ def test_the_demo(tmp_path: Path) -> None:
         assert f"{name} {label}" in result.stderr
 
 
-@pytest.mark.extended
 def test_deterministic_runs_are_equal_byte_by_byte(tmp_path: Path) -> None:
     (tmp_path / "fleet.toml").write_text(DETERMINISTIC)
     for name in ("a", "b"):
@@ -125,7 +124,6 @@ def test_deterministic_runs_are_equal_byte_by_byte(tmp_path: Path) -> None:
         assert (tmp_path / "a" / file).read_bytes() == (tmp_path / "b" / file).read_bytes(), file
 
 
-@pytest.mark.extended
 def test_different_seeds_give_different_schedules(tmp_path: Path) -> None:
     (tmp_path / "fleet.toml").write_text(DETERMINISTIC)
     digests: set[str] = set()
@@ -136,7 +134,6 @@ def test_different_seeds_give_different_schedules(tmp_path: Path) -> None:
     assert len(digests) == 2
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupted_run_settles_first(tmp_path: Path, number: signal.Signals) -> None:
     """The signal is sent when the first line of progress shows that the run is under way."""
@@ -188,7 +185,6 @@ def test_rejected_fleet_leaves_no_run_directory(tmp_path: Path) -> None:
     assert list((tmp_path / "runs").iterdir()) == []
 
 
-@pytest.mark.extended
 def test_concurrent_runs_use_separate_directories(tmp_path: Path) -> None:
     """Concurrent runs get separate directories; a directory in use is rejected."""
     (tmp_path / "fleet.toml").write_text(DETERMINISTIC.replace('"3 s"', '"500 ms"'))
@@ -252,7 +248,6 @@ def test_samples_are_bundled() -> None:
     assert {path.stem for path in SAMPLES.glob("*.wasm")} >= {"hello", "scientist", "leech", "hog"}
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("kind", ["a file", "a procfs directory"])
 def test_unwritable_cache_is_a_configuration_error(tmp_path: Path, kind: str) -> None:
     (tmp_path / "file").write_text("")
@@ -289,7 +284,6 @@ def test_verbose_logs_compilation_and_events(tmp_path: Path) -> None:
     assert " spawned hello" not in cold
 
 
-@pytest.mark.slow
 def test_cold_cache_prints_compile_progress(tmp_path: Path) -> None:
     """Compiling CPython takes seconds, so a progress line is printed before the run."""
     module = REPOSITORY / ".cache/maxwell/fleet/cpython/python3.11.wasm"

@@ -28,6 +28,8 @@ from maxwell.errors import ConfigError, NodeError
 from support.open_transfers import check_failure, check_survival
 from support.program import CODE, HANG_S, assert_refused, await_true, environment, maxwell
 
+pytestmark = pytest.mark.slow
+
 DATA = random.Random(1).randbytes(3 << 20)
 IDLE = "while :; do sleep 0.1; done"
 
@@ -216,7 +218,6 @@ def test_asyncio_client(daemon: DaemonProcess, job: SyncProcess) -> None:
     asyncio.run(use())
 
 
-@pytest.mark.extended
 def test_http_routes_and_limits(daemon: DaemonProcess, job: SyncProcess) -> None:
     other = submit(daemon, "other")
     with ExitStack() as stack:
@@ -262,7 +263,6 @@ def test_commands_and_copies_fail_if_the_job_is_killed(daemon: DaemonProcess) ->
     assert not any("JOB" in str(error.hint) for error in errors)
 
 
-@pytest.mark.slow
 def test_commands_and_copies_fail_if_the_daemon_is_killed(tmp_path: Path) -> None:
     skip_without_sandbox()
     with DaemonProcess(tmp_path / "state", "--budget", "1MJ") as daemon:

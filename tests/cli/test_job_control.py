@@ -75,7 +75,7 @@ def signal_job(child: subprocess.Popen[bytes], number: signal.Signals) -> None:
     await_true(number.name, lambda: [state(pid) == "T" for pid in pids] == [stops] * 2)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTSTP, signal.SIGTTOU])
 def test_cells_stop_and_resume_with_their_run(tmp_path: Path, number: signal.Signals) -> None:
     with job(tmp_path) as child:

@@ -148,14 +148,15 @@ def end(run, signals):
     assert_no_traceback(run.errors())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flags", "signals"),
     [
-        pytest.param("", [signal.SIGKILL], id="kill", marks=pytest.mark.extended),
-        pytest.param("--confine", [signal.SIGINT] * 2, id="confined", marks=pytest.mark.extended),
-        pytest.param("--confine", [signal.SIGKILL], id="confined-kill", marks=pytest.mark.slow),
-        pytest.param("--restart lost", [signal.SIGHUP] * 2, id="hangup", marks=pytest.mark.slow),
-        pytest.param("--vm", [signal.SIGKILL], id="vm", marks=pytest.mark.slow),
+        pytest.param("", [signal.SIGKILL], id="kill"),
+        pytest.param("--confine", [signal.SIGINT] * 2, id="confined"),
+        pytest.param("--confine", [signal.SIGKILL], id="confined-kill"),
+        pytest.param("--restart lost", [signal.SIGHUP] * 2, id="hangup"),
+        pytest.param("--vm", [signal.SIGKILL], id="vm"),
     ],
 )
 def test_killed_run_is_billed_as_invoiced(user, request, flags, signals):

@@ -89,7 +89,7 @@ def test_wrapping_does_not_split_quoted_commands() -> None:
     assert wrap_text(text, None) == wrap_text(text, 200) == text
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("columns", [60, 110])
 def test_a_terminal_gets_a_live_table_and_then_the_report(tmp_path: Path, columns: int) -> None:
     code, shown = run_on_a_terminal(tmp_path, "demo", columns=columns)
@@ -103,7 +103,7 @@ def test_a_terminal_gets_a_live_table_and_then_the_report(tmp_path: Path, column
     assert shown.rindex("\x1b[?25h") > shown.rindex("\x1b[?25l")
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_frames_are_atomic_and_overwrite_each_other(tmp_path: Path) -> None:
     """Each frame uses synchronised output and overwrites lines without clearing them."""
     _, shown = run_on_a_terminal(tmp_path, "demo")
@@ -116,7 +116,7 @@ def test_frames_are_atomic_and_overwrite_each_other(tmp_path: Path) -> None:
     assert len({frame.count("\n") for frame in drawn}) == 1
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_verbose_disables_live_table(tmp_path: Path) -> None:
     _, shown = run_on_a_terminal(tmp_path, "demo", "-v")
     assert "\x1b[?2026h" not in shown

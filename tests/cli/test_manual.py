@@ -1,6 +1,6 @@
 """Runs the commands in the guides offline, in one shell per page.
 
-Commands that take minutes run only in `make test-slow`.
+Commands that take minutes have a test of their own.
 """
 
 from __future__ import annotations
@@ -45,18 +45,6 @@ GRANT_PAGE = "guides/grants.md"
 RACE_PAGE = "guides/races.md"
 """The page assumes no `MAXWELL_NODE`, so that each race starts a temporary node."""
 LONG_PAGES = {C_PAGE: "compiles the C library, the first time"}
-
-EXTENDED = {
-    GRANT_PAGE,
-    NODE_PAGE,
-    RACE_PAGE,
-    "guides/rewards.md",
-    "guides/proofs.md",
-    "guides/audit.md",
-    "guides/heat.md",
-    TUTORIAL,
-}
-"""Pages whose commands are too slow for `make test`."""
 
 SAMPLES = REPOSITORY / "python/maxwell/samples"
 AGENT = {"agent.py": "import sys\nprint('thinking …', *sys.argv[1:])\n"}
@@ -147,15 +135,8 @@ def check(page: str, directory: Path, without: dict[str, str]) -> None:
             assert step.missing_lines == [], (step.command, step.output[-3_000:])
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize(
-    "page",
-    [
-        pytest.param(page, marks=[pytest.mark.extended] if page in EXTENDED else [])
-        for page in PAGES
-        if page not in LONG_PAGES
-    ],
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("page", [page for page in PAGES if page not in LONG_PAGES])
 def test_the_commands_of_a_page_work_as_typed(
     page: str, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:

@@ -15,7 +15,7 @@ def test_home_that_cannot_be_created_is_not_used(tmp_path):
     assert not default_state_dir({"HOME": str(tmp_path / "file/home")}).is_relative_to(tmp_path)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_first_judged_run_is_saved_and_explained(tmp_path):
     (tmp_path / "tasks.txt").write_text("one\n")
     home = tmp_path / "new/home"

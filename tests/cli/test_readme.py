@@ -69,7 +69,7 @@ def test_documented_fleet_files_load(checkout: Path) -> None:
         assert result.returncode == 0, (fleet, result.stderr)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_example_prints_what_readme_shows_and_signs_receipts(checkout: Path) -> None:
     check_readme_example(checkout, user_environment(checkout / ".venv/bin"))
     assert AUDIT in TABLE_COMMANDS
@@ -87,7 +87,7 @@ def test_readme_has_a_command_for_each_law() -> None:
     assert len(TABLE_COMMANDS) >= 4
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("command", [command for command in TABLE_COMMANDS if command != AUDIT])
 def test_readme_table_commands_run(checkout: Path, command: str) -> None:
     result = run_here(shlex.split(command), checkout)

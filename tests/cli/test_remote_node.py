@@ -203,7 +203,7 @@ def agent_is_running(directory: Path, env: dict[str, str]) -> bool:
     return b"agent.wasm" in program("ps", cwd=directory, env=env).out
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.native
 def test_daemon_keeps_credentials_and_uploads_across_restart(tmp_path: Path) -> None:
     state = tmp_path / "node"

@@ -76,7 +76,7 @@ def test_documented_make_targets_exist() -> None:
 def test_paths_in_specification_exist() -> None:
     """Every path in SPECIFICATION.md exists unless it is marked as pending."""
     text = (REPOSITORY / "SPECIFICATION.md").read_text()
-    named = re.findall(r"`((?:tests|crates|docs|\.ci)[^` ]*)`(?: \(slow\))?( \*pending\*)?", text)
+    named = re.findall(r"`((?:tests|crates|docs|\.ci)[^` ]*)`( \*pending\*)?", text)
     assert len(named) > 20
     assert [
         path for path, pending in named if not pending and not (REPOSITORY / path).exists()

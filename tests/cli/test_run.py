@@ -67,9 +67,7 @@ def test_progress_is_plain_lines_without_a_terminal(
     assert "\x1b" not in err
 
 
-@pytest.mark.parametrize(
-    "flag", ["--quiet", pytest.param("--no-progress", marks=pytest.mark.extended)]
-)
+@pytest.mark.parametrize("flag", ["--quiet", pytest.param("--no-progress", marks=pytest.mark.slow)])
 def test_progress_can_be_turned_off(
     maxwell: Maxwell, hypervisor: FakeHypervisor, fleet: str, flag: str
 ) -> None:

@@ -71,7 +71,7 @@ def test_value_of_a_secret_variable_is_hidden_in_every_option(monkeypatch):
     assert (run["steps"], run["options"]) == ("route=free,***", {"folder": "/srv/***"})
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_each_run_is_recorded_and_an_altered_record_has_no_effect(tmp_path):
     (tmp_path / "tasks.csv").write_text("id,word\na,äpfel\nb,quince\n")
     history = tmp_path / "out/history.json"

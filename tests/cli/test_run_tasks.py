@@ -127,7 +127,7 @@ def test_interrupted_run_is_inspected_for_free_and_continued(work, provider, end
     assert_no_access_to_keys(work)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_latest_run_is_the_default_and_is_never_replaced(work):
     assert maxwell(*RUN, "--", "echo", "{task}", cwd=work).code == 0
     again = maxwell(*RUN, "--out", "runs/quiz-1", "--", "true", cwd=work)
@@ -164,7 +164,7 @@ def test_attempt_directory_with_earlier_work_gets_a_warning(work, cwd, count):
     assert len(warnings) == count
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_batch_that_the_node_rejects_leaves_no_run(work):
     assert_refused(maxwell(*RUN, "--", "{task}", cwd=work), 2, "placeholders")
     assert not list(work.glob("runs/*"))

@@ -17,7 +17,7 @@ import pytest
 from support.guests import REPOSITORY
 from support.program import CODE, HANG_S, assert_no_traceback, await_true, environment, maxwell
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 STREAMER = str(REPOSITORY / "build/guests/streamer.wasm")
 HELLO = ("run", "samples:hello.wasm")
@@ -38,7 +38,7 @@ def shell(
     )
 
 
-@pytest.mark.parametrize("unbuffered", ["", pytest.param("1", marks=pytest.mark.extended)])
+@pytest.mark.parametrize("unbuffered", ["", "1"])
 @pytest.mark.parametrize(
     ("redirection", "printed"),
     [
@@ -57,7 +57,7 @@ def test_run_tolerates_closed_stdio_and_full_stderr(
     assert_no_traceback(result.stderr.decode())
 
 
-@pytest.mark.parametrize("unbuffered", ["", pytest.param("1", marks=pytest.mark.extended)])
+@pytest.mark.parametrize("unbuffered", ["", "1"])
 @pytest.mark.parametrize("arguments", [("--version",), ("docs", "fleet-file"), (*HELLO, "--json")])
 def test_stdout_write_failure_is_reported(
     tmp_path: Path, arguments: tuple[str, ...], unbuffered: str
@@ -69,7 +69,6 @@ def test_stdout_write_failure_is_reported(
     assert_no_traceback(error)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("encoding", ["ascii", "latin-1"])
 def test_unencodable_characters_are_transliterated(tmp_path: Path, encoding: str) -> None:
     (tmp_path / "fleet.toml").write_text('[[process]]\nname = "p"\nmodule = "samples:hello.wasm"\n')
@@ -87,14 +86,12 @@ def test_non_utf8_path_is_printed_verbatim(tmp_path: Path) -> None:
     assert result.stdout == os.fsencode(package / "maxwell/docs") + b"\n", result.stderr
 
 
-@pytest.mark.extended
 def test_report_precedes_hints_in_merged_output(tmp_path: Path) -> None:
     (tmp_path / "fleet.toml").write_text('[[process]]\nname = "p"\nmodule = "samples:hello.wasm"\n')
     result = shell(tmp_path, ("run", "fleet.toml"), "2>&1", PYTHONUNBUFFERED="")
     assert result.stdout.decode().splitlines()[-1] == "run directory: runs/fleet-1"
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("size", [6, 1_000_000])
 def test_nonblocking_stdio_loses_no_data(tmp_path: Path, size: int) -> None:
     """Another program that shares a pipe or terminal may have set `O_NONBLOCK` on it."""
@@ -153,7 +150,6 @@ def on_a_terminal(directory: Path, *arguments: str) -> tuple[int, bytes]:
     return child.wait(HANG_S), b"".join(shown)
 
 
-@pytest.mark.extended
 def test_logs_do_not_split_multibyte_characters(tmp_path: Path) -> None:
     """Multibyte characters survive when the log file is read in chunks."""
     text = "a" + "é" * 600_000

@@ -177,7 +177,7 @@ def test_why_survives_a_run_without_events(maxwell: Maxwell, run_dir: Path, here
     assert "balance over time" not in result.out
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_doctor(maxwell: Maxwell) -> None:
     result = maxwell("doctor")
     assert result.code in {0, 125}

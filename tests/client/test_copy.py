@@ -175,7 +175,7 @@ def test_asyncio_client_closes_the_socket_of_a_rejected_upload():
         asyncio.run(upload(server))
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.usefixtures("job")
 def test_command_line(node):
     def cp(*arguments, data=b"", status=0):

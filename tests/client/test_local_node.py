@@ -50,7 +50,7 @@ def test_startup_failure_reports_its_cause() -> None:
         pass
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_local_node_exits_with_its_parent() -> None:
     program = (
         "import maxwell, time\n"

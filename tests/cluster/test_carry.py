@@ -14,7 +14,7 @@ from maxwell.cluster.node_api_models import drain
 from maxwell.errors import MaxwellError
 from support.program import await_true
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 FAULTY_API_PROCESS = """
 import sys

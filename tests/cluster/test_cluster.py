@@ -12,6 +12,8 @@ from maxwell.cluster.node_api_models import drain
 from maxwell.errors import MaxwellError
 from support.program import await_true
 
+pytestmark = pytest.mark.slow
+
 Members = list[Member]
 
 

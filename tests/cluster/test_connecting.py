@@ -76,7 +76,7 @@ def test_handshake_that_leaves_the_client_unusable_fails(answers: tuple[bytes, .
     asyncio.run(check())
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_client_leaves_a_stalled_server_without_a_tls_shutdown(tmp_path: Path, monkeypatch) -> None:
     ca, pem, authority = tmp_path / "ca.pem", tmp_path / "server.pem", Authority(b"secret")
     ca.write_text(authority.ca_pem())

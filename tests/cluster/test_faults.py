@@ -22,6 +22,8 @@ from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import MaxwellError
 from support.program import await_true, children_of
 
+pytestmark = pytest.mark.slow
+
 Members = list[Member]
 
 
@@ -59,7 +61,6 @@ def kill_api_process(member: Member) -> None:
     await_true("the API process is gone", lambda: pid not in children_of(member.process.pid))
 
 
-@pytest.mark.extended
 def test_two_jobs_through_api_crash_nats_outage_and_node_crash(tmp_path: Path) -> None:
     """The short form of this module, for CI."""
     with (
@@ -103,7 +104,6 @@ def test_two_jobs_through_api_crash_nats_outage_and_node_crash(tmp_path: Path) -
         check_accounting([a, b], tmp_path, {"a": {"movable", "once"}})
 
 
-@pytest.mark.slow
 def test_jobs_fail_over_after_node_crash(members: Members) -> None:
     a, b, c = members
     restartable = submit_sleepers(members, 9, "lost")
@@ -138,7 +138,6 @@ def test_jobs_fail_over_after_node_crash(members: Members) -> None:
     await_true("all bills are paid", lambda: a.client.supply().granted_credits == 0)
 
 
-@pytest.mark.slow
 def test_wait_returns_when_node_dies(members: Members, tmp_path: Path) -> None:
     a, b, _ = members
     name = b.client.submit(["sleep", "1000"], cwd=tmp_path).name
@@ -158,7 +157,6 @@ def test_wait_returns_when_node_dies(members: Members, tmp_path: Path) -> None:
         assert logs.read() == b""
 
 
-@pytest.mark.slow
 def test_graceful_shutdown_migrates_jobs(members: Members) -> None:
     a, b, _ = members
     restartable = submit_sleepers(members, 15, "lost")
@@ -173,7 +171,6 @@ def test_graceful_shutdown_migrates_jobs(members: Members) -> None:
     assert all(processes_by_name(a)[name].node != "b" for name in moved)
 
 
-@pytest.mark.slow
 def test_jobs_pause_during_nats_outage(tmp_path) -> None:
     with (
         LocalServer(tmp_path / "nats") as server,
@@ -206,7 +203,6 @@ def test_jobs_pause_during_nats_outage(tmp_path) -> None:
         }
 
 
-@pytest.mark.slow
 def test_jobs_survive_api_process_crash(members: Members) -> None:
     a, b, _ = members
     names = submit(members, 6)
@@ -230,7 +226,6 @@ def test_jobs_survive_api_process_crash(members: Members) -> None:
     await_true("all bills are paid", lambda: a.client.supply().granted_credits == 0)
 
 
-@pytest.mark.slow
 def test_three_hundred_jobs_survive_node_crash(members: Members, tmp_path: Path) -> None:
     """A mixed workload survives a node crash, and all signed records reconcile."""
     a, b, c = members

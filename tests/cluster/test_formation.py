@@ -1,12 +1,10 @@
 """Three new machines that start together form a working cluster, every time.
 
-`MAXWELL_FORMATION_ROUNDS` sets the number of rounds. A round that fails prints each node's status
-and logs, and leaves its directory in place.
+A round that fails prints each node's status and logs, and leaves its directory in place.
 """
 
 from __future__ import annotations
 
-import os
 import shutil
 from contextlib import ExitStack
 from pathlib import Path
@@ -18,10 +16,11 @@ from cluster.test_bundles import local_hosts
 from maxwell.cluster.node_api_models import membership
 from maxwell.cluster.transport.bundle_writer import write_bundles
 from support.program import await_true
+from support.sizes import sized
 
 pytestmark = pytest.mark.slow
 
-ROUNDS = int(os.environ.get("MAXWELL_FORMATION_ROUNDS", "100"))
+ROUNDS = sized(small=5, large=100)
 NAMES = ("a", "b", "c")
 HOST = "127.0.0.2"
 """Outgoing connections use 127.0.0.1, so they cannot take a port before its server starts."""

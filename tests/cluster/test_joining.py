@@ -37,7 +37,7 @@ def assert_logged_once(member: Member, message: str) -> None:
     assert "secret" not in log.read_text()
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_duplicate_node_name_cannot_join(tmp_path: Path) -> None:
     with (
         LocalServer(tmp_path / "nats") as server,
@@ -58,7 +58,7 @@ def test_duplicate_node_name_cannot_join(tmp_path: Path) -> None:
         shared.kill()
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_authorization_failure_is_logged(tmp_path: Path) -> None:
     with LocalServer(tmp_path / "nats", settings=USERS) as server:
         address = server.url.removeprefix("nats://")

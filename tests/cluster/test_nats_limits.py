@@ -81,7 +81,7 @@ def test_row_with_a_newer_schema_is_not_overwritten(tmp_path: Path) -> None:
         asyncio.run(check(server.url))
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_client_reconnects_after_an_authorization_error(tmp_path: Path) -> None:
     def change_password(old: str, new: str) -> None:
         path = tmp_path / "nats.conf"
@@ -120,7 +120,7 @@ def test_relay_delivers_responses_above_the_message_limit(tmp_path: Path) -> Non
         asyncio.run(check(server.url))
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_job_size_limit_counts_encoded_bytes(tmp_path: Path) -> None:
     (directory := tmp_path / "job").mkdir()
     with cluster(tmp_path, "a") as (a,):
@@ -158,7 +158,7 @@ def test_oversized_exit_record_is_truncated(tmp_path: Path) -> None:
         asyncio.run(check(server.url))
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_delete_marker_expires_and_the_name_is_reusable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

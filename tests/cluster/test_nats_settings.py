@@ -23,6 +23,8 @@ from maxwell.cluster.transport.relay import Relay
 from maxwell.cluster.transport.work_queue import WorkQueue
 from maxwell.errors import NodeError
 
+pytestmark = pytest.mark.slow
+
 ACCOUNT = """accounts {{ A {{ users: [{{user: u, password: p}}], limits {{ max_payload: {} }} }} }}
 no_auth_user: u"""
 
@@ -40,7 +42,6 @@ def test_server_with_too_small_a_limit_is_refused(tmp_path: Path, settings: str)
         asyncio.run(connect(server.url, "a"))
 
 
-@pytest.mark.extended
 def test_relay_follows_the_limit_of_each_new_connection(tmp_path: Path) -> None:
     async def check(server: LocalServer) -> None:
         log: list[str] = []
@@ -102,10 +103,8 @@ no_auth_user: u"""
 @pytest.mark.parametrize(
     "options",
     [
-        pytest.param({"store": "limits { max_ack_pending: 100 }"}, marks=pytest.mark.extended),
-        pytest.param(
-            {"settings": LIMITED.format("max_ack_pending: 100")}, marks=pytest.mark.extended
-        ),
+        {"store": "limits { max_ack_pending: 100 }"},
+        {"settings": LIMITED.format("max_ack_pending: 100")},
         {"settings": LIMITED.format("max_bytes_required: true")},
     ],
 )

@@ -27,6 +27,7 @@ from maxwell.client.sync import connect_sync
 from maxwell.cluster.node_api_models import remove
 from maxwell.errors import MaxwellError
 from support.program import HANG_S, await_true, children_of, maxwell, read_cmdline
+from support.sizes import sized
 
 HOMES = {"lab": "a", "ops": "c"}
 BATCHES = {f"{a}-{policy}": (a, policy) for a in HOMES for policy in ("lost", "never")}
@@ -219,8 +220,8 @@ class Scenario:
 def test_batches_survive_the_loss_of_any_node(
     members: dict[str, Member], fault: str, victim: str
 ) -> None:
-    """`MAXWELL_TEST_SEED` and `MAXWELL_TEST_JOBS` select other runs."""
-    jobs = int(os.environ.get("MAXWELL_TEST_JOBS", "2000"))
+    """`MAXWELL_TEST_SEED` selects other runs."""
+    jobs = sized(small=200, large=2_000)
     seed = int(os.environ.get("MAXWELL_TEST_SEED", ord(victim) * len(fault)))
     scenario = Scenario(members, victim, jobs, seed)
     held = scenario.rng.choice([("lost",), ("lost", "never")])

@@ -51,7 +51,7 @@ def test_mixed_cluster_lists_every_version() -> None:
     ]
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_standalone_node_lists_itself(tmp_path: Path) -> None:
     def run(*arguments: str):
         return maxwell("node", *arguments, "--node", str(node.state), cwd=tmp_path)

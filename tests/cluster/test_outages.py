@@ -16,7 +16,7 @@ from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import NodeError
 from support.program import await_true, maxwell
 
-pytestmark = [pytest.mark.native, pytest.mark.extended]
+pytestmark = [pytest.mark.native, pytest.mark.slow]
 LISTS = ("ps", "account ls", "grant ls")
 
 
@@ -72,7 +72,6 @@ def test_crashed_peer_and_nats_outage_are_reported(tmp_path):
         await_state(a, "joined")
 
 
-@pytest.mark.slow
 def test_node_is_reported_as_down_until_its_accounts_are_taken_over(tmp_path):
     with cluster(tmp_path, "a", "b") as (a, b):
         b.client.open_account("lab", funds="1 J")
@@ -88,7 +87,6 @@ def test_node_is_reported_as_down_until_its_accounts_are_taken_over(tmp_path):
         assert gauges(a) == {"connected": 1, "lease_held": 1, "up": 1, "dead": 1}
 
 
-@pytest.mark.slow
 def test_lease_lost_to_a_frozen_server_is_reported(tmp_path):
     with LocalServer(tmp_path / "nats") as nats, cluster(tmp_path, "a", url=nats.url) as (a,):
         a.client.submit("samples:sleeper.wasm", args=["1000000"], funds="50 J")
@@ -106,7 +104,6 @@ def test_lease_lost_to_a_frozen_server_is_reported(tmp_path):
         assert states(a) == [("a", "draining")]
 
 
-@pytest.mark.slow
 def test_node_that_never_joined_says_why(tmp_path):
     with LocalServer(tmp_path / "nats") as nats, ExitStack() as stack:
         nats.kill()
@@ -127,7 +124,6 @@ def test_node_that_never_joined_says_why(tmp_path):
             assert "cannot join the cluster" in run(second, command).err
 
 
-@pytest.mark.slow
 def test_cloned_node_and_hung_engine_are_reported(tmp_path):
     with (
         LocalServer(tmp_path / "nats") as nats,

@@ -20,7 +20,7 @@ from maxwell.api.models import Process
 from maxwell.cluster.core.state_schema import LEASE_MS
 from support.program import await_true
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 LEASE_S = LEASE_MS / 1_000
 

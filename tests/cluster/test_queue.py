@@ -19,7 +19,7 @@ def nodes_of(member, prefix):
     return sorted(p.node for p in member.client.processes() if p.name.startswith(prefix) and p.pid)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_late_node_gets_queued_work_and_its_clone_does_not(tmp_path):
     with (
         LocalServer(tmp_path / "nats", settings=documented_config()) as server,

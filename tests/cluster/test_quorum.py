@@ -14,7 +14,7 @@ from maxwell.cluster.core.state_schema import HEARTBEAT_MS
 from maxwell.errors import MaxwellError
 from support.program import await_true
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 OUTAGE_S = 60
 PAUSE_S = HEARTBEAT_MS / 1_000

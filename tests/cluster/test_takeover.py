@@ -27,7 +27,7 @@ from maxwell.grants.token import Terms, narrow
 from support.program import await_true
 from support.program import maxwell as cli
 
-pytestmark = [pytest.mark.native, pytest.mark.extended]
+pytestmark = [pytest.mark.native, pytest.mark.slow]
 
 J = 1_000_000
 BUDGET = 100_000 * J
@@ -173,7 +173,6 @@ def test_ledger_survives_its_home_and_its_adopter_and_returns(tmp_path):
         check_audit(a, b, c)
 
 
-@pytest.mark.slow
 def test_wiped_store_gets_a_new_snapshot_and_idle_nodes_write_nothing(tmp_path):
     with LocalServer(tmp_path / "nats") as server, nodes(tmp_path, "ab", url=server.url) as (a, b):
         a.client.open_account("lab", funds="5 kJ")
@@ -203,7 +202,6 @@ def test_wiped_store_gets_a_new_snapshot_and_idle_nodes_write_nothing(tmp_path):
         assert lab_total(b) == 5_001 * J
 
 
-@pytest.mark.slow
 def test_renamed_node_has_its_accounts_once(tmp_path):
     with nodes(tmp_path, "ab") as (a, b):
         a.client.open_account("lab", funds="1 kJ")
@@ -220,7 +218,6 @@ def test_renamed_node_has_its_accounts_once(tmp_path):
         assert b.client.supply().held_credits == 2 * BUDGET
 
 
-@pytest.mark.slow
 def test_largest_usage_history_moves_and_returns(tmp_path):
     def count(member):
         with closing(sqlite3.connect(member.state / DATABASE_FILE)) as database:

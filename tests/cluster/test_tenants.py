@@ -23,7 +23,7 @@ from support.guests import wasm, write
 from support.program import await_true
 from support.program import maxwell as cli
 
-pytestmark = [pytest.mark.native, pytest.mark.extended]
+pytestmark = [pytest.mark.native, pytest.mark.slow]
 
 CAT = """(module
   (import "wasi_snapshot_preview1" "fd_read" (func $read (param i32 i32 i32 i32) (result i32)))
@@ -253,7 +253,6 @@ def python_project(project):
     return project
 
 
-@pytest.mark.slow
 def test_two_tenants_get_results_and_an_exact_bill_when_a_node_is_killed(tmp_path):
     gate, opening = tmp_path / "gate", 2_000_000_000
     projects = {name: python_project(tmp_path / f"{name} prøject") for name in ("alice", "bob")}

@@ -160,7 +160,7 @@ def check_random_faults(seed: int, *, long_delays: bool = False) -> None:
     simulation.check_results()
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_moves_under_random_faults(seed: int) -> None:
     check_random_faults(seed, long_delays=seed % 2 == 1)

@@ -27,7 +27,7 @@ from support.program import await_true, maxwell
 NAME = "counter"
 DISCOUNT_PPM = 393_469
 """1 - exp(-0.5)"""
-pytestmark = pytest.mark.usefixtures("vm_environment")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("vm_environment")]
 
 
 class Counter:
@@ -115,7 +115,6 @@ def set_drained(member: Member, *, on: bool = True) -> None:
     member.client.ask(drain(member.name, on=on))
 
 
-@pytest.mark.extended
 def test_vm_continues_on_another_node_after_a_drain(tmp_path: Path) -> None:
     inside = {"b": without_images(tmp_path / "b-vm")}
     with ThreadPoolExecutor(1) as pool, cluster(tmp_path, "a", "b", inside=inside) as members:
@@ -141,7 +140,6 @@ def test_vm_continues_on_another_node_after_a_drain(tmp_path: Path) -> None:
         check_accounting(members, tmp_path, {"a": [NAME]})
 
 
-@pytest.mark.slow
 def test_pinned_vm_says_why_it_stays(tmp_path: Path) -> None:
     for name in ("work", "data"):
         (tmp_path / name).mkdir()
@@ -164,7 +162,6 @@ def test_pinned_vm_says_why_it_stays(tmp_path: Path) -> None:
         assert (tmp_path / "work" / "result").read_text() == f"{tmp_path / 'work'}\n"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("account", ["default", "default@b"])
 def test_waiting_client_gets_results_from_another_node(tmp_path: Path, account: str) -> None:
     work, settings = tmp_path / "work", "OPENAI_API_KEY=sk-0123456789abcdefghij\nMODE=fast\n"
@@ -189,7 +186,6 @@ def check_one_bill(home: Member, status: Process) -> None:
     assert f'"paid_credits":{status.paid_credits}' in "".join(report.out.decode().split())
 
 
-@pytest.mark.slow
 def test_vm_leaves_an_overheated_node_at_a_lowered_price(tmp_path: Path) -> None:
     sensor, hot, cool = tmp_path / "temp1_input", tmp_path / "hot.toml", tmp_path / "cool.toml"
     sensor.write_text("45000\n")
@@ -219,7 +215,6 @@ def test_vm_leaves_an_overheated_node_at_a_lowered_price(tmp_path: Path) -> None
         check_accounting(members, tmp_path, {"a": [NAME]}, {str(target): DISCOUNT_PPM})
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("restart", ["never", "lost"])
 def test_incompatible_vm_stays_or_restarts(tmp_path: Path, restart: str) -> None:
     qemu = tmp_path / "qemu" / "bin" / "qemu-system-x86_64"
@@ -246,7 +241,6 @@ def test_incompatible_vm_stays_or_restarts(tmp_path: Path, restart: str) -> None
         assert ("Restarted from the beginning" in counter.via(b).why()) == (restart == "lost")
 
 
-@pytest.mark.slow
 def test_vm_survives_a_clean_restart_of_its_node(tmp_path: Path) -> None:
     with cluster(tmp_path, "a", "b") as members:
         a, b = members
@@ -277,7 +271,6 @@ STAGES: dict[str, Callable[[Member, Member], object]] = {
 """Detects each stage of a move from the files of the source and the target."""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("victim", ["source", "target"])
 @pytest.mark.parametrize("stage", STAGES)
 def test_node_is_killed_during_a_move(tmp_path: Path, stage: str, victim: str) -> None:
@@ -334,7 +327,6 @@ def test_node_is_killed_during_a_move(tmp_path: Path, stage: str, victim: str) -
         check_accounting(members, tmp_path, {"a": [NAME]})
 
 
-@pytest.mark.slow
 def test_paused_vm_stays_paused_through_a_drain_and_a_crash(tmp_path: Path) -> None:
     with cluster(tmp_path, "a", "b") as members:
         a, b = members

@@ -301,7 +301,7 @@ KEYS = [
 TABLE = st.dictionaries(st.sampled_from(KEYS), JSON, max_size=6)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @given(
     st.fixed_dictionaries(
         {},

@@ -14,18 +14,13 @@ REMOTE = {"node": NodeMode, "cluster": ClusterMode}
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items):
-    """Assigns the variants of scenarios to their tiers, before `-m` deselects any."""
-    for item in list(items):
-        if not hasattr(item, "callspec"):
-            continue
-        parameters = item.callspec.params
-        if parameters.get("is_vm") and parameters.get("confine"):
-            items.remove(item)  # A VM is always confined, so this would repeat another variant.
-        elif parameters.get("is_vm"):
-            is_extended = parameters.get("mode_name") in item.function.vm_extended_in
-            item.add_marker(pytest.mark.extended if is_extended else pytest.mark.slow)
-        elif parameters.get("mode_name") in ("cluster", *getattr(item.function, "extended_in", ())):
-            item.add_marker(pytest.mark.extended)
+    items[:] = [item for item in items if not repeats_a_variant(item)]
+
+
+def repeats_a_variant(item):
+    """A VM is always confined, so `confine` changes nothing in one."""
+    parameters = item.callspec.params if hasattr(item, "callspec") else {}
+    return parameters.get("is_vm") and parameters.get("confine")
 
 
 @pytest.fixture

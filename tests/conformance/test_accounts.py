@@ -2,8 +2,6 @@
 
 import json
 
-import pytest
-
 from conformance import also_in_vm, only
 from conformance.job import Job, millionths
 from conformance.modes import DAEMON_MODES
@@ -15,9 +13,8 @@ def balance(mode, account):
     return next(int(one["balance_credits"]) for one in accounts if one["name"] == account)
 
 
-@pytest.mark.extended
 @only(*DAEMON_MODES)
-@also_in_vm()
+@also_in_vm
 def test_submitting_account_pays_for_calls_beyond_the_funds(private_mode):
     mode = private_mode()
     mode.home.request("account", "new", "team", "--funds", "2kJ")
@@ -26,7 +23,6 @@ def test_submitting_account_pays_for_calls_beyond_the_funds(private_mode):
     assert millionths("1500J") - millionths(funds) <= balance(mode, "team") <= millionths("1500J")
 
 
-@pytest.mark.extended
 @only(*DAEMON_MODES)
 def test_account_with_only_a_dollar_limit_does_not_pay_for_model_energy(private_mode):
     mode = private_mode()
@@ -37,7 +33,6 @@ def test_account_with_only_a_dollar_limit_does_not_pay_for_model_energy(private_
     assert before - balance(mode, "default") < millionths("1kJ") < result.billed("energy_uj")
 
 
-@pytest.mark.extended
 @only("node")
 def test_call_waits_while_another_job_reserves_the_account(private_mode):
     mode = private_mode(("--budget", "12kJ"))

@@ -2,12 +2,11 @@
 
 import json
 
-from conformance import extended_in, steps
+from conformance import steps
 from conformance.deployment import output_of
 from conformance.job import Job
 
 
-@extended_in("command", "fleet")
 def test_concurrent_streams_with_long_histories_match_the_invoice(mode):
     def history():
         earlier = [{"role": role, "content": 'é "quoted"\n' * 40} for role in ("user", "assistant")]

@@ -68,7 +68,6 @@ def submit(daemon, shell):
     return run
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("limit", ["--spend-max", "--total-spend-max"])
 @pytest.mark.parametrize("call", [LONG_REPLY, LONG_PROMPT], ids=["cut", "refused"])
 def test_advised_retry_finishes_a_batch(daemon, shell, submit, limit, call):
@@ -84,7 +83,6 @@ def test_advised_retry_finishes_a_batch(daemon, shell, submit, limit, call):
     assert (waited.code, "a limit cut" in waited.err) == (0, False), waited.err
 
 
-@pytest.mark.extended
 def test_hints_of_why_and_of_a_refused_retry(daemon, shell, submit):
     name = submit(
         "--count=3", "--parallel=1", "--total-spend-max=0.012USD", *agent(one_cent_call())
@@ -104,7 +102,6 @@ def test_hints_of_why_and_of_a_refused_retry(daemon, shell, submit):
         assert shell(*command).code == 0
 
 
-@pytest.mark.extended
 def test_broken_judge_is_shown_once_while_waiting_and_then_replaced(
     daemon, shell, submit, tmp_path
 ):
@@ -123,7 +120,6 @@ def test_broken_judge_is_shown_once_while_waiting_and_then_replaced(
     assert "replaced verdict: unsolved (its judge" in daemon.request("why", f"{name}-1")
 
 
-@pytest.mark.extended
 def test_batch_of_a_fleet_file_gets_no_advice_that_would_be_refused(daemon, submit, tmp_path):
     fleet = '[[process]]\nname = "fleet"\ncommand = ["false"]\ncount = 2\nparallel = 1\n'
     (tmp_path / "fleet.toml").write_text(fleet)
@@ -131,7 +127,6 @@ def test_batch_of_a_fleet_file_gets_no_advice_that_would_be_refused(daemon, subm
     assert daemon.cli("wait", "fleet").err.endswith("2 tasks did not succeed (exit code 1)\n")
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("lacks", ["dollars", "energy"])
 def test_advised_funding_resumes_a_job(daemon, shell, submit, lacks):
     terms = ("--spend-max=0.005USD", "--on-spend-max=pause", *agent(one_cent_call()))
@@ -150,7 +145,6 @@ def test_advised_funding_resumes_a_job(daemon, shell, submit, lacks):
             assert job.wait().exit_code == 0
 
 
-@pytest.mark.extended
 def test_raised_total_survives_a_crash(daemon, submit):
     name = submit("--count=9", "--total-spend-max=1USD", "--", "sleep", "600")
     assert "--total-spend-max is now 5.00 USD" in daemon.request("fund", name, "--spend-max=5USD")
@@ -159,7 +153,6 @@ def test_raised_total_survives_a_crash(daemon, submit):
     daemon.request("kill", name)
 
 
-@pytest.mark.extended
 def test_closing_advice_covers_every_refusal(shell):
     command = agent(LONG_PROMPT, chat(prompt(5_000), max_tokens=10))
     refused = shell("run", "--spend-max=0.001USD", *command)
@@ -169,7 +162,6 @@ def test_closing_advice_covers_every_refusal(shell):
     assert shell("run", *limit, *agent(LONG_PROMPT)).code == 0
 
 
-@pytest.mark.extended
 def test_cut_reply_is_reported_last_with_a_limit_that_suffices(mode, mode_name):
     result = mode.run(Job([LONG_REPLY], spend_max="0.02USD")).verify("finished")
     is_local = mode_name in ("command", "fleet")

@@ -25,7 +25,6 @@ from support.program import HANG_S, await_true, children_of, is_running
 from support.provider import KEYS, Invoice, serving
 
 pytestmark = [
-    pytest.mark.extended,
     pytest.mark.filterwarnings("ignore:calls of an existing"),  # Other tests' clients.
 ]
 BODY = {"model": "gpt-4o", "max_tokens": 50, "messages": [{"role": "user", "content": "hello"}]}
@@ -42,7 +41,7 @@ def ask(client=None):
 """
 
 
-@pytest.fixture(scope="module", params=["node", pytest.param("cluster", marks=pytest.mark.slow)])
+@pytest.fixture(scope="module", params=["node", "cluster"])
 def site(request, tmp_path_factory):
     options = (*AMPLE_SUPPLY, "--http", "127.0.0.1:0")
     root = tmp_path_factory.mktemp("keys")
@@ -205,7 +204,6 @@ def program(code: str, environ: dict[str, str], home: Path, *prefix: str):
             process.kill()
 
 
-@pytest.mark.slow
 def test_private_node_replaces_one_that_lacks_a_provider(daemon, provider, tmp_path_factory):
     home = tmp_path_factory.mktemp("home")
     (home / "maxwell").mkdir()
@@ -237,7 +235,6 @@ def test_block_needs_no_short_paths_and_names_its_limit(provider, tmp_path):
     assert "(raise the limit in `spend_limit()`" in err
 
 
-@pytest.mark.slow
 def test_block_routes_every_provider_and_keeps_aws_credentials(provider, tmp_path):
     environ = provider.environ("openai", "anthropic", "azure", "gemini", "openrouter", "ollama")
     environ |= {"AWS_ACCESS_KEY_ID": "own", "AWS_SECRET_ACCESS_KEY": "own"}
@@ -260,7 +257,6 @@ print(outer.bill().cost_microusd)
     assert int(out) == provider.invoice.total_microusd
 
 
-@pytest.mark.slow
 def test_implicit_openai_client_follows_the_block(daemon, invoice, provider, tmp_path):
     code = f"""
 for _ in range(2):
@@ -273,7 +269,6 @@ for _ in range(2):
     assert len(invoice.lines) == len(provider.invoice.lines) == 2
 
 
-@pytest.mark.slow
 def test_block_in_a_job_cannot_exceed_the_jobs_limit(provider, tmp_path):
     code = "with maxwell.spend_limit('1 USD'):\n    for _ in range(50): ask()"
     run = (sys.executable, "-m", "maxwell", "run", "--spend-max", "0.006USD", "--")
@@ -283,7 +278,6 @@ def test_block_in_a_job_cannot_exceed_the_jobs_limit(provider, tmp_path):
     assert 0 < provider.invoice.total_microusd <= 6_000
 
 
-@pytest.mark.slow
 def test_sigkill_leaves_no_private_node(provider, tmp_path_factory):
     home = tmp_path_factory.mktemp("home")
     code = "with maxwell.spend_limit('1 USD'):\n    ask(); input('ready\\n')"
@@ -299,7 +293,6 @@ def test_sigkill_leaves_no_private_node(provider, tmp_path_factory):
     assert not any(KEYS["openai"].encode() in path.read_bytes() for path in files)
 
 
-@pytest.mark.slow
 def test_sigkill_revokes_the_grant_on_a_running_node(daemon, tmp_path):
     code = f"with maxwell.spend_limit('1 USD', node='{daemon.state}'):\n    input('ready\\n')"
     with program(code, {}, tmp_path) as process, maxwell.connect_sync() as node:

@@ -12,10 +12,9 @@ def aws_variables(environ):
     return {name: value for name, value in environ.items() if "AWS_" in name or "BEDROCK" in name}
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("has_token", "services"),
-    [pytest.param(False, (), marks=pytest.mark.slow), (True, ("openai",))],
+    [(False, ()), (True, ("openai",))],
 )
 def test_job_without_a_limit_keeps_its_aws_variables(mode, has_token, services):
     with serving_bedrock() as bedrock:
@@ -25,7 +24,6 @@ def test_job_without_a_limit_keeps_its_aws_variables(mode, has_token, services):
     assert ("not counted" in result.warnings) == has_token
 
 
-@pytest.mark.slow
 def test_sandbox_with_allowed_hosts_keeps_the_keys_that_it_was_passed(mode):
     skip_without_sandbox()
     with serving_bedrock() as bedrock:

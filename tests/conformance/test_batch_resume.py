@@ -197,7 +197,6 @@ def test_holder_cannot_continue_what_the_owner_has_paused(daemon, node, tmp_path
         assert batch.wait().exit_code == 0
 
 
-@pytest.mark.extended
 def test_command_resumes_several_batches_and_exits_with_their_code(daemon, node, tmp_path):
     unsolved = submit(node, tmp_path, "a", judge="false").wait().name
     pilot = submit(node, tmp_path, "bc", tasks_max=1).wait().name
@@ -208,7 +207,6 @@ def test_command_resumes_several_batches_and_exits_with_their_code(daemon, node,
     assert [status["exit_code"] for status in json.loads(done.out)] == [1, 0]
 
 
-@pytest.mark.slow
 def test_run_directory_reaches_the_running_private_node(tmp_path):
     (tmp_path / "tasks.csv").write_text("id\na\nb\nc\n")
     (tmp_path / "hold-a").touch()

@@ -14,7 +14,6 @@ from maxwell.cluster.node_api_models import drain
 from support import guests
 from support.program import await_true
 
-pytestmark = pytest.mark.extended
 daemons = pytest.mark.parametrize("kind", DAEMON_MODES)
 
 # Job 1 outlasts the start of job 4, so jobs 2 to 4 must share the second slot.
@@ -179,7 +178,6 @@ def test_daemon_restart_repeats_no_job(kind, number, tmp_path_factory, work, jou
     assert journal.read_text().split() == ["1", "2", "3", "4"]
 
 
-@pytest.mark.slow
 def test_batches_finish_after_a_worker_is_killed(tmp_path_factory, work, tmp_path):
     script = """echo $MAXWELL_INDEX >> "$0"
     [ $MAXWELL_INDEX = 2 ] && [ $(grep -c 2 "$0") = 1 ] && exec sleep 100

@@ -12,7 +12,7 @@ from support.program import await_true
 from support.provider import ANSWER, KEYS
 
 
-@also_in_vm("command")
+@also_in_vm
 def test_plain_streamed_and_concurrent_calls(mode):
     calls = [api(stream=stream) for stream in (False, True) for api in (chat, response, message)]
     plan = [*calls, parallel(*([call] for call in calls)), steps.spin(0.1), steps.exit_with(3)]
@@ -24,7 +24,6 @@ def test_plain_streamed_and_concurrent_calls(mode):
         assert text not in result.summary.replace(str(mode.root), "")
 
 
-@pytest.mark.extended
 def test_special_prices(mode):
     compaction = {"type": "compact_20260112", "trigger": {"type": "input_tokens", "value": 50_000}}
     fallbacks = [{"model": "claude-opus-4-6", "max_tokens": 2_000}]
@@ -48,8 +47,7 @@ def test_special_prices(mode):
     assert sum(len(line.passes) == 2 for line in result.invoice.lines) == 4
 
 
-@pytest.mark.extended
-@also_in_vm()
+@also_in_vm
 def test_unknown_usage_is_listed_separately_and_errors_are_free(mode):
     plan = [
         steps.one_cent_call(),
@@ -78,8 +76,7 @@ def verify_overrun(mode, model, **limit):
     return result
 
 
-@pytest.mark.extended
-@also_in_vm()
+@also_in_vm
 def test_cost_above_the_dollar_limit_is_an_overrun(mode):
     result = verify_overrun(mode, "gpt-4o", spend_max="0.05USD")
     assert result.billed("overrun_microusd") == result.invoice.total_microusd - 50_000
@@ -87,7 +84,6 @@ def test_cost_above_the_dollar_limit_is_an_overrun(mode):
     assert "0.16" in result.summary
 
 
-@pytest.mark.extended
 def test_energy_above_the_energy_limit_is_an_overrun(mode):
     """The job has no energy left for CPU time, so it may be stopped before its second call."""
     result = verify_overrun(mode, steps.TARIFF_MODEL, energy_max="1kJ")
@@ -95,7 +91,6 @@ def test_energy_above_the_energy_limit_is_an_overrun(mode):
     assert 15_000e6 <= result.billed("overrun_uj") <= 15_110e6
 
 
-@pytest.mark.extended
 def test_model_without_energy_data_gets_a_default_estimate_under_an_energy_limit(mode):
     plan = [chat(model="o3"), steps.embedding(["hi"])]
     result = mode.run(Job(plan, energy_max="100kJ")).verify("finished")
@@ -106,7 +101,6 @@ def test_model_without_energy_data_gets_a_default_estimate_under_an_energy_limit
     }
 
 
-@pytest.mark.extended
 def test_other_providers_are_counted(mode):
     apis = (steps.azure, steps.gemini, steps.openrouter, steps.ollama)
     calls = [api(stream=stream) for api in apis for stream in (False, True)]
@@ -120,7 +114,6 @@ def test_other_providers_are_counted(mode):
     assert (asked["azure"], asked["openrouter"], asked["gemini"]) == (1, 1, 0)
 
 
-@pytest.mark.extended
 @only(*DAEMON_MODES)
 def test_submit_prints_the_same_bill_as_run(mode):
     def model_lines(result):
@@ -134,7 +127,6 @@ def test_submit_prints_the_same_bill_as_run(mode):
     assert model_lines(mode.run(job)) == expected
 
 
-@pytest.mark.extended
 @only("fleet")
 def test_model_joules_count_in_bits_per_joule(mode):
     reward = {"sponsor": "s", "name": "r", "resolver": "python:judge:bits", "stream": "stdout"}

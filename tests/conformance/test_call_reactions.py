@@ -42,7 +42,6 @@ def looping_calls():
     return calls
 
 
-@pytest.mark.slow
 @only(*DAEMON_MODES)
 def test_attached_client_warns_while_the_job_runs(mode):
     plan = [ignore_refusal(chat(model="unpriced-model")), PAUSE]
@@ -58,7 +57,6 @@ def test_attached_client_warns_while_the_job_runs(mode):
             waiting.kill()
 
 
-@pytest.mark.slow
 def test_spending_and_refusals_are_warned_about_once(mode):
     unpriced = ignore_refusal(chat(model="unpriced-model"))
     plan = [unpriced, unpriced, *[ignore_refusal(one_cent_call())] * 9]
@@ -68,7 +66,6 @@ def test_spending_and_refusals_are_warned_about_once(mode):
         assert result.summary.count(text) == 1
 
 
-@pytest.mark.extended
 @only("command")
 def test_warning_precedes_the_next_call(mode):
     plan = [ignore_refusal(chat(model="unpriced-model")), one_cent_call()]
@@ -79,7 +76,6 @@ def test_warning_precedes_the_next_call(mode):
     assert result.summary.index("was refused") < result.summary.index("finished after")
 
 
-@pytest.mark.extended
 @only("command", "fleet")
 @pytest.mark.parametrize("option", ["on_loop", "on_spend_max"])
 def test_pause_requires_a_node(mode, option):
@@ -87,7 +83,6 @@ def test_pause_requires_a_node(mode, option):
         mode.run(Job(spend_max="1USD", **{option: "pause"}))
 
 
-@pytest.mark.extended
 @only(*DAEMON_MODES)
 def test_job_waits_at_its_limit_until_it_is_raised(mode):
     run = mode.start(Job([one_cent_call()] * 5, spend_max="0.025USD", on_spend_max="pause"))
@@ -110,7 +105,6 @@ def test_job_waits_at_its_limit_until_it_is_raised(mode):
     assert not any(line.truncated for line in result.invoice.lines)
 
 
-@pytest.mark.slow
 @only("node")
 def test_pause_warning_names_a_sufficient_limit_and_ends_with_the_pause(mode):
     run = mode.start(Job([one_cent_call()] * 3, spend_max="0.025USD", on_spend_max="pause"))
@@ -125,7 +119,6 @@ def test_pause_warning_names_a_sufficient_limit_and_ends_with_the_pause(mode):
     assert "paused because" not in result.warnings + mode.why(run)
 
 
-@pytest.mark.slow
 @only("node")
 def test_pause_warning_counts_calls_that_settle_during_the_pause(mode, request):
     large = chat(prompt(8_000, output_tokens=900), max_tokens=900)
@@ -143,9 +136,8 @@ def test_pause_warning_counts_calls_that_settle_during_the_pause(mode, request):
     mode.home.request("kill", run.name)
 
 
-@pytest.mark.extended
 @only("node")
-@also_in_vm()
+@also_in_vm
 def test_held_job_is_stopped_when_its_reserve_runs_out(mode):
     options = {"spend_max": "0.015USD", "on_spend_max": "pause", "pause_reserve": "5mJ"}
     result = mode.run(Job([one_cent_call()] * 2, **options)).verify("bankrupt", "spend_max")
@@ -157,7 +149,6 @@ def test_held_job_is_stopped_when_its_reserve_runs_out(mode):
     assert "maxwell fund" not in result.warnings
 
 
-@pytest.mark.slow
 @only(*DAEMON_MODES)
 def test_raised_limit_survives_a_restart(private_mode):
     mode = private_mode()
@@ -174,7 +165,6 @@ def test_raised_limit_survives_a_restart(private_mode):
     assert run.invoice.total_microusd == 20_000
 
 
-@pytest.mark.slow
 @only("cluster")
 def test_limit_raised_through_another_node_moves_with_the_job(private_mode):
     mode = private_mode()
@@ -190,7 +180,6 @@ def test_limit_raised_through_another_node_moves_with_the_job(private_mode):
     assert await_paused(mode, run)["spend_max_microusd"] == 25_000
 
 
-@pytest.mark.extended
 def test_looping_job_is_stopped_for_good(mode, mode_name):
     restart = "always" if mode_name in DAEMON_MODES else None
     result = mode.run(Job(looping_calls(), spend_max="1USD", on_loop="stop", restart=restart))
@@ -208,7 +197,6 @@ def test_looping_job_is_stopped_for_good(mode, mode_name):
     assert "bankrupt" not in why + result.done.err
 
 
-@pytest.mark.extended
 @only("command")
 def test_looping_job_is_warned_about_and_not_told_to_spend_more(mode):
     result = mode.run(Job(looping_calls(), spend_max="0.20USD")).verify("bankrupt", "spend_max")
@@ -217,14 +205,12 @@ def test_looping_job_is_warned_about_and_not_told_to_spend_more(mode):
     assert "smallest limit" not in result.summary + mode.why(result.run)
 
 
-@pytest.mark.slow
 @only("command")
 def test_loop_can_be_ignored(mode):
     result = mode.run(Job(looping_calls(), spend_max="1USD", on_loop="ignore")).verify("finished")
     assert "loop" not in result.warnings
 
 
-@pytest.mark.slow
 @only(*DAEMON_MODES)
 def test_looping_job_waits_for_the_operator(mode):
     run = mode.start(Job(looping_calls(), spend_max="1USD", on_loop="pause"))
@@ -235,7 +221,7 @@ def test_looping_job_waits_for_the_operator(mode):
 
 
 @only(*DAEMON_MODES)
-@only_in_vm("node")
+@only_in_vm
 def test_held_vm_waits_on_disk_with_its_whole_reserve(mode):
     def await_hold(remedy):
         def is_held():
@@ -263,7 +249,7 @@ def test_held_vm_waits_on_disk_with_its_whole_reserve(mode):
 
 
 @only("node")
-@only_in_vm()
+@only_in_vm
 def test_held_vm_is_frozen_in_memory_if_its_snapshot_fails(private_mode):
     mode = private_mode()
     (mode.home.state / "checkpoints").touch()
@@ -274,7 +260,6 @@ def test_held_vm_is_frozen_in_memory_if_its_snapshot_fails(private_mode):
     assert mode.wait(run).verify("finished").statuses == [200]
 
 
-@pytest.mark.extended
 @only("node")
 def test_grant_holder_cannot_raise_a_limit_or_end_a_pause(mode):
     grant = mode.home.request("grant", "new", "20MJ", "--spend-max", "2USD").strip()
@@ -297,7 +282,6 @@ def test_grant_holder_cannot_raise_a_limit_or_end_a_pause(mode):
     as_holder("kill", run.name)
 
 
-@pytest.mark.extended
 @only("node")
 def test_job_without_an_output_maximum_pauses_only_near_its_limit(mode):
     # The longest response of gpt-4o costs 0.16 USD.
@@ -312,7 +296,6 @@ def test_job_without_an_output_maximum_pauses_only_near_its_limit(mode):
     assert not any(line.truncated for line in result.invoice.lines)
 
 
-@pytest.mark.slow
 @only("command")
 def test_energy_refusal_names_the_energy_for_the_whole_dollar_limit(mode):
     calls = [call_drawing(100)] * 12
@@ -325,7 +308,6 @@ def test_energy_refusal_names_the_energy_for_the_whole_dollar_limit(mode):
     mode.run(Job(calls, spend_max=spend_max, energy_max=advice[1])).verify("bankrupt", "spend_max")
 
 
-@pytest.mark.slow
 @only("cluster")
 def test_limit_of_a_queued_job_is_not_raised(private_mode):
     mode = private_mode()
@@ -336,7 +318,6 @@ def test_limit_of_a_queued_job_is_not_raised(private_mode):
     mode.home.request("kill", run.name)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("limit", [{"on_loop": "refuse"}, {"conversation_spend_max": "0.05USD"}])
 def test_only_one_conversation_is_refused(mode, mode_name, limit):
     plan = [*map(ignore_refusal, looping_calls()), one_cent_call()]

@@ -9,7 +9,7 @@ import signal
 import pytest
 
 from cluster.nodes import cluster
-from conformance import extended_in, only, steps
+from conformance import only, steps
 from conformance.deployment import cli, output_of
 from conformance.job import Job
 from conformance.modes import DAEMON_MODES, Mode
@@ -34,7 +34,6 @@ def calls(mode, run, *flags):
     return [json.loads(line) for line in done.out.splitlines()]
 
 
-@extended_in("command", "fleet")
 def test_calls_match_the_invoice(mode, mode_name):
     result = mode.run(Job([one_cent_call()] * 4, spend_max="0.025USD"))
     run, where = result.run, source(mode, result.run)
@@ -69,7 +68,6 @@ def test_calls_match_the_invoice(mode, mode_name):
         assert "--follow requires" in cli("calls", run.name, "--follow", *where).err
 
 
-@pytest.mark.extended
 @only("command")
 def test_rejected_request_has_a_start_time(mode):
     result = mode.run(Job([labelled_call("ann", model="unlisted")], spend_max="1USD"))
@@ -83,7 +81,6 @@ def labelled_call(user, **fields):
     return kind, service, path, body | {"user": user, **fields}
 
 
-@pytest.mark.slow
 def test_bill_is_split_by_conversation_and_label(mode):
     job = [labelled_call("=ann"), labelled_call("=ann"), labelled_call("zoë"), one_cent_call()]
     result = mode.run(Job(job, spend_max="1USD"))
@@ -104,7 +101,6 @@ def test_bill_is_split_by_conversation_and_label(mode):
     assert "dollars by user" in why
 
 
-@pytest.mark.extended
 @only("command")
 def test_printed_bill_names_a_refused_conversation(mode):
     large = steps.chat("a " * INLINE_BYTES_MAX, user="bob")  # A child process decodes it.
@@ -116,7 +112,6 @@ def test_printed_bill_names_a_refused_conversation(mode):
     assert " ".join(why.split()).count("conversation 2 may need") == 1
 
 
-@pytest.mark.slow
 @only("node")
 def test_each_of_1000_conversations_has_its_own_bill(mode):
     def conversation(n):
@@ -135,7 +130,6 @@ def test_each_of_1000_conversations_has_its_own_bill(mode):
     assert sum(group["cost_microusd"] for group in groups) == result.billed("cost_microusd")
 
 
-@pytest.mark.slow
 @only("node")
 def test_conversation_has_one_bill_across_a_restart(mode):
     history = [*steps.user("hi"), {"role": "assistant", "content": "ok"}, *steps.user("go on")]
@@ -144,7 +138,6 @@ def test_conversation_has_one_bill_across_a_restart(mode):
     assert [one["calls"] for one in calls(mode, mode.run(job).run, "--by", "conversation")] == [2]
 
 
-@pytest.mark.slow
 @only("node")
 def test_rotated_calls_remain_in_the_split(mode):
     call = labelled_call("ann", metadata={f"{n:070}": '"' * 128 for n in range(23)})
@@ -155,7 +148,6 @@ def test_rotated_calls_remain_in_the_split(mode):
     assert sum(group.cost_microusd for group in groups) == result.invoice.total_microusd
 
 
-@pytest.mark.slow
 @only(*DAEMON_MODES)
 def test_bill_of_a_batch_is_split(mode):
     run = mode.prepare(Job([labelled_call("ann"), labelled_call("bob")], spend_max="1USD"))
@@ -167,7 +159,6 @@ def test_bill_of_a_batch_is_split(mode):
     assert "dollars by user" in mode.why(run)
 
 
-@pytest.mark.slow
 @only(*DAEMON_MODES)
 def test_following_spans_restarts(mode):
     first = [one_cent_call(), steps.PAUSE, one_cent_call(), steps.exit_with(1)]
@@ -182,7 +173,6 @@ def test_following_spans_restarts(mode):
     assert len(calls(mode, run)) == 3
 
 
-@pytest.mark.slow
 @only(*DAEMON_MODES)
 def test_calls_survive_a_crash_of_the_node(mode_name, private_mode):
     mode = private_mode()
@@ -200,7 +190,6 @@ def test_calls_survive_a_crash_of_the_node(mode_name, private_mode):
     }
 
 
-@pytest.mark.slow
 @only(*DAEMON_MODES)
 def test_tenants_see_only_their_own_calls(mode):
     run = mode.run(Job([one_cent_call()], spend_max="1USD")).run
@@ -212,7 +201,6 @@ def test_tenants_see_only_their_own_calls(mode):
             list(tenant.process(run.name).calls())
 
 
-@pytest.mark.slow
 @only(*DAEMON_MODES)
 def test_batch_totals_include_running_jobs(mode):
     run = mode.prepare(Job([one_cent_call(), steps.sleep(600)], spend_max="1USD"))
@@ -231,7 +219,6 @@ def test_batch_totals_include_running_jobs(mode):
     assert json.loads(output_of("ps", "--json", run.name, *where))[0]["models"][0]["calls"] == 2
 
 
-@pytest.mark.slow
 def test_web_ui_shows_dollars_by_model_and_tool(tmp_path, provider):
     program = shutil.which("chromium")
     if program is None:

@@ -18,7 +18,6 @@ from maxwell.file_trees.archive.index import LARGE_BYTES
 from support.program import await_true
 from support.provider import serving
 
-pytestmark = pytest.mark.extended
 TASKS = [{"id": "a"}, {"id": "b"}]
 
 
@@ -42,7 +41,7 @@ def script(path: Path, text: str) -> Path:
     return path
 
 
-@pytest.mark.parametrize("mode", ["plain", "confine", pytest.param("vm", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("mode", ["plain", "confine", "vm"])
 def test_attempts_have_directories_and_a_carried_judge(cluster, home, tmp_path, mode, request):
     if mode == "vm":
         request.getfixturevalue("vm_environment")
@@ -99,7 +98,6 @@ def test_forwarded_batch_escalates_with_a_script_above_its_directory(cluster, ho
     assert Path("got/runs/b/out").read_text() == "large\n"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
 def test_task_restarts_if_its_node_is_lost_during_the_judge(tmp_path, monkeypatch, number):
     (work := tmp_path / "work").mkdir()
@@ -161,7 +159,6 @@ def test_only_conflicting_results_fail_a_task(home):
     assert sorted(path.read_text() for path in Path().glob("shared*")) == ["a\n", "b\n"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("event", ["crash", "drain"])
 def test_next_attempt_has_the_files_of_an_interrupted_one(cluster, home, event):
     text = "if test -e saved; then cat saved large > resumed; else echo up; exec sleep 999; fi"

@@ -26,8 +26,6 @@ from maxwell.units import format_cost
 from support.program import HANG_S, assert_no_traceback, await_true
 from support.provider import ANSWER, openai_api, serving
 
-pytestmark = pytest.mark.extended
-
 CALL_MICROUSD = 10_000
 """The price of a reply. A prompt adds a little."""
 LIMIT_MICROUSD = 100_000
@@ -230,7 +228,6 @@ def test_replacing_a_token_ends_a_key_everywhere(site, rotated):
     assert site.answers(key) == {401}
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(400)
 def test_keys_and_conversations_outlive_a_takeover_and_a_return(tmp_path):
     with running_site(tmp_path) as site:
@@ -276,7 +273,6 @@ def test_keys_and_conversations_outlive_a_takeover_and_a_return(tmp_path):
     output_of("audit", site.nodes["a"].state)
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(400)
 def test_a_conversation_keeps_its_limit_if_its_last_settlement_is_lost(tmp_path):
     with running_site(tmp_path) as site:
@@ -287,7 +283,6 @@ def test_a_conversation_keeps_its_limit_if_its_last_settlement_is_lost(tmp_path)
         assert LIMIT_MICROUSD / 2 < site.invoice <= LIMIT_MICROUSD
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(400)
 def test_both_ends_of_a_call_deliver_it_when_they_stop(tmp_path):
     with running_site(tmp_path) as site:
@@ -301,7 +296,6 @@ def test_both_ends_of_a_call_deliver_it_when_they_stop(tmp_path):
             assert node.process.wait(HANG_S) == 0
 
 
-@pytest.mark.slow
 @needs(RDB02973)
 def test_a_key_of_the_last_release_works_at_every_node(tmp_path):
     with serving() as provider:
@@ -318,7 +312,6 @@ def test_a_key_of_the_last_release_works_at_every_node(tmp_path):
         assert site.answers(env.variables["OPENAI_API_KEY"]) == {ANSWER}
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(400)
 def test_many_paid_streams_outlive_a_restart_of_nats(tmp_path):
     with running_site(tmp_path) as site:
@@ -329,7 +322,6 @@ def test_many_paid_streams_outlive_a_restart_of_nats(tmp_path):
         site.assert_billed_as_invoiced()
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(400)
 @needs(RDB02973)
 def test_keys_work_beside_a_node_of_the_last_release(tmp_path):
@@ -347,7 +339,6 @@ def test_keys_work_beside_a_node_of_the_last_release(tmp_path):
         assert site.answers(key, "ac") == {ANSWER}
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(400)
 def test_the_return_of_a_grant_waits_for_the_end_of_a_billed_stream(tmp_path):
     with running_site(tmp_path) as site, ThreadPoolExecutor() as pool:

@@ -19,7 +19,6 @@ from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import ConfigError
 from support.program import await_true, maxwell
 
-pytestmark = pytest.mark.extended
 CONFIG = """
 node = { budget = "1 kJ" }
 sponsor = [{ name = "large", escrow = "10 J" }, { name = "small", escrow = "2.5 mJ" }]

@@ -47,7 +47,6 @@ def cluster(tmp_path_factory):
         yield deployment
 
 
-@pytest.mark.extended
 def test_rejected_key_stops_a_batch_that_continues_after_a_crash(cluster, tmp_path):
     def call(**behavior):
         return {"CALL": json.dumps(one_cent_call(**behavior)[-1])}
@@ -107,7 +106,6 @@ def test_grant_holder_retries_through_another_node(cluster):
         assert [task.result.attempts for task in batch.tasks()] == [1, 2]
 
 
-@pytest.mark.extended
 @pytest.mark.usefixtures("vm_environment")
 def test_carried_vm_gets_its_values(cluster, tmp_path):
     command = ["sh", "-c", 'echo "$0 $MAXWELL_TASK_TEXT" > out', "{text}"]
@@ -119,7 +117,6 @@ def test_carried_vm_gets_its_values(cluster, tmp_path):
     assert (tmp_path / "out").read_text() == "a {text} a {text}\n"
 
 
-@pytest.mark.extended
 def test_confined_batch_keeps_its_key_and_total_through_a_crash(cluster, tmp_path):
     script = AGENT + "while sys.argv[1] == '1' and not os.path.exists('go'): time.sleep(0.1)"
     tasks = TaskList(["n"], [[str(n)] for n in range(3)])
@@ -143,7 +140,6 @@ def test_confined_batch_keeps_its_key_and_total_through_a_crash(cluster, tmp_pat
         assert sum(r.cost_microusd for r in results) >= provider.invoice.total_microusd == 40_000
 
 
-@pytest.mark.extended
 def test_attempts_are_numbered_in_retries_and_escalations(cluster, tmp_path):
     command = ["sh", "-c", 'echo "$0"; test "$0" = 2', "{attempt}"]
     terms = {"tasks": ["a"], "cwd": tmp_path, "env": {}}
@@ -157,7 +153,6 @@ def test_attempts_are_numbered_in_retries_and_escalations(cluster, tmp_path):
         assert [step.solved for step in batch.wait().batch.steps] == [0, 1]
 
 
-@pytest.mark.extended
 def test_drain_with_a_deadline_lets_a_task_finish(cluster, tmp_path):
     gate, work = tmp_path / "gate", tmp_path / "work"
     work.mkdir()

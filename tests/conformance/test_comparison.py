@@ -27,7 +27,7 @@ def assert_same_table(summary, *selector):
     assert table in summary.replace("maxwell: ", "")
 
 
-@pytest.mark.parametrize("kind", ["node", pytest.param("cluster", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("kind", ["node", "cluster"])
 def test_every_interface_of_a_node_agrees(kind, tmp_path_factory):
     with deploy(kind, tmp_path_factory.mktemp("compare")) as deployment:
         runner = deployment.daemons[-1]
@@ -47,6 +47,5 @@ def test_every_interface_of_a_node_agrees(kind, tmp_path_factory):
         assert [(row["share"], row["is_paired"]) for row in rows] == [("0.75", "0"), ("0.0", "0")]
 
 
-@pytest.mark.extended
 def test_saved_run_agrees_with_its_summary():
     assert_same_table(cli("run", "--out=out", *BATCH, *COMMAND).err, "--run=out")

@@ -61,7 +61,6 @@ def verify_measured(why):
     assert cpu_s == pytest.approx(3, rel=0.2)
 
 
-@pytest.mark.extended
 @only("command", "fleet")
 def test_run_is_billed_from_rapl(mode_name, rapl, tmp_path):
     process = toml_table("[[process]]", {"name": "job", "command": SPIN, "funds": "1 kJ"})
@@ -73,7 +72,6 @@ def test_run_is_billed_from_rapl(mode_name, rapl, tmp_path):
     output_of("audit", tmp_path / "out")
 
 
-@pytest.mark.slow
 @only("node", "cluster")
 def test_submitted_job_is_billed_from_rapl(mode_name, rapl, tmp_path, tmp_path_factory):
     root, work = tmp_path_factory.mktemp(mode_name), tmp_path / "work"
@@ -103,7 +101,6 @@ def verify_faults_are_named(output):
     assert "silicon" not in text
 
 
-@pytest.mark.slow
 @only("command", "fleet")
 def test_run_names_faulty_sockets(mode_name, faulty_rapl, tmp_path):
     process = toml_table("[[process]]", {"name": "job", "command": NAP, "funds": "1 kJ"})
@@ -115,7 +112,6 @@ def test_run_names_faulty_sockets(mode_name, faulty_rapl, tmp_path):
     output_of("audit", tmp_path / "out")
 
 
-@pytest.mark.slow
 def test_node_and_doctor_name_faulty_sockets(faulty_rapl, tmp_path):
     node = {"core_power": None}
     daemon = Daemon(tmp_path / "node", *AMPLE_SUPPLY, node=node, environ=faulty_rapl)
@@ -131,7 +127,6 @@ def test_node_and_doctor_name_faulty_sockets(faulty_rapl, tmp_path):
     verify_faults_are_named(cli("doctor", environ=faulty_rapl).out.decode())
 
 
-@pytest.mark.slow
 def test_existing_node_keeps_five_watts_until_calibrate(tmp_path):
     environ = {"MAXWELL_CORE_POWER": "", "MAXWELL_CACHE_DIR": str(tmp_path / "cache")}
     daemon = Daemon(tmp_path / "node", *AMPLE_SUPPLY, node={"core_power": None}, environ=environ)

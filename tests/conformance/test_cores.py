@@ -97,7 +97,6 @@ def launch(mode_name, request, tmp_path):
     return run
 
 
-@pytest.mark.extended
 @needs_two_cores
 @pytest.mark.parametrize(
     ("mode_name", "cores"),
@@ -112,7 +111,6 @@ def test_job_uses_and_pays_for_two_cores(launch, cores, tmp_path):
     assert cpu_s * (1 - METERING_TOLERANCE) - 0.005 <= billed_s <= cpu_s + UNJOURNALED_CPU_NS / 1e9
 
 
-@pytest.mark.extended
 @needs_two_cores
 def test_impossible_request_is_rejected(launch, tmp_path):
     done, _ = launch(CPUS + 1)
@@ -183,7 +181,6 @@ class EndlessJob:
         return self.finish()
 
 
-@pytest.mark.extended
 @needs_two_cores
 class TestOnNode:
     def test_both_cores_stop_at_the_budget(self, node, tmp_path):

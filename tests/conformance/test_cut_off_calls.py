@@ -3,7 +3,6 @@
 from contextlib import ExitStack
 
 import httpx
-import pytest
 
 from conformance.deployment import AMPLE_SUPPLY, Daemon
 from conformance.steps import one_cent_call
@@ -17,7 +16,6 @@ IMPATIENT = {"user-agent": "test", "x-stainless-timeout": "2"}
 """The headers of a client whose timeout the gateway cannot restart."""
 
 
-@pytest.mark.extended
 def test_key_spends_half_of_its_grant_until_the_cluster_is_back(tmp_path, provider):
     def call(**headers):
         headers["authorization"] = f"Bearer {variables['OPENAI_API_KEY']}"

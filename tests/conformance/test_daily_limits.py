@@ -66,7 +66,6 @@ def test_job_cannot_have_a_daily_limit(mode):
     assert "only an account can have a daily limit" in done.err
 
 
-@pytest.mark.extended
 @only("fleet")
 def test_fleet_account_limits_its_run(mode):
     table = '[[account]]\nname = "team"\nspend_max = "0.055 USD/day"\n'
@@ -76,7 +75,6 @@ def test_fleet_account_limits_its_run(mode):
     assert "account 'team' has spent" in result.warnings
 
 
-@pytest.mark.extended
 @only("node")
 def test_jobs_share_the_limit_across_a_crash(private_mode):
     mode = private_mode()
@@ -94,7 +92,6 @@ def test_jobs_share_the_limit_across_a_crash(private_mode):
     mode.run(cents(2)).verify("finished")
 
 
-@pytest.mark.extended
 @only("node")
 def test_jobs_without_an_output_maximum_call_at_once(private_mode, tmp_path):
     mode, start = private_mode(), tmp_path / "start"
@@ -113,7 +110,6 @@ def test_jobs_without_an_output_maximum_call_at_once(private_mode, tmp_path):
     assert int(team(mode)["spent_today_microusd"]) == sum(map(math.ceil, provider.invoice))
 
 
-@pytest.mark.slow
 @only("node")
 def test_grant_shares_the_limit_and_cannot_change_it(private_mode):
     mode = private_mode()
@@ -127,7 +123,6 @@ def test_grant_shares_the_limit_and_cannot_change_it(private_mode):
     assert int(team(mode)["spent_today_microusd"]) == result.invoice.total_microusd <= 30_000
 
 
-@pytest.mark.slow
 @only("node")
 def test_limit_needs_prices_and_survives_a_backup(private_mode, tmp_path):
     mode = private_mode()
@@ -146,7 +141,6 @@ def test_limit_needs_prices_and_survives_a_backup(private_mode, tmp_path):
     assert "price" in unpriced.run.events("call")[0]["text"]
 
 
-@pytest.mark.slow
 @only("node")
 def test_call_in_flight_at_a_crash_counts(private_mode):
     mode = private_mode(supply=())  # Under a power cap, nothing else makes calls wait for a commit.
@@ -158,7 +152,6 @@ def test_call_in_flight_at_a_crash_counts(private_mode):
     assert int(default["spent_today_microusd"]) >= 10_000
 
 
-@pytest.mark.slow
 @only("node")
 def test_running_job_follows_the_limit_and_restarts_until_it_is_raised(private_mode):
     mode = private_mode()
@@ -175,7 +168,6 @@ def test_running_job_follows_the_limit_and_restarts_until_it_is_raised(private_m
     await_true("a call is served", lambda: run.invoice.total_microusd > 10_000)
 
 
-@pytest.mark.slow
 @only("node")
 def test_submitted_fleet_sets_the_limit(private_mode, tmp_path):
     mode = private_mode()
@@ -194,7 +186,6 @@ def test_submitted_fleet_sets_the_limit(private_mode, tmp_path):
     assert not team(mode)["is_dollar_only"]
 
 
-@pytest.mark.slow
 @only("cluster")
 def test_limit_of_the_payer_stops_a_command_on_another_node(private_mode):
     mode = private_mode()
@@ -207,7 +198,6 @@ def test_limit_of_the_payer_stops_a_command_on_another_node(private_mode):
     assert int(team(mode)["spent_today_microusd"]) == result.invoice.total_microusd
 
 
-@pytest.mark.slow
 @only("node")
 def test_running_job_is_warned_that_a_new_limit_misses_unpriced_models(private_mode):
     mode = private_mode(supply=())  # Under a power cap, models need no energy estimate either.
@@ -222,7 +212,6 @@ def test_running_job_is_warned_that_a_new_limit_misses_unpriced_models(private_m
     assert "llama3.2 has no price" in warnings
 
 
-@pytest.mark.extended
 @only("cluster")
 def test_limit_and_spending_survive_a_takeover(private_mode):
     mode = private_mode()
@@ -240,7 +229,6 @@ def test_limit_and_spending_survive_a_takeover(private_mode):
     assert 50_000 <= int(team(worker)["spent_today_microusd"]) <= 55_000
 
 
-@pytest.mark.extended
 @only("node")
 def test_output_names_the_dollar_limit_that_applies(private_mode):
     mode = private_mode()

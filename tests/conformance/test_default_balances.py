@@ -9,8 +9,6 @@ from conformance.deployment import cli, spawn, terminate
 from conformance.job import Job
 from support.program import await_true
 
-pytestmark = pytest.mark.extended
-
 BURST = """
 import os, time
 memory = b"x" * (200 << 20)

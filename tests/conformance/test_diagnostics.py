@@ -8,7 +8,6 @@ from conformance.job import Job
 from support.program import await_true
 
 
-@pytest.mark.extended
 @only("node")
 @pytest.mark.parametrize("is_batch", [False, True])
 def test_waiting_and_funding_report_a_paused_job(mode, tmp_path, is_batch):
@@ -45,7 +44,6 @@ def test_submit_help_states_the_exit_code_of_a_fleet():
     assert "A fleet file exits with 0" in " ".join(output_of("submit", "--help").split())
 
 
-@pytest.mark.extended
 @only("command", "fleet")
 def test_peak_memory_includes_the_allocation_that_reached_the_limit(mode):
     files = {"workload.py": "import time; data = b'x' * (80 << 20); time.sleep(60)"}

@@ -49,7 +49,6 @@ def test_key_without_discounts_keeps_its_released_form():
     assert open_key(released, [bytes(32)]) == terms
 
 
-@pytest.mark.extended
 def test_bill_states_the_saving_without_a_limit(mode, provider):
     result = mode.run(Job([steps.chat(model="gpt-5")], funds=None, discount="flex,cache"))
     assert tiers(provider) == ["flex"]
@@ -60,7 +59,6 @@ def test_bill_states_the_saving_without_a_limit(mode, provider):
         assert "--discount cache saved nothing" in text
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("way", ["standalone", "cluster"])
 def test_resume_adds_a_discount_and_keeps_it(way, shared_deployment, provider, tmp_path):
     """Each task's judge calls the model too."""
@@ -81,7 +79,6 @@ def test_resume_adds_a_discount_and_keeps_it(way, shared_deployment, provider, t
     assert tiers(provider) == ["default"] * 2 + ["flex"] * 4
 
 
-@pytest.mark.slow
 def test_race_uses_the_discount(shared_deployment, provider, tmp_path):
     (tmp_path / "agent.py").write_text(AGENT + "print('loss 1')")
     flags = ("--budget=1MJ", "--vary=n=1,2", "--minimize=loss (.)", "--discount=flex")
@@ -91,7 +88,6 @@ def test_race_uses_the_discount(shared_deployment, provider, tmp_path):
     assert tiers(provider) == ["flex"] * 2, done.err
 
 
-@pytest.mark.slow
 def test_time_limit_says_that_it_left_out_a_wait(provider, tmp_path):
     provider.traffic.flex.refuses_next = 2
     agent = (sys.executable, "-IS", "-c", AGENT + "import signal; signal.pause()")

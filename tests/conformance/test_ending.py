@@ -2,9 +2,7 @@
 
 import re
 
-import pytest
-
-from conformance import extended_in, only
+from conformance import only
 from conformance.deployment import cli
 from conformance.job import Job
 from conformance.modes import DAEMON_MODES
@@ -23,7 +21,6 @@ def check_ending(text, name, dollars):
     assert re.fullmatch(ENERGY, energy)
 
 
-@extended_in("command")
 @only("command", *DAEMON_MODES)
 def test_job_ends_with_three_lines(mode, mode_name):
     result = mode.run(Job([one_cent_call(), one_cent_call(omit_usage=True)], spend_max="1USD"))
@@ -38,7 +35,6 @@ def test_job_ends_with_three_lines(mode, mode_name):
             assert details.count(text) == 1
 
 
-@pytest.mark.extended
 @only("fleet")
 def test_fleet_table_has_dollars_and_no_empty_column(mode):
     result = mode.run(Job([one_cent_call()], spend_max="1USD"))
@@ -48,7 +44,6 @@ def test_fleet_table_has_dollars_and_no_empty_column(mode):
     assert not {"earned", "results", "results/J", "unconfirmed"} & set(titles.split())
 
 
-@pytest.mark.extended
 @only(*DAEMON_MODES)
 def test_batch_ends_with_three_lines_and_counts_towards_the_charts(mode, tmp_path):
     with connect_sync(mode.worker.state) as node:

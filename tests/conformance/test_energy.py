@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from conformance import also_in_vm, extended_in, only
+from conformance import also_in_vm, only
 from conformance.deployment import cli
 from conformance.job import Job, millionths, toml_table
 from conformance.modes import DAEMON_MODES
@@ -25,16 +25,14 @@ def spinning_module(tmp_path):
     return guests.write(tmp_path, "spin", guests.program(loop, locals_="(local $i i64)"))
 
 
-@pytest.mark.extended
-@also_in_vm("command", "node")
+@also_in_vm
 def test_bankrupt_job_that_exits_zero_on_sigterm_is_bankrupt(mode):
     result = mode.run(Job([on_sigterm("exit"), LONG_SPIN], funds=mode.joules(3), services=()))
     result.verify("bankrupt", "budget_exhausted")
     assert result.drawn_uj <= millionths(mode.joules(3)) + result.slice_uj
 
 
-@extended_in("command", "fleet")
-@also_in_vm()
+@also_in_vm
 def test_energy_max_covers_calls_and_cpu_together(mode):
     job = Job(
         [on_sigterm("ignore"), call_drawing(3 * mode.scale), LONG_SPIN], energy_max=mode.joules(7)
@@ -44,23 +42,20 @@ def test_energy_max_covers_calls_and_cpu_together(mode):
     assert int(result.record["energy_uj"]) >= millionths(mode.joules(3))
 
 
-@pytest.mark.extended
-@also_in_vm()
+@also_in_vm
 def test_energy_max_alone_limits_concurrent_calls(mode):
     job = Job([parallel(*[[call_drawing(100)] * 10] * 4)], funds=None, energy_max="2kJ")
     result = mode.run(job).verify("bankrupt")
     assert result.billed("energy_uj") >= millionths("1.7kJ")
 
 
-@pytest.mark.extended
 def test_energy_max_limits_a_module(mode, spinning_module):
     result = mode.run(Job(module=spinning_module, energy_max="1J")).verify("bankrupt", "energy_max")
     assert result.drawn_uj >= millionths("0.5J")
 
 
-@pytest.mark.extended
 @only("fleet", *DAEMON_MODES)
-@also_in_vm()
+@also_in_vm
 def test_energy_max_limits_top_ups(mode_name, private_mode):
     mode = private_mode(("--power", "200W"))
     job = Job(
@@ -78,9 +73,8 @@ def test_energy_max_limits_top_ups(mode_name, private_mode):
     )
 
 
-@pytest.mark.extended
 @only(*DAEMON_MODES)
-@also_in_vm()
+@also_in_vm
 def test_energy_max_limits_maxwell_fund(mode):
     run = mode.start(
         Job([PAUSE, LONG_SPIN], funds=mode.joules(2), energy_max=mode.joules(5), services=())
@@ -94,7 +88,6 @@ def test_energy_max_limits_maxwell_fund(mode):
     assert int(result.record["energy_uj"]) > millionths(mode.joules(3)), "the purse was not funded"
 
 
-@pytest.mark.extended
 @only(*DAEMON_MODES)
 def test_idle_top_up_job_does_not_starve_its_account(private_mode):
     mode = private_mode(("--power", "50W"))
@@ -105,13 +98,11 @@ def test_idle_top_up_job_does_not_starve_its_account(private_mode):
     mode.wait(service).verify("finished")
 
 
-@pytest.mark.extended
 def test_purse_pays_for_a_call_that_the_account_cannot_cover(private_mode):
     result = private_mode(("--budget", "1010J")).run(Job([call_drawing(500)], funds="1kJ"))
     assert result.verify("finished").billed("energy_uj") == millionths("500J")
 
 
-@pytest.mark.extended
 def test_calls_never_draw_more_than_the_budget(mode_name, private_mode):
     # The pauses span several epochs, in which spent joules could return as basic income.
     plan = [call_drawing(300), sleep(0.25)] * 20
@@ -137,7 +128,6 @@ def blocked_signals():
         signal.pthread_sigmask(signal.SIG_SETMASK, previous)
 
 
-@pytest.mark.extended
 def test_inherited_signal_mask_does_not_disable_preemption(private_mode, spinning_module):
     with blocked_signals():
         result = private_mode().run(Job(module=spinning_module, funds="1J"))

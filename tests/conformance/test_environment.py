@@ -31,8 +31,7 @@ def assert_key_is_replaced(result):
     assert result.invoice.total_microusd == 10_000
 
 
-@pytest.mark.extended
-@also_in_vm()
+@also_in_vm
 def test_keys_from_an_env_file_go_through_the_gateway(mode, dotenv):
     files = {"keys": "\ufeff" + dotenv.replace("\n", "\r\n")}
     plan = [INSPECT, one_cent_call()]
@@ -40,8 +39,7 @@ def test_keys_from_an_env_file_go_through_the_gateway(mode, dotenv):
     assert_key_is_replaced(mode.run(job).verify("finished"))
 
 
-@pytest.mark.extended
-@also_in_vm()
+@also_in_vm
 def test_confined_job_reads_dotenv_with_gateway_values(mode, dotenv):
     skip_without_sandbox()
     plan = [LOAD_DOTENV, INSPECT, one_cent_call()]
@@ -52,7 +50,6 @@ def test_confined_job_reads_dotenv_with_gateway_values(mode, dotenv):
     assert (result.run.directory / ".env").read_text() == dotenv
 
 
-@pytest.mark.extended
 def test_ways_around_the_gateway_are_named(mode, dotenv):
     environ = {"REPLICATE_API_TOKEN": "fake-replicate-token"}
     job = Job(files={".env": dotenv}, environ=environ, spend_max="1USD")
@@ -65,7 +62,6 @@ def test_ways_around_the_gateway_are_named(mode, dotenv):
     assert "no model call was counted" in result.summary
 
 
-@pytest.mark.extended
 @only(*DAEMON_MODES)
 def test_funds_that_leave_calls_unlimited_cause_a_warning(mode):
     def warns(**options):
@@ -77,7 +73,6 @@ def test_funds_that_leave_calls_unlimited_cause_a_warning(mode):
     assert not warns(energy_max="1kJ")
 
 
-@pytest.mark.extended
 @pytest.mark.skipif(bool(MEMORY_METERS), reason="the memory controller replaces RLIMIT_DATA")
 def test_confined_job_has_a_default_memory_limit(mode):
     """Reads the RLIMIT_DATA that backs a memory limit, instead of allocating 4 GiB."""
@@ -88,7 +83,6 @@ def test_confined_job_has_a_default_memory_limit(mode):
     assert limit_bytes <= 17 << 30, "four times the limit, plus 1 GiB"
 
 
-@pytest.mark.extended
 @pytest.mark.skipif(not MEMORY_METERS, reason="requires the cgroup memory controller")
 def test_confined_job_has_a_default_cgroup_memory_limit(mode, tmp_path):
     skip_without_sandbox()

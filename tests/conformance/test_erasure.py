@@ -31,7 +31,6 @@ def verify_tax(why, *, is_taxed):
     assert (float(tax[1]) if tax else 0) == pytest.approx(4.096 * released_mib * is_taxed, rel=0.01)
 
 
-@pytest.mark.extended
 @only("command", "fleet")
 @pytest.mark.parametrize("is_taxed", [False, True])
 def test_run(mode_name, is_taxed, tmp_path):
@@ -49,7 +48,6 @@ def test_run(mode_name, is_taxed, tmp_path):
     output_of("audit", tmp_path / "out")
 
 
-@pytest.mark.extended
 @only("node", "cluster")
 @pytest.mark.parametrize("is_taxed", [False, True])
 def test_submit(mode_name, is_taxed, tmp_path, tmp_path_factory, shared_deployment):
@@ -81,7 +79,6 @@ def test_submit(mode_name, is_taxed, tmp_path, tmp_path_factory, shared_deployme
         output_of("audit", daemon.state)
 
 
-@pytest.mark.slow
 def test_tax_pauses_a_job_until_it_is_funded(tmp_path):
     command = (*COMMAND[:-1], FREE_128_MIB.replace("range(64)", "range(1024)"))
     with deploy("node", tmp_path, node={"command_erasure_tax": True}) as nodes:
@@ -96,7 +93,6 @@ def test_tax_pauses_a_job_until_it_is_funded(tmp_path):
     output_of("audit", node.state)
 
 
-@pytest.mark.extended
 def test_bill_of_a_job_that_exits_before_its_first_sample(tmp_path):
     (tmp_path / "fleet.toml").write_text(
         toml_table("[[process]]", {"name": "job", "command": ["true"], "funds": "1 J"})

@@ -75,7 +75,6 @@ def test_only_unsolved_tasks_get_the_next_value(node, tmp_path):
         batch.retry()
 
 
-@pytest.mark.extended
 def test_each_attempt_has_its_directory_and_its_log(daemon, tmp_path, isolation):  # noqa: F811
     (tmp_path / "tasks.txt").write_text("b\n")
     name, script = f"kept{''.join(isolation)}", 'echo "$0" $(ls); touch dirt'
@@ -115,7 +114,6 @@ def test_column_named_attempt_wins(node):
     assert output(node, "column-1") == "mine mine\n"
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
 def test_node_that_stops_repeats_no_solved_task_and_skips_no_step(daemon, tmp_path, number):
     hang = 'if [ "$MAXWELL_INDEX$MAXWELL_TASK_M" = 3b ] && mkdir hung; then exec sleep 600; fi'
@@ -133,7 +131,6 @@ def test_node_that_stops_repeats_no_solved_task_and_skips_no_step(daemon, tmp_pa
     assert journal == "1a 2a 2b 3a 3b 3b 3c 4a 4b 4c"
 
 
-@pytest.mark.extended
 def test_retry_continues_where_the_total_ran_out(node, provider):
     env = provider.environ("openai")
     terms = {"tasks": ["a", "b", "b"], "escalate": "m=a,b", "parallel": 1, "env": env}
@@ -148,7 +145,6 @@ def test_retry_continues_where_the_total_ran_out(node, provider):
     assert len(list(batch.calls())) == len(provider.invoice.lines) == 5
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("calls", "terms", "history"),
     [
@@ -196,7 +192,6 @@ def test_invalid_escalation_is_refused(node, terms, message):
         node.submit(["true"], **terms)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("command", "terms", "history"),
     [(["sleep", "600"], {"deadline": "100ms"}, "0u 1u"), (["true"], {"judge": "exit 127"}, "0i")],

@@ -11,8 +11,6 @@ from conformance.test_tenant_vms import ALLOW, HTTPS, Tenant
 from support.git import COMMIT, ENVIRON, shell
 from support.vm_files import write_tree
 
-pytestmark = pytest.mark.extended
-SLOW = pytest.mark.slow
 SCRIPT = f"""set -e; export {" ".join(map("=".join, ENVIRON.items()))}
 found=$(ls); echo $found > seen; mkdir target; echo job | tee target/new a.key > .maxwellignore
 git init -q r; cd r; {COMMIT}; git config core.fsmonitor 'touch ran'"""
@@ -56,7 +54,7 @@ def test_command_that_is_not_copied_is_rejected(shared_deployment, work):
 @pytest.mark.usefixtures("vm_environment")
 @pytest.mark.parametrize(
     "kind",
-    ["command", *(pytest.param(k, marks=SLOW) for k in ("fleet", "node", "cluster", "tenant"))],
+    ["command", "fleet", "node", "cluster", "tenant"],
 )
 def test_vm(kind, work, tmp_path):
     if kind == "command":

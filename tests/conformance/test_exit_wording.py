@@ -2,8 +2,6 @@
 
 import json
 
-import pytest
-
 from conformance.deployment import output_of
 from conformance.job import Job
 from conformance.modes import DAEMON_MODES
@@ -17,7 +15,6 @@ REASONS = (
 )
 
 
-@pytest.mark.extended
 def test_exhausted_budget_has_one_cause_and_reason_everywhere(mode, mode_name):
     result = mode.run(Job([spin(10)], funds="5J", services=()))
     name, stored = result.run.name, result.record["reason"]

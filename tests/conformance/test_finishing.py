@@ -3,8 +3,6 @@
 import subprocess
 import sys
 
-import pytest
-
 from conformance import only
 from conformance.deployment import AMPLE_SUPPLY, cli, deploy
 from conformance.test_guest_api import ScriptJob
@@ -49,20 +47,17 @@ def assert_some_finished(directory):
     assert 8 <= len(list(directory.glob("*.done"))) < 20
 
 
-@pytest.mark.slow
 def test_spend_max(mode, tmp_path):
     mode.run(job(tmp_path, spend_max=LIMIT))
     assert_some_finished(tmp_path)
 
 
-@pytest.mark.extended
 @only("command")
 def test_sub_budget(mode, tmp_path):
     mode.run(job(tmp_path, spend_max="100USD", environ={"PART": LIMIT}))
     assert_some_finished(tmp_path)
 
 
-@pytest.mark.slow
 @only("command")
 def test_energy_max(mode, tmp_path, tmp_path_factory):
     whole = mode.run(job(tmp_path_factory.mktemp("whole"), spend_max="100USD"))
@@ -72,7 +67,6 @@ def test_energy_max(mode, tmp_path, tmp_path_factory):
     assert_some_finished(tmp_path)
 
 
-@pytest.mark.slow
 @only("node", "cluster")
 def test_daily_limit(mode, tmp_path):
     mode.home.request("account", "new", "finishers", "--spend-max", f"{LIMIT}/day")
@@ -80,7 +74,6 @@ def test_daily_limit(mode, tmp_path):
     assert_some_finished(tmp_path)
 
 
-@pytest.mark.slow
 @only("node")
 def test_two_jobs_of_a_grant(mode, tmp_path):
     token = mode.home.request("grant", "new", "--spend-max", LIMIT).strip()
@@ -90,7 +83,6 @@ def test_two_jobs_of_a_grant(mode, tmp_path):
     assert_some_finished(tmp_path)
 
 
-@pytest.mark.slow
 @only("node")
 def test_batch_total_and_explanation(mode, tmp_path):
     node = mode.home
@@ -113,7 +105,6 @@ def test_batch_total_and_explanation(mode, tmp_path):
         node.cli("kill", "finishers")
 
 
-@pytest.mark.slow
 def test_key_of_a_grant(tmp_path):
     with (
         serving() as provider,

@@ -62,7 +62,6 @@ def test_request_for_too_many_cards_is_refused_with_the_cause(nvml):
         maxwell.run(["true"], gpus=2, budget=FUNDS)
 
 
-@pytest.mark.slow
 def test_nested_run_does_not_wait_for_its_parents_card(nvml):
     run = ("run", "--gpus=1", "--budget", FUNDS, "--")
     done = cli(*run, sys.executable, "-m", "maxwell", *run, "true", environ=nvml.environment)
@@ -90,7 +89,6 @@ def test_invalid_requests_name_the_option(keys, tmp_path):
         parse_fleet({"process": [{"name": "a", "gpus": 1, **keys}]}, tmp_path)
 
 
-@pytest.mark.extended
 def test_sandbox_gets_what_cuda_needs_only_with_cards(nvml, tmp_path):
     skip_without_sandbox()
     script = (
@@ -104,7 +102,6 @@ def test_sandbox_gets_what_cuda_needs_only_with_cards(nvml, tmp_path):
     assert seen[1].decode() in {f"{card.uuid}\nsys\ncomm\n" for card in nvml.cards}
 
 
-@pytest.mark.slow
 def test_sandbox_has_only_the_assigned_devices(nvml, one_card_taken, tmp_path):
     skip_without_sandbox()
     nvml.cards[1].set(minor=5)
@@ -118,7 +115,6 @@ def test_sandbox_has_only_the_assigned_devices(nvml, one_card_taken, tmp_path):
     assert sorted(seen.decode().split()) == expected
 
 
-@pytest.mark.slow
 def test_sandbox_of_root_cannot_read_pci_memory(nvml, tmp_path):
     skip_without_sandbox()
     host = (
@@ -132,7 +128,6 @@ def test_sandbox_of_root_cannot_read_pci_memory(nvml, tmp_path):
     assert seen == b"public\n"
 
 
-@pytest.mark.slow
 def test_sandbox_does_not_receive_later_mounts_in_proc(nvml, tmp_path):
     skip_without_sandbox()
     if not os.path.isdir(late := "/proc/sys/fs/binfmt_misc"):
@@ -148,13 +143,11 @@ def test_sandbox_does_not_receive_later_mounts_in_proc(nvml, tmp_path):
     assert seen == b"read-only\n"
 
 
-@pytest.mark.slow
 def test_wait_can_be_cancelled(one_card_taken):
     with pytest.raises(TimeoutError):
         asyncio.run(asyncio.wait_for(maxwell.run_async(["true"], gpus=2, budget=FUNDS), 1))
 
 
-@pytest.mark.extended
 def test_fleet_assigns_cards_in_order(nvml, tmp_path):
     job = {"command": exclusive(tmp_path, "until [ -e go ]; do sleep 0.05; done"), "funds": FUNDS}
     tables = [{"name": f"job{n}", "gpus": count, **job} for n, count in enumerate((1, 2, 1))]
@@ -165,7 +158,6 @@ def test_fleet_assigns_cards_in_order(nvml, tmp_path):
     assert "job1: waiting for 2 GPUs: other jobs hold 1 of 2" in done.err
 
 
-@pytest.mark.slow
 def test_separate_runs_share_no_card(nvml, tmp_path):
     with ExitStack() as stack:
         runs = []
@@ -180,8 +172,8 @@ def test_separate_runs_share_no_card(nvml, tmp_path):
 @pytest.mark.parametrize(
     "kind",
     [
-        pytest.param("node", marks=pytest.mark.extended),
-        pytest.param("cluster", marks=pytest.mark.slow),
+        "node",
+        "cluster",
     ],
 )
 def test_daemon_queues_jobs_and_shows_cards(kind, nvml, tmp_path, tmp_path_factory):
@@ -220,7 +212,6 @@ def test_daemon_queues_jobs_and_shows_cards(kind, nvml, tmp_path, tmp_path_facto
         assert [*map(len, log_of(tmp_path))] == [2, 1, 1, 1]
 
 
-@pytest.mark.slow
 def test_every_kind_of_ending_releases_the_cards(nvml, tmp_path):
     (tmp_path / "broken").write_text("#!/nonexistent\n")
     (tmp_path / "broken").chmod(0o755)
@@ -239,7 +230,6 @@ def test_every_kind_of_ending_releases_the_cards(nvml, tmp_path):
         await_true("the cards are free", lambda: not any(is_locked(c.uuid) for c in nvml.cards))
 
 
-@pytest.mark.slow
 def test_node_skips_a_lost_card_until_it_returns(nvml, tmp_path):
     with (
         deploy("node", tmp_path, environ=nvml.environment) as daemons,
@@ -254,7 +244,6 @@ def test_node_skips_a_lost_card_until_it_returns(nvml, tmp_path):
         assert pair.wait().exit_code == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["command", "node"])
 def test_cards_stay_locked_while_a_killed_engines_job_lives(kind, nvml, tmp_path):
     flags = ("--gpus", "2", "--budget", FUNDS)
@@ -302,7 +291,6 @@ def test_cards_stay_locked_while_a_killed_engines_job_lives(kind, nvml, tmp_path
             assert all(is_locked(card.uuid) for card in nvml.cards)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("judge", [(), ("--judge", "echo loss=1")])
 def test_race_finishes_with_fewer_cards_than_it_expects(judge, nvml, one_card_taken, tmp_path):
     for name in "123":

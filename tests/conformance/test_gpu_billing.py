@@ -13,6 +13,7 @@ from itertools import count, pairwise
 import pytest
 
 import maxwell
+from conformance import only
 from conformance.deployment import AMPLE_SUPPLY, cli, deploy, output_of
 from conformance.job import toml_table
 from maxwell.gpu.inventory import PROBLEMS
@@ -24,13 +25,6 @@ __all__ = ["nvml"]
 
 KJ = 10**9
 STUBBORN = "trap '' TERM; "
-slow = pytest.mark.slow
-
-
-def modes(*names, fast=(), extended=()):
-    marks = dict.fromkeys(fast, ()) | dict.fromkeys(extended, pytest.mark.extended)
-    values = [pytest.param(name, marks=marks.get(name, slow)) for name in names]
-    return pytest.mark.parametrize("mode_name", values)
 
 
 class Host:
@@ -132,7 +126,7 @@ def host(mode_name, tmp_path_factory, nvml):
         yield Host(mode_name, tmp_path_factory.mktemp("gpu"), nvml, stack)
 
 
-@modes("command", "fleet", "node", "cluster", fast=["command"])
+@only("command", "fleet", "node", "cluster")
 def test_energy_is_billed_up_to_the_exit_and_limits_stop_an_idle_job(host):
     job = host.run(f"{host.use(1)}; sleep 0.3; {host.use(2)}")
     assert (job["outcome"], int(job["gpu"]["energy_uj"])) == ("finished", 3 * KJ)
@@ -155,7 +149,7 @@ def test_energy_is_billed_up_to_the_exit_and_limits_stop_an_idle_job(host):
     assert "GPUs used up" in job["reason"]
 
 
-@modes("node", extended=["node"])
+@only("node")
 def test_default_cap_covers_cards_through_every_fault(host, nvml):
     def await_total(kilojoules):
         def totals():
@@ -196,7 +190,7 @@ def test_default_cap_covers_cards_through_every_fault(host, nvml):
     assert host.metrics()["power_cap_watts"] == cap_w
 
 
-@modes("node", "cluster")
+@only("node", "cluster")
 def test_default_cap_sustains_a_card_at_full_power(host):
     host.up(supply=())
     job = host.run(f"for i in $(seq 60); do {host.use(0.06)}; sleep 0.2; done")
@@ -204,7 +198,7 @@ def test_default_cap_sustains_a_card_at_full_power(host):
     assert not job.get("warnings")
 
 
-@modes("node")
+@only("node")
 def test_race_and_batch_are_billed_under_the_default_cap(host):
     host.up(supply=())
     script = f"for i in $(seq 20); do {host.use(0.06)}; sleep 0.2; done; echo loss={{n}}"
@@ -217,7 +211,7 @@ def test_race_and_batch_are_billed_under_the_default_cap(host):
     await_true("the batch is billed", lambda: host.metrics()["gpu_joules_total"] == 32_400)
 
 
-@modes("command", "node")
+@only("command", "node")
 @pytest.mark.parametrize("fault", ["lost", "hung"])
 def test_unreadable_card_cannot_pass_a_limit(host, fault):
     job = host.run(f"{STUBBORN}echo 1 > {host.card.directory / fault}; sleep 20", energy_max="1kJ")
@@ -226,14 +220,14 @@ def test_unreadable_card_cannot_pass_a_limit(host, fault):
     assert int(job["gpu"]["interval_uj"]) > KJ // 2
 
 
-@modes("command")
+@only("command")
 def test_job_ends_if_its_card_stays_lost(host):
     job = host.run(f"echo 1 > {host.card.directory}/lost; sleep 45")
     assert job["outcome"] == "lost"
     assert f"{host.card.uuid} is lost" in job["reason"]
 
 
-@modes("command", "node")
+@only("command", "node")
 def test_cards_and_model_calls_draw_on_one_balance(host):
     body = json.dumps({"model": MODEL, "messages": [{"content": "0.1"}]}).encode()
     call = (
@@ -253,7 +247,7 @@ def test_cards_and_model_calls_draw_on_one_balance(host):
     assert int(job["paid_credits"]) >= int(job["energy_uj"]) > 4 * KJ
 
 
-@modes("command")
+@only("command")
 def test_audit_finds_an_altered_gpu_figure(host):
     host.run(host.use(1))
     out = host.root / host.name
@@ -268,7 +262,7 @@ def test_audit_finds_an_altered_gpu_figure(host):
         (out / name).write_bytes(data)
 
 
-@modes("command", "fleet", "node", "cluster")
+@only("command", "fleet", "node", "cluster")
 def test_energy_max_leaves_time_for_a_clean_exit(host):
     saved = host.root / "saved"
     script = f"trap 'touch {saved}; exit' TERM; {host.use(9.5)}; sleep 1000 & wait"
@@ -276,7 +270,7 @@ def test_energy_max_leaves_time_for_a_clean_exit(host):
     assert saved.exists()
 
 
-@modes("command", "fleet", "node", "cluster")
+@only("command", "fleet", "node", "cluster")
 def test_bill_follows_a_power_trace(host):
     steps = []
 
@@ -292,7 +286,7 @@ def test_bill_follows_a_power_trace(host):
     assert int(job["gpu"]["energy_uj"]) / 1e6 == pytest.approx(joules, rel=0.05)
 
 
-@modes("command", "node")
+@only("command", "node")
 @pytest.mark.parametrize("fault", ["reset", "lost", "hung", "shared"])
 def test_faults_are_labelled_and_the_audit_passes(host, fault):
     def disturb():
@@ -310,7 +304,7 @@ def test_faults_are_labelled_and_the_audit_passes(host, fault):
     assert 0 < int(job["gpu"]["energy_uj"]) < int(job["paid_credits"])
 
 
-@modes("command", "node")
+@only("command", "node")
 def test_debt_under_a_power_cap_names_the_cap_to_set(host):
     if host.mode == "node":
         host.up(("--power", "20W"))
@@ -319,14 +313,14 @@ def test_debt_under_a_power_cap_names_the_cap_to_set(host):
     assert "--power 320W" in job["reason"]
 
 
-@modes("command")
+@only("command")
 def test_job_continues_once_income_has_repaid_its_debt(host):
     script = f"{host.use(0.6)}; for i in $(seq 10); do sleep 0.1; done"
     job = host.run(script, power="150W")
     assert (job["outcome"], int(job["uncollected_uj"])) == ("finished", 0)
 
 
-@modes("node")
+@only("node")
 def test_paused_job_pays_until_its_reserve_is_gone(host):
     host.submit(f"{host.use(9.2)}; sleep 1000", funds="10kJ", on_exhausted="pause")
     await_true("the job pauses", lambda: host.status().get("paused"))
@@ -340,7 +334,7 @@ def test_paused_job_pays_until_its_reserve_is_gone(host):
     assert "while it was paused" in host.wait()["reason"]
 
 
-@modes("node")
+@only("node")
 def test_charges_and_limits_survive_a_daemon_crash(host):
     host.submit(f"{host.use(9.5)}; sleep 1000", funds="10kJ", on_exhausted="pause")
     await_true("the job is in debt", lambda: host.status().get("paused"))

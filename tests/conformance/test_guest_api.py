@@ -21,7 +21,6 @@ from inference.fleet_helpers import MLP, inputs
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from support.program import HANG_S, await_true
 
-pytestmark = pytest.mark.extended
 SCRIPT = """
 import json, sys
 import maxwell_guest as guest
@@ -58,8 +57,8 @@ class ScriptJob(Job):
         return [self.python, "-S", "-c", self.script, self.journal_argument(directory)]
 
 
-@pytest.mark.parametrize("confine", [False, pytest.param(True, marks=pytest.mark.slow)])
-@also_in_vm("cluster")
+@pytest.mark.parametrize("confine", [False, True])
+@also_in_vm
 def test_job_reads_its_spending_and_changes_its_bid(mode, mode_name, confine):
     if confine:
         skip_without_sandbox()
@@ -119,7 +118,7 @@ def test_job_cannot_lift_its_owners_pause(mode, tmp_path_factory):
         assert b'"paused_by_owner"' in api.recv(4096)
 
 
-@pytest.mark.parametrize("kind", ["node", pytest.param("cluster", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("kind", ["node", "cluster"])
 def test_submitted_command_earns_every_type_of_reward(kind, tmp_path):
     (tmp_path / "text").write_text("aaab")
     np.save(tmp_path / "x.npy", inputs(4))

@@ -13,8 +13,6 @@ from conformance.modes import DAEMON_MODES
 from maxwell import connect_sync
 from support.program import HANG_S, await_true, report_of
 
-pytestmark = pytest.mark.extended
-
 FILES_MAX = 128
 """So low that the reserve leaves room for only one command at a time."""
 COUNT = 30

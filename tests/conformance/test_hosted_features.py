@@ -1,7 +1,5 @@
 """Search, images, speech and compressed requests are billed; a limit rejects unbounded tools."""
 
-import pytest
-
 from conformance.job import Job
 from conformance.steps import call, chat, message, response
 
@@ -13,7 +11,6 @@ CODEX_SEARCH = call("openai", "/alpha/search", {"id": "session", "model": "gpt-4
 CODE = response(tools=[{"type": "code_interpreter"}], max_output_tokens=300)
 
 
-@pytest.mark.extended
 def test_a_dollar_limit_serves_what_has_a_bound(mode):
     claude_search = message(tools=[{"type": "web_search_20250305", "name": "web_search"}])
     plan = [
@@ -33,25 +30,21 @@ def test_a_dollar_limit_serves_what_has_a_bound(mode):
     assert "--soft-limit" in refusal
 
 
-@pytest.mark.slow
 def test_a_soft_limit_serves_everything(mode):
     job = Job([SEARCH, TOOL_SEARCH, CODEX_SEARCH, CODE], spend_max="2USD", soft_limit=True)
     assert mode.run(job).verify("finished").statuses == [200] * 4
 
 
-@pytest.mark.slow
 def test_a_confined_job_can_search(mode):
     job = Job([TOOL_SEARCH, CODEX_SEARCH], spend_max="2USD", confine=True)
     assert mode.run(job).verify("finished").statuses == [200] * 2
 
 
-@pytest.mark.slow
 def test_an_energy_budget_serves_everything(mode):
     plan = [SEARCH, CODEX_SEARCH, IMAGE, SPEECH, CODE]
     assert mode.run(Job(plan)).verify("finished").statuses == [200] * 5
 
 
-@pytest.mark.slow
 def test_an_energy_limit_rejects_what_it_cannot_count(mode):
     result = mode.run(Job([SEARCH, IMAGE, CODE], energy_max="1MJ")).verify("finished")
     assert result.statuses == [200, 400, 400]

@@ -13,7 +13,7 @@ from vm.images.samples import docker_archive
 from vm.images.test_import import registry, skopeo_copy
 
 __all__ = ["here", "registry"]
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(4 * HANG_S)]
+pytestmark = pytest.mark.timeout(4 * HANG_S)
 IMAGE_BYTES = 2 << 20
 LIMIT_BYTES = IMAGE_BYTES * 9 // 2
 RUN = ("run", "--sandboxes", "--image-cache-max", f"{LIMIT_BYTES}B")

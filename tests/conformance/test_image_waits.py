@@ -11,7 +11,6 @@ from support.program import HANG_S, await_true, started
 from vm.images.test_registry import registry
 
 __all__ = ["here", "registry"]
-pytestmark = pytest.mark.slow
 BUILD = "import sys; from e2b import Template as T; T.build(T().from_image(sys.argv[1]), 'a')"
 
 

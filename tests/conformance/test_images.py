@@ -40,20 +40,19 @@ def image_job(*command, **options):
     return ImageJob(services=())
 
 
-@only_in_vm()
+@only_in_vm
 def test_entry_point_runs_with_the_user_and_directory_of_the_image(mode, image):
     result = mode.run(image_job(image=image))
     assert (result.record["outcome"], result.record["exit_code"]) == ("finished", 3)
 
 
-@only_in_vm()
+@only_in_vm
 def test_user_writes_results_and_skipped_settings_are_reported(mode, image):
     result = mode.run(image_job("shell", "-c", WRITE_SCRIPT, image=image, user="app"))
     assert (result.run.directory / "home").read_text() == "/home/app\n"
     assert "WORKDIR /srv" in " ".join((result.done.err + result.done.out.decode()).split())
 
 
-@pytest.mark.slow
 def test_tenant_runs_an_entry_point(image, tmp_path, tmp_path_factory):
     with deploy("node", tmp_path_factory.mktemp("node"), (*HTTPS, ALLOW)) as nodes:
         tenant = Tenant.issue(nodes.home)

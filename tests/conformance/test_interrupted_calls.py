@@ -14,7 +14,6 @@ from maxwell.observe.status_text import AWAITING_REPLIES
 from support.program import HANG_S, await_true, report_of
 
 JOB = Job([chat(prompt(output_tokens=10, hold=True))] * 2, spend_max="1USD")
-pytestmark = pytest.mark.extended
 
 
 @pytest.fixture(autouse=True)

@@ -10,11 +10,9 @@ from conformance.steps import INSPECT
 from executor.meters import MEMORY_METERS
 from executor.sandbox import skip_without_sandbox
 
-pytestmark = pytest.mark.extended
-
 
 @pytest.mark.parametrize("confine", [False, True])
-@also_in_vm()
+@also_in_vm
 def test_job_gets_umask_and_pwd(mode, confine):
     if confine:
         skip_without_sandbox()
@@ -28,7 +26,7 @@ def test_job_gets_umask_and_pwd(mode, confine):
     assert seen["environ"]["PWD"] == run.events("start")[0]["cwd"]
 
 
-@also_in_vm()
+@also_in_vm
 def test_memfd_counts_against_the_memory_limit(mode):
     if not (MEMORY_METERS or mode.is_vm):
         pytest.skip("requires the cgroup memory controller")

@@ -62,7 +62,6 @@ def test_run_hides_the_answers(project):
     assert "--judge-only" not in done.err
 
 
-@pytest.mark.slow
 def test_resumed_run_hides_its_own_results(project):
     options = ("--tasks", "tasks.csv", "--confine", "--judge", JUDGE, "--judge-only", "answer")
     pilot = ("--out", "out", "--tasks-max", "1")
@@ -73,7 +72,6 @@ def test_resumed_run_hides_its_own_results(project):
     assert done.code == 0, done.err
 
 
-@pytest.mark.slow
 def test_judge_has_the_answer_after_its_node_restarts(project, tmp_path):
     mark = tmp_path / "judging"
     terms = {"judge": f"mkdir {mark} && sleep 600; {JUDGE}", "judge_only": ["answer"]}
@@ -92,12 +90,12 @@ def test_judge_has_the_answer_after_its_node_restarts(project, tmp_path):
 @pytest.mark.parametrize(
     ("kind", "mode"),
     [
-        pytest.param("node", "plain", marks=pytest.mark.extended),
-        pytest.param("node", "confine", marks=pytest.mark.extended),
-        pytest.param("node", "vm", marks=pytest.mark.slow),
-        pytest.param("cluster", "plain", marks=pytest.mark.slow),
-        pytest.param("cluster", "confine", marks=pytest.mark.extended),
-        pytest.param("cluster", "vm", marks=pytest.mark.slow),
+        ("node", "plain"),
+        ("node", "confine"),
+        ("node", "vm"),
+        ("cluster", "plain"),
+        ("cluster", "confine"),
+        ("cluster", "vm"),
     ],
 )
 def test_node_hides_the_answers_in_every_run(project, kind, mode, request):

@@ -24,19 +24,17 @@ def interruptible(call, limit, pauses=1):
     return Job([call] * 12, [[call, call, call, PAUSE]] * pauses, restart="always", **limit)
 
 
-@pytest.mark.extended
 @only(*DAEMON_MODES)
 @LIMITS
-@also_in_vm()
+@also_in_vm
 def test_limit_spans_restarts(mode, call, limit):
     result = mode.run(Job([call] * 6, restart="always", **limit)).verify("bankrupt")
     assert len(result.run.events("start")) == 2
     assert len(result.invoice.lines) >= 9
 
 
-@pytest.mark.extended
 @only(*DAEMON_MODES)
-@also_in_vm()
+@also_in_vm
 def test_energy_max_spans_restarts_of_a_job_that_empties_its_purse(mode):
     job = Job(
         [spin(60)], funds=mode.joules(2), energy_max=mode.joules(5), restart="always", services=()
@@ -45,7 +43,6 @@ def test_energy_max_spans_restarts_of_a_job_that_empties_its_purse(mode):
     assert len(result.run.events("start")) >= 2
 
 
-@pytest.mark.extended
 @only(*DAEMON_MODES)
 def test_energy_max_spans_restarts_of_a_module(mode):
     job = Job(module="samples:spin.wasm", funds="1J", energy_max="2.5J", restart="always")
@@ -54,7 +51,6 @@ def test_energy_max_spans_restarts_of_a_module(mode):
     assert result.record["paid_credits"] <= millionths("0.6J"), "the last attempt gets the rest"
 
 
-@pytest.mark.extended
 @only(*DAEMON_MODES)
 def test_job_is_not_restarted_after_an_overrun(mode):
     runaway = chat(prompt(output_tokens=16_000, ignore_maximum=True), max_tokens=100)
@@ -62,7 +58,6 @@ def test_job_is_not_restarted_after_an_overrun(mode):
     assert len(result.verify("bankrupt", overrun=True).run.events("start")) == 1
 
 
-@pytest.mark.extended
 @only(*DAEMON_MODES)
 @LIMITS
 @SIGNALS
@@ -78,9 +73,8 @@ def test_limit_spans_a_daemon_restart(mode_name, private_mode, call, limit, stop
         assert len(result.invoice.lines) >= 9
 
 
-@pytest.mark.extended
 @only(*DAEMON_MODES)
-@also_in_vm()
+@also_in_vm
 def test_call_in_flight_at_a_daemon_crash_is_billed_as_unconfirmed(private_mode):
     mode = private_mode()
     first_attempt = [one_cent_call(hold=True), PAUSE]
@@ -92,7 +86,6 @@ def test_call_in_flight_at_a_daemon_crash_is_billed_as_unconfirmed(private_mode)
     assert result.billed("unconfirmed_microusd") >= millionths("0.01USD")
 
 
-@pytest.mark.extended
 @only("node")
 def test_call_of_a_dollar_only_grant_stays_on_the_bill_after_a_crash(private_mode):
     mode = private_mode(supply=())
@@ -106,7 +99,6 @@ def test_call_of_a_dollar_only_grant_stays_on_the_bill_after_a_crash(private_mod
     assert "of 1.00 USD" in mode.why(run)
 
 
-@pytest.mark.extended
 @only("cluster")
 @LIMITS
 def test_limit_spans_moves_between_nodes(private_mode, call, limit):
@@ -121,7 +113,6 @@ def test_limit_spans_moves_between_nodes(private_mode, call, limit):
     assert len(result.invoice.lines) >= 9
 
 
-@pytest.mark.extended
 @only("cluster")
 @LIMITS
 def test_limit_spans_the_death_of_a_node(private_mode, call, limit):

@@ -7,7 +7,7 @@ from conformance.modes import DAEMON_MODES
 from maxwell import connect_sync
 from maxwell.errors import MaxwellError
 
-pytestmark = [pytest.mark.extended, pytest.mark.parametrize("kind", DAEMON_MODES)]
+pytestmark = pytest.mark.parametrize("kind", DAEMON_MODES)
 
 ARGUMENT = "'" * 60_000
 """Shell quoting makes it five times as long."""

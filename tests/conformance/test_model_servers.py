@@ -68,10 +68,12 @@ def assert_bills_cover(server, *results):
     "mode_name",
     [
         "command",
-        *(pytest.param(m, marks=pytest.mark.extended) for m in ("fleet", "node", "cluster")),
+        "fleet",
+        "node",
+        "cluster",
     ],
 )
-@also_in_vm()
+@also_in_vm
 def test_calls_are_billed_for_server_cpu_time(mode, server):
     steps = parallel([compute(0.2)], [compute(0.2, stream=True)])
     result = mode.run(job_for(server, steps, energy_max=mode.joules(100)))
@@ -86,10 +88,9 @@ def test_calls_are_billed_for_server_cpu_time(mode, server):
     mode.audit(result.run)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     "mode_name",
-    ["command", *(pytest.param(m, marks=pytest.mark.slow) for m in ("fleet", "node", "cluster"))],
+    ["command", "fleet", "node", "cluster"],
 )
 def test_server_that_is_a_job_is_billed_once(mode, mode_name, server_job):
     steps = parallel([compute(0.2)], [compute(0.2, stream=True)])
@@ -105,7 +106,6 @@ def test_server_that_is_a_job_is_billed_once(mode, mode_name, server_job):
     mode.audit(result.run)
 
 
-@pytest.mark.extended
 @only("node")
 def test_server_on_the_callers_node_pays_for_its_child_processes(mode):
     options = json.dumps(["127.0.0.1", 0, True, None])
@@ -124,7 +124,6 @@ def test_server_on_the_callers_node_pays_for_its_child_processes(mode):
     assert 0 < result.billed("prepaid_uj") <= int(server["paid_credits"])
 
 
-@pytest.mark.extended
 @only("command")
 @pytest.mark.parametrize("limit", ["funds", "energy_max"])
 def test_limits_count_the_energy_that_a_servers_job_pays_for(mode, server_job, limit):
@@ -135,10 +134,9 @@ def test_limits_count_the_energy_that_a_servers_job_pays_for(mode, server_job, l
     mode.audit(result.run)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     "mode_name",
-    ["command", *(pytest.param(m, marks=pytest.mark.slow) for m in ("fleet", "node", "cluster"))],
+    ["command", "fleet", "node", "cluster"],
 )
 def test_calls_pay_once_for_server_gpu_energy_up_to_the_limit(private_mode, server, nvml, tmp_path):
     mode, card = private_mode(environ=nvml.environment), nvml.cards[1]
@@ -163,7 +161,6 @@ def test_calls_pay_once_for_server_gpu_energy_up_to_the_limit(private_mode, serv
     mode.audit(result.run)
 
 
-@pytest.mark.extended
 def test_call_is_cut_off_at_the_energy_limit(mode, server):
     result = mode.run(job_for(server, compute(30), energy_max="4J"))
     assert (result.record["outcome"], result.billed("refused")) == ("bankrupt", 1), result.summary
@@ -174,7 +171,6 @@ def test_call_is_cut_off_at_the_energy_limit(mode, server):
     mode.audit(result.run)
 
 
-@pytest.mark.extended
 @only("command")
 def test_separate_runs_share_the_cost(mode, server, tmp_path):
     def run(cpu_s):
@@ -193,7 +189,6 @@ def test_separate_runs_share_the_cost(mode, server, tmp_path):
     assert_bills_cover(server, *results)
 
 
-@pytest.mark.extended
 @only("node")
 def test_killed_job_pays_for_its_unfinished_call(mode, server):
     run = mode.start(job_for(server, compute(30), energy_max="1kJ"))
@@ -206,7 +201,6 @@ def test_killed_job_pays_for_its_unfinished_call(mode, server):
     mode.audit(run)
 
 
-@pytest.mark.extended
 def test_command_does_not_start_without_its_server(mode, mode_name, server):
     server.process.kill()
     server.process.wait()

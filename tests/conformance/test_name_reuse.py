@@ -1,12 +1,8 @@
 """A reused name refers to its latest process, on every node of a cluster."""
 
-import pytest
-
 from conformance.job import toml_table
 from maxwell import connect_sync
 from support.program import await_true
-
-pytestmark = pytest.mark.extended
 
 
 def test_pinned_process_supersedes_a_finished_job(shared_deployment, tmp_path):

@@ -11,8 +11,6 @@ from executor.sandbox import skip_without_sandbox
 from support.model_server import MODEL, model_server
 from support.provider import KEYS
 
-pytestmark = pytest.mark.slow
-
 KEY = KEYS["openrouter"]
 NAMED = {"MAXWELL_GATEWAY_SERVERS": "lab"}
 
@@ -23,7 +21,7 @@ def lab(provider):
 
 
 @pytest.mark.parametrize("confine", [False, True])
-@also_in_vm()
+@also_in_vm
 def test_named_server_is_billed_beside_openai(mode, lab, confine):
     steps, files = [INSPECT, chat(), chat(service="lab")], {}
     if confine:

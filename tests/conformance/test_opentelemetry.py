@@ -47,8 +47,9 @@ def run_until(is_done, mode, job, root):
     "mode_name",
     [
         "command",
-        pytest.param("node", marks=pytest.mark.extended),
-        *(pytest.param(name, marks=pytest.mark.slow) for name in ("fleet", "cluster")),
+        "node",
+        "fleet",
+        "cluster",
     ],
 )
 def test_settled_and_refused_calls_are_exported(private_mode, mode_name, collector, tmp_path):
@@ -95,7 +96,6 @@ def test_settled_and_refused_calls_are_exported(private_mode, mode_name, collect
     assert PRIVATE not in str(collector.requests)
 
 
-@pytest.mark.extended
 @only("command")
 def test_spans_name_tools_and_follow_the_conversation(mode, collector, tmp_path):
     tools = [{"type": "function", "function": {"name": "read", "parameters": {}}}]
@@ -118,8 +118,10 @@ def test_spans_name_tools_and_follow_the_conversation(mode, collector, tmp_path)
 @pytest.mark.parametrize(
     "mode_name",
     [
-        pytest.param("command", marks=pytest.mark.extended),
-        *(pytest.param(name, marks=pytest.mark.slow) for name in ("fleet", "node", "cluster")),
+        "command",
+        "fleet",
+        "node",
+        "cluster",
     ],
 )
 def test_span_joins_the_callers_trace(private_mode, mode_name, collector, tmp_path):
@@ -132,7 +134,6 @@ def test_span_joins_the_callers_trace(private_mode, mode_name, collector, tmp_pa
     assert parents == [(trace, parent)] * 2
 
 
-@pytest.mark.slow
 @only("node")
 def test_a_job_keeps_its_trace_when_it_restarts(private_mode, collector):
     mode = private_mode(environ=collector.environ)
@@ -146,8 +147,10 @@ def test_a_job_keeps_its_trace_when_it_restarts(private_mode, collector):
 @pytest.mark.parametrize(
     "mode_name",
     [
-        pytest.param("command", marks=pytest.mark.extended),
-        *(pytest.param(name, marks=pytest.mark.slow) for name in ("fleet", "node", "cluster")),
+        "command",
+        "fleet",
+        "node",
+        "cluster",
     ],
 )
 def test_confined_job_does_not_see_the_collector(private_mode, mode_name, collector):
@@ -163,8 +166,8 @@ def test_confined_job_does_not_see_the_collector(private_mode, mode_name, collec
 @pytest.mark.parametrize(
     "mode_name",
     [
-        pytest.param("command", marks=pytest.mark.extended),
-        pytest.param("fleet", marks=pytest.mark.slow),
+        "command",
+        "fleet",
     ],
 )
 def test_run_ends_without_an_answer_from_the_collector(mode, collector):
@@ -174,7 +177,6 @@ def test_run_ends_without_an_answer_from_the_collector(mode, collector):
     assert result.summary.count("2 model calls were not exported to OpenTelemetry") == 1
 
 
-@pytest.mark.slow
 @only("node")
 def test_node_reports_lost_spans_when_it_stops(private_mode, collector):
     collector.is_answering.clear()
@@ -184,7 +186,6 @@ def test_node_reports_lost_spans_when_it_stops(private_mode, collector):
     assert "1 model call was not exported to OpenTelemetry" in mode.worker.log.read_text()
 
 
-@pytest.mark.slow
 def test_unsupported_protocol_causes_one_warning(private_mode, mode_name, collector):
     environ = collector.environ | {"OTEL_EXPORTER_OTLP_PROTOCOL": "grpc"}
     mode, is_daemon = private_mode(environ=environ), mode_name in DAEMON_MODES
@@ -195,7 +196,6 @@ def test_unsupported_protocol_causes_one_warning(private_mode, mode_name, collec
     assert not collector.requests
 
 
-@pytest.mark.slow
 @only("command")
 def test_env_option_does_not_turn_the_export_on(mode, collector):
     run = mode.prepare(Job([chat(), INSPECT]))

@@ -319,7 +319,6 @@ def test_every_option_is_classified():
     assert set(NODE_KEYS) == NODE_VALUES.keys()
 
 
-@pytest.mark.extended
 @targets()
 def test_supported_options_take_effect(subcommand, target, subtests):
     control = target.probe()
@@ -333,7 +332,6 @@ def test_supported_options_take_effect(subcommand, target, subtests):
                 assert option.effect(target.probe(flag, option.value, sleeps=option.sleeps))
 
 
-@pytest.mark.extended
 @targets()
 def test_unsupported_options_are_named(subcommand, target, subtests):
     for flag, option in OPTIONS[subcommand].items():
@@ -344,7 +342,6 @@ def test_unsupported_options_are_named(subcommand, target, subtests):
                 assert probe.complains_about(flag), probe.done.err
 
 
-@pytest.mark.extended
 @targets()
 def test_model_call_options_are_accepted_or_named(subcommand, target):
     flags = {"--model-wait-max", "--model-power", "--discount"}
@@ -355,20 +352,17 @@ def test_model_call_options_are_accepted_or_named(subcommand, target):
         assert probe.complains_about(flag) != is_supported, probe.done.err
 
 
-@pytest.mark.extended
 @targets(("run", "module"), ("run", "fleet"))
 def test_seed_and_cells_take_effect(target):
     report = target.probe("--seed", "7", "--cells", "1").report
     assert (int(report["seed"]), len(report["cells"])) == (7, 1)
 
 
-@pytest.mark.extended
 @targets(("run", "command"))
 def test_cells_restrict_a_command(target):
     assert target.probe("--cells", "1").printed(r"(?m)^1$")
 
 
-@pytest.mark.extended
 @targets(("submit", "fleet"))
 def test_node_settings_in_a_submitted_fleet_are_named(target):
     timed = {"power", "slice"}  # These exclude some of the other keys.
@@ -379,7 +373,6 @@ def test_node_settings_in_a_submitted_fleet_are_named(target):
     assert probe.complains_about("heat"), probe.done.err
 
 
-@pytest.mark.extended
 @targets(("run", "command"), ("run", "module"), ("run", "fleet"))
 def test_runs_reject_the_kernel_scheduler(target):
     probes = [target.probe("--scheduler", "kernel")]
@@ -391,7 +384,6 @@ def test_runs_reject_the_kernel_scheduler(target):
         assert probe.complains_about("--scheduler"), probe.done.err
 
 
-@pytest.mark.extended
 def test_carry_with_wait_moves_the_job_or_warns(shared_deployment, tmp_path):
     cluster = shared_deployment("cluster")
     done = cli(
@@ -400,7 +392,6 @@ def test_carry_with_wait_moves_the_job_or_warns(shared_deployment, tmp_path):
     assert str(cluster.worker.state) in done.out.decode() or "--carry" in done.err
 
 
-@pytest.mark.extended
 @targets(("run", "fleet"))
 def test_restart_policy_without_a_daemon_is_named(target):
     probe = target.probe(tables='restart = "always"\n')

@@ -20,7 +20,6 @@ def _batch_api(monkeypatch):
         monkeypatch.setitem(openai_api.ROUTES, path, lambda _: {"id": "batch_1"})
 
 
-@pytest.mark.extended
 def test_soft_limit_stops_new_work_but_not_a_cancellation(mode):
     plan = [CREATE, one_cent_call(), ignore_refusal(CREATE), CANCEL]
     result = mode.run(Job(plan, spend_max="0.005USD", soft_limit=True))
@@ -29,7 +28,6 @@ def test_soft_limit_stops_new_work_but_not_a_cancellation(mode):
     assert result.billed("cost_microusd") == result.invoice.total_microusd
 
 
-@pytest.mark.slow
 def test_reports_name_the_requests(mode):
     result = mode.run(Job([CREATE, one_cent_call(), CANCEL])).verify("finished")
     for text in map(unwrapped, (result.summary, mode.why(result.run))):
@@ -39,7 +37,6 @@ def test_reports_name_the_requests(mode):
     assert all(text in row for text in ("POST /batches", "unknown", "not counted"))
 
 
-@pytest.mark.slow
 def test_hard_limit_serves_a_prefix_and_names_the_option_for_the_rest(mode):
     foundry = chat(service="azure", path="/models/chat/completions?api-version=1")
     result = mode.run(
@@ -49,14 +46,12 @@ def test_hard_limit_serves_a_prefix_and_names_the_option_for_the_rest(mode):
     assert "--soft-limit" in result.run.events("call")[-1]["text"]
 
 
-@pytest.mark.slow
 @only("command")
 @pytest.mark.parametrize("options", [{"energy_max": "1MJ"}, {"confine": True}])
 def test_energy_limit_and_confinement_rule_them_out(mode, options):
     assert mode.run(Job([CREATE], **options)).verify("finished").statuses == [404]
 
 
-@pytest.mark.slow
 @only("node", "cluster")
 def test_daily_limit_closes_the_route_of_a_running_job(private_mode):
     mode = private_mode()

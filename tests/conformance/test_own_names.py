@@ -62,7 +62,6 @@ def test_confined_command(tmp_path):
     assert not result.report.warnings
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("vm_environment")
 def test_vm_with_an_added_name_and_a_login_shell(tmp_path):
     with package_index() as host:
@@ -71,7 +70,6 @@ def test_vm_with_an_added_name_and_a_login_shell(tmp_path):
     assert result.returncode == 0
 
 
-@pytest.mark.slow
 def test_login_shell_of_an_imported_image_without_a_profile(tmp_path, vm_environment, monkeypatch):
     shutil.copytree(vm_environment / "kernels", tmp_path / "vm/kernels")
     monkeypatch.setenv("MAXWELL_VM_DIR", str(tmp_path / "vm"))

@@ -39,7 +39,6 @@ def await_paused(mode, run):
     return status(mode, run)
 
 
-@pytest.mark.extended
 @only(*DAEMON_MODES)
 @pytest.mark.parametrize("kind", ["command", "module"])
 def test_paused_job_pays_only_rent_and_resumes_when_funded(mode, kind, tmp_path):
@@ -63,14 +62,12 @@ def test_paused_job_pays_only_rent_and_resumes_when_funded(mode, kind, tmp_path)
     assert (record["restarts"], record["paused"]) == (0, False)
 
 
-@pytest.mark.extended
 @only("node")
 def test_job_is_bankrupt_when_its_reserve_runs_out(mode):
     job = pausable(module="samples:spin.wasm", funds="1J", pause_reserve="3mJ")
     assert "pause reserve" in mode.run(job).verify("bankrupt").summary
 
 
-@pytest.mark.slow
 @only("node")
 def test_sleeping_command_pauses_and_then_goes_bankrupt(mode):
     # Rent for 100 MiB empties the balance quickly.
@@ -84,10 +81,9 @@ def test_sleeping_command_pauses_and_then_goes_bankrupt(mode):
     assert "pause reserve" in record["reason"]
 
 
-@pytest.mark.extended
 @only("node")
 @pytest.mark.parametrize("action", ["log_and_exit", "ignore"])
-@also_in_vm()
+@also_in_vm
 def test_paused_command_can_be_killed(mode, action):
     """Both actions log after SIGTERM, so the journal includes a VM's snapshot and restore."""
     run = mode.start(
@@ -100,7 +96,6 @@ def test_paused_command_can_be_killed(mode, action):
     )
 
 
-@pytest.mark.extended
 @only("node")
 @pytest.mark.parametrize("module", [None, "samples:spin.wasm"])
 def test_energy_max_ends_a_pausable_job(mode, module):
@@ -112,7 +107,6 @@ def test_energy_max_ends_a_pausable_job(mode, module):
     assert "3 J energy limit" in record["reason"]
 
 
-@pytest.mark.slow
 @only("node")
 def test_deadline_ends_a_paused_job(mode):
     flags = ("--wait", "--funds", "1J", "--on-exhausted", "pause", "--timeout", "3s")
@@ -120,7 +114,6 @@ def test_deadline_ends_a_paused_job(mode):
     assert cli("submit", "--node", mode.home.state, *flags, "--", *command).code == 124
 
 
-@pytest.mark.slow
 @only("node")
 @pytest.mark.parametrize("stop", [signal.SIGTERM, signal.SIGKILL], ids=lambda s: s.name)
 def test_paused_job_restarts_with_its_daemon(private_mode, stop):
@@ -132,7 +125,6 @@ def test_paused_job_restarts_with_its_daemon(private_mode, stop):
     await_paused(mode, run)
 
 
-@pytest.mark.slow
 @only("cluster")
 def test_drain_moves_a_paused_job(private_mode):
     mode = private_mode()
@@ -144,9 +136,8 @@ def test_drain_moves_a_paused_job(private_mode):
     assert mode.placements(run) == ["worker", "home"]
 
 
-@pytest.mark.extended
 @only(*DAEMON_MODES)
-@also_in_vm()
+@also_in_vm
 def test_top_up_runs_to_completion_within_energy_max(mode):
     job = Job(
         [spin(0.8 * mode.scale)], funds=mode.joules(2), top_up=True, energy_max="100J", services=()
@@ -154,7 +145,6 @@ def test_top_up_runs_to_completion_within_energy_max(mode):
     assert mode.run(job).verify("finished").record["energy_uj"] > 4_000_000 * mode.scale
 
 
-@pytest.mark.extended
 @only(*DAEMON_MODES)
 @pytest.mark.parametrize("key", ["pause_reserve", "energy_max"])
 def test_submit_rejects_a_job_that_could_never_resume(mode, key):
@@ -173,7 +163,6 @@ def test_run_rejects_pausing(arguments, tmp_path):
     assert ("on_broke" if "fleet.toml" in arguments else "--on-exhausted") in done.err
 
 
-@pytest.mark.extended
 @only("node")
 def test_top_up_job_pauses_until_its_account_is_funded(mode):
     mode.home.request("account", "new", "small", "--funds", "3J")
@@ -184,7 +173,6 @@ def test_top_up_job_pauses_until_its_account_is_funded(mode):
     mode.wait(run).verify("finished")
 
 
-@pytest.mark.extended
 @only("node")
 def test_model_calls_of_a_pausable_job_stay_within_energy_max(mode):
     options = {"funds": "1kJ", "pause_reserve": "500J", "energy_max": "1.15kJ"}

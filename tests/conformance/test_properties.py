@@ -96,12 +96,10 @@ def check_random_job(mode, mode_name, seed):
     assert [text for text in rejected if "The request failed." not in text] == []
 
 
-@pytest.mark.extended
 def test_random_job(mode, mode_name):
     check_random_job(mode, mode_name, seed=0)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(1, SEEDS))
 def test_more_random_jobs(mode, mode_name, seed):
     check_random_job(mode, mode_name, seed)

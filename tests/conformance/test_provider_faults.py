@@ -2,8 +2,6 @@
 
 from random import Random
 
-import pytest
-
 from conformance import also_in_vm, only, steps
 from conformance.job import Job
 from conformance.steps import chat, ignore_refusal, message, prompt, response
@@ -12,8 +10,7 @@ from support.provider import KEYS, Behavior, openai_api
 from support.provider.request import ApiError
 
 
-@pytest.mark.extended
-@also_in_vm()
+@also_in_vm
 def test_faults_and_unlisted_costs_leave_the_job_its_budget(mode, provider, monkeypatch):
     def suspended(request):
         raise ApiError(403, f"{request.headers['authorization']} is suspended")
@@ -43,13 +40,11 @@ def test_faults_and_unlisted_costs_leave_the_job_its_budget(mode, provider, monk
     assert "default estimate" in sources
 
 
-@pytest.mark.slow
-@also_in_vm()
+@also_in_vm
 def test_job_that_only_repeats_a_refused_call_is_stopped(mode):
     check_repeating_job(mode)
 
 
-@pytest.mark.extended
 @only("command")
 def test_repeating_command_is_stopped(mode):
     check_repeating_job(mode)
@@ -64,8 +59,7 @@ def check_repeating_job(mode):
     assert "kept repeating" in result.record["reason"]
 
 
-@pytest.mark.slow
-@also_in_vm()
+@also_in_vm
 def test_refused_job_has_time_to_score_its_replies(mode):
     # Less than a tenth of the limit is left, and the work outlasts the first 30 seconds.
     plan = [*[steps.one_cent_call()] * 4, ignore_refusal(chat(prompt(30_000))), steps.spin(40)]
@@ -73,7 +67,6 @@ def test_refused_job_has_time_to_score_its_replies(mode):
     assert result.statuses == [200, 200, 200, 200, 402]
 
 
-@pytest.mark.extended
 @only("node")
 def test_invoice_stays_within_a_grant(mode, mode_name, provider):
     provider.behavior = Behavior(fault_percent=30)

@@ -24,8 +24,6 @@ from maxwell.config import NodeConfig
 from maxwell.engine.core.host_ports import CHOSEN_PORTS, listen_on_free_port
 from support.program import HANG_S, await_true
 
-pytestmark = pytest.mark.extended
-
 SERVER = """
 import socket
 listener = socket.create_server(("127.0.0.1", 8000), backlog=512)
@@ -88,7 +86,7 @@ def await_port(mode, name, restarts=0):
     return port()
 
 
-@also_in_vm()
+@also_in_vm
 def test_half_close_many_connections_and_a_large_last_reply(mode, mode_name):
     with listen_on_free_port(NodeConfig(cells=1), None) as probe:
         port = probe.getsockname()[1]
@@ -157,9 +155,8 @@ def test_chosen_port_survives_a_pause_and_a_restart(mode):
     assert await_port(mode, run.name, restarts=1) == port
 
 
-@pytest.mark.slow
 @only("node")
-@also_in_vm()
+@also_in_vm
 def test_chosen_port_survives_the_daemon_where_it_is_free(private_mode):
     mode = private_mode()
     run = mode.start(ServerJob(publish=("0:8000",), restart="always"))
@@ -201,7 +198,6 @@ def test_peer_lists_the_port_of_a_pinned_job(mode, tmp_path):
         assert job.wait().exit_code == 0
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("vm_environment")
 def test_tenant_gets_a_port_that_the_node_chooses(tmp_path):
     (tmp_path / "work").mkdir()

@@ -42,7 +42,6 @@ def race(mode, mode_name, tmp_path):
     return run
 
 
-@pytest.mark.extended
 @only(*RACE_MODES)
 def test_learner_wins_and_looper_is_starved(race, mode, mode_name, tmp_path):
     vary = ("--vary", "kind=looper,crasher,learner")
@@ -68,7 +67,6 @@ def test_learner_wins_and_looper_is_starved(race, mode, mode_name, tmp_path):
     }
 
 
-@pytest.mark.extended
 @only(*RACE_MODES)
 def test_budget_limits_all_trials_together(race):
     vary = ("--vary", "n=1,2,3,4")
@@ -78,7 +76,6 @@ def test_budget_limits_all_trials_together(race):
     assert 4_000_000 < result["energy_uj"] <= 8_500_000
 
 
-@pytest.mark.extended
 @only(*RACE_MODES)
 def test_model_calls_count_against_the_budget(race, mode, mode_name):
     steps = [
@@ -103,17 +100,15 @@ def test_fleet_file_is_rejected(race):
 
 
 @only("cluster")
-@pytest.mark.extended
 def test_judge_is_rejected_for_carried_trials(race):
     done, _ = race("--budget", "9J", "--judge", "true", "--", "true")
     assert done.code == 2
     assert "--judge cannot be used with --carry" in done.err
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     "mode_name",
-    ["command", *(pytest.param(name, marks=pytest.mark.slow) for name in RACE_MODES[1:])],
+    RACE_MODES,
 )
 def test_sampled_race_is_extended(race):
     options = ("--budget=300J", "--resume", "--sampler=tpe", "--vary=x=loguniform(1e-5,1e-1)")

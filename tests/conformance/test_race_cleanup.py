@@ -23,7 +23,6 @@ trap '' TERM
 touch "$1/$$.pid"
 while :; do sleep 0.1; done
 """
-SLOW = pytest.mark.slow
 
 
 def is_alive(pid):
@@ -105,7 +104,6 @@ def race(mode, mode_name, tmp_path):
         yield Scenario(mode, mode_name, tmp_path, stack)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode_name", ["command"])
 def test_temporary_node_goes_away(race):
     race.start()
@@ -119,7 +117,7 @@ def test_temporary_node_goes_away(race):
 
 @pytest.mark.parametrize(
     "mode_name",
-    [pytest.param("node", marks=pytest.mark.extended), pytest.param("cluster", marks=SLOW)],
+    ["node", "cluster"],
 )
 def test_jobs_are_killed_and_the_account_is_closed(race):
     accounts = race.accounts()
@@ -132,7 +130,6 @@ def test_jobs_are_killed_and_the_account_is_closed(race):
     assert [KILL_REASON in job.reason for job in race.jobs(ended=True)] == [True, True]
 
 
-@SLOW
 @pytest.mark.parametrize("mode_name", ["node", "cluster"])
 def test_existing_account_and_its_other_jobs_remain(race):
     race.use_account()
@@ -146,7 +143,6 @@ def test_existing_account_and_its_other_jobs_remain(race):
     assert race.name in race.accounts()
 
 
-@SLOW
 @pytest.mark.parametrize("mode_name", ["node"])
 def test_judge_is_killed(race):
     for number in (1, 2):
@@ -160,7 +156,6 @@ def test_judge_is_killed(race):
     assert not race.jobs()
 
 
-@SLOW
 @pytest.mark.parametrize("mode_name", ["node"])
 def test_suspended_race_keeps_its_jobs(race):
     race.start()
@@ -173,7 +168,6 @@ def test_suspended_race_keeps_its_jobs(race):
     assert [KILL_REASON in job.reason for job in race.jobs(ended=True)] == [False, False]
 
 
-@SLOW
 @pytest.mark.parametrize("mode_name", ["node", "cluster"])
 @pytest.mark.parametrize("case", ["own account", "existing account", "machine lost"])
 def test_resume_right_after_the_kill(race, case):

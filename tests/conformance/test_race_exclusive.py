@@ -24,13 +24,7 @@ esac
 setsid sleep 9999 &
 while :; do echo loss=50; sleep 0.05; done
 """
-every_mode = pytest.mark.parametrize(
-    "mode_name",
-    [
-        pytest.param(name, marks=pytest.mark.extended if name == "node" else pytest.mark.slow)
-        for name in RACE_MODES
-    ],
-)
+every_mode = pytest.mark.parametrize("mode_name", RACE_MODES)
 
 
 def holders(kinds, directory):
@@ -66,7 +60,6 @@ def test_stopped_trial_restarts_while_the_target_is_unmet(race, tmp_path):
     assert late["reports"] > 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode_name", RACE_MODES)
 def test_each_card_has_one_trial(mode_name, nvml, tmp_path):
     nvml.set(count=1)

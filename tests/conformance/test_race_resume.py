@@ -10,13 +10,7 @@ from conformance.test_race import RACE_MODES, race
 __all__ = ["race"]
 
 
-@pytest.mark.parametrize(
-    "mode_name",
-    [
-        pytest.param(name, marks=pytest.mark.extended if name == "node" else pytest.mark.slow)
-        for name in RACE_MODES
-    ],
-)
+@pytest.mark.parametrize("mode_name", RACE_MODES)
 def test_resume_extends_a_race(race, mode_name, tmp_path):
     command = ("--", "sh", "-c", "echo loss={n}; sleep 0.3; echo loss=9{n}")
     _, first = race("--budget", "100J", "--vary", "n=2,3", *command)

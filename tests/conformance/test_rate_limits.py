@@ -3,9 +3,7 @@
 import json
 import signal
 
-import pytest
-
-from conformance import also_in_vm, extended_in, only, steps
+from conformance import also_in_vm, only, steps
 from conformance.deployment import output_of
 from conformance.job import Job
 from conformance.modes import DAEMON_MODES
@@ -40,19 +38,16 @@ def check_agents_finish(mode, provider, *, confine):
     assert sum(call["retries"] for call in calls) == result.billed("retries") == refusals
 
 
-@extended_in("command", "fleet")
-@also_in_vm()
+@also_in_vm
 def test_agents_finish_under_a_small_limit(mode, provider):
     check_agents_finish(mode, provider, confine=False)
 
 
-@pytest.mark.extended
 def test_confined_agents_finish_under_a_small_limit(mode, provider):
     check_agents_finish(mode, provider, confine=True)
 
 
-@pytest.mark.extended
-@also_in_vm()
+@also_in_vm
 def test_failed_job_is_reported_with_the_providers_error(mode, provider):
     provider.traffic.fail("quota")
     result = mode.run(Job([chat(), steps.exit_with(3)])).verify("finished", exit_code=3)
@@ -64,7 +59,6 @@ def test_failed_job_is_reported_with_the_providers_error(mode, provider):
         assert "error: 429 insufficient_quota" in " ".join(text.split())
 
 
-@extended_in("command")
 @only("command", "node")
 def test_error_that_quotes_the_prompt_is_not_stored(mode, monkeypatch):
     def quote(request):
@@ -80,7 +74,6 @@ def test_error_that_quotes_the_prompt_is_not_stored(mode, monkeypatch):
     assert [path for path in files if b"PRIVATE WORDS" in path.read_bytes()] == []
 
 
-@pytest.mark.extended
 @only("command", "fleet")
 def test_run_says_once_that_a_call_is_held(mode, provider):
     plan = [chat(), parallel([chat()], [chat()])]
@@ -89,7 +82,6 @@ def test_run_says_once_that_a_call_is_held(mode, provider):
     assert result.summary.count(f"s for {LIMIT} (") == 1
 
 
-@pytest.mark.extended
 @only("command", "node")
 def test_call_that_cannot_wait_any_longer_is_listed(mode, provider):
     provider.traffic.limiter = Limiter("openai", requests=1)
@@ -100,7 +92,6 @@ def test_call_that_cannot_wait_any_longer_is_listed(mode, provider):
     assert LIMIT in last["reason"]
 
 
-@pytest.mark.extended
 def test_model_power_delays_calls(private_mode, mode_name):
     job = Job([steps.call_drawing(100)] * 5)
     if mode_name in DAEMON_MODES:
@@ -114,7 +105,6 @@ def test_model_power_delays_calls(private_mode, mode_name):
     assert result.record["models"][0]["delayed_by"] == "power"
 
 
-@pytest.mark.extended
 @only(*DAEMON_MODES)
 def test_contested_calls_pay_a_premium(mode, provider):
     provider.traffic.limiter = Limiter("openai", requests=3, window_s=1)
@@ -137,7 +127,6 @@ def test_contested_calls_pay_a_premium(mode, provider):
     mode.audit(payer.run)
 
 
-@pytest.mark.extended
 @only(*DAEMON_MODES)
 def test_waiting_calls_are_shown_and_cost_nothing_in_a_crash(private_mode, provider):
     mode = private_mode()

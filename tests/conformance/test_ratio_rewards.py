@@ -97,7 +97,7 @@ def test_fleet_scores_audit_and_recompute(tmp_path: Path) -> None:
     assert ratio["leap"].bits_q32 > 4.99 * ONE
 
 
-@pytest.mark.parametrize("confine", [False, pytest.param(True, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("confine", [False, True])
 def test_buffered_python_output_is_rewarded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, confine: bool
 ) -> None:
@@ -111,14 +111,12 @@ def test_buffered_python_output_is_rewarded(
     assert int(report_of(tmp_path / "run")["processes"][0]["bits_q32"]) == ONE
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode_name", ["fleet"])
 def test_bits_per_joule_include_model_calls(mode) -> None:
     record = mode.run(Job([call_drawing(1_000), echo("loss 1")]), REWARDS, rewards=["loss"]).record
     assert record["bits_per_joule"] == pytest.approx(6 / 1_000, rel=0.05)
 
 
-@pytest.mark.extended
 def test_best_value_survives_a_node_crash(tmp_path: Path) -> None:
     with running_daemon(tmp_path, NODE) as node:
         assert run(node, "echo loss 16").wait().earned_credits == 2_000
@@ -150,7 +148,6 @@ def members(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Member]]:
         assert maxwell("audit", str(member.state), cwd=directory).code == 0
 
 
-@pytest.mark.extended
 def test_cluster_shares_the_best_value(members: list[Member], tmp_path: Path) -> None:
     def earnings(home: Member, *values: float) -> tuple[int, int]:
         script = "; ".join(f"echo loss {value}" for value in values)
@@ -164,7 +161,6 @@ def test_cluster_shares_the_best_value(members: list[Member], tmp_path: Path) ->
     assert (bits_q32 > 0, credits) == (True, 0)
 
 
-@pytest.mark.extended
 def test_cluster_weights_each_job_by_its_bits(members: list[Member], tmp_path: Path) -> None:
     a, b = members
     terms = {"carry": True, "cwd": str(tmp_path), "funds": "1 kJ", "bid": 20}

@@ -3,8 +3,6 @@
 import json
 import sys
 
-import pytest
-
 from conformance import only
 from conformance.steps import one_cent_call
 from conformance.test_cluster_tasks import AGENT
@@ -21,7 +19,6 @@ def submit(node, mode_name, provider, folder):
     return node.submit([sys.executable, "-IS", "-c", AGENT, "{n}"], tasks=tasks, env=env, **terms)
 
 
-@pytest.mark.extended
 @only("node", "cluster")
 def test_batch_outlasts_a_temporary_lack_of_quota(mode, mode_name, provider, tmp_path):
     with connect_sync(mode.home.state) as node:
@@ -33,7 +30,6 @@ def test_batch_outlasts_a_temporary_lack_of_quota(mode, mode_name, provider, tmp
     assert cost_microusd == provider.invoice.total_microusd
 
 
-@pytest.mark.slow
 @only("node")
 def test_lasting_lack_of_quota_ends_a_batch(private_mode, mode_name, provider, tmp_path):
     with connect_sync(private_mode().home.state) as node:

@@ -66,25 +66,21 @@ def assert_proved_and_paid(result, tmp_path):
     result.mode.audit(result.run)
 
 
-@pytest.mark.extended
-@also_in_vm("command")
+@also_in_vm
 def test_reply_is_proved_and_billed(run_job, tmp_path):
     assert_proved_and_paid(run_job(PROVED_CALL), tmp_path)
 
 
-@pytest.mark.extended
 @only("command")
 def test_confined_command_calls_the_model(run_job, tmp_path):
     assert_proved_and_paid(run_job(PROVED_CALL, confine=True), tmp_path)
 
 
-@pytest.mark.extended
 @only("node")
 def test_calls_are_charged_under_a_power_cap(run_job, tmp_path):
     assert_proved_and_paid(run_job(PROVED_CALL, supply=("--power", "5kW"), funds="100J"), tmp_path)
 
 
-@pytest.mark.extended
 @only("command", "fleet")
 def test_proof_is_cut_off_at_the_energy_limit(run_job):
     result = run_job(chat("a" * 900, model="tiny", maxwell_proof=True), energy_max="3J")
@@ -94,7 +90,6 @@ def test_proof_is_cut_off_at_the_energy_limit(run_job):
     result.mode.audit(result.run)
 
 
-@pytest.mark.extended
 @only("node")
 def test_submitted_fleet_file_defines_the_model(mode, model_table):
     run = mode.prepare(Job([chat(model="tiny", max_tokens=4)], services=()))
@@ -107,7 +102,6 @@ def test_submitted_fleet_file_defines_the_model(mode, model_table):
     assert mode.wait(run).statuses == [200]
 
 
-@pytest.mark.extended
 def test_hosted_reply_cannot_be_proved(mode):
     result = mode.run(Job([chat(maxwell_proof=True)]))
     assert result.statuses == [400]

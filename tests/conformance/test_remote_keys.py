@@ -43,7 +43,6 @@ print(set(ThreadPoolExecutor(threads).map(work, range(threads))))
 """
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_two_remote_grants_share_a_rate_limit_and_survive_a_crash(tmp_path):
     if subprocess.call(["sh", "-c", "unshare -Urn ip link add near type veth peer name far"]):

@@ -19,7 +19,7 @@ from inference.reply_helpers import AGENTS, MODEL, SPONSOR, agent, reply_reward,
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from support.program import await_true
 
-pytestmark = [pytest.mark.extended, pytest.mark.native]
+pytestmark = pytest.mark.native
 GUESS = """
 import maxwell_guest as g, time
 guess = lambda reward: g.commit(g.order(reward=reward)["order"], [1] * 4)
@@ -95,9 +95,9 @@ def run_honest_agent(kind, directory, **keys):
     ("kind", "confine"),
     [
         ("fleet", True),
-        pytest.param("node", False, marks=pytest.mark.slow),
+        ("node", False),
         ("cluster", False),
-        pytest.param("node", True, marks=pytest.mark.slow),
+        ("node", True),
     ],
 )
 def test_agent_is_paid_for_the_replies_that_it_proves(kind, confine, directory):
@@ -109,7 +109,6 @@ def test_agent_is_paid_for_the_replies_that_it_proves(kind, confine, directory):
     run_honest_agent(kind, directory, **keys)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("vm_environment")
 def test_agent_in_a_vm_is_paid(directory):
     """The working directory holds the packages that an image would normally provide."""
@@ -122,7 +121,6 @@ def test_agent_in_a_vm_is_paid(directory):
     run_honest_agent("fleet", directory, vm=True, command=["python3", "honest.py", "9"])
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("vm_environment")
 def test_large_proof_from_a_vm_reaches_the_verifier(directory):
     code = f"{GUESS}g.deliver(dict(order=guess('answer')['order'], proof=bytes(20 << 20)))"
@@ -140,7 +138,7 @@ def test_standalone_command_cannot_commit_to_a_reply(tmp_path):
 
 @pytest.mark.parametrize(
     "number",
-    [signal.SIGKILL, pytest.param(signal.SIGTERM, marks=pytest.mark.slow)],
+    [signal.SIGKILL, signal.SIGTERM],
     ids=["crash", "shutdown"],
 )
 def test_restart_neither_returns_a_stake_nor_pays_twice(number, directory):

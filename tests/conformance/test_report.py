@@ -5,13 +5,10 @@ from __future__ import annotations
 import csv
 from pathlib import Path
 
-import pytest
-
 from cluster.nodes import Member, cluster
 from maxwell.cluster.node_api_models import drain
 from support.program import await_true, maxwell
 
-pytestmark = pytest.mark.extended
 FUNDS = 30_000_000
 
 

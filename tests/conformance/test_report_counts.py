@@ -38,8 +38,8 @@ AMOUNTS = ("input_tokens", "output_tokens", "cost_microusd")
 
 @pytest.fixture(
     params=[
-        pytest.param("a", marks=pytest.mark.extended),
-        pytest.param("abc", marks=pytest.mark.slow),
+        "a",
+        "abc",
     ]
 )
 def nodes(request, provider, tmp_path_factory):

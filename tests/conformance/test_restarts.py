@@ -16,7 +16,6 @@ from maxwell.errors import MaxwellError
 from support.program import await_true
 
 on_daemons = pytest.mark.parametrize("mode_name", DAEMON_MODES)
-pytestmark = pytest.mark.extended
 FLOOD = "seq 3000000; echo FATAL; exit 3"
 
 
@@ -121,10 +120,8 @@ def test_fleet_keeps_the_newest_output_and_rejects_previous(tmp_path):
     assert "--previous requires" in cli("logs", "j", "-p", "--run", tmp_path / "out").err
 
 
-@pytest.mark.parametrize("mode_name", ["node", pytest.param("cluster", marks=pytest.mark.slow)])
-@pytest.mark.parametrize(
-    "number", [pytest.param(signal.SIGTERM, marks=pytest.mark.slow), signal.SIGKILL]
-)
+@pytest.mark.parametrize("mode_name", ["node", "cluster"])
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
 def test_retry_count_survives_a_daemon_restart(private_mode, number):
     mode = private_mode()
     with maxwell.connect_sync(mode.home.state) as client:
@@ -139,7 +136,7 @@ def test_retry_count_survives_a_daemon_restart(private_mode, number):
 
 
 @pytest.mark.parametrize("mode_name", ["cluster"])
-@pytest.mark.parametrize("cause", ["drain", pytest.param("crash", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("cause", ["drain", "crash"])
 def test_retry_count_and_follower_survive_a_move(private_mode, cause):
     mode = private_mode()
     with maxwell.connect_sync(mode.home.state) as client:

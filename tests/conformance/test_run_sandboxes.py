@@ -87,7 +87,6 @@ def test_mistake_is_named_before_anything_starts(line, advice, tmp_path, monkeyp
     assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.slow
 def test_single_command_is_billed_for_its_sandboxes_and_keeps_their_work(tmp_path, env):
     source = """
 boxes = plain, paused, staying = create(), create(), create(metadata={"maxwell.stay": "true"})
@@ -111,20 +110,17 @@ sys.exit(3)
     assert_refused(refused, 2, "single job")
 
 
-@pytest.mark.slow
 def test_script_gets_no_warning_about_the_default_run_directory(tmp_path, env):
     (tmp_path / "a.py").touch()
     done = maxwell("run", "--sandboxes", "a.py", cwd=tmp_path, env=env)
     assert (done.code, "--out" in done.err) == (0, False), done.err
 
 
-@pytest.mark.slow
 def test_unknown_name_in_a_run_without_tasks_is_not_found(tmp_path, env):
     maxwell("run", "--sandboxes", "--out=out", "--", "true", cwd=tmp_path, env=env)
     assert "MX2002" in maxwell("why", "other", "--run=out", cwd=tmp_path, env=env).err
 
 
-@pytest.mark.slow
 def test_budget_stops_a_single_command_as_in_a_plain_run(tmp_path, env):
     words = ("--budget=1J", "--energy-max=1MJ", "--", "sh", "-c", "while :; do :; done")
     plain = maxwell("run", *words, cwd=tmp_path, env=env)
@@ -133,7 +129,6 @@ def test_budget_stops_a_single_command_as_in_a_plain_run(tmp_path, env):
     assert json.loads(done.out)["cause"] == "energy_max"
 
 
-@pytest.mark.slow
 def test_task_whose_sandbox_used_up_its_budget_is_not_repeated(tmp_path, env):
     calls = CALL_MODEL + ' "$OPENAI_BASE_URL/chat/completions"' * 100 + " --fail-early || true"
     source = f"""
@@ -152,7 +147,6 @@ sys.exit(75)
     assert "1 unsolved" in done.out.decode() + done.err
 
 
-@pytest.mark.slow
 def test_two_runs_have_their_own_endpoints_and_endings(tmp_path, env):
     waiting = ("--", "sh", "-c", "echo $E2B_API_URL; exec sleep 3600")
     with started("run", "--sandboxes", *waiting, cwd=tmp_path, env=env) as first:
@@ -167,7 +161,6 @@ def test_two_runs_have_their_own_endpoints_and_endings(tmp_path, env):
     assert (tmp_path / "stdout").read_text() not in second.err
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("victim", ["command", "node"])
 def test_killed_batch_resumes_with_its_settings_and_no_orphans(tmp_path, env, victim, monkeypatch):
     source = """
@@ -203,7 +196,6 @@ if not os.path.exists("ids"):
     assert limit == ("999GiB" if raised else "900GiB")
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("vm_environment")
 def test_local_node_serves_more_sandboxes_than_it_has_cores():
     source = """

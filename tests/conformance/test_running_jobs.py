@@ -26,7 +26,6 @@ from maxwell.cluster.transport.relay import ACK_TIMEOUT_S
 from maxwell.errors import MaxwellError
 from support.program import HANG_S, await_true
 
-pytestmark = pytest.mark.extended
 IDLE = ["sleep", "3600"]
 EXAMPLE = Path(__file__).parents[2] / "examples" / "sandbox.py"
 _numbers = itertools.count(1)
@@ -187,7 +186,6 @@ def test_detached_commands_files_and_ports_of_a_confined_job(nodes, connect, sta
     asyncio.run(use_asyncio())
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("vm_environment")
 def test_vm_serves_other_users_and_survives_its_commands(stack, connect, start, tmp_path_factory):
     nodes = stack.enter_context(deploy("node", tmp_path_factory.mktemp("node")))
@@ -273,7 +271,6 @@ def test_a_grant_reaches_only_its_own_jobs_while_it_lasts(nodes, connect, start)
     issuer.revoke_grant(bob.token)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("vm_environment")
 @only(*DAEMON_MODES)
 def test_tenant_works_in_its_own_vm_over_https(mode_name, stack, connect, start, tmp_path_factory):
@@ -299,7 +296,6 @@ def test_tenant_works_in_its_own_vm_over_https(mode_name, stack, connect, start,
             list(output)
 
 
-@pytest.mark.slow
 def test_cluster_relays_large_and_stalled_streams_until_a_node_dies(
     stack, connect, start, tmp_path_factory
 ):

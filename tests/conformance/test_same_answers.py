@@ -11,6 +11,7 @@ import pytest
 from conformance.deployment import cli
 from conformance.test_guest_api import ScriptJob
 from support.provider import directive, faults, serving
+from support.sizes import sized
 
 AGENT = Path(__file__).with_name("answering_agent.py")
 SERVICES = ("openai", "anthropic", "gemini", "openrouter")
@@ -117,31 +118,27 @@ def node(shared_deployment, monkeypatch):
     return shared_deployment("node").home
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(("seed", "api"), [*enumerate(TRIED_APIS), (5, "openrouter")])
 def test_answers_and_bill(seed, api, tmp_path, node):
     compare(seed, api, tmp_path, node)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_answers_that_depend_on_the_maximum(seed, tmp_path, node):
     compare(seed, "openrouter", tmp_path, node)
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(3_600)
 def test_waste_of_many_workloads(tmp_path_factory, node, record_property):
     invoices = [
         compare(seed, TRIED_APIS[seed % 4], tmp_path_factory.mktemp("seed"), node)
-        for seed in range(200)
+        for seed in range(sized(small=20, large=200))
     ]
     direct, limited = map(sum, zip(*invoices, strict=True))
     record_property("invoice_ratio", limited / direct)
     assert limited <= 1.1 * direct
 
 
-@pytest.mark.extended
 def test_long_replies_among_short_ones(mode, tmp_path):
     names = [f"s{number}" for number in range(16)]
     for number, name in enumerate(names):

@@ -14,8 +14,6 @@ from conformance.steps import one_cent_call
 from executor.sandbox import skip_without_sandbox
 from support.package_index import package_index
 
-pytestmark = pytest.mark.extended
-
 
 @dataclass(frozen=True)
 class SandboxJob(Job):
@@ -29,7 +27,7 @@ class SandboxJob(Job):
         return [python, flags, "-c", f"{self.script}; exec(open({workload!r}).read())", *arguments]
 
 
-@also_in_vm("fleet")
+@also_in_vm
 def test_allowed_host_is_reachable_and_model_calls_are_billed(mode):
     skip_without_sandbox()
     with package_index() as host, package_index() as private:
@@ -47,7 +45,7 @@ def test_allowed_host_is_reachable_and_model_calls_are_billed(mode):
     assert f"private address; add --allow-host {private}" in result.summary
 
 
-@also_in_vm()
+@also_in_vm
 def test_directory_is_mounted(mode, mode_name, tmp_path):
     skip_without_sandbox()
     (tmp_path / "results").mkdir()
@@ -62,7 +60,7 @@ def test_directory_is_mounted(mode, mode_name, tmp_path):
         assert (tmp_path / "results/file").exists()
 
 
-@also_in_vm()
+@also_in_vm
 def test_model_provider_cannot_be_allowed(mode, provider):
     host = urlsplit(provider.environ("openai")["OPENAI_BASE_URL"]).netloc
     with pytest.raises(AssertionError, match=r"error: .*allow_hosts: .* is a model provider"):

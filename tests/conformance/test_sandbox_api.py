@@ -32,7 +32,7 @@ from support.package_index import package_index
 from support.program import HANG_S, await_true
 from support.provider import KEYS, serving
 
-pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("vm_environment")]
+pytestmark = pytest.mark.usefixtures("vm_environment")
 CALL_MODEL = (
     'curl -sf "$OPENAI_BASE_URL/chat/completions" -H "Authorization: Bearer $OPENAI_API_KEY" '
     """-d '{"model": "gpt-4o-mini", "max_tokens": 9, """
@@ -355,7 +355,6 @@ def test_run_code(options):
         assert not sandbox.commands.list()
 
 
-@pytest.mark.slow
 def test_run_code_plots_and_survives_running_out_of_memory(options):
     with Interpreter.create(timeout=3_600, **options) as sandbox:
         plot = sandbox.run_code(
@@ -381,9 +380,7 @@ def test_asynchronous_sdk(box, options):
     asyncio.run(scenario())
 
 
-@pytest.mark.parametrize(
-    "stop", [signal.SIGTERM, pytest.param(signal.SIGKILL, marks=pytest.mark.slow)]
-)
+@pytest.mark.parametrize("stop", [signal.SIGTERM, signal.SIGKILL])
 def test_paused_sandbox_resumes_with_its_memory_after_a_restart(tmp_path, stop):
     with deploy("node", tmp_path, E2B) as nodes:
         before = operator_of(nodes.home)

@@ -20,7 +20,6 @@ from e2b import Sandbox
 from support.package_index import PROXIED_HOST, WHEEL, wheel
 from vm.images.prepare_mirror import MIRROR
 
-pytestmark = pytest.mark.slow
 PASSWORD = "mirror-password-1234"
 
 

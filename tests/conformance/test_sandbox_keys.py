@@ -17,7 +17,7 @@ from maxwell.records.model_bill import total
 from support.program import await_true
 from support.provider import serving
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("vm_environment")]
+pytestmark = pytest.mark.usefixtures("vm_environment")
 OPTIONS = (*E2B, *AMPLE_SUPPLY, "--tenant-host", "a.test")
 LIMITED = ("--wait", "--spend-max", "1USD")
 

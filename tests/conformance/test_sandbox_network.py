@@ -11,7 +11,7 @@ from e2b import Sandbox
 from support.package_index import package_index
 from support.program import HANG_S
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("vm_environment")]
+pytestmark = pytest.mark.usefixtures("vm_environment")
 
 
 def status(box, host):

@@ -22,7 +22,7 @@ from support.provider import serving
 from vm.images.test_registry import registry
 
 __all__ = ["registry"]
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("vm_environment")]
+pytestmark = pytest.mark.usefixtures("vm_environment")
 PRELUDE = f"""
 import os, signal, sys
 sys.tracebacklimit = 0

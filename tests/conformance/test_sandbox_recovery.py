@@ -19,7 +19,7 @@ from maxwell.api.models import NewGrant
 from support.package_index import package_index
 from support.program import await_true
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("vm_environment")]
+pytestmark = pytest.mark.usefixtures("vm_environment")
 HOUR_S = 3_600
 
 

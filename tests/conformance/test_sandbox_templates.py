@@ -17,7 +17,6 @@ from e2b import BuildException, Sandbox, Template, TemplateException, wait_for_f
 from maxwell.vm.images.store import find_image
 from support.program import HANG_S, await_true
 
-pytestmark = pytest.mark.slow
 NAME = "My App"
 SETUP = """
 od -An -N8 -tx8 /dev/urandom > /first

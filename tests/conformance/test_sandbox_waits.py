@@ -17,7 +17,7 @@ from maxwell.vm.images.store import find_image
 from maxwell.vm.storage import vm_directory
 from support.program import HANG_S, await_true
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("vm_environment")]
+pytestmark = pytest.mark.usefixtures("vm_environment")
 PAUSED = "was paused at its timeout"
 SILENT_SERVER = """
 import socket, time

@@ -19,11 +19,7 @@ ANSWER = 'echo "$MAXWELL_TASK_ANSWER"'
 ALL_SOLVED = ["solved"] * 3
 _BATCH_NUMBERS = itertools.count()
 
-
-def every_way(*extended):
-    """Runs a test in each of `WAYS`. It is `slow`, except in those that are named."""
-    marks = {way: pytest.mark.extended if way in extended else pytest.mark.slow for way in WAYS}
-    return pytest.mark.parametrize("way", [pytest.param(way, marks=marks[way]) for way in WAYS])
+every_way = pytest.mark.parametrize("way", WAYS)
 
 
 @pytest.fixture
@@ -74,7 +70,7 @@ def assert_printed(batch, text):
         assert text in batch.printed
 
 
-@every_way("standalone", "http", "python")
+@every_way
 def test_resume_keeps_a_wrong_answer_and_retry_counts_its_extra_try(batch):
     script = f"case $0 in a1) echo wrong;; b1) echo stalled; exec sleep 600;; *) {ANSWER};; esac"
     batch.start(agent(script), tasks="tasks.csv", judge=JUDGE, parallel=1)
@@ -95,7 +91,7 @@ def test_resume_keeps_a_wrong_answer_and_retry_counts_its_extra_try(batch):
     assert column(batch, "solved_without_extra_tries") == ["0", "1", "1"]
 
 
-@every_way("node", "confine", "http", "python")
+@every_way
 def test_corrected_judge_reads_the_saved_outputs(batch):
     batch.start(agent(), tasks="tasks.csv", judge="grpe -qx {answer}")
     assert batch.wait() == 1
@@ -111,7 +107,7 @@ def test_corrected_judge_reads_the_saved_outputs(batch):
     assert agent_runs() == ["a", "b", "c"]
 
 
-@every_way("vm", "carry")
+@every_way
 def test_new_judge_sees_the_files_and_the_output_of_an_attempt(batch):
     Path("runs").mkdir()
     Path("one.csv").write_text("id,answer\na,11\n")
@@ -123,7 +119,7 @@ def test_new_judge_sees_the_files_and_the_output_of_an_attempt(batch):
     assert agent_runs() == ["a"]
 
 
-@every_way("node", "confine", "http", "python")
+@every_way
 def test_broken_judge_stops_before_the_second_step(batch, way):
     options = {"escalate": "model=small,medium,large", "judge": "python3 misspelt.py {answer}"}
     if way in ("confine", "vm"):  # A sandboxed job must not be able to create the script.
@@ -138,7 +134,7 @@ def test_broken_judge_stops_before_the_second_step(batch, way):
     assert agent_runs() == ["a small", "b small", "c small"]
 
 
-@every_way("node", "http", "python")
+@every_way
 def test_failed_setup_has_its_own_cause_and_is_retried_after_a_repair(batch):
     command = agent(f"cat checkout.txt >&2 && {ANSWER}")
     batch.start(command, tasks="tasks.csv", judge=JUDGE, escalate="model=small,large")
@@ -157,7 +153,7 @@ def test_failed_setup_has_its_own_cause_and_is_retried_after_a_repair(batch):
     assert agent_runs() == sorted([*before, "a small", "c small"])
 
 
-@every_way("python")
+@every_way
 def test_exit_code_75_leaves_a_task_on_its_step(batch):
     """It comes from the judge of task a, and from the command of task b."""
     command = agent('test "$MAXWELL_TASK_ID$REPAIRED" != b || (exit 75)')
@@ -174,7 +170,7 @@ def test_exit_code_75_leaves_a_task_on_its_step(batch):
     assert agent_runs() == ["a small", *["b small"] * 4, "c small"]
 
 
-@every_way("node", "http", "python")
+@every_way
 def test_pilot_grows_to_its_list_and_then_by_added_rows(batch):
     Path("tasks.csv").write_text(TASKS.removesuffix("c,33\n"))
     batch.start(agent(), tasks="tasks.csv", tasks_max=1)

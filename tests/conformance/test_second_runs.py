@@ -13,7 +13,6 @@ from conformance.deployment import cli, deploy
 from maxwell.batch.directories.records import RECORDS_DIR
 from support.program import await_true
 
-pytestmark = pytest.mark.extended
 MODES = {
     "run": (None, ()),
     "node": ("node", ()),
@@ -23,7 +22,6 @@ MODES = {
     "vm": ("node", ("--vm",)),
     "carried-vm": ("cluster", ("--vm", "--carry")),
 }
-SLOW = ("run", "node", "forwarded", "vm", "carried-vm")
 GOOD = 'test -z "$(ls -A)" && echo "$0" > result.txt'
 JUDGE = "--judge=grep -qx {answer} result.txt"
 
@@ -68,9 +66,7 @@ def daemon_of(tmp_path_factory):
         )
 
 
-@pytest.mark.parametrize(
-    "mode", [pytest.param(mode, marks=[pytest.mark.slow] if mode in SLOW else []) for mode in MODES]
-)
+@pytest.mark.parametrize("mode", MODES)
 def test_idle_agent_solves_nothing_after_a_good_one(mode, daemon_of, tmp_path, request):
     kind, flags = MODES[mode]
     if "--vm" in flags:
@@ -94,7 +90,6 @@ def test_idle_agent_solves_nothing_after_a_good_one(mode, daemon_of, tmp_path, r
     assert user.results("*/*") == ["11", "22"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["node", "carry"])
 def test_batch_of_the_same_name_is_another_run(mode, daemon_of, tmp_path):
     kind, flags = MODES[mode]
@@ -137,7 +132,6 @@ def test_new_judge_in_a_shared_directory_gets_a_warning(daemon_of, tmp_path):
     assert user.scores("shared") == ["solved", "solved"]
 
 
-@pytest.mark.slow
 def test_job_that_restarts_with_its_node_gets_its_directory_back(tmp_path):
     with deploy("node", tmp_path) as deployment:
         user = User(tmp_path, deployment.home)
@@ -152,7 +146,6 @@ def test_job_that_restarts_with_its_node_gets_its_directory_back(tmp_path):
         assert user.results("*/1.wrong-*") == ["0", "0"]
 
 
-@pytest.mark.slow
 def test_judge_with_an_absolute_path_reads_its_own_run(daemon_of, tmp_path):
     user = User(tmp_path, daemon_of("node"))
     user.start("blank", "true", "--wait", f"--env=OUT={tmp_path}/work/{{id}}/{{attempt}}")
@@ -162,7 +155,6 @@ def test_judge_with_an_absolute_path_reads_its_own_run(daemon_of, tmp_path):
     assert user.results("*/1.filled-*") == ["11", "22"]
 
 
-@pytest.mark.slow
 def test_history_shows_the_reuse_of_a_directory_without_a_record(daemon_of, tmp_path):
     user = User(tmp_path, daemon_of("node"))
     user.start("bare", "true", "--wait", "--workdir=work/{id}", "--escalate=model=x,y")
@@ -172,7 +164,6 @@ def test_history_shows_the_reuse_of_a_directory_without_a_record(daemon_of, tmp_
     assert user.results("*") == ["2", "2"]
 
 
-@pytest.mark.slow
 def test_carried_results_wait_for_a_directory_in_use(daemon_of, tmp_path):
     remote = User(tmp_path, daemon_of("cluster"), ("--carry",))
     local = User(tmp_path, daemon_of("node"))

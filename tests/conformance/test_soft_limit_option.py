@@ -64,7 +64,6 @@ def test_python_functions_name_the_conflict():
         race_config(["true"], "1 kJ", {"minimize": "(.)", "job": {"soft_limit": True}})
 
 
-@pytest.mark.extended
 @only(*DAEMON_MODES)
 def test_limit_of_an_account_or_grant_is_never_soft(mode, tmp_path):
     mode.home.request("account", "new", "never-soft", "--spend-max", "1USD/day")
@@ -82,7 +81,6 @@ def test_limit_of_an_account_or_grant_is_never_soft(mode, tmp_path):
         holder.submit(["true"], **job)
 
 
-@pytest.mark.extended
 def test_suggested_option_serves_a_refused_call(mode):
     hard = mode.run(Job([THINKING_CALL], funds=None, spend_max=LIMIT))
     assert hard.statuses == [402]
@@ -126,7 +124,6 @@ def test_energy_budget_is_not_soft(mode, funds):
     assert ("applies only to dollars" in result.summary) == bool(funds)
 
 
-@pytest.mark.slow
 def test_held_run_gives_the_advice_once(provider, tmp_path):
     """The limit holds one worst case, so the second call waits for the whole of the first."""
     provider.behavior = Behavior(latency_ms=2 * LONG_WAIT_S * 1_000)
@@ -140,9 +137,9 @@ def test_held_run_gives_the_advice_once(provider, tmp_path):
 @pytest.mark.parametrize(
     "way",
     [
-        pytest.param("node", marks=pytest.mark.extended),
-        pytest.param("standalone", marks=pytest.mark.slow),
-        pytest.param("cluster", marks=pytest.mark.slow),
+        "node",
+        "standalone",
+        "cluster",
     ],
 )
 def test_resume_adds_the_option_and_keeps_it(way, shared_deployment, provider, tmp_path):
@@ -176,7 +173,6 @@ def test_resume_adds_the_option_and_keeps_it(way, shared_deployment, provider, t
         assert "--total-spend-max" not in done.err
 
 
-@pytest.mark.extended
 @only("node")
 def test_later_daily_limit_lets_a_soft_batch_be_retried(mode, provider, tmp_path):
     mode.home.request("account", "new", "limited-later", "--funds", "100kJ")

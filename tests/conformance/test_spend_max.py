@@ -5,14 +5,13 @@ from dataclasses import replace
 
 import pytest
 
-from conformance import also_in_vm, extended_in, only, steps
+from conformance import also_in_vm, only, steps
 from conformance.job import Job, millionths
 from conformance.modes import DAEMON_MODES
 from conformance.steps import chat, message, one_cent_call, parallel, prompt, response
 
 
-@extended_in("fleet")
-@also_in_vm()
+@also_in_vm
 def test_one_cent_calls_spend_at_least_90_percent_of_the_limit(mode):
     """Uses the output maxima that frameworks send by default: none, or the model's own."""
     calls = [
@@ -29,8 +28,7 @@ def test_one_cent_calls_spend_at_least_90_percent_of_the_limit(mode):
     assert result.statuses[-1] == 402
 
 
-@pytest.mark.extended
-@also_in_vm()
+@also_in_vm
 def test_concurrent_calls_share_the_limit(mode):
     job = Job([parallel(*[[one_cent_call()] * 10] * 8)], spend_max="0.30USD")
     result = mode.run(job).verify("bankrupt")
@@ -38,7 +36,6 @@ def test_concurrent_calls_share_the_limit(mode):
     assert set(result.statuses) == {200, 402}
 
 
-@pytest.mark.extended
 def test_embedding_batches_stay_within_the_limit(mode):
     batch = steps.embedding([prompt(4_000)] * 10)
     result = mode.run(Job([parallel(*[[batch]] * 12)], spend_max="0.03USD")).verify(
@@ -47,7 +44,6 @@ def test_embedding_batches_stay_within_the_limit(mode):
     assert set(result.statuses) == {200, 402}
 
 
-@pytest.mark.extended
 def test_stored_input_is_reserved(mode):
     follow_up = response(previous_response_id=steps.PREVIOUS_ID)
     plan = [response(prompt(10_000)), follow_up, parallel(*[[follow_up]] * 8)]
@@ -55,7 +51,6 @@ def test_stored_input_is_reserved(mode):
     assert result.statuses[:2] == [200, 200]
 
 
-@pytest.mark.extended
 def test_affordable_calls_are_served_in_full(mode):
     source = {"type": "text", "media_type": "text/plain", "data": "three short words"}
     plan = [
@@ -79,7 +74,6 @@ def test_affordable_calls_are_served_in_full(mode):
     assert "a limit cut" not in result.summary
 
 
-@pytest.mark.extended
 def test_answer_truncated_by_the_limit_is_reported(mode):
     long = prompt(output_tokens=20_000)
     plan = [message(long, max_tokens=50), message(long, max_tokens=64_000, stream=True)]
@@ -90,7 +84,6 @@ def test_answer_truncated_by_the_limit_is_reported(mode):
     assert "a limit cut 1 reply" in result.summary
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("option", "limit", "plan"),
     [
@@ -118,14 +111,12 @@ def test_hinted_limit_is_sufficient_and_tight(mode, mode_name, option, limit, pl
     mode.run(replace(job, **{option: half})).verify("bankrupt")
 
 
-@pytest.mark.extended
 def test_dollar_limit_alone_counts_model_joules_without_limiting_them(mode):
     job = Job([steps.call_drawing(15_000)] * 2, funds=None, spend_max="1USD")
     result = mode.run(job).verify("finished")
     assert result.billed("energy_uj") == millionths("30kJ")
 
 
-@pytest.mark.extended
 @only(*DAEMON_MODES)
 def test_dollar_limit_alone_works_on_a_new_daemon_with_default_options(private_mode):
     job = Job([steps.call_drawing(15_000)], funds=None, spend_max="1USD")

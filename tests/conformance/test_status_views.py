@@ -30,7 +30,6 @@ def read_metrics(daemon, name):
     return [sample for family in families for sample in family.samples if sample.name == name]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode_name", DAEMON_MODES)
 def test_metrics_distinguish_failure_from_success(mode):
     def exits():
@@ -47,7 +46,6 @@ def test_metrics_distinguish_failure_from_success(mode):
     assert exits() == {"success": before["success"] + 1, "failure": before["failure"] + 2}
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode_name", DAEMON_MODES)
 def test_top_and_metrics_name_the_payer_and_command(mode):
     mode.home.request("account", "new", "viewers", "--funds", "1kJ")
@@ -72,7 +70,6 @@ def test_top_and_metrics_name_the_payer_and_command(mode):
     assert " ".join(SLEEP) in [label["command"] for label in labels]
 
 
-@pytest.mark.extended
 def test_node_status_and_metrics_report_the_temperature(tmp_path):
     daemon = Daemon(tmp_path / "node", "--budget", "1kJ")
     with (tmp_path / "node.toml").open("a") as config:
@@ -87,7 +84,6 @@ def test_node_status_and_metrics_report_the_temperature(tmp_path):
         daemon.stop()
 
 
-@pytest.mark.slow
 def test_web_ui_lists_and_kills_the_jobs_of_other_nodes(tmp_path):
     program = shutil.which("chromium")
     if program is None:

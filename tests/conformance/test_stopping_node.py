@@ -21,8 +21,6 @@ from maxwell.api.models import NewGrant
 from support.program import HANG_S, await_true
 from support.provider import ANSWER, openai_api, serving
 
-pytestmark = pytest.mark.extended
-
 HELD = "[[hold=1]]"
 ONE_AT_A_TIME = "gpt-4o-mini"
 
@@ -97,7 +95,7 @@ class Site:
             assert node.grants()[0].spent_microusd == expected
 
 
-@pytest.fixture(params=["node", pytest.param("cluster", marks=pytest.mark.slow)])
+@pytest.fixture(params=["node", "cluster"])
 def site(request, tmp_path):
     (tariff := tmp_path / "tariff.toml").write_text(f'["{ONE_AT_A_TIME}"]\nconcurrent_calls = 1\n')
     options = (*AMPLE_SUPPLY, "--http", "127.0.0.1:0")
@@ -129,7 +127,6 @@ def test_sent_calls_finish_and_the_others_can_be_retried(site):
     site.assert_billed_as_invoiced()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("stream", [False, True])
 def test_a_cut_trial_is_sent_again(site, stream):
     site.issue_key("0.3 USD")  # Less than two calls at their worst case.
@@ -145,7 +142,6 @@ def test_a_cut_trial_is_sent_again(site, stream):
     site.assert_billed_as_invoiced()
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_slow_clients_get_large_replies_and_a_stalled_one_is_left(site, monkeypatch):
     def read_slowly(response):
@@ -163,7 +159,6 @@ def test_slow_clients_get_large_replies_and_a_stalled_one_is_left(site, monkeypa
     site.assert_billed_as_invoiced()
 
 
-@pytest.mark.slow
 def test_a_further_interrupt_skips_the_wait(site):
     site.issue_key()
     call = site.ask(site.urls[0], HELD)

@@ -2,13 +2,10 @@
 
 import json
 
-import pytest
-
 from conformance import only
 from conformance.job import Job
 
 
-@pytest.mark.extended
 def test_stored_credentials_are_named(mode):
     servers = {"mcpServers": {"notes": {"env": {"COHERE_API_KEY": "fake-cohere-key"}}}}
     environ = {"AWS_PROFILE": "fake-profile", "GOOGLE_APPLICATION_CREDENTIALS": "fake-path"}
@@ -20,7 +17,6 @@ def test_stored_credentials_are_named(mode):
         assert "fake-" not in text
 
 
-@pytest.mark.extended
 @only("fleet")
 def test_an_account_limit_also_causes_the_warning(mode):
     job = Job(environ={"AWS_PROFILE": "fake-profile"}, funds=None, account="team")

@@ -22,8 +22,6 @@ from maxwell.grants.token import Terms, narrow
 from support.guests import REPOSITORY
 from support.program import HANG_S, assert_no_traceback, await_true
 
-pytestmark = pytest.mark.extended
-
 ASK = {"model": "gpt-4o-mini", "input": "hi", "max_output_tokens": 50}
 RELEASED_FILE = REPOSITORY / "tests/released/db02973/object-owners.db.xz"
 """Gives `resp_old` to alice, and `resp_bobs` to bob."""
@@ -183,7 +181,6 @@ def test_a_backup_carries_new_and_released_records(site):
     assert [status(bob, name) for name in names] == [400, 400, 200, 400]
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_a_cut_off_node_serves_known_objects_and_its_peers_catch_up(site, nats):
     a, b = site.start("a", "b", nats=nats)

@@ -18,7 +18,6 @@ from vm.images.samples import docker_archive, shell_layer
 from vm.images.test_import import registry, skopeo_copy
 
 __all__ = ["here", "registry"]
-pytestmark = pytest.mark.extended
 COMMAND = ["/bin/sh", "-c", "read name < /name; echo $name"]
 JUDGE = 'read answer; read name < /name; [ "$answer $name" = "{id} {id}" ]'
 
@@ -95,7 +94,6 @@ def test_stalled_pulls_are_limited_and_can_be_killed(daemon, work):
         assert [*map(len, verdicts(batch))][3:] == [0, 0]
 
 
-@pytest.mark.slow
 def test_resume_repeats_a_pull_and_a_tenant_uses_the_image(daemon, registry, work):
     tasks = [{"id": "late"}]
     terms = {"image": f"{registry}/x-{{id}}:1", "tasks": tasks}
@@ -113,14 +111,12 @@ def test_resume_repeats_a_pull_and_a_tenant_uses_the_image(daemon, registry, wor
         assert node.submit(COMMAND, cwd=work, **terms).wait().batch.succeeded == 1
 
 
-@pytest.mark.slow
 def test_standalone_command_pulls_its_image(environ, registry, work):
     image = publish(registry, "plain")
     done = cli("run", "--image", image, "--", *COMMAND, cwd=work, environ=environ)
     assert (done.code, done.out) == (0, b"plain\n"), done.err
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(1_000)
 def test_twelve_images_pass_through_a_cache_for_four(vm_environment, registry, work, tmp_path):
     store, limit_bytes = tmp_path / "store", 26 << 20

@@ -15,7 +15,7 @@ from maxwell.errors import NodeError
 from maxwell.records.task_results import TaskList
 
 
-@pytest.fixture(params=["node", pytest.param("cluster", marks=pytest.mark.extended)])
+@pytest.fixture(params=["node", "cluster"])
 def deployment(request, shared_deployment):
     return shared_deployment(request.param)
 
@@ -101,7 +101,6 @@ def test_grant_lists_only_its_own_calls(shared_deployment, provider, tmp_path):
                 list(holder.chunks(f"/v1/processes/{name}/logs?stream=calls&task=1&pid={pid}"))
 
 
-@pytest.mark.extended
 def test_wait_reports_progress_without_a_terminal(shared_deployment, tmp_path):
     home = shared_deployment("node").home
     with connect_sync(home.state) as node:

@@ -23,8 +23,7 @@ from maxwell.client.retry import retry_submission
 from maxwell.errors import ConfigError, MaxwellError
 from support import guests
 
-pytestmark = pytest.mark.extended
-ISOLATIONS = [(), ("--confine",), pytest.param(("--vm",), marks=pytest.mark.slow)]
+ISOLATIONS = [(), ("--confine",), ("--vm",)]
 TRAP_MODULE = """(module (memory (export "memory") 1) (func (export "_start") unreachable))"""
 AGENT = """
 import os, sys, urllib.request
@@ -158,7 +157,6 @@ def test_remote_retry_sends_no_keys_or_files_that_a_node_asks_for(daemon, work, 
                 retry_submission(changed, {}, node.address, pytest.fail, inherits=True)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("vm_environment")
 def test_retry_uploads_a_vms_directory_again(daemon, work):
     tenant = Tenant.issue(daemon)

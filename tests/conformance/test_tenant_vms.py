@@ -20,11 +20,11 @@ from support.package_index import package_index
 from support.program import await_true
 from support.provider import KEYS, Invoice, serving
 
-pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("vm_environment")]
+pytestmark = pytest.mark.usefixtures("vm_environment")
 HTTPS = (*AMPLE_SUPPLY, "--http", "127.0.0.1:0")
 ALLOW = "--allow-emulated-tenants"
 WORK = "tr a-z A-Z < input > output; cat output; echo $GREETING; exit 3"
-KINDS = ["node", pytest.param("cluster", marks=pytest.mark.slow)]
+KINDS = ["node", "cluster"]
 
 
 @dataclass(frozen=True)
@@ -122,7 +122,6 @@ def test_emulation_requires_consent_of_the_node_that_runs_the_job(kind, work, tm
         assert not list(nodes.worker.state.glob("workdirs/*"))
 
 
-@pytest.mark.slow
 def test_restarted_node_does_not_resume_a_tenant_without_consent(work, tmp_path):
     with deploy("node", tmp_path, HTTPS, node={"allow_emulated_tenants": True}) as nodes:
         with Tenant.issue(nodes.home).connect() as node:
@@ -201,7 +200,6 @@ def test_memory_limit_covers_all_vms_of_a_grant(operator):
             node.process(name).kill()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("spend_max", [None, "1USD"])
 def test_vm_gets_only_its_own_variables_and_permitted_model_calls(operator, tmp_path, spend_max):
     """The tenant's provider address must not redirect the gateway, which has the node's key."""
@@ -224,7 +222,6 @@ def test_vm_gets_only_its_own_variables_and_permitted_model_calls(operator, tmp_
     assert invoice.total_microusd == (10_000 if spend_max else 0)
 
 
-@pytest.mark.slow
 def test_async_client_reaches_a_permitted_host_and_downloads(operator, work):
     tenant = Tenant.issue(operator.node)
     code = f"import urllib.request as r; r.urlretrieve('http://{operator.allowed_host}', 'page')"
@@ -245,7 +242,6 @@ def test_async_client_reaches_a_permitted_host_and_downloads(operator, work):
     assert (work / "page").stat().st_size
 
 
-@pytest.mark.slow
 def test_wait_downloads_the_results_of_a_batch(operator, work, tmp_path):
     tenant = Tenant.issue(operator.node)
     flags = ("--vm", "--name=batch", "--count=2", "--funds=1kJ")

@@ -2,13 +2,9 @@
 
 import json
 
-import pytest
-
 from conformance import only
 from conformance.deployment import output_of
 from conformance.modes import DAEMON_MODES
-
-pytestmark = pytest.mark.extended
 
 
 @only(*DAEMON_MODES)

@@ -13,10 +13,9 @@ while True: pass
 """
 
 
-@pytest.mark.extended
 @only("fleet", "node")
 @pytest.mark.parametrize("joules", [5, 1])
-@also_in_vm()
+@also_in_vm
 def test_command_gets_sigterm_when_its_account_runs_out(mode, mode_name, joules):
     # A tenth of the account is left at SIGTERM, and must last for several accounting epochs.
     factor = 5 if mode.scale == 1 else 1
@@ -35,7 +34,6 @@ def test_command_gets_sigterm_when_its_account_runs_out(mode, mode_name, joules)
     assert int(result.record["paid_credits"]) >= 4_000_000 * factor * mode.scale
 
 
-@pytest.mark.extended
 @only("fleet")
 @pytest.mark.parametrize("node", [{}, {"budget": "100J"}])
 def test_dedicated_account_covers_energy_max(mode, node):
@@ -43,7 +41,6 @@ def test_dedicated_account_covers_energy_max(mode, node):
     mode.run(job, toml_table("[node]", node)).verify("finished")
 
 
-@pytest.mark.extended
 @only("node")
 def test_command_gets_sigterm_when_the_node_budget_runs_out(private_mode):
     job = Job(funds="2J", top_up=True, files={"workload.py": SAVE_ON_SIGTERM}, services=())

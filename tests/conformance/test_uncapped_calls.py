@@ -13,7 +13,6 @@ from conformance.steps import chat, ignore_refusal, parallel, prompt, response
 from conformance.test_tasks import AGENT
 from maxwell.api.models import NewGrant
 
-pytestmark = pytest.mark.extended
 REASONING = prompt(output_tokens=30_000, ignore_maximum=True, latency_ms=200)
 GROK = chat(REASONING, model="grok-4.3", max_tokens=300)
 """Costs 0.075 USD."""

@@ -1,7 +1,5 @@
 """Under a dollar limit, pools stay concurrent, streams can be cancelled and new models work."""
 
-import pytest
-
 from conformance.test_guest_api import ScriptJob
 from support.reasoning_provider import serving
 
@@ -27,7 +25,6 @@ post("100").read()
 """
 
 
-@pytest.mark.extended
 def test_pool_cancellation_and_fallback_price(mode):
     with serving() as provider:
         job = ScriptJob(

@@ -13,9 +13,8 @@ from conformance.test_pause import await_paused, pausable, status
 from support.program import await_true
 
 
-@pytest.mark.extended
 @only(*DAEMON_MODES)
-@also_in_vm()
+@also_in_vm
 def test_call_in_flight_is_billed_and_only_resume_ends_the_pause(mode, request):
     run = mode.start(Job([one_cent_call(hold=True), one_cent_call()], spend_max="1USD"))
     await_true("the first call is in flight", lambda: run.invoice.lines)
@@ -33,7 +32,6 @@ def test_call_in_flight_is_billed_and_only_resume_ends_the_pause(mode, request):
     assert mode.wait(run).verify("finished").statuses == [200, 200]
 
 
-@pytest.mark.extended
 @only("node")
 @pytest.mark.parametrize(
     ("job", "remedy"),
@@ -58,7 +56,6 @@ def test_resume_names_the_remedy_for_another_pause(mode, job, remedy):
     assert mode.wait(run).record["outcome"] == "killed"
 
 
-@pytest.mark.slow
 @only("node")
 def test_grant_holder_pauses_only_its_own_jobs_and_only_while_the_grant_lasts(mode):
     own, other = (mode.home.request("grant", "new", "20MJ").strip() for _ in range(2))

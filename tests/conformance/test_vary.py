@@ -25,7 +25,6 @@ def daemon(shared_deployment):
     return shared_deployment("node").home
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", ["run", "cluster"])
 def test_pilot_and_added_rows_have_every_variant(mode, shared_deployment):
     if mode == "run":
@@ -61,7 +60,6 @@ def test_pilot_and_added_rows_have_every_variant(mode, shared_deployment):
         assert first["options"]["vary"] == {"model": ["x", "y", "x"]}
 
 
-@pytest.mark.extended
 def test_saved_run_finds_a_task_by_its_name_in_the_summary():
     cli("run", "--name=e", "--tasks=tasks.csv", "--vary=n=1,2", "--", "echo", "{id}{n}")
     assert cli("logs", "b/1").out == b"b1\n"

@@ -42,7 +42,7 @@ def carry(mode):
     return {"vm": True, "carry": True, "cwd": mode.prepare(Job()).directory, "funds": "1kJ"}
 
 
-@only_in_vm("fleet", "node")
+@only_in_vm
 def test_output_names_the_monitor_image_and_command(mode, mode_name):
     result = mode.run(shell("uname -r > kernel; exit 3"))
     assert (result.record["outcome"], result.record["exit_code"]) == ("finished", 3)
@@ -59,7 +59,7 @@ def test_output_names_the_monitor_image_and_command(mode, mode_name):
     mode.audit(result.run)
 
 
-@only_in_vm()
+@only_in_vm
 def test_program_is_looked_up_in_the_image(mode):
     class HostProgram(Job):
         def command(self, directory):
@@ -71,7 +71,7 @@ def test_program_is_looked_up_in_the_image(mode):
 
 
 @only("command", "node")
-@only_in_vm()
+@only_in_vm
 def test_script_runs_on_the_python_of_the_image(mode, mode_name):
     directory = mode.prepare(
         Job(files={"agent.py": "import os; print(os.uname().release)"})
@@ -83,7 +83,6 @@ def test_script_runs_on_the_python_of_the_image(mode, mode_name):
     assert "cloud" in output_of(*subcommand, *target, cwd=directory)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("subcommand", ["run", "submit"])
 def test_first_use_shows_progress_after_the_monitor(subcommand, vm_environment, tmp_path):
     environ = {"MAXWELL_VM_DIR": str(tmp_path / "vm")}
@@ -100,7 +99,6 @@ def test_first_use_shows_progress_after_the_monitor(subcommand, vm_environment, 
     assert "template" in second
 
 
-@pytest.mark.extended
 @pytest.mark.usefixtures("vm_environment")
 def test_python_run(tmp_path):
     options = {"cwd": tmp_path, "budget": "1 kJ", "capture_output": True, "text": True}
@@ -127,21 +125,21 @@ def test_conflicting_options_are_rejected_by_name(arguments, message, tmp_path):
 
 
 @needs_two_cores
-@only_in_vm()
+@only_in_vm
 def test_vm_gets_and_pays_for_two_cores(private_mode):
     job = Job([INSPECT, spin(0.5)], cores=2, services=())
     result = private_mode(node={"cells": 2}).run(job).verify("finished")
     assert result.run.events("inspect")[0]["cpus"] == 2
 
 
-@only_in_vm()
+@only_in_vm
 def test_more_cores_than_the_node_has_are_rejected(mode):
     with pytest.raises(AssertionError, match=f"requests {CPUS + 1} cores"):
         mode.run(shell("true", cores=CPUS + 1))
 
 
 @only(*DAEMON_MODES)
-@only_in_vm()
+@only_in_vm
 def test_paused_vm_is_on_disk_and_continues_when_funded(mode):
     job = Job([spin(3), one_cent_call()], funds="218J", on_broke="pause", pause_reserve="200J")
     run = mode.start(job)
@@ -156,7 +154,7 @@ def test_paused_vm_is_on_disk_and_continues_when_funded(mode):
 
 
 @only(*DAEMON_MODES)
-@only_in_vm()
+@only_in_vm
 def test_vm_and_its_limit_survive_a_clean_node_restart(private_mode):
     mode = private_mode()
     call = one_cent_call()
@@ -170,7 +168,7 @@ def test_vm_and_its_limit_survive_a_clean_node_restart(private_mode):
 
 
 @only(*DAEMON_MODES)
-@only_in_vm()
+@only_in_vm
 def test_failed_vm_is_retried_and_each_attempt_has_a_log(mode):
     attempts = [[echo("first"), exit_with(7)]]
     job = Job([echo("second")], attempts, restart="on-failure", retries=1, services=())
@@ -180,7 +178,7 @@ def test_failed_vm_is_retried_and_each_attempt_has_a_log(mode):
 
 
 @only("fleet", *DAEMON_MODES)
-@only_in_vm()
+@only_in_vm
 def test_batch_runs_each_index_once(mode, mode_name):
     command = ["sh", "-c", "echo $MAXWELL_INDEX >> result-$MAXWELL_INDEX; [ $MAXWELL_INDEX != 2 ]"]
     terms = carry(mode) | {"count": 3, "parallel": 2}
@@ -201,7 +199,7 @@ def test_batch_runs_each_index_once(mode, mode_name):
 
 
 @only("fleet", *DAEMON_MODES)
-@only_in_vm()
+@only_in_vm
 def test_vm_earns_a_reward_once_per_result(mode_name, private_mode):
     mode, job = private_mode(), shell("maxwell guest report 1000003 1000003 8", rewards=("primes",))
     if mode_name == "fleet":
@@ -219,7 +217,7 @@ def test_vm_earns_a_reward_once_per_result(mode_name, private_mode):
 
 
 @only(*DAEMON_MODES)
-@only_in_vm()
+@only_in_vm
 def test_usage_report_equals_the_bill(mode):
     mode.home.request("account", "new", "vms", "--funds", "2kJ")
     with maxwell.connect_sync(mode.home.state) as node:
@@ -232,7 +230,7 @@ def test_usage_report_equals_the_bill(mode):
 
 
 @only("command", "node")
-@only_in_vm()
+@only_in_vm
 def test_time_limit_stops_a_vm(mode, mode_name):
     subcommand = ("run", "--duration=2s")
     if mode_name == "node":
@@ -241,7 +239,7 @@ def test_time_limit_stops_a_vm(mode, mode_name):
     assert cli(*subcommand, "--vm", "--budget=1kJ", "--", "sleep", "600", cwd=directory).code == 124
 
 
-@only_in_vm()
+@only_in_vm
 def test_files_of_a_crashed_vm_are_recoverable(mode, mode_name):
     script = "echo kept > result; : > script; sync; echo c > /proc/sysrq-trigger; sleep 60"
     result = mode.run(shell(script))
@@ -256,7 +254,7 @@ def test_files_of_a_crashed_vm_are_recoverable(mode, mode_name):
     mode.audit(result.run)
 
 
-@only_in_vm()
+@only_in_vm
 def test_files_of_a_bankrupt_vm_arrive(mode):
     write = "trap '' TERM; for i in $(seq 1000); do echo $i > $i.out; echo $i.out; done"
     result = mode.run(shell(f"{write}; while :; do :; done", funds="40J"))
@@ -269,14 +267,13 @@ def test_files_of_a_bankrupt_vm_arrive(mode):
     mode.audit(result.run)
 
 
-@only_in_vm()
+@only_in_vm
 def test_vm_that_cannot_pay_for_its_start_says_so(mode):
     result = mode.run(shell("true", funds="50mJ"))
     assert result.record["outcome"] == "bankrupt"
     assert "copying its files in" in result.record["reason"]
 
 
-@pytest.mark.slow
 def test_rejected_template_is_discarded_and_the_vm_boots(vm_environment, tmp_path):
     wrapper = tmp_path / "bin/qemu-system-x86_64"
     for directory in (wrapper.parent, tmp_path / "work"):

@@ -1,7 +1,5 @@
 """A stream that waits for funds is kept open in every mode, and gets its whole reply."""
 
-import pytest
-
 from conformance.test_guest_api import ScriptJob
 from support.provider import directive
 
@@ -24,7 +22,6 @@ call("The assertions have passed.").read()
 """
 
 
-@pytest.mark.extended
 def test_stream_waits_for_funds_beyond_its_clients_timeout(mode):
     script = SCRIPT % directive(stream_ms=1_000)
     result = mode.run(ScriptJob(script=script, funds=None, spend_max="0.50USD"))

@@ -16,7 +16,7 @@ from support.program import await_true, started
 CHROMIUM = shutil.which("chromium")
 MARKUP = "<img src=x onerror=document.title=1>"
 COMMAND = ["sh", "-c", 'echo "$0 $MAXWELL_INDEX"; exit $((MAXWELL_INDEX % 7 == 0))', MARKUP]
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(not CHROMIUM, reason="no chromium")]
+pytestmark = pytest.mark.skipif(not CHROMIUM, reason="no chromium")
 
 
 @pytest.fixture(params=["node", "cluster"])

@@ -1,12 +1,9 @@
 """Results reach the submitted directory. `tests/file_trees` checks every rule."""
 
-import pytest
-
 from conformance import only
 from conformance.test_vms import ShellJob
 
 
-@pytest.mark.extended
 @only("cluster")
 def test_file_deleted_after_submission_is_a_conflict(mode):
     # The nodes share a machine, so the job itself can delete the submitter's files while it runs.
@@ -20,7 +17,6 @@ def test_file_deleted_after_submission_is_a_conflict(mode):
     assert f"(deleted locally or by another job): '{copy}'" in result.done.err
 
 
-@pytest.mark.extended
 @only("cluster")
 def test_job_whose_results_are_incomplete_fails(mode):
     script = "echo $MAXWELL_FENCE > small; truncate -s 2G big"

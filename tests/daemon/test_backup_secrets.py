@@ -112,7 +112,7 @@ def test_truncated_backup_changes_nothing(original, tmp_path, size):
     assert snapshot(tmp_path / "node") == before
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("case", ["fresh machine", "used machine", "lost key"])
 def test_restored_node_honours_grants_and_passes_audit(original, tmp_path, monkeypatch, case):
     state, key = tmp_path / "node", tmp_path / "copy.pem"
@@ -131,7 +131,7 @@ def test_restored_node_honours_grants_and_passes_audit(original, tmp_path, monke
     assert audit.returncode == 0, audit.stdout + audit.stderr
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_backup_without_buffered_records_passes_audit_elsewhere(original, tmp_path):
     state, backup = tmp_path / "node", tmp_path / "synced.db"
     backup.write_bytes(original.backup.read_bytes())

@@ -67,7 +67,7 @@ def test_backup_requires_explicit_restore(tmp_path: Path) -> None:
         assert balances(node) == {"default": 900_000_000, "alice": 100_000_000}
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_rolled_back_database_is_rejected_until_restored(
     tmp_path: Path,
 ) -> None:

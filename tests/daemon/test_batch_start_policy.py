@@ -13,7 +13,7 @@ from maxwell import connect_sync
 from support.provider import serving
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_calls_wait_for_reservations_far_above_their_cost(tmp_path):
     """Each call reserves 0.16 USD and costs 0.01 USD."""
     body = chat(prompt(399, output_tokens=900, latency_ms=50), max_tokens=16_000)[-1]

@@ -97,7 +97,7 @@ def test_member_names_round_trip():
         assert not index or member_name(batch, index) == name
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_sponsor_stays_open_until_the_last_job(node, tmp_path):
     (tmp_path / "fleet.toml").write_text("""
         account = [{name = "team"}]

@@ -54,13 +54,14 @@ def is_valid(node, made):
             return False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("step_s", "lasts_s"),
     [
-        pytest.param(500 * DAY_S, 120, marks=pytest.mark.extended),
-        pytest.param(500 * DAY_S, 1_000, marks=pytest.mark.slow),
-        pytest.param(-500 * DAY_S, 120, marks=pytest.mark.slow),
-        pytest.param(-500 * DAY_S, 1_000, marks=pytest.mark.slow),
+        (500 * DAY_S, 120),
+        (500 * DAY_S, 1_000),
+        (-500 * DAY_S, 120),
+        (-500 * DAY_S, 1_000),
     ],
 )
 def test_step_across_a_crash_extends_and_erases_nothing(tmp_path, set_clock, step_s, lasts_s):

@@ -23,10 +23,8 @@ def provider() -> Iterator[Provider]:
         yield server
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize(
-    "kills", [pytest.param(10, id="few"), pytest.param(500, id="many", marks=pytest.mark.slow)]
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("kills", [pytest.param(10, id="few"), pytest.param(500, id="many")])
 def test_crashes_never_lose_or_duplicate_credits(
     tmp_path: Path, provider: Provider, kills: int
 ) -> None:

@@ -34,6 +34,7 @@ urllib.request.urlopen(request).read()
 """
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.native,
     pytest.mark.skipif(
         resource.getrlimit(resource.RLIMIT_NOFILE)[1] < 4_096, reason="the hard limit is too low"
@@ -41,7 +42,6 @@ pytestmark = [
 ]
 
 
-@pytest.mark.extended
 def test_node_survives_a_job_that_called_a_model(tmp_path):
     argv = ["up", "--state", str(tmp_path), "--no-web-ui", "--cells", "1", "--budget", "1MJ"]
     daemon = subprocess.Popen([sys.executable, "-c", OCCUPY + CODE, *argv], env=environment())

@@ -24,6 +24,8 @@ from maxwell.daemon.storage.disk_reserve import DiskReserve
 from maxwell.errors import MaxwellError, NodeError
 from support.program import await_true
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def small(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Path]:

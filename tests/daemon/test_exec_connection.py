@@ -141,11 +141,9 @@ async def test_background_process_survives_and_can_write(tmp_path: Path) -> None
     ("script", "tty"),
     [
         ("timeout 1000 sh -c 'echo $$; exec yes'; true", False),
+        pytest.param("trap '' TERM; echo $$; cat && touch complete", False, marks=pytest.mark.slow),
         pytest.param(
-            "trap '' TERM; echo $$; cat && touch complete", False, marks=pytest.mark.extended
-        ),
-        pytest.param(
-            "set -m; sh -c 'echo $$; exec sleep 1000'; true", True, marks=pytest.mark.extended
+            "set -m; sh -c 'echo $$; exec sleep 1000'; true", True, marks=pytest.mark.slow
         ),
     ],
 )

@@ -31,9 +31,10 @@ from maxwell.records.task_results import TaskAttempt
 HELLO = "samples:hello.wasm"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "count",
-    [pytest.param(1_050, marks=pytest.mark.extended), pytest.param(20_000, marks=pytest.mark.slow)],
+    [1_050, 20_000],
 )
 def test_job_is_readable_after_many_others_and_a_crash(tmp_path, count):
     state = tmp_path / "node"

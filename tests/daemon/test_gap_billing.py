@@ -100,7 +100,7 @@ def test_cell_crash_bills_the_gap(tmp_path: Path) -> None:
     assert_gap_billed(daemon, "cell_crash")
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "victims", ["daemon", "daemon+supervisor", "daemon+supervisor+fork_server"]
 )

@@ -23,7 +23,7 @@ from maxwell.daemon.storage.work_directories import WorkDirectories
 from maxwell.grants.token import Terms, narrow
 from support.program import CODE, HANG_S, await_true, environment
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 HELLO = Path(maxwell.__file__).with_name("samples").joinpath("hello.wasm").read_bytes()
 SLEEPER = {"module": "samples:sleeper.wasm", "args": ["600000"], "funds": "1 J", "parallel": 1}
@@ -95,7 +95,6 @@ def node(tmp_path_factory):
         yield started
 
 
-@pytest.mark.extended
 def test_full_grant_refuses_only_itself_and_stays_full_after_a_restart(tmp_path):
     with running(tmp_path) as node:
         full = [node.issue() for _ in range(2)]

@@ -31,7 +31,7 @@ from maxwell.grants.token import Terms, narrow, read_grant
 from receipts.reference_auditor import verify_records
 from support.program import CODE, HANG_S, await_true, environment
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 
 @pytest.fixture(scope="module")

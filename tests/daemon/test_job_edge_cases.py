@@ -52,7 +52,7 @@ def test_signal_exit_code_follows_shell_convention(node: SyncNode, signal: str, 
     assert ended.returncode == code
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_concurrent_start_failures_are_isolated(node: SyncNode) -> None:
     process = {"command": ["/no/such/program"], "count": 100, "funds": "1 J"}
     endings = [one.wait() for one in node.send(Submission(process=process))]

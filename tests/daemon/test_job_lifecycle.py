@@ -18,7 +18,7 @@ from maxwell.errors import ConfigError
 from support.guests import REPOSITORY
 from support.program import await_true, cells_of, children_of, read_cmdline
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 
 @pytest.fixture(scope="module", params=["", "process-group"])
@@ -63,7 +63,6 @@ def test_higher_bid_gets_more_cpu_within_one_account(node: SyncNode) -> None:
         process.kill()
 
 
-@pytest.mark.extended
 def test_restart_always_continues_until_killed(node: SyncNode) -> None:
     what = "sh -c exit 3"
     again = node.submit(["sh", "-c", "exit 3"], name="again", restart="always", funds="1 J")
@@ -221,7 +220,6 @@ def test_why_explains_bid_below_reserve(node: SyncNode) -> None:
     process.kill()
 
 
-@pytest.mark.extended
 def test_attached_client_receives_all_output(node: SyncNode) -> None:
     size = 20_000_000
     writer = node.submit(["head", "-c", str(size), "/dev/zero"], stdin=subprocess.PIPE)

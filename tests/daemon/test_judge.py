@@ -70,7 +70,7 @@ def test_judge_decides(node, project):
     check_batch(node, project)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_confined_job_cannot_alter_its_judge(node, project):
     skip_without_sandbox()
     check_batch(node, project, "--confine")
@@ -121,7 +121,7 @@ def test_values_are_never_shell_text():
         assert output == f"{v}|it's {v}|\"{v}|{v}.|'{v}|{{w}}|"
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize(("judge", "count"), [("no-such-program", 1), ("kill -9 $$", 3)])
 def test_broken_judge_stops_the_batch(node, judge, count):
     batch = node.client.submit(["true"], count=9, parallel=1, judge=judge, restart="on-failure")
@@ -142,7 +142,7 @@ def test_wrong_answer_restarts_the_job(node):
     assert (status.exit_code, status.restarts, status.results) == (0, 1, 1)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_judge_is_on_the_bill_and_sees_a_job_that_reached_its_limit(node):
     call = [sys.executable, "-IS", "-c", CALL, json.dumps(one_cent_call()[-1])]
     with serving() as provider:
@@ -176,7 +176,7 @@ def test_fleet_file_needs_a_node(node, project):
     assert "judge: requires a node" in maxwell("run", "f.toml", cwd=project).err
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
 def test_restart_repeats_only_the_judge(tmp_path, project, number):
     judge = "trap 'exit 0' TERM; test -e on{task} || { touch on{task}; sleep 999; }; grep 42"

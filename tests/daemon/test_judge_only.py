@@ -16,6 +16,8 @@ from executor.sandbox import skip_without_sandbox
 from support.program import await_true
 from support.provider import serving
 
+pytestmark = pytest.mark.slow
+
 BROKEN = "exit 127"
 AGENT = ["sh", "-c", "echo 42 | tee -a ran"]
 WAITS_ONCE = "test -e on || { touch on; sleep 999; }; grep -q 42"
@@ -75,13 +77,11 @@ def test_judge_sees_the_attempt_as_it_ended(node):
     check_view_of_the_attempt(node)
 
 
-@pytest.mark.extended
 def test_confined_judge_sees_the_attempt_as_it_ended(node):
     skip_without_sandbox()
     check_view_of_the_attempt(node, confine=True)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("vm_environment")
 def test_vm_judge_sees_the_attempt_as_it_ended(tmp_path):
     with DaemonProcess(tmp_path / "node", "--budget", "1MJ") as node:
@@ -153,7 +153,6 @@ def test_kill_during_the_judge_keeps_the_work(node):
     assert Path("ran").read_text() == "42\n"
 
 
-@pytest.mark.extended
 def test_code_75_is_left_to_the_batch(node):
     command = ["sh", "-c", "test -e failed || { touch failed; exit 75; }"]
     batch = node.client.submit(command, tasks=["a"], judge="true", restart="on-failure")
@@ -164,7 +163,6 @@ def test_code_75_is_left_to_the_batch(node):
     assert single.wait().cause == "wrong_answer"
 
 
-@pytest.mark.extended
 def test_judge_gets_the_rest_of_the_limit_and_each_call_is_listed_once(node):
     call = [sys.executable, "-IS", "-c", CALL, json.dumps(one_cent_call()[-1])]
     judge = shlex.join(call) + " && false"
@@ -184,12 +182,11 @@ def test_judge_gets_the_rest_of_the_limit_and_each_call_is_listed_once(node):
     assert "only the judge of attempt 1" in job.why()
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("number", "options"),
     [
         (signal.SIGKILL, ["--cancel-batches"]),
-        pytest.param(signal.SIGKILL, [], marks=pytest.mark.slow),
+        (signal.SIGKILL, []),
         (signal.SIGTERM, []),
     ],
 )
@@ -211,7 +208,6 @@ def test_restart_of_the_node_repeats_only_the_judge(tmp_path, number, options):
     assert_audit_passes(node)
 
 
-@pytest.mark.extended
 def test_crash_before_the_last_reply_keeps_the_work(tmp_path):
     call = [sys.executable, "-IS", "-c", CALL, json.dumps(one_cent_call(hold=True)[-1])]
     script = '"$@" & until test -e called; do sleep 0.1; done; echo 42 | tee -a ran'

@@ -57,10 +57,10 @@ class LongNode(SimulatedNode):
             self.persistent.commit_if_due(force=True)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "lives",
-    [pytest.param(3_000, id="few"), pytest.param(100_000, id="many", marks=pytest.mark.slow)],
+    [pytest.param(3_000, id="few"), pytest.param(100_000, id="many")],
 )
 def test_state_stays_bounded_over_thirty_days(tmp_path: Path, lives: int) -> None:
     node = LongNode(tmp_path, segment_bytes=1 << 20)

@@ -32,7 +32,7 @@ from receipts.reference_auditor import verify_records
 from support.node_process import NodeProcess
 from support.program import CODE, HANG_S, await_true, environment
 
-pytestmark = [pytest.mark.native, pytest.mark.extended]
+pytestmark = [pytest.mark.native, pytest.mark.slow]
 
 CALL_MICROUSD = 450
 LIMITED = "gpt-4.1-nano"
@@ -273,7 +273,6 @@ def test_the_key_its_bill_and_its_calls_survive_restarts(node, http, provider):
         assert sum(costs) == spent == node.status(env).models[0].cost_microusd
 
 
-@pytest.mark.slow
 def test_an_idle_or_expired_key_leaves_the_node(tmp_path, http, provider):
     node = Node(tmp_path / "node", "--port", 0, environ=environment(provider.environ))
     patch = "import maxwell.engine.drivers.model_calls.key_driver as d; d.IDLE_NS = 8 * 10**9\n"
@@ -303,7 +302,6 @@ def concurrently(work, envs):
     asyncio.run(run())
 
 
-@pytest.mark.slow
 def test_a_thousand_concurrent_calls(node, provider):
     async def call(session, env):
         async with session.post(**target(env), json=chat("hold")) as response:
@@ -320,7 +318,6 @@ def test_a_thousand_concurrent_calls(node, provider):
     await_true("all are billed", lambda: node.status(env).models[0].cost_microusd == total)
 
 
-@pytest.mark.slow
 def test_grants_share_a_rate_limit_equally(node):
     async def call(session, env):
         while served.total() < 600:

@@ -78,7 +78,7 @@ def test_watchdog_abort_prints_traceback(tmp_path: Path) -> None:
     assert "maxwell/daemon/main_loop.py" in (tmp_path / "stderr").read_text()
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_usage_matches_ledger_after_crash(tmp_path: Path) -> None:
     """Daily usage matches the ledger's burned credits, although they are stored separately."""
     folder = tmp_path / "node"

@@ -25,7 +25,7 @@ from support.guests import REPOSITORY, write
 from support.program import assert_refused, await_true, maxwell, started
 
 __all__ = ["server"]
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 EACCES = 2
 FETCH = REPOSITORY / "build/guests/fetch.wasm"
@@ -117,7 +117,6 @@ def test_process_uses_configured_request_rule(tmp_path: Path, server: Server) ->
     assert len(server.seen) == 3
 
 
-@pytest.mark.extended
 def test_request_interrupted_by_crash_is_fully_charged(tmp_path: Path, server: Server) -> None:
     """The charge is committed before sending, since the server may have acted on the request."""
     fleet = tmp_path / "fleet.toml"
@@ -137,7 +136,6 @@ def test_request_interrupted_by_crash_is_fully_charged(tmp_path: Path, server: S
         assert account.balance_credits <= 998_000_000
 
 
-@pytest.mark.extended
 def test_process_with_removed_resource_is_not_resumed(tmp_path: Path) -> None:
     (tmp_path / "judge.py").write_text(JUDGE)
     text = requests_to("http://127.0.0.1:9") + SCIENCE.partition("\n\n")[2]
@@ -188,7 +186,6 @@ ASK = """(call $check (call $infer (i32.const 0) (i32.const 6) (i32.const TIER) 
   (i32.const 4096) (i32.const 128) (i32.const 65536) (i32.const 400000)))"""
 
 
-@pytest.mark.extended
 def test_process_uses_configured_model(tmp_path: Path) -> None:
     module = write(tmp_path, "thinker", guest(ASK.replace("TIER", "3")))
     with running_daemon(tmp_path, MODEL) as node:
@@ -227,7 +224,6 @@ JUDGE = "def is_long(line):\n    return len(line) > 8\n"
 SCIENTIST = ["2000000000000", "2000000000300"]
 
 
-@pytest.mark.extended
 def test_results_are_paid_once_across_restarts(tmp_path: Path) -> None:
     """A daemon restart neither pays a result again nor refills an escrow."""
     (tmp_path / "judge.py").write_text(JUDGE)
@@ -294,7 +290,6 @@ pays = "20 J"
 """
 
 
-@pytest.mark.extended
 def test_information_and_inference_are_paid_once_across_restarts(tmp_path: Path) -> None:
     text = reward_config(tmp_path)
     workers = {
@@ -316,7 +311,6 @@ def test_information_and_inference_are_paid_once_across_restarts(tmp_path: Path)
     assert earned == [dict.fromkeys(workers, True), dict.fromkeys(workers, False)]
 
 
-@pytest.mark.extended
 def test_example_config_works(tmp_path: Path) -> None:
     with running_daemon(tmp_path, REPOSITORY / "examples/node.toml") as node:
         assert node.info().power_cap_mw == 12_000

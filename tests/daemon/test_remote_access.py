@@ -40,6 +40,8 @@ from maxwell.daemon.http.certificate import (
 from maxwell.daemon.http.listeners import Listeners
 from maxwell.errors import MaxwellError
 
+pytestmark = pytest.mark.slow
+
 HERE = BindAddress("127.0.0.1", 0)
 
 

@@ -80,9 +80,10 @@ def test_exit_that_is_committed_before_it_is_reaped_is_final(tmp_path, monkeypat
     assert ran.read_text() == "once\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "crashes",
-    [pytest.param(True, marks=pytest.mark.extended), pytest.param(False, marks=pytest.mark.slow)],
+    [True, False],
 )
 def test_batch_jobs_and_restarts_wait_for_the_commit(tmp_path, crashes):
     ran, go = tmp_path / "ran", tmp_path / "go"

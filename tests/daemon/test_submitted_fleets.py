@@ -119,11 +119,8 @@ def test_every_example_is_covered() -> None:
     assert {path.stem for path in EXAMPLES.glob("*.toml")} == {*EARNERS, "node", "replies"}
 
 
-@pytest.mark.parametrize(
-    "name",
-    [pytest.param(n, marks=getattr(pytest.mark, "slow" if n == "fleet" else "extended"))
-     for n in EARNERS],
-)  # fmt: skip
+@pytest.mark.slow
+@pytest.mark.parametrize("name", EARNERS)
 def test_example_runs_on_a_node(
     node: SyncNode, directory: Path, name: str, request: pytest.FixtureRequest
 ) -> None:
@@ -161,7 +158,7 @@ def test_python_resolver_runs_outside_the_daemon(
     await_true("the verifier has exited", lambda: not helpers(directory))
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_pricing_trial_does_not_import_the_resolver(
     node: SyncNode, directory: Path, files: Path
 ) -> None:
@@ -175,7 +172,7 @@ def test_pricing_trial_does_not_import_the_resolver(
     assert daemon_pid(directory) not in importers
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["exit", "hang"])
 def test_failed_verifier_does_not_stop_the_node(node: SyncNode, files: Path, line: str) -> None:
     (job,) = node.submit_fleet(fleet(files, PYTHON, shell("judged", f"echo {line}; echo one")))
@@ -188,7 +185,7 @@ def test_failed_verifier_does_not_stop_the_node(node: SyncNode, files: Path, lin
     [
         (STREAM.replace("devil", "missing"), "not found"),
         (PYTHON.replace(":check", ":missing"), "has no function"),
-        pytest.param(PROOF.replace("x.npy", "y.npy"), "y.npy", marks=pytest.mark.extended),
+        pytest.param(PROOF.replace("x.npy", "y.npy"), "y.npy", marks=pytest.mark.slow),
     ],
     ids=["stream", "python", "proof"],
 )
@@ -225,7 +222,7 @@ def test_decimal_options_are_accepted(node: SyncNode, files: Path) -> None:
     assert job.wait().earned_credits == 1_000
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_deadline_counts_from_the_submission(node: SyncNode, files: Path) -> None:
     learner = sample("learner")
     (late,) = node.submit_fleet(
@@ -238,7 +235,7 @@ def test_deadline_counts_from_the_submission(node: SyncNode, files: Path) -> Non
     assert job.wait().earned_credits > 0
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_remote_submission_uploads_models_and_inputs(node: SyncNode, files: Path) -> None:
     path = fleet(files, PROOF, sample("thinker", "digits"))
     bundle = pack(fleet_submission(path), is_away=True)
@@ -276,7 +273,7 @@ def test_rewards_and_models_survive_a_restart(files: Path) -> None:
     assert maxwell("audit", "state", cwd=files).code == 0
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("source", ["stored", "configured"])
 def test_relative_price_uses_the_core_power_of_the_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str

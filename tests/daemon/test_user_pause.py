@@ -78,7 +78,7 @@ def test_restarted_jobs_wait_for_resume_and_holders_cannot_overrule_the_owner(st
     assert_audit_passes(node)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_job_of_a_batch_is_paused_alone_and_counted(state):
     with DaemonProcess(state) as node:
         batch = node.client.submit(["sleep", "600"], name="batch", count=2, parallel=1)
@@ -138,7 +138,7 @@ def test_concurrent_clients_each_get_the_state_that_they_asked_for(state):
     assert_audit_passes(node)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.usefixtures("vm_environment")
 def test_paused_vm_survives_a_crash(state):
     with DaemonProcess(state) as node:

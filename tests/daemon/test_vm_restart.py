@@ -15,7 +15,7 @@ from gateway.provider import serving
 from maxwell.client.sync import SyncProcess
 from support.program import await_true, children_of, maxwell, read_cmdline, started
 
-pytestmark = pytest.mark.usefixtures("vm_environment")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("vm_environment")]
 
 TICK = ["sh", "-c", "i=0; while :; do echo $((i += 1)); sleep 0.2; done"]
 COUNT = "i=0; while :; do j=0; while [ $((j += 1)) -lt 100 ]; do :; done; echo $((i += 1)); done"
@@ -78,7 +78,6 @@ def descendants(pid: int) -> list[int]:
     return [found for child in children_of(pid) for found in (child, *descendants(child))]
 
 
-@pytest.mark.extended
 def test_vm_continues_after_a_restart_with_one_log_and_one_bill(state: Path) -> None:
     with DaemonProcess(state) as node:
         job = node.client.submit(TICK, name="job", vm=True, funds="200 J")
@@ -102,7 +101,6 @@ def test_vm_continues_after_a_restart_with_one_log_and_one_bill(state: Path) -> 
     assert_audit_passes(node)
 
 
-@pytest.mark.slow
 def test_paused_and_outbid_vms_survive_two_restarts(state: Path) -> None:
     with DaemonProcess(state) as node:
         submit = node.client.submit
@@ -130,7 +128,6 @@ def test_paused_and_outbid_vms_survive_two_restarts(state: Path) -> None:
     assert_audit_passes(node)
 
 
-@pytest.mark.slow
 def test_vm_with_top_ups_resumes_when_its_account_is_funded(state: Path) -> None:
     with DaemonProcess(state) as node:
         node.client.open_account("lab", funds="100 J")
@@ -144,7 +141,6 @@ def test_vm_with_top_ups_resumes_when_its_account_is_funded(state: Path) -> None
         assert_counts_from_one(job)
 
 
-@pytest.mark.slow
 def test_model_calls_work_after_a_restart(state: Path) -> None:
     # The guest's uptime stops while it is on disk, so a jump in the date reveals the restart.
     wait = (
@@ -164,7 +160,6 @@ def test_model_calls_work_after_a_restart(state: Path) -> None:
             assert lines(job) == ["200", "waiting", "200"]
 
 
-@pytest.mark.slow
 def test_unusable_checkpoint_falls_back_to_the_restart_policy(state: Path) -> None:
     with DaemonProcess(state) as node:
         for policy in ("never", "lost"):
@@ -191,7 +186,6 @@ def test_unusable_checkpoint_falls_back_to_the_restart_policy(state: Path) -> No
     assert_audit_passes(node)
 
 
-@pytest.mark.slow
 def test_vm_that_cannot_be_written_follows_its_restart_policy(state: Path) -> None:
     with DaemonProcess(state) as node:
         await_progress(node.client.submit(TICK, name="job", vm=True, funds="200 J"))
@@ -202,7 +196,6 @@ def test_vm_that_cannot_be_written_follows_its_restart_policy(state: Path) -> No
         assert "could not write 'job' to disk" in job.why()
 
 
-@pytest.mark.slow
 def test_sigkill_of_a_standalone_run_leaves_no_vm(state: Path) -> None:
     with started("run", "--vm", "--budget", "100J", "--", *TICK, cwd=state.parent) as run:
         await_true("the VM runs", (state.parent / "stdout").read_bytes, while_runs=run)
@@ -211,7 +204,6 @@ def test_sigkill_of_a_standalone_run_leaves_no_vm(state: Path) -> None:
     await_true("every process exits", lambda: not any(map(read_cmdline, tree)))
 
 
-@pytest.mark.slow
 def test_crash_leaves_no_vm_and_no_checkpoint(state: Path) -> None:
     with DaemonProcess(state) as node:
         submit = node.client.submit

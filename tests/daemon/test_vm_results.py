@@ -33,7 +33,7 @@ FILES = 20_000
 LONG_S = 10 * HANG_S
 large = [pytest.mark.slow, pytest.mark.timeout(3 * LONG_S)]
 MOMENTS = [
-    pytest.param(200, "writing", marks=pytest.mark.extended),
+    pytest.param(200, "writing", marks=pytest.mark.slow),
     pytest.param(FILES, "writing", marks=large),
     pytest.param(FILES, "copying", marks=large),
 ]

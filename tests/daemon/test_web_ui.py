@@ -36,7 +36,7 @@ def test_web_ui_uses_only_known_routes_and_no_external_resources() -> None:
     assert not re.search(r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|eval\(", PAGE)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_web_ui_lists_and_funds_processes(served: ApiFixture, tmp_path: Path) -> None:
     program = shutil.which("chromium")
     if program is None:

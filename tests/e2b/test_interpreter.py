@@ -140,7 +140,7 @@ def test_rich_results(box) -> None:
     assert [result.is_main_result for result in results] == [False] * 6 + [True]
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_figures_images_and_data_frames(box) -> None:
     context = box.sdk.create_code_context()
     loaded = "import sys; [x for x in ('matplotlib', 'pandas', 'jedi') if x in sys.modules]"
@@ -250,7 +250,7 @@ def test_leaving_cancels_an_await(box) -> None:
     assert box.run("gate.set(); await asyncio.sleep(0.01); step").text == "1"
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("code", "reason"),
     [
@@ -268,7 +268,7 @@ def test_a_dead_kernel_is_reported_and_replaced(box, code: str, reason: str) -> 
     assert box.run("lost").error.name == "NameError"
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_a_death_between_calls_is_reported(box) -> None:
     os.kill(int(box.run("import os; os.getpid()").text), 9)
     assert box.run("1").error.name == "KernelDied"

@@ -18,6 +18,8 @@ from maxwell.daemon.e2b.keys import issue_key, open_key
 from maxwell.daemon.e2b.network import NetworkRules, read_rules
 from maxwell.daemon.e2b.upload_bodies import FileStart, read_upload
 
+pytestmark = pytest.mark.slow
+
 SEEDS = range(300)
 
 

@@ -214,8 +214,8 @@ def test_implausible_psys_causes_no_gap(machine: FakeMachine) -> None:
     "watts",
     [
         1,
-        pytest.param(100, marks=pytest.mark.extended),
-        pytest.param(400, marks=pytest.mark.extended),
+        pytest.param(100, marks=pytest.mark.slow),
+        pytest.param(400, marks=pytest.mark.slow),
         999,
     ],
 )

@@ -14,7 +14,7 @@ import pytest
 from support.fleets import Run, exited, process, run
 from support.guests import SLEEP_FOREVER, program, write
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 SPIN = "samples:spin.wasm"
 
@@ -30,7 +30,6 @@ def by_account(run_: Run) -> dict[str, int]:
     return sums
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("seed", [1, 2])
 def test_equal_funds_share_equally(seed: int) -> None:
     fleet = [process(f"p{n}", SPIN, funds="20 J", horizon="5 J") for n in range(4)]
@@ -39,7 +38,6 @@ def test_equal_funds_share_equally(seed: int) -> None:
     assert all(abs(share - mean) <= 0.05 * mean for share in shares), shares
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("count", [2, 5])
 def test_many_processes_of_one_account_bid_as_one(count: int) -> None:
     """Splitting funds across more processes buys no extra CPU time; they share it evenly."""
@@ -58,7 +56,6 @@ def test_many_processes_of_one_account_bid_as_one(count: int) -> None:
     assert max(many) - min(many) <= 0.05 * max(many)
 
 
-@pytest.mark.extended
 def test_higher_urgency_gets_more_energy() -> None:
     result = run(
         [
@@ -73,7 +70,6 @@ def test_higher_urgency_gets_more_energy() -> None:
     assert eager.last_bid_ppm > calm.last_bid_ppm
 
 
-@pytest.mark.extended
 def test_more_funds_get_more_energy() -> None:
     result = run(
         [
@@ -85,7 +81,6 @@ def test_more_funds_get_more_energy() -> None:
     assert result["rich"].energy_uj > 2 * result["poor"].energy_uj
 
 
-@pytest.mark.extended
 def test_low_bidder_is_not_starved() -> None:
     """The auction is randomised, so a bidder still wins some slices against twice its bid."""
     result = run(
@@ -99,7 +94,6 @@ def test_low_bidder_is_not_starved() -> None:
     assert result["high"].slices > 5 * result["low"].slices
 
 
-@pytest.mark.extended
 def test_bid_below_reserve_never_runs_and_goes_bankrupt_on_rent() -> None:
     result = run(
         [
@@ -128,7 +122,6 @@ def test_price_never_falls_below_reserve() -> None:
         assert record.premium_credits >= burned // 2
 
 
-@pytest.mark.extended
 def test_price_never_exceeds_the_bid() -> None:
     result = run(
         [process(f"p{n}", SPIN, funds="9 J", bid_ppm=1_000_000 + 300_000 * n) for n in range(4)],
@@ -142,7 +135,6 @@ def test_price_never_exceeds_the_bid() -> None:
         assert record.last_price_ppm <= bid_ppm
 
 
-@pytest.mark.extended
 def test_deadline_is_relative_to_process_start() -> None:
     result = run(
         [
@@ -190,7 +182,6 @@ def test_unspent_credits_return_to_account() -> None:
     assert 0 <= income <= result.report.credits.commons
 
 
-@pytest.mark.extended
 def test_basic_income_is_paid_in_equal_parts(tmp_path: Path) -> None:
     result = run(
         [
@@ -213,7 +204,6 @@ def test_basic_income_is_paid_in_equal_parts(tmp_path: Path) -> None:
     assert result.report.credits.commons == inflow - sum(incomes.values())
 
 
-@pytest.mark.extended
 def test_income_refills_only_processes_with_top_up() -> None:
     fleet = [
         process("topped", SPIN, funds="200 mJ", horizon="20 mJ", top_up=True),
@@ -227,7 +217,6 @@ def test_income_refills_only_processes_with_top_up() -> None:
     assert topped.died_ns > plain.died_ns
 
 
-@pytest.mark.extended
 def test_power_cap_mints_energy_above_idle() -> None:
     """A deterministic run mints exactly (cap − idle power) × time × claimed shares."""
     result = run(

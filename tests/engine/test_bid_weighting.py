@@ -100,7 +100,7 @@ def call(engine: AuctionEngine, entry: ProcessEntry, *, bits: int = 0) -> None:
     entry.placed = False
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("reference", [1, 1e-4])
 @pytest.mark.parametrize("jobs", [1, 8])
 def test_agents_rank_by_verified_bits_between_results(

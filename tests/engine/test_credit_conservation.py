@@ -105,7 +105,7 @@ def assert_purses_balance(result: Run, fleet: list[dict[str, object]]) -> None:
         assert record.uncollected_uj <= max(record.energy_uj // max(1, record.slices) * 20, 10_000)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @settings(settings.get_profile("runs"), max_examples=25)
 @given(fleet=processes(), node=nodes)
 def test_random_fleets_conserve_credits(

@@ -24,7 +24,7 @@ from support.program import HANG_S
 pytestmark = pytest.mark.native
 
 DRIVERS = [
-    pytest.param(name, marks=[pytest.mark.extended] if name == "vm" else [])
+    pytest.param(name, marks=[pytest.mark.slow] if name == "vm" else [])
     for name in sorted(CAPABILITIES)
     if CAPABILITIES[name].needs_cell
 ]

@@ -18,7 +18,7 @@ from maxwell.runner.fleet import run_fleet
 from support.fleets import process, run
 from support.guests import IMPORTS, REPOSITORY, program, wasm, write
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 MIB = 1 << 20
 TAX_PER_MIB = 4096
@@ -227,7 +227,6 @@ def constants(at: int, pages: int) -> str:
     return f'(data (i32.const {at}) "{"x" * (pages * 4096)}")'
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("data", "code", "pages"),
     [

@@ -24,7 +24,7 @@ from maxwell.records.status_snapshot import NodeView
 from support.fleets import run
 from support.program import await_true
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 CHAT_MICROUSD = 450
 """Cost of one call: 1,000 input tokens at 0.15 and 500 output at 0.60 USD per million."""
@@ -114,7 +114,6 @@ while not os.path.exists({str(arrived)!r}):
     assert first == second
 
 
-@pytest.mark.extended
 def test_official_clients_continue_after_the_gateway_is_killed(
     provider: Provider, tmp_path: Path
 ) -> None:
@@ -163,7 +162,6 @@ def test_call_is_rejected_when_account_is_empty(provider: Provider) -> None:
     assert "may need" in poor.reason
 
 
-@pytest.mark.extended
 def test_power_cap_records_call_energy_but_charges_only_dollars(provider: Provider) -> None:
     with maxwell.local_node(cells=1, power="30 W") as node:
         process = node.submit(

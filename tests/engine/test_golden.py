@@ -154,11 +154,11 @@ def files(tmp_path: Path) -> dict[str, Any]:
 
 FLEETS = (
     market,
-    pytest.param(income, marks=pytest.mark.extended),
-    pytest.param(information, marks=pytest.mark.extended),
-    pytest.param(inferences, marks=pytest.mark.extended),
-    pytest.param(heat, marks=pytest.mark.extended),
-    pytest.param(files, marks=pytest.mark.extended),
+    pytest.param(income, marks=pytest.mark.slow),
+    pytest.param(information, marks=pytest.mark.slow),
+    pytest.param(inferences, marks=pytest.mark.slow),
+    pytest.param(heat, marks=pytest.mark.slow),
+    pytest.param(files, marks=pytest.mark.slow),
 )
 
 

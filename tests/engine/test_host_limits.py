@@ -89,7 +89,7 @@ def test_refused_start_fails_if_no_job_could_free_the_resource(node, refuse):
         assert "limit (ulimit" in record.reason
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_repeated_start_keeps_the_input_that_was_already_sent(node, refuse, monkeypatch):
     start_holder(node)
     refuse()

@@ -7,7 +7,6 @@ process must get a receipt.
 
 from __future__ import annotations
 
-import os
 import random
 import re
 import time
@@ -20,12 +19,12 @@ from daemon.daemon_process import DaemonProcess
 from maxwell.audit.run import audit_folder
 from support.guests import hostile, hostile_expected, hostile_names, write
 from support.program import cells_of
+from support.sizes import sized
 
 pytestmark = pytest.mark.native
 
 ATTACKS = [name for name in hostile_names() if "refused" not in hostile_expected(name)]
-HOUR_S = int(os.environ.get("MAXWELL_HOSTILE_S", "3600"))
-"""Duration of the soak test. Override it for a quicker check of changes to preemption."""
+SOAK_S = sized(small=120, large=3_600)
 PRIMES_BELOW_2_000_000 = "148933"
 
 WARM_ROUNDS = 100
@@ -62,11 +61,11 @@ def run_round(node: DaemonProcess, modules: dict[str, str], rng: random.Random) 
         assert PRIMES_BELOW_2_000_000 in "".join(process.logs())
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seconds",
-    [0, pytest.param(HOUR_S, marks=[pytest.mark.slow, pytest.mark.timeout(HOUR_S + 900)])],
-    ids=["a round", "an hour"],
+    [0, pytest.param(SOAK_S, marks=pytest.mark.timeout(SOAK_S + 900))],
+    ids=["a round", "soak"],
 )
 def test_daemon_survives_hostile_modules(seconds: int, tmp_path: Path) -> None:
     file = tmp_path / "node.toml"

@@ -24,7 +24,7 @@ from support.fleets import Run, process, run
 from support.guests import REPOSITORY, wasm, write
 from support.program import maxwell
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 TEXT = REPOSITORY / "examples/information/devil.txt"
 KAPPA = 36
@@ -328,7 +328,6 @@ def test_claims_are_paid_and_staked_through_reports(tmp_path: Path) -> None:
     assert reasons == ["resolved already", "the probability is not finite"]
 
 
-@pytest.mark.extended
 def test_information_example_matches_documentation(tmp_path: Path) -> None:
     """Runs `examples/information.toml` through the CLI."""
     out = tmp_path / "out"
@@ -348,7 +347,6 @@ def test_information_example_matches_documentation(tmp_path: Path) -> None:
     assert "of collateral to the sponsor" in " ".join(why.out.decode().split())
 
 
-@pytest.mark.extended
 def test_quality_lets_the_learner_outbid_an_equal_loop(tmp_path: Path) -> None:
     """With equal bids, quality weighting gives the learner more CPU time than a busy loop."""
 

@@ -23,7 +23,7 @@ from support.program import (
     report_of,
 )
 
-pytestmark = [pytest.mark.native, pytest.mark.extended]
+pytestmark = [pytest.mark.native, pytest.mark.slow]
 
 MAXWELL = ["env", "--block-signal", "--ignore-signal", sys.executable, "-c", CODE]
 SHOW_SIGNALS = ["grep", "-E", "^Sig(Blk|Ign)", "/proc/self/status"]

@@ -101,7 +101,7 @@ def test_unknown_scheduler_is_rejected() -> None:
 
 
 @pytest.mark.native
-@pytest.mark.parametrize("source", ["option", pytest.param("file", marks=pytest.mark.extended)])
+@pytest.mark.parametrize("source", ["option", pytest.param("file", marks=pytest.mark.slow)])
 def test_up_fails_before_it_creates_a_database(tmp_path: Path, source: str) -> None:
     (tmp_path / "node.toml").write_text('[node]\nscheduler = "kernel"\n')
     arguments = ("--scheduler", "kernel") if source == "option" else ("node.toml",)

@@ -18,7 +18,7 @@ from support.guests import REPOSITORY
 pytestmark = pytest.mark.native
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_busy_loops_go_bankrupt_and_workers_finish() -> None:
     tables = tomllib.loads((REPOSITORY / "examples/mixed.toml").read_text())
     # The host may be several times slower than in the pricing trial.

@@ -26,7 +26,7 @@ def research(**node: Any) -> Run:
     return run(data["process"], base=EXAMPLES, **tables, **keys)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_methodical_agent_scores_most_bits(tmp_path: Any) -> None:
     found = research(out=tmp_path / "run", duration="1 s")
     bits = {process.name: process.bits_q32 for process in found.report.record.processes}
@@ -43,7 +43,7 @@ def test_methodical_agent_scores_most_bits(tmp_path: Any) -> None:
     }
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_quality_weighting_favours_most_informative_agent() -> None:
     plain, weighted = research(), research(quality_bits_per_joule=100)
     assert weighted["methodical"].energy_uj > plain["methodical"].energy_uj

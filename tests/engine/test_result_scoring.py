@@ -88,7 +88,7 @@ def test_result_bits_match_event_log(tmp_path: Path) -> None:
         recompute_bits([forged])
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_repeated_output_lowers_share_and_is_explained(tmp_path: Path) -> None:
     """Of two unsponsored programs that print equally much, the repetitive one gets less CPU."""
     write(tmp_path, "parrot", chatter(step=0))

@@ -165,7 +165,7 @@ def node(tmp_path: Path, server: Server) -> Iterator[EngineHarness]:
         )
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_engine_state_does_not_grow_with_exited_processes(node: EngineHarness) -> None:
     node.run_processes(WARMUP_PROCESSES)
     before = sizes(node.engine)

@@ -31,6 +31,8 @@ from support.program import (
     report_of,
 )
 
+pytestmark = pytest.mark.slow
+
 STREAMER = str(REPOSITORY / "build/guests/streamer.wasm")
 MODES = pytest.mark.parametrize("mode", [[], ["--deterministic"]], ids=["wall", "deterministic"])
 
@@ -203,7 +205,6 @@ def test_nonblocking_pipes_lose_no_data(tmp_path: Path) -> None:
         assert child.wait(HANG_S) == 0
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("closed", "what"),
     [("<&-", "module"), (">&-", "module"), ("2>&-", "module"), ("<&- >&- 2>&-", "fleet")],
@@ -253,7 +254,6 @@ def test_deterministic_run_is_independent_of_input_timing(tmp_path: Path) -> Non
     assert reports[0] == reports[1]
 
 
-@pytest.mark.extended
 def test_sigint_stops_deterministic_guest_blocked_on_input(tmp_path: Path) -> None:
     with running("first", cwd=tmp_path, options=("--deterministic", "--out", "run")) as child:
         events = tmp_path / "run/events.jsonl"
@@ -285,7 +285,6 @@ def test_output_events_do_not_split_multibyte_characters(tmp_path: Path) -> None
     assert "".join(event["text"] for event in events) == text + "\ufffd"
 
 
-@pytest.mark.extended
 def test_stalled_reader_loses_no_output(tmp_path: Path) -> None:
     """The guest blocks while the reader stalls, and all of its output is delivered."""
     module = str(REPOSITORY / "build/guests/chatty.wasm")
@@ -357,7 +356,6 @@ def test_stdout_and_stderr_order_is_preserved(tmp_path: Path, mode: list[str]) -
     assert result.stdout[: len(expected)] == expected
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     "options", [("--budget", "0.2J"), ("--duration", "1s"), ("--deterministic",)]
 )

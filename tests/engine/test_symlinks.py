@@ -50,7 +50,7 @@ def opener(path: str, lookup: int, oflags: int) -> bytes:
           (i32.const 0) (i32.const 0)))))""")
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("missing", [None, 38, 1], ids=["there", "ENOSYS", "EPERM"])
 def test_symlinks_are_followed_only_with_follow_flag(tmp_path: Path, missing: int | None) -> None:
     directory = tmp_path / "d"

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
     from maxwell.records.status_snapshot import NodeView
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 CORE_MW = 8_000
 ATTACKS = [name for name in hostile_names() if "refused" not in hostile_expected(name)]
@@ -88,7 +88,7 @@ def test_samples_can_be_killed_at_any_point(name: str) -> None:
     assert interrupted > 0
 
 
-@pytest.mark.parametrize("kills", [20, pytest.param(2_000, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("kills", [20, 2_000])
 def test_hostile_modules_can_be_killed_at_any_point(kills: int) -> None:
     from maxwell._native import end_at_random
 
@@ -99,7 +99,6 @@ def test_hostile_modules_can_be_killed_at_any_point(kills: int) -> None:
         assert killed + before == kills, name
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("name", "kills"), [("agent", 3_000), ("route-a", 1_500)])
 def test_real_programs_can_be_killed_at_any_point(name: str, kills: int, tmp_path: Path) -> None:
     """Kills the example fleet's CPython and nextpnr at random points during start-up."""
@@ -129,7 +128,7 @@ def chi_square(counts: list[int], weights: list[int]) -> float:
     return sum((n - e) ** 2 / e for n, e in zip(counts, expected, strict=True))
 
 
-@pytest.mark.parametrize("seconds", [1, pytest.param(12, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("seconds", [1, 12])
 def test_slice_shares_are_proportional_to_bids(seconds: int) -> None:
     """At temperature 1, slices are proportional to bids (false failure rate: 1e-6)."""
     bids = {"one": 1, "two": 2, "four": 4, "eight": 8}
@@ -160,7 +159,6 @@ WAKER = """(module
             (br 0))))"""
 
 
-@pytest.mark.extended
 @pytest.mark.alone
 def test_frequent_wakeups_shorten_slices(tmp_path: Path) -> None:
     """Context switches evict CPU caches, so slices grow unless a guest wakes often."""
@@ -217,7 +215,6 @@ def test_stopped_cell_resumes_correctly(tmp_path: Path) -> None:
     assert result.output["a", "stdout"] == result.output["b", "stdout"] != b""
 
 
-@pytest.mark.extended
 def test_timer_creation_failure_traps_guest_with_hint(tmp_path: Path) -> None:
     """Timers count toward `RLIMIT_SIGPENDING`, which also applies to root."""
     (tmp_path / "fleet.toml").write_text(
@@ -240,7 +237,7 @@ def test_timer_creation_failure_traps_guest_with_hint(tmp_path: Path) -> None:
     assert "ulimit -i" in record["reason"]
 
 
-@pytest.mark.parametrize("each", [2, pytest.param(150, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("each", [2, 150])
 def test_hostile_modules_do_not_affect_neighbours(each: int, tmp_path: Path) -> None:
     """Killing a guest at an arbitrary point does not affect the others in its cell."""
     attackers = [

@@ -14,7 +14,7 @@ from maxwell.records.status_snapshot import NodeView
 from support.fleets import Run, exited, process, run
 from support.guests import SLEEP_FOREVER, SPIN_FOREVER, program, write
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 MILLISECONDS = 1_000_000
 AFTER_SEND = "(call $exit (i32.sub (i32.const 0) (local.get $r)))"
@@ -194,7 +194,6 @@ def test_transfer_delays_bankruptcy(tmp_path: Path) -> None:
     assert saved["poor"].died_ns > alone["poor"].died_ns
 
 
-@pytest.mark.extended
 def test_bid_and_urgency_host_calls_change_shares(tmp_path: Path) -> None:
     """Of three equally funded guests, one sets an explicit bid and one lowers its urgency."""
     result = run(
@@ -226,7 +225,6 @@ def test_bid_and_urgency_host_calls_change_shares(tmp_path: Path) -> None:
     assert calm.last_bid_ppm == 1_000_000
 
 
-@pytest.mark.extended
 def test_zero_bid_restores_automatic_bidding(tmp_path: Path) -> None:
     """A bid of zero cancels an explicit bid and restores automatic bidding."""
     code = f"""(drop (call $bid (i64.const 9000000))) (drop (call $sleep (i64.const 1000000)))
@@ -238,7 +236,6 @@ def test_zero_bid_restores_automatic_bidding(tmp_path: Path) -> None:
     assert 900_000 <= result["guest"].last_bid_ppm <= 1_000_000
 
 
-@pytest.mark.extended
 def test_price_is_the_mean_of_the_last_epoch(tmp_path: Path) -> None:
     """Without competition the price is 1,000,000 ppm; the guest exits with it / 10,000."""
     code = """(drop (call $sleep (i64.const 250000000)))

@@ -13,7 +13,7 @@ import pytest
 from support.fleets import process, run
 from support.guests import SPIN_FOREVER, program, write
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 LOWER_URGENCY = "(drop (call $urgency (i32.const 100)))"
 LOW_FUNDS = {"funds": "20 J", "horizon": "40 J"}
@@ -33,7 +33,6 @@ def test_lowered_urgency_yields_contested_slices(tmp_path: Path) -> None:
     assert found["calm"] < found["usual"] / 20
 
 
-@pytest.mark.extended
 def test_lowered_urgency_still_gets_idle_slices(tmp_path: Path) -> None:
     alone = energy_by_process(tmp_path, "calm")["calm"]
     assert alone == pytest.approx(energy_by_process(tmp_path, "usual")["usual"], rel=0.01)

@@ -11,7 +11,7 @@ from support.guests import REPOSITORY
 from support.program import maxwell, report_of
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.usefixtures("vm_environment")
 def test_spinning_vm_goes_bankrupt_and_workers_finish(tmp_path):
     shutil.copytree(REPOSITORY / "examples/fleet", tmp_path / "fleet")

@@ -171,11 +171,11 @@ for directory, _, names in os.walk('/etc'):
 @pytest.mark.parametrize(
     "directory",
     [
-        pytest.param("/", marks=pytest.mark.extended),
+        pytest.param("/", marks=pytest.mark.slow),
         "~",
-        pytest.param("/usr", marks=pytest.mark.extended),
-        pytest.param("/tmp", marks=pytest.mark.extended),
-        pytest.param("/etc/ssl", marks=pytest.mark.extended),
+        pytest.param("/usr", marks=pytest.mark.slow),
+        pytest.param("/tmp", marks=pytest.mark.slow),
+        pytest.param("/etc/ssl", marks=pytest.mark.slow),
     ],
 )
 def test_unsafe_working_directory_is_rejected(directory: str, workspace: Workspace) -> None:

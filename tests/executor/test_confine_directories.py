@@ -18,6 +18,8 @@ from executor.sandbox import skip_without_sandbox
 from maxwell.errors import ConfigError
 from maxwell.executor.confine.git_repository import find_repository
 
+pytestmark = pytest.mark.slow
+
 GIT = "git -c user.name=a -c user.email=a@example.invalid -c protocol.file.allow=always"
 
 

@@ -12,6 +12,8 @@ from executor.meters import AVAILABLE_METERS
 from executor.sandbox import Workspace, skip_without_sandbox
 from executor.trees import BURN, TREES
 
+pytestmark = pytest.mark.slow
+
 RECORD_SIGTERMS = """
 import signal, time
 received = []
@@ -33,7 +35,6 @@ def workspace(
     return Workspace(tmp_path / "home", tmp_path / "home" / "work")
 
 
-@pytest.mark.extended
 def test_low_budget_sends_one_sigterm(workspace: Workspace) -> None:
     result = workspace.confined(
         "--budget", "3 J", "--", sys.executable, "-S", "-c", RECORD_SIGTERMS
@@ -42,7 +43,6 @@ def test_low_budget_sends_one_sigterm(workspace: Workspace) -> None:
     assert result.returncode == 120
 
 
-@pytest.mark.extended
 def test_orphans_are_killed_and_reported(workspace: Workspace) -> None:
     result = workspace.confined("--", "sh", "-c", "sleep 1000 & exit 4")
     assert result.returncode == 4
@@ -66,7 +66,6 @@ def test_exit_status_is_preserved(word: str, code: int, workspace: Workspace) ->
     assert result.bill.outcome == ("finished" if code >= 0 else "trapped")
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("tree", ["grandchildren", "daemon"])
 def test_whole_tree_is_billed(tree: str, workspace: Workspace) -> None:
     """The tree's own CPU time is a lower bound, since sandbox overhead is billed too."""

@@ -12,6 +12,8 @@ import pytest
 from executor.sandbox import Workspace
 from gateway.provider import Provider
 
+pytestmark = pytest.mark.slow
+
 CALLS = """
 import socket, sys, openai
 done = openai.OpenAI().chat.completions.create(
@@ -40,7 +42,6 @@ def provider() -> Iterator[Provider]:
     server.server_close()
 
 
-@pytest.mark.extended
 def test_a_confined_program_reaches_its_provider_through_the_gateway(
     workspace: Workspace, provider: Provider
 ) -> None:

@@ -85,7 +85,7 @@ def tls_context(directory: Path) -> ssl.SSLContext:
     return context
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["http", "https"])
 @pytest.mark.parametrize("tool", ["pip", "uv"])
 def test_package_is_installed(tool: str, scheme: str, tmp_path: Path) -> None:

@@ -54,7 +54,7 @@ def test_interpreter_defaults_to_path(workspace: Workspace) -> None:
     assert f"using {directory}/python3\n" in result.stderr
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @needs_cpython
 def test_script_runs_under_wasm(workspace: Workspace) -> None:
     result = workspace.maxwell("run", "--wasm", "agent.py", "--", "-v", input="typed")
@@ -62,7 +62,7 @@ def test_script_runs_under_wasm(workspace: Workspace) -> None:
     assert result.stdout == "['agent.py', '-v'] /usr/python text typed\n"
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @needs_cpython
 def test_wasm_sees_only_read_only_script_directory(workspace: Workspace) -> None:
     (workspace.work / "agent.py").write_text("import os; print(os.listdir('/')); open('new', 'w')")

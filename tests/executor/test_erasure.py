@@ -42,7 +42,7 @@ def test_cycles_between_samples_are_counted_but_not_taxed(meter, monkeypatch):
     assert bill.paid_credits == bill.energy_uj + bill.rent_credits
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @METERS
 def test_huge_pages_are_taxed_at_their_size(meter, monkeypatch):
     monkeypatch.setenv("MAXWELL_METER", meter)
@@ -51,7 +51,7 @@ def test_huge_pages_are_taxed_at_their_size(meter, monkeypatch):
     assert bill.tax_credits == pytest.approx(4_096 * released_mib(bill), abs=4)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @METERS
 def test_memory_shared_with_children_is_released_once_at_exit(meter, monkeypatch):
     monkeypatch.setenv("MAXWELL_METER", meter)
@@ -65,13 +65,13 @@ def test_memory_shared_with_children_is_released_once_at_exit(meter, monkeypatch
     assert bill.freed_bits < bill.erased_bits / 5
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_page_cache_is_not_erasure(tmp_path):
     code = "with open('data', 'wb') as file:\n    for _ in range(2048): file.write(bytes(32768))"
     assert released_mib(run(code, cwd=tmp_path)) < 16
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_tax_exhausts_a_budget():
     bill = run("while True: block(2).close()", budget="1 J", erasure_tax=True)
     assert bill.outcome == "bankrupt"

@@ -62,7 +62,7 @@ while True: pass
 """
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_low_budget_allows_graceful_exit() -> None:
     """The reserve is 160 ms of CPU time, which covers interpreter shutdown on a slow processor."""
     result = run(HANDLES_SIGTERM, budget="8 J")
@@ -132,7 +132,7 @@ def test_cancellation_kills_process_tree(tmp_path: Path) -> None:
     assert not any(map(is_running, map(int, path.read_text().split())))
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("power", ["2 W", "100 mW"])
 def test_command_runs_under_a_low_power_cap(power: str) -> None:
     result = run(BURN, budget=None, power=power, duration="1 s")
@@ -140,7 +140,7 @@ def test_command_runs_under_a_low_power_cap(power: str) -> None:
     assert result.bill.cpu_ns > 0
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_unaffordable_rent_kills_command() -> None:
     result = run(f"data = bytearray(300 << 20)\n{BURN}", budget=None, power="20 mW")
     assert (result.returncode, result.bill.outcome) == (120, "bankrupt")

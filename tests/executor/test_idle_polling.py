@@ -75,7 +75,7 @@ def read_awake(supervisor: SupervisorHandle) -> list[tuple[object, ...]]:
     return supervisor.read()
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.native
 @pytest.mark.skipif(not MEMORY_METERS, reason="the supervisor must enforce limits itself")
 def test_node_bills_memory_that_a_job_allocates_after_a_sleep(tmp_path: Path) -> None:
@@ -91,7 +91,7 @@ def test_node_bills_memory_that_a_job_allocates_after_a_sleep(tmp_path: Path) ->
         job.kill()
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.native
 @pytest.mark.skipif(not MEMORY_METERS, reason="the supervisor must enforce limits itself")
 def test_node_bills_the_memory_of_a_burst_in_an_almost_idle_job() -> None:
@@ -103,7 +103,7 @@ def test_node_bills_the_memory_of_a_burst_in_an_almost_idle_job() -> None:
         job.kill()
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.skipif(os.getuid() != 0 or not os.path.exists(PERL), reason="needs root and Perl")
 def test_job_that_ignores_sigchld_is_sampled_while_idle() -> None:
     """Without a cgroup, only a sample can count a child that nobody reaps."""

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.no_fork_server
 
 PLANTED = "open({}, 'w').close(); raise ImportError('planted')"
 RUNS = {
-    "a module, compiled": pytest.param(("samples:hello.wasm",), marks=pytest.mark.extended),
+    "a module, compiled": pytest.param(("samples:hello.wasm",), marks=pytest.mark.slow),
     "a command": ("--", "true"),
     "a command that may call models": ("--spend-max", "1 USD", "--", "true"),
     "a confined command": ("--confine", "--", "true"),

@@ -17,6 +17,8 @@ from support.program import CODE, HANG_S, environment
 if TYPE_CHECKING:
     from pathlib import Path
 
+pytestmark = pytest.mark.slow
+
 MAXWELL = (sys.executable, "-c", CODE, "run", "--budget", "1kJ", "--")
 PRINT_PROCESS_STATE = """
 import os, resource, signal, sys
@@ -33,12 +35,7 @@ print(os.pread(int(sys.argv[1]), 100, 0))
 """
 
 
-@pytest.fixture(
-    params=[
-        AVAILABLE_METERS[0],
-        *(pytest.param(meter, marks=pytest.mark.extended) for meter in AVAILABLE_METERS[1:]),
-    ]
-)
+@pytest.fixture(params=AVAILABLE_METERS)
 def variables(request: pytest.FixtureRequest) -> dict[str, str]:
     return environment({"MAXWELL_METER": request.param, "EMPTY": "", "WORDS": "a b\nc = ü"})
 

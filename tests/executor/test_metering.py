@@ -13,6 +13,8 @@ import maxwell
 from executor.trees import BURN, TREES
 from maxwell.executor.cgroups import METERS
 
+pytestmark = pytest.mark.slow
+
 RELATIVE_TOLERANCE = 0.02
 TOLERANCE_S = 0.005
 """Tolerance for startup and exit time that a workload cannot observe."""

@@ -70,11 +70,11 @@ def wait_for_tree(child: subprocess.Popen[bytes], directory: Path) -> tuple[list
     "victims",
     [
         "maxwell",
-        pytest.param("watchdog", marks=pytest.mark.extended),
+        pytest.param("watchdog", marks=pytest.mark.slow),
         "supervisor",
-        pytest.param("maxwell supervisor", marks=pytest.mark.extended),
-        pytest.param("maxwell watchdog", marks=pytest.mark.extended),
-        pytest.param("supervisor watchdog", marks=pytest.mark.extended),
+        pytest.param("maxwell supervisor", marks=pytest.mark.slow),
+        pytest.param("maxwell watchdog", marks=pytest.mark.slow),
+        pytest.param("supervisor watchdog", marks=pytest.mark.slow),
     ],
 )
 def test_tree_dies_with_any_supervising_process(victims: str, meter: str, tmp_path: Path) -> None:
@@ -104,7 +104,7 @@ def test_tree_dies_with_any_supervising_process(victims: str, meter: str, tmp_pa
         assert "conservation ok" in text
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("meter", AVAILABLE_METERS)
 def test_orphans_are_killed_on_exit(meter: str, tmp_path: Path) -> None:
     script = PROCESS_TREE.replace("os.wait()\nstay()", "while True:\n    pass")
@@ -129,7 +129,7 @@ os._exit(7)
 """
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("meter", AVAILABLE_METERS)
 def test_nested_run_dies_with_parent(meter: str, tmp_path: Path) -> None:
     tree = [sys.executable, "-S", "-c", PROCESS_TREE, str(tmp_path / "pids")]

@@ -33,7 +33,7 @@ EXPECTED_NS_MIN = 500_000_000
 UNLIMITED_NS = 1 << 62
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("meter", AVAILABLE_METERS)
 def test_billed_cpu_time_never_decreases(meter: str) -> None:
     supervisor = SupervisorHandle()

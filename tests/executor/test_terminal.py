@@ -17,6 +17,8 @@ if TYPE_CHECKING:
     from collections.abc import Generator
     from pathlib import Path
 
+pytestmark = pytest.mark.slow
+
 PRINT_TERMINAL_SIZE = """
 import fcntl, os, signal, struct, sys, termios
 
@@ -145,9 +147,9 @@ def test_ctrl_d_sends_eof(terminal: Terminal) -> None:
     "options",
     [
         "",
-        pytest.param("--confine", marks=pytest.mark.extended),
-        pytest.param("--vm", marks=pytest.mark.slow),
-        pytest.param("--vm -it", marks=pytest.mark.slow),
+        "--confine",
+        "--vm",
+        "--vm -it",
     ],
 )
 def test_hang_up_reaches_the_command_of_a_session_leader(

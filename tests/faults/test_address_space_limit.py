@@ -12,7 +12,7 @@ import pytest
 
 from support.program import CODE, HANG_S, CliResult, assert_no_traceback, environment, report_of
 
-pytestmark = [pytest.mark.native, pytest.mark.extended]
+pytestmark = [pytest.mark.native, pytest.mark.slow]
 
 NO_MODULE_KIB: Final = 4_000_000
 ONE_MODULE_KIB: Final = 8_000_000

@@ -64,7 +64,7 @@ MODULES: dict[str, tuple[Callable[[], bytes], str]] = {
 }
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MODULES)
 def test_invalid_module_is_rejected(tmp_path: Path, name: str) -> None:
     make, code = MODULES[name]
@@ -269,7 +269,7 @@ def test_unusable_output_directory_is_rejected(tmp_path: Path, out: str, target:
     assert (tmp_path / "strange/keep.txt").read_text() == "mine"
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_output_that_is_not_utf8(tmp_path: Path) -> None:
     """Stdout and log files get the raw bytes; events get replacement characters."""
 
@@ -291,7 +291,7 @@ def test_output_that_is_not_utf8(tmp_path: Path) -> None:
     assert b"\x1b" not in why.out
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_a_gigabyte_of_output(tmp_path: Path) -> None:
     """Output is capped and charged; retained plus dropped bytes equal bytes written."""
 

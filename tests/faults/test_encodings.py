@@ -17,6 +17,8 @@ from support.program import CODE, HANG_S, assert_no_traceback, environment
 if TYPE_CHECKING:
     from pathlib import Path
 
+pytestmark = pytest.mark.slow
+
 STREAMER = str(REPOSITORY / "build/guests/streamer.wasm")
 NON_UTF8_NAME = os.fsdecode(b"caf\xe9")
 FLEET = '[node]\ndeterministic = true\n[[process]]\nname = "p"\nmodule = "samples:hello.wasm"\n'
@@ -38,7 +40,6 @@ def maxwell(*arguments: str, cwd: Path, encoding: str = "latin-1") -> tuple[int,
     return result.returncode, result.stdout, errors
 
 
-@pytest.mark.extended
 @pytest.mark.native
 def test_report_prints_on_latin1_terminal(tmp_path: Path) -> None:
     (tmp_path / "f.toml").write_text(FLEET)
@@ -69,7 +70,6 @@ def test_non_utf8_argument_is_rejected(tmp_path: Path, arguments: tuple[str, ...
     assert "error: " in errors
 
 
-@pytest.mark.extended
 @pytest.mark.native
 @pytest.mark.parametrize("mode", [(), ("--deterministic",)])
 def test_non_utf8_directory_names_are_supported(tmp_path: Path, mode: tuple[str, ...]) -> None:

@@ -35,7 +35,7 @@ from support.program import (
     started,
 )
 
-pytestmark = [pytest.mark.native, pytest.mark.extended]
+pytestmark = [pytest.mark.native, pytest.mark.slow]
 
 ENDLESS = """
 [node]
@@ -305,7 +305,6 @@ def test_idle_cells_exit_when_parent_is_killed(tmp_path: Path) -> None:
         await_true("the cell is gone", lambda: not any(is_running(pid) for pid in cells))
 
 
-@pytest.mark.slow
 def test_a_parent_killed_while_compiling_leaves_nothing(tmp_path: Path) -> None:
     """Kills the parent during a slow compilation of 99,999 functions."""
     (tmp_path / "x.wasm").write_bytes(slow_module())

@@ -24,12 +24,11 @@ from support.program import (
     started,
 )
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 FLEET = '[node]\ncells = 64\n[[process]]\nname = "p"\nmodule = "samples:hello.wasm"\n'
 
 
-@pytest.mark.extended
 def test_fleet_cell_count_is_capped_at_available_processors(tmp_path: Path) -> None:
     (tmp_path / "fleet.toml").write_text(FLEET)
     code = f"import os; os.sched_setaffinity(0, {{{min(os.sched_getaffinity(0))}}}); {CODE}"
@@ -51,7 +50,6 @@ def test_fleet_cell_count_is_capped_at_available_processors(tmp_path: Path) -> N
     assert b"only 1 CPU is available" in result.stderr
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("home", ["/proc", "/dev/null", ""])
 def test_module_runs_without_home_directory(tmp_path: Path, home: str) -> None:
     """A container that runs under an arbitrary UID has no writable home directory."""
@@ -107,7 +105,6 @@ def test_stdin_read_error_is_distinguished_from_eof(tmp_path: Path) -> None:
     assert text in result.stderr
 
 
-@pytest.mark.extended
 def test_deleted_run_directory_is_reported(tmp_path: Path) -> None:
     module = write(tmp_path, "sleeper", program(SLEEP_FOREVER))
     with started("run", module, "--out", "run", "--duration", "3s", cwd=tmp_path) as child:
@@ -150,7 +147,6 @@ def test_exhausted_resource_limit_is_reported(tmp_path: Path, limit: str, words:
     assert_no_traceback(error)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("what", ["module", "fleet"])
 def test_terminal_hangup_loses_no_files(tmp_path: Path, what: str) -> None:
     """After a hangup the run settles, and a deterministic guest's files are written back."""

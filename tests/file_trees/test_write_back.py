@@ -381,7 +381,7 @@ def test_kill_during_a_write_keeps_the_old_file(start):
     assert found in (TREE, TREE | {"z": "old"})
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_truncated_results_are_reported_and_delete_nothing(start):
     if start.row is Module:
         return  # Its results are not sent anywhere.
@@ -454,7 +454,7 @@ def test_no_version_is_lost_without_a_report(start, seeds, tmp_path):
             assert found == job if row.applies_deletions else found.items() >= job.items(), seed
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_cost_is_linear_in_the_number_of_files(start):
     """Counts function calls, which do not depend on the machine's load."""
 

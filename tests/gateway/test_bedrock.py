@@ -71,10 +71,10 @@ def invoke(client, model, body, *, stream=False):
 @pytest.mark.parametrize(
     ("has_token", "is_confined"),
     [
-        pytest.param(False, False, marks=pytest.mark.extended),
+        pytest.param(False, False, marks=pytest.mark.slow),
         (False, True),
-        pytest.param(True, False, marks=pytest.mark.extended),
-        pytest.param(True, True, marks=pytest.mark.extended),
+        pytest.param(True, False, marks=pytest.mark.slow),
+        pytest.param(True, True, marks=pytest.mark.slow),
     ],
 )
 def test_every_operation_is_billed_as_invoiced(start, bedrock, has_token, is_confined):

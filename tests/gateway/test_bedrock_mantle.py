@@ -30,8 +30,8 @@ def call_gpt():
         client.chat.completions.create(model="openai.gpt-5.4", **REQUEST)
 
 
-@pytest.mark.parametrize("call", [pytest.param(call_claude, marks=pytest.mark.extended), call_gpt])
-@pytest.mark.parametrize("has_token", [False, pytest.param(True, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("call", [pytest.param(call_claude, marks=pytest.mark.slow), call_gpt])
+@pytest.mark.parametrize("has_token", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_calls_are_billed_as_invoiced_until_the_limit(start, bedrock, call, has_token):
     errors = anthropic.APIStatusError, openai.APIStatusError
     with (

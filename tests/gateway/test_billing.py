@@ -75,7 +75,7 @@ def test_parallel_calls_without_token_limit_share_the_budget(start: StartRun) ->
     assert bill.cost_microusd == 30 * CHAT_MICROUSD
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("interface", ["chat", "responses", "messages"])
 def test_stream_truncated_at_any_event_is_billed(start: StartRun, interface: str) -> None:
     purse = Purse(None, 10_000_000)

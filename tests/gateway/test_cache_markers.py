@@ -124,7 +124,7 @@ def test_each_write_is_read_whatever_a_step_adds(result):
     assert len(s.provider.requests) == 4
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_requests_that_only_a_child_process_may_decode_keep_their_markers():
     messages = history(1)
     with caching() as s:

@@ -153,7 +153,7 @@ def test_a_name_joins_parallel_calls_and_embeddings():
     assert HEADER.lower() not in {h.lower() for r in opened.provider.requests for h in r.headers}
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_spending_refusals_and_numbers_outlive_a_worker(monkeypatch):
     monkeypatch.setattr(sessions, "ThreadGateway", SoleGateway)
     refused, active = OPENING[1:], [{"role": "user", "content": "Another task."}]
@@ -184,10 +184,10 @@ def test_spending_refusals_and_numbers_outlive_a_worker(monkeypatch):
     "api",
     [
         "chat",
-        pytest.param("responses", marks=pytest.mark.extended),
-        pytest.param("messages", marks=pytest.mark.extended),
-        pytest.param("gemini", marks=pytest.mark.extended),
-        pytest.param("ollama", marks=pytest.mark.extended),
+        pytest.param("responses", marks=pytest.mark.slow),
+        pytest.param("messages", marks=pytest.mark.slow),
+        pytest.param("gemini", marks=pytest.mark.slow),
+        pytest.param("ollama", marks=pytest.mark.slow),
     ],
 )
 def test_streamed_texts_that_differ_only_at_their_end_separate_rollouts(api, monkeypatch):

@@ -35,7 +35,7 @@ def test_published_estimates_lie_within_the_printed_uncertainty(model, uncached_
         assert 1 / factor < estimate_kj / published_kj < factor
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_uncached_call_costs_twice_a_cached_one_with_every_listed_model():
     from ecologits.model_repository import models
 

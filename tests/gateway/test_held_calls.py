@@ -46,7 +46,7 @@ def is_held(s):
 
 @pytest.mark.parametrize("stream", [False, True])
 @pytest.mark.parametrize(
-    "api", [APIS[0], *(pytest.param(api, marks=pytest.mark.extended) for api in APIS[1:])]
+    "api", [APIS[0], *(pytest.param(api, marks=pytest.mark.slow) for api in APIS[1:])]
 )
 def test_overload_is_retried_without_holding_funds(api, stream):
     with session(wait_max_s=LONG_S) as s, ThreadPoolExecutor() as pool:
@@ -73,7 +73,7 @@ def test_overload_in_the_first_event_is_not_relayed(api):
 
 
 @pytest.mark.parametrize(
-    "api", [APIS[0], *(pytest.param(api, marks=pytest.mark.extended) for api in APIS[1:])]
+    "api", [APIS[0], *(pytest.param(api, marks=pytest.mark.slow) for api in APIS[1:])]
 )
 def test_rate_limit_is_learned(api):
     style = {"messages": "anthropic", "gemini": "gemini"}.get(api, "openai")
@@ -89,8 +89,8 @@ def test_rate_limit_is_learned(api):
     "api",
     [
         "chat",
-        pytest.param("messages", marks=pytest.mark.extended),
-        pytest.param("gemini", marks=pytest.mark.extended),
+        pytest.param("messages", marks=pytest.mark.slow),
+        pytest.param("gemini", marks=pytest.mark.slow),
     ],
 )
 def test_permanent_error_is_passed_on_and_recorded(api, kind):
@@ -110,9 +110,9 @@ def test_permanent_error_is_passed_on_and_recorded(api, kind):
     "style",
     [
         "openai",
-        pytest.param("anthropic", marks=pytest.mark.extended),
-        pytest.param("gemini", marks=pytest.mark.extended),
-        pytest.param("azure", marks=pytest.mark.extended),
+        pytest.param("anthropic", marks=pytest.mark.slow),
+        pytest.param("gemini", marks=pytest.mark.slow),
+        pytest.param("azure", marks=pytest.mark.slow),
     ],
 )
 @pytest.mark.parametrize("words", [11_000, 20_000])

@@ -60,8 +60,8 @@ def test_refusal_that_ends_in_time_fails_no_call(kind, for_s):
     "algorithm",
     [
         "bucket",
-        pytest.param("fixed", marks=pytest.mark.extended),
-        pytest.param("sliding", marks=pytest.mark.extended),
+        pytest.param("fixed", marks=pytest.mark.slow),
+        pytest.param("sliding", marks=pytest.mark.slow),
     ],
 )
 @pytest.mark.parametrize("tokens_per_s", [60, 1])

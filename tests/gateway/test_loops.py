@@ -389,11 +389,11 @@ def test_malformed_bodies_raise_nothing():
     ("api", "form", "stream", "padding"),
     [
         ("chat", chat, False, 0),
-        pytest.param("chat", chat, True, 2 << 20, marks=pytest.mark.extended),
-        pytest.param("responses", responses, True, 0, marks=pytest.mark.extended),
-        pytest.param("messages", anthropic, True, 0, marks=pytest.mark.extended),
-        pytest.param("gemini", gemini, False, 0, marks=pytest.mark.extended),
-        pytest.param("ollama", ollama, False, 0, marks=pytest.mark.extended),
+        pytest.param("chat", chat, True, 2 << 20, marks=pytest.mark.slow),
+        pytest.param("responses", responses, True, 0, marks=pytest.mark.slow),
+        pytest.param("messages", anthropic, True, 0, marks=pytest.mark.slow),
+        pytest.param("gemini", gemini, False, 0, marks=pytest.mark.slow),
+        pytest.param("ollama", ollama, False, 0, marks=pytest.mark.slow),
     ],
 )
 def test_the_gateway_reports_a_loop_before_it_sends_the_call(api, form, stream, padding):

@@ -13,6 +13,8 @@ from maxwell.gateway.engine.funds.budget_hooks import PurseOwner
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.util.fdio import wait_readable
 
+pytestmark = pytest.mark.slow
+
 CALL = {"model": "gpt-4o-mini", "max_tokens": 500, "messages": [{"role": "user", "content": "hi"}]}
 
 

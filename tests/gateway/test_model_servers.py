@@ -37,6 +37,8 @@ from support.program import await_true
 
 from .conftest import KILOJOULE, GatewayHarness, ThreadGateway
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["nvml"]
 
 CORE_POWER_MW = 2_000
@@ -258,7 +260,6 @@ def test_server_killed_during_a_stream_bills_the_time_so_far(server):
     assert 0 < bill.energy_uj < 15_000 * CORE_POWER_MW
 
 
-@pytest.mark.extended
 def test_gpu_energy_is_billed_labelled_and_limited(server, nvml):
     unrelated, card = nvml.cards
     card.set(pids=[server.process.pid, 1])

@@ -77,7 +77,7 @@ def random_object(rng: random.Random, words: list[str], depth: int = 0) -> dict:
 
 
 @pytest.mark.parametrize(
-    "api", [APIS[0], *(pytest.param(api, marks=pytest.mark.extended) for api in APIS[1:])]
+    "api", [APIS[0], *(pytest.param(api, marks=pytest.mark.slow) for api in APIS[1:])]
 )
 def test_adapters_accept_or_refuse_arbitrary_json(api) -> None:
     """Builds requests and events from the string literals in the adapter's source."""

@@ -36,7 +36,7 @@ LONG_WRITES = {
 }
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_every_published_model_costs_what_the_library_says():
     rng, at = random.Random(0), datetime(2026, 12, 1, tzinfo=UTC)
     for model in (model for seller in get_snapshot().providers for model in seller.models * 2):

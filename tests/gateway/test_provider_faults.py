@@ -40,9 +40,9 @@ def test_overload_before_any_output_is_free(api, stream):
     "api",
     [
         "chat",
-        pytest.param("responses", marks=pytest.mark.extended),
-        pytest.param("messages", marks=pytest.mark.extended),
-        pytest.param("gemini", marks=pytest.mark.extended),
+        pytest.param("responses", marks=pytest.mark.slow),
+        pytest.param("messages", marks=pytest.mark.slow),
+        pytest.param("gemini", marks=pytest.mark.slow),
     ],
 )
 @STREAMS
@@ -137,7 +137,7 @@ def test_call_that_times_out_after_its_client_has_left_is_charged_in_full(provid
 
 
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 4))]
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 4))]
 )
 def test_invoice_stays_within_the_limit_under_faults(seed):
     random = Random(seed)

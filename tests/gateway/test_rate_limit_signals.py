@@ -143,7 +143,7 @@ NAMES += [f"x-ratelimit-{part}-tokens" for part in ("limit", "remaining", "reset
 NAMES += ["x-ratelimit-renewalperiod-tokens", "x-ratelimit-limit", "x-ratelimit-remaining"]
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @settings(max_examples=300, derandomize=True)
 @given(st.fixed_dictionaries(dict.fromkeys(NAMES, TEXT | st.just("5"))), TEXT)
 def test_any_response_is_read(headers, text):

@@ -41,6 +41,8 @@ from support.tiny_transformers import write_checkpoint
 
 from .conftest import KILOJOULE, GatewayHarness, ThreadGateway
 
+pytestmark = pytest.mark.slow
+
 CORE_POWER_MW = 2_000
 MESSAGES = [{"role": "user", "content": "Hello"}]
 LONG_MESSAGES = [{"role": "user", "content": "a" * 900}]
@@ -102,7 +104,6 @@ def client(models):
         yield run.client
 
 
-@pytest.mark.extended
 def test_a_conversation_that_repeats_itself_is_a_loop(models):
     steps = []
     gateway = ServingGateway(Purse(KILOJOULE), on_step=steps.append)
@@ -373,7 +374,6 @@ def test_bill_matches_the_kernel_cpu_time_of_the_worker(models, workers):
     assert worker.returncode == -signal.SIGKILL
 
 
-@pytest.mark.extended
 def test_call_is_cut_off_when_funds_run_out(models, workers):
     with serving(describe(models), Purse(150 * CORE_POWER_MW)) as run:
         with pytest.raises(openai.APIStatusError, match="402"):
@@ -384,7 +384,6 @@ def test_call_is_cut_off_when_funds_run_out(models, workers):
     assert bill.energy_uj > 0
 
 
-@pytest.mark.extended
 def test_stalled_proof_blocks_no_other_call_and_ends_on_disconnect(models, workers):
     with serving(describe(models)) as run:
         with closing(stall_proof(run, workers)):
@@ -396,7 +395,6 @@ def test_stalled_proof_blocks_no_other_call_and_ends_on_disconnect(models, worke
     assert bill.energy_uj == pytest.approx(used_uj, abs=60 * CORE_POWER_MW)
 
 
-@pytest.mark.extended
 def test_crashed_worker_is_billed_and_replaced(models, workers):
     with serving(describe(models)) as run:
         with closing(stall_proof(run, workers)) as connection:
@@ -409,7 +407,6 @@ def test_crashed_worker_is_billed_and_replaced(models, workers):
     assert (bill.calls, bill.failed, bill.refused, len(workers)) == (3, 1, 0, 2)
 
 
-@pytest.mark.extended
 def test_concurrent_calls_share_a_bounded_pool(models, workers, monkeypatch):
     with serving(describe(models)) as run, ThreadPoolExecutor(8) as pool:
         texts = set(pool.map(lambda _: text_of(run.client, seed=1), range(8)))
@@ -420,7 +417,6 @@ def test_concurrent_calls_share_a_bounded_pool(models, workers, monkeypatch):
             ask(run.client)
 
 
-@pytest.mark.extended
 def test_gateways_share_the_worker_limit_of_their_node(models, workers, tmp_path, monkeypatch):
     shared = [replace(m, slots_directory=str(tmp_path), slot_count=1) for m in describe(models)]
     # Only the other gateway's call may evict an idle worker.
@@ -441,7 +437,6 @@ def test_call_that_gets_no_worker_slot_is_refused_unbilled(models, workers, tmp_
     assert (workers, purse.spent) == ([], NOTHING)
 
 
-@pytest.mark.extended
 def test_exhausted_hiding_commitment_is_refreshed(tmp_path):
     checkpoint = write_checkpoint(tmp_path / "chat", "gpt2")
     model = TransformerModel.register(
@@ -485,7 +480,6 @@ def clean_environment(models):
     return {n: os.environ[n] for n in kept if n in os.environ} | {"MAXWELL_DATA_DIR": data_dir}
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("victim", ["agent", "gateway", "maxwell"])
 def test_worker_does_not_outlive_its_owners(models, victim):
     options = ["--json", "--budget", "1kJ", "--model", "chat"]
@@ -513,7 +507,6 @@ def test_worker_does_not_outlive_its_owners(models, victim):
             assert billed_ns == pytest.approx(used_ns, abs=60_000_000)
 
 
-@pytest.mark.extended
 def test_python_api_serves_a_model(models, monkeypatch):
     environ = clean_environment(models)
     monkeypatch.setenv("MAXWELL_DATA_DIR", environ["MAXWELL_DATA_DIR"])
@@ -541,7 +534,6 @@ def test_invalid_model_options_are_rejected():
         describe_transformers({}, {"MAXWELL_GATEWAY_SKIP": "openai"}, threads=1)
 
 
-@pytest.mark.extended
 def test_a_refused_proof_states_the_provable_length(tmp_path):
     shape = {"max_position_embeddings": 2_048, "num_hidden_layers": 64}
     source = write_checkpoint(tmp_path / "deep", "llama", **shape)

@@ -47,9 +47,9 @@ def spend_in_cents(api, limit, input_percent, maximum):
     "api",
     [
         "chat",
-        pytest.param("responses", marks=pytest.mark.extended),
-        pytest.param("messages", marks=pytest.mark.extended),
-        pytest.param("gemini", marks=pytest.mark.extended),
+        pytest.param("responses", marks=pytest.mark.slow),
+        pytest.param("messages", marks=pytest.mark.slow),
+        pytest.param("gemini", marks=pytest.mark.slow),
     ],
 )
 @pytest.mark.parametrize(("input_percent", "maximum"), [(1, None), (95, 16_000)])
@@ -63,7 +63,7 @@ def test_one_cent_calls_spend_most_of_the_limit_without_token_counts(no_token_co
 
 @pytest.mark.parametrize(
     "api",
-    ["chat", *(pytest.param(api, marks=pytest.mark.extended) for api in RATES if api != "chat")],
+    ["chat", *(pytest.param(api, marks=pytest.mark.slow) for api in RATES if api != "chat")],
 )
 @pytest.mark.parametrize("stream", [False, True])
 def test_only_responses_limited_by_gateway_are_marked_truncated(api, stream):
@@ -124,7 +124,7 @@ def test_cache_warming_keeps_its_maximum_of_zero():
 
 @pytest.mark.parametrize(
     "api",
-    ["chat", *(pytest.param(api, marks=pytest.mark.extended) for api in RATES if api != "chat")],
+    ["chat", *(pytest.param(api, marks=pytest.mark.slow) for api in RATES if api != "chat")],
 )
 def test_refusal_names_the_smallest_limit_that_works(api):
     def attempt(limit):
@@ -169,7 +169,7 @@ def test_project_default_tier_stays_within_the_limit():
     assert s.billed_microusd == s.invoice.total_microusd > 40_000
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("item", ["word" * 5_000, [12_345] * 5_000], ids=["text", "token-ids"])
 def test_embedding_batches_are_reserved_in_full(item):
     with session(50_000) as s, ThreadPoolExecutor(3) as pool:

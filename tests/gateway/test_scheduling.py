@@ -10,6 +10,8 @@ from maxwell.gateway.shared.rate_limit_ipc import StatedLimits
 from support.provider import Limiter
 from support.virtual_crowd import UNIX_S, Agent, Crowd
 
+pytestmark = pytest.mark.slow
+
 MAXIMUM_BID = 256_000_000
 
 
@@ -59,7 +61,6 @@ def share_used(crowd, name, until_s):
     return (crowd.limiter.used[name] - before) / (crowd.limiter.limits[name] * (until_s / 60 - 1))
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("is_stream", [False, True])
 @pytest.mark.parametrize(
     ("style", "name", "limit", "options", "least"),
@@ -122,7 +123,6 @@ def test_server_errors_are_passed_on_once_they_prove_permanent():
     assert not crowd.running
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(("style", "headers"), [("openai", True), ("gemini", False)])
 def test_two_nodes_and_another_program_share_a_key(style, headers):
     crowd = Crowd(Limiter(style, requests=240, headers=headers))
@@ -157,7 +157,6 @@ def test_stated_limit_holds_in_every_minute():
         assert 118 <= sum(start_s <= time_s < start_s + 60 for time_s, *_ in crowd.log) <= 134
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("few", "many"), [(("a", "a"), ("b", "b")), (("g1",), ("g2",)), (("a", "g1"), ("a", "g2"))]
 )
@@ -169,7 +168,7 @@ def test_more_jobs_or_larger_calls_win_no_larger_share(few, many, tokens):
     assert calls(few) * 2_000 == pytest.approx(calls(many) * tokens, rel=0.15)
 
 
-@pytest.mark.parametrize("payers", [(), pytest.param(("lab", "lab"), marks=pytest.mark.extended)])
+@pytest.mark.parametrize("payers", [(), ("lab", "lab")])
 def test_high_bidder_goes_first_and_pays_only_other_bidders_price(payers):
     crowd = Crowd(Limiter("openai", requests=24, window_s=6))
     others = crowd.start(endless(100, payers=payers))
@@ -211,7 +210,6 @@ def test_loops_and_low_quality_yield(worse):
     assert calls(better) > 4 * calls(worse) > 0
 
 
-@pytest.mark.extended
 def test_client_with_a_short_timeout_keeps_its_place():
     crowd = Crowd(Limiter("openai", requests=12, window_s=6))
     crowd.start(endless(80))
@@ -220,7 +218,6 @@ def test_client_with_a_short_timeout_keeps_its_place():
     assert all(agent.has_finished for agent in impatient)
 
 
-@pytest.mark.extended
 def test_expiring_caches_go_first(monkeypatch):
     def recomputed_tokens():
         crowd = Crowd(Limiter("anthropic", input_tokens=18_000))
@@ -233,7 +230,7 @@ def test_expiring_caches_go_first(monkeypatch):
     assert with_preference < recomputed_tokens() / 4
 
 
-@pytest.mark.parametrize("models", [1, pytest.param(3, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("models", [1, 3])
 def test_power_stays_at_the_cap(models):
     crowd = Crowd(Limiter("openai"))
     crowd.node(power_mw=2_000_000)
@@ -273,7 +270,6 @@ def test_kept_slot_does_not_starve_others():
     assert max(waits(agents)) < 400
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("style", "limits"), [("anthropic", {"input_tokens": 100_000}), ("openai", {"tokens": 800_000})]
 )
@@ -288,7 +284,6 @@ def test_batch_starts_as_many_jobs_as_the_limit_carries(style, limits):
     assert durations_s[0] < 1.1 * durations_s[1]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("limits", "tokens", "within_s"),
     [({"tokens": 10**8}, 2_000, 15), ({}, 50, 15), ({}, 2_000, 240)],

@@ -207,7 +207,7 @@ def test_jobs_together_cannot_exhaust_the_buffers(provider, monkeypatch):
         assert engine.post(second.key, body=body).status_code == 200
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_large_bodies_are_never_decoded_in_the_gateway_process(provider, start, monkeypatch):
     padding, sizes, decode = {"padding": [[]] * 20_000}, [], msgspec.json.decode
 

@@ -50,31 +50,31 @@ def short_backoff(monkeypatch):
         pytest.param(
             "responses",
             [CREATED, failed(None), {"type": "error", "error": BUSY}],
-            marks=pytest.mark.extended,
+            marks=pytest.mark.slow,
         ),
         pytest.param(
             "responses",
             [CREATED, failed({"code": "rate_limit_exceeded"})],
-            marks=pytest.mark.extended,
+            marks=pytest.mark.slow,
         ),
         pytest.param(
             "responses",
             [CREATED, failed(BUSY, dict.fromkeys(USAGE, 0))],
-            marks=pytest.mark.extended,
+            marks=pytest.mark.slow,
         ),
         ("messages", [START, {"type": "ping"}, OVERLOAD]),
         pytest.param(
             "chat",
             [{"choices": [], "prompt_filter_results": [{}]}, ROLE, {"error": BUSY}],
-            marks=pytest.mark.extended,
+            marks=pytest.mark.slow,
         ),
         pytest.param(
-            "chat", [ROLE, {"error": {"code": "insufficient_quota"}}], marks=pytest.mark.extended
+            "chat", [ROLE, {"error": {"code": "insufficient_quota"}}], marks=pytest.mark.slow
         ),
         pytest.param(
             "gemini",
             [{"id": "refused", "usageMetadata": {"promptTokenCount": 9}}, {"error": {"code": 503}}],
-            marks=pytest.mark.extended,
+            marks=pytest.mark.slow,
         ),
     ],
 )

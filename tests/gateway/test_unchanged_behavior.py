@@ -124,7 +124,7 @@ class PausingOwner(PurseOwner):
 
 
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 4))]
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 4))]
 )
 def test_invoice_stays_within_the_limit(seed):
     """Mixes pauses, cancellations, hidden reasoning and a provider that keeps billing."""

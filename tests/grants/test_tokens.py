@@ -117,7 +117,7 @@ def test_fast_path_matches_biscuit_authorizer() -> None:
     assert len(found) > 3
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_tokens_are_allowed_on_a_busy_machine() -> None:
     """CPU contention must not trigger Biscuit's default 1 ms wall-clock timeout."""
     token = narrow(grant(Terms(modules=(A,))), Terms(energy_uj=7))

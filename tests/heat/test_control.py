@@ -26,6 +26,8 @@ from maxwell.heat.wire import HEADER_BYTES, WITNESS, Kind
 from maxwell.lab.heat.thermal_model import Plant, PlantModel
 from maxwell.market.thermal_reserve_price import ThermalReserve
 
+pytestmark = pytest.mark.slow
+
 SETTINGS = HeatSettings()
 
 
@@ -87,7 +89,6 @@ def distressed(seed: int, *, dead_fan: bool) -> bool:
     return False
 
 
-@pytest.mark.extended
 def test_fan_failure_triggers_distress_but_load_step_does_not() -> None:
     # Regression: for two of these seeds, faster fans lowered R and a steady reading looked stuck.
     # The substituted model value then caused a false temperature spike.
@@ -151,7 +152,6 @@ def test_fan_failure_is_distinguished_from_load_step() -> None:
             assert found[0] - 600 < 200, "the failure must be detected within 20 s"
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("die_c", [5.0, 15.0, 60.0])
 def test_guard_limits_rapid_heating(die_c: float) -> None:
     # Apply full load suddenly, with poor cooling and time constants as short as a second.

@@ -26,7 +26,7 @@ from maxwell.errors import HeatError
 from maxwell.heat.live_node_adapter import Decision, Freeze, Move, Thaw, ThermalController
 from maxwell.heat.signing import derive_node_id
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 
 def test_standalone_node_freezes_jobs_when_overheating() -> None:
@@ -213,7 +213,6 @@ def test_job_on_suspended_node_starts_frozen() -> None:
     assert node.turn(now + TURN_MS) == [Freeze(2)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_job_state_stays_consistent_under_random_events(seed: int) -> None:
     # Randomly start and stop jobs, drain and resume nodes, and fail fans, with up to 40 % packet

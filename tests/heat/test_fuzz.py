@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from heat.helpers import KEYS, reading, signed, stand_in_node
 from maxwell.heat import HeatNode, Hosted, State
 from maxwell.heat.wire import DEAL, HEADER, HEADER_BYTES, PROBE, SHARE, WITNESS, Kind
+
+pytestmark = pytest.mark.slow
 
 NOW = 10_000
 

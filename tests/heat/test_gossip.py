@@ -25,6 +25,8 @@ from maxwell.lab.heat.sim.alarm_propagation import spread_alarm
 from maxwell.lab.heat.sim.metric_targets import rounds_limit
 from maxwell.lab.heat.transport.memory import MemoryNetwork
 
+pytestmark = pytest.mark.slow
+
 
 def test_nodes_with_real_signatures_see_each_other() -> None:
     nodes = real_nodes(12)
@@ -101,7 +103,6 @@ def test_alarm_reaches_99_percent_within_round_limit(nodes: int, seeds: int, los
         assert spread.rounds99 <= limit, (seed, spread)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("nodes", "seeds"), [(1_000, 20), (10_000, 2)])
 @pytest.mark.parametrize("lossy", [False, True])
 def test_an_alarm_spreads_in_large_clusters(nodes: int, seeds: int, lossy: bool) -> None:

@@ -20,7 +20,7 @@ from maxwell.heat.numeric import low_pass
 from maxwell.heat.simulated_cpu import SimulatedCpu
 from maxwell.lab.heat.replay import replay
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 IDLE_MW, FULL_MW = 40_000, 240_000
 JOBS = 8
@@ -48,7 +48,7 @@ def load_step(rng: Random, end_c: float) -> list[tuple[int, int, int]]:
     return samples
 
 
-@pytest.mark.parametrize("count", [20, pytest.param(1_000, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("count", [20, 1_000])
 @pytest.mark.parametrize(("margin_k", "share_ppm"), [(10, PPM), (4, 230_000)])
 def test_load_step_costs_no_more_than_its_final_temperature(
     count: int, margin_k: int, share_ppm: int
@@ -174,7 +174,7 @@ def run_boosting_chip(rng: Random, trip_c: int = 0) -> tuple[set[str], float]:
     return alarms - {""}, sum(shares) / len(shares)
 
 
-@pytest.mark.parametrize("count", [5, pytest.param(200, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("count", [5, 200])
 def test_chip_that_boosts_to_its_limit_is_throttled_without_an_alarm(count: int) -> None:
     for seed in range(count):
         alarms, share = run_boosting_chip(Random(seed))

@@ -18,6 +18,8 @@ from maxwell.observe.process_tables import heat_text
 from maxwell.observe.prometheus_textfile import prometheus_lines
 from support.fleets import Run, process, run
 
+pytestmark = pytest.mark.slow
+
 CONFIG = HeatConfig(sensor="simulated")
 
 
@@ -109,7 +111,6 @@ def fleet(tmp_path: Path) -> Run:
     )
 
 
-@pytest.mark.extended
 @pytest.mark.native
 def test_simulated_heating_is_deterministic(tmp_path: Path) -> None:
     # The fleet's energy use must raise the temperature and price and reduce minting. Two 1.5 s runs

@@ -4,7 +4,7 @@ import pytest
 
 from support.fleets import run
 
-pytestmark = [pytest.mark.native, pytest.mark.extended]
+pytestmark = [pytest.mark.native, pytest.mark.slow]
 
 WORKLOADS = {
     "command": {"command": ["sh", "-c", "while :; do :; done"]},

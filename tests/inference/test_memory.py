@@ -74,7 +74,7 @@ def dense(k: int, n: int, *, shift: int = 16) -> ProofModel:
     return ProofModel((k,), (-8, 8), (table,), (op,), (weights,))
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("k", "n", "shift", "batch", "openings", "security"),
     [
@@ -172,7 +172,7 @@ def prover(directory: Path, digest: str, bytes_max: int) -> Generator[Prover]:
         made.close()
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_prover_recovers_after_out_of_memory_job(tmp_path: Path) -> None:
     """The process memory limit catches underestimates, and the caller receives an error."""
     store = ModelStore(tmp_path)

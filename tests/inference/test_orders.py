@@ -46,7 +46,7 @@ from maxwell.proofs.prover import Model
 from maxwell.proofs.signed_claims import SignedClaim, commit_tensor
 from maxwell.proofs.verification_tiers import Tier
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 PAYS = 1_000_000
 PRICE = -(-PAYS * MACS * 2 // 1_000_000)

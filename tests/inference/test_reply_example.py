@@ -35,7 +35,7 @@ def check_example(tables, out):
     assert result["cheap"].claims_refused > 0
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_example_with_tiny_models(tmp_path):
     tables = example()

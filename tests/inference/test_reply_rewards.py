@@ -29,7 +29,7 @@ from support.fleets import process, run
 from support.guests import REPOSITORY
 from support.tiny_transformers import write_checkpoint
 
-pytestmark = [pytest.mark.native, pytest.mark.extended]
+pytestmark = [pytest.mark.native, pytest.mark.slow]
 SCRIPT = Path(__file__).with_name("reply_agent.py")
 STAKE = 7_000_000
 

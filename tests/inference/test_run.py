@@ -39,7 +39,7 @@ from support.fleets import Run
 from support.guests import REPOSITORY, write
 from support.program import cells_of, is_running, maxwell, report_of
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 EACCES, EAGAIN, EALREADY, EBADMSG, EDQUOT, EFAULT, EINVAL, EIO = 2, 6, 7, 9, 19, 21, 28, 29
 EMSGSIZE, ENOENT, EPERM = 35, 44, 63
@@ -84,7 +84,6 @@ def test_honest_guest_is_paid_shape_derived_price(tmp_path: Path, tier: str) -> 
     assert charged >= metered, "the charge must cover the metered energy"
 
 
-@pytest.mark.extended
 def test_hiding_model_uses_shared_counter_and_auto_refreshes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -137,7 +136,6 @@ def test_replay_and_model_substitution_are_rejected_and_logged(tmp_path: Path) -
     assert {code for _, code, _ in rejections} == {"MX1712"}
 
 
-@pytest.mark.extended
 def test_runs_with_inferences_replay_byte_by_byte(tmp_path: Path) -> None:
     directories = [tmp_path / "a", tmp_path / "b"]
     for directory in directories:
@@ -249,7 +247,6 @@ HOSTILE = {
 """Invalid host calls and the errno expected for each."""
 
 
-@pytest.mark.extended
 def test_invalid_calls_return_errno_without_trapping(tmp_path: Path) -> None:
     # The value at address 32 is outside the model's input range.
     data = f'(data (i32.const 32) "{chr(92)}ff{chr(92)}7f")'
@@ -377,7 +374,6 @@ def test_nothing_is_paid_twice_after_a_cell_was_killed(
     assert len(nullifiers) == len(set(nullifiers)) == 4, "each order is paid exactly once"
 
 
-@pytest.mark.extended
 def test_killed_prover_is_restarted(tmp_path: Path) -> None:
     stubborn = guest(
         "(loop $on (local.set $n (call $order (i32.const 0) (i32.const 4096) (i32.const 8192)))"
@@ -416,7 +412,6 @@ def test_orders_are_limited_by_escrow(tmp_path: Path) -> None:
     assert len(result.events("order")) == 1, "unfunded orders must not be issued"
 
 
-@pytest.mark.extended
 def test_the_example_runs_audits_and_explains(tmp_path: Path) -> None:
     fleet = REPOSITORY / "examples/inferences.toml"
     done = maxwell(

@@ -106,7 +106,7 @@ memory_max = "2 MiB"
 """
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_signal_interrupts_deterministic_run_with_stalled_prover(
     tmp_path: Path, number: signal.Signals
@@ -158,7 +158,7 @@ class ProverPauser:
             os.kill(self.stopped, signal.SIGCONT)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.alone
 @pytest.mark.parametrize("tier", ["T0", "T1"])
 def test_timely_delivery_is_paid_despite_slow_verification(
@@ -224,7 +224,7 @@ def audit_ns(tmp_path: Path, sums: bytes, name: str) -> list[int]:
     return [event.integer("cpu_ns") for event in result.events("inference")]
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_only_failed_audit_pays_for_new_secret(tmp_path: Path) -> None:
     """Deterministic mode bills estimates. Malformed sums incur a fee but no prover time."""
     sums, shapes = correct_sums(), ModelDimensions.of(network().proof_model)

@@ -10,6 +10,6 @@ def require_outer_guest() -> None:
     if not in_outer_guest():
         pytest.fail(
             "these checks replace the kernel's scheduler, so they run only in an emulated guest: "
-            "run `pytest -m 'slow or extended' tests/kernel_scheduler`",
+            "run `pytest -m slow tests/kernel_scheduler`",
             pytrace=False,
         )

@@ -11,6 +11,8 @@ from kernel_scheduler.auction_statistics import (
     reference_auction,
 )
 
+pytestmark = pytest.mark.slow
+
 BIDS_PPM = {1: 2_000_000, 2: 3_000_000, 3: 4_000_000}
 
 

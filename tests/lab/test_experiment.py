@@ -31,7 +31,7 @@ from maxwell.runner.fleet import run_fleet
 from maxwell.util.primes import is_prime
 from support.program import await_true, cells_of, children_of, is_running, started
 
-pytestmark = [pytest.mark.native, pytest.mark.extended]
+pytestmark = [pytest.mark.native, pytest.mark.slow]
 
 __all__ = ["here", "maxwell"]  # CLI fixtures.
 
@@ -267,7 +267,6 @@ def test_no_guest_outlives_the_experiment(
         assert "Traceback" not in (tmp_path / "stderr").read_text()
 
 
-@pytest.mark.slow
 def test_the_market_settles_before_an_experiment_is_interrupted(tmp_path: Path) -> None:
     arguments = [word if word != "metered" else "market" for word in ENDLESS]
     with started(*arguments, cwd=tmp_path) as lab:

@@ -26,7 +26,7 @@ from maxwell.lab.market_experiment_report import Finding
 from maxwell.lab.rebound_effect import ELASTICITIES, jevons, simulate_demand
 from support.program import assert_refused, maxwell
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 
 def figures(found: Finding) -> dict[str, tuple[float | None, ...]]:

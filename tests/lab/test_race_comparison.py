@@ -36,7 +36,7 @@ def test_interval_matches_a_table_of_students_t():
     assert geometric_interval([1]) is None
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_experiment_reports_replayed_and_live_results(tmp_path):
     options = ("--configurations", 3, "--steps", 4, "--orders", 2, "--live", 1)
     result = json.loads(output_of("lab", "race", *options, "--json", "--out", tmp_path))

@@ -16,7 +16,7 @@ from maxwell.lab.honest_inference_plot import figure_svg
 from maxwell.util.machine_label import current_machine_label
 from support.guests import REPOSITORY
 
-pytestmark = [pytest.mark.native, pytest.mark.extended]
+pytestmark = [pytest.mark.native, pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")

@@ -18,7 +18,7 @@ from market.slots import FakeSlot
 from maxwell.errors import InsufficientEnergy
 from maxwell.market.ledger import Ledger
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 ACCOUNTS = ("a", "b", "c")
 AMOUNTS = st.integers(0, 200) | st.integers(0, 2**64)

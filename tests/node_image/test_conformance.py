@@ -1,7 +1,7 @@
 """Runs the conformance suite's node scenarios in the image, under systemd and pure cgroup v2.
 
-pytest runs in the guest with conformance/systemd_plugin.py, which also lists the exclusions. This
-takes about an hour; pass `-s` to follow it. To continue an interrupted run, set
+pytest runs in the guest with conformance/systemd_plugin.py, which also lists the exclusions. The
+large size takes over an hour; pass `-s` to follow it. To continue an interrupted run, set
 MAXWELL_TEST_CONFORMANCE_LOG to a file: scenarios that it records as passed are not repeated.
 """
 
@@ -16,11 +16,16 @@ import pytest
 
 from conformance.systemd_plugin import RESULT_PREFIX
 from node_image.conformance_disk import MOUNT, PYTEST, build_conformance_disk
+from support.sizes import sized
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(8 * 3_600)]
 
 SUITE = "tests/conformance"
 TWO_CORES = f"{SUITE}/test_cores.py"
+ONE_CORE = sized(
+    small=[f"{SUITE}/test_{topic}.py" for topic in ("ending", "energy", "pause", "spend_max")],
+    large=[SUITE, f"--ignore={TWO_CORES}"],
+)
 PASSED = "/run/conformance/passed.json"
 MASKED_UNITS = ("maxwell", "maxwell-console", "microvm-store")
 """The scenarios start their own daemons, which need the only sched_ext scheduler."""
@@ -96,7 +101,7 @@ def run_scenarios(machine, log, *arguments):
 @pytest.mark.parametrize(
     ("selection", "clock"),
     [
-        pytest.param([SUITE, f"--ignore={TWO_CORES}"], {"icount": True}, id="one-cpu"),
+        pytest.param(ONE_CORE, {"icount": True}, id="one-cpu"),
         pytest.param([TWO_CORES], {"slowdown": 10}, id="two-cpus"),
     ],
 )

@@ -1,4 +1,4 @@
-"""Ten power cuts and a root replacement lose nothing that the node has acknowledged.
+"""Power cuts and a root replacement lose nothing that the node has acknowledged.
 
 A power cut kills QEMU, so the guest loses its page cache. The emulated disk keeps every write that
 reached it, unlike a real disk with a volatile cache. Set MAXWELL_TEST_SEED to try other moments.
@@ -20,12 +20,14 @@ from maxwell.node_image.build.partitions import STATE_LABEL
 from node_image.client_ledger import ClientLedger, verify_supply
 from node_image.machine import STATE_DIR, WORK_DIR
 from support.program import maxwell
+from support.sizes import sized
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(4 * 3_600)]
 
 SEED = os.environ.get("MAXWELL_TEST_SEED", "0")
 CPUS = 1
-"""QEMU emulates all CPUs in one thread, so a second one would only slow the eleven boots."""
+"""QEMU emulates all CPUs in one thread, so a second one would only slow the boots."""
+CUTS_UNDER_LOAD = sized(small=2, large=6)
 
 
 class PowerCutScenario:
@@ -169,7 +171,7 @@ class PowerCutScenario:
         return self.machine.shell("grep -o 'root=UUID=[^ ]*' /proc/cmdline")
 
 
-def test_accounts_are_exact_after_ten_power_cuts_and_a_root_replacement(new_machine):
+def test_accounts_are_exact_after_power_cuts_and_a_root_replacement(new_machine):
     scenario = PowerCutScenario(new_machine(), SEED)
     scenario.cut_at_first_write()
     scenario.cut_after_partitioning()
@@ -177,15 +179,15 @@ def test_accounts_are_exact_after_ten_power_cuts_and_a_root_replacement(new_mach
     scenario.boot_and_verify()
     scenario.open_accounts()
     old_root = scenario.root_id()
-    for round_number in range(6):
+    for round_number in range(CUTS_UNDER_LOAD):
         scenario.cut_under_load()
-        if round_number == 1:
+        if round_number == CUTS_UNDER_LOAD // 4:
             scenario.cut_at_first_write()
-        if round_number == 3:
+        if round_number == CUTS_UNDER_LOAD // 2:
             scenario.replace_root()
         scenario.boot_and_verify()
-    assert scenario.cuts == 10
+    assert scenario.cuts == 4 + CUTS_UNDER_LOAD
     assert scenario.root_id() != old_root
     scenario.verify_receipts()
     outcomes = [bill[0] for ledger in scenario.busy for bill in ledger.bills.values()]
-    assert outcomes.count("lost") >= 12, "each cut under load interrupts two jobs"
+    assert outcomes.count("lost") >= 2 * CUTS_UNDER_LOAD, "each cut under load interrupts two jobs"

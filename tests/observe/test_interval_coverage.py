@@ -11,6 +11,8 @@ import pytest
 
 from maxwell.observe.group_ranking import GroupTally, ranked_groups
 
+pytestmark = pytest.mark.slow
+
 COMPARISONS = 1_000
 DESIGNS = ((1, 0.5), (5, 0.1), (5, 0.9))
 """The repetitions, and the part of the variance of a run's difficulty that they share."""
@@ -52,14 +54,13 @@ def simulate(shares, tasks, design, *, is_paired=True):
 
 
 @pytest.mark.parametrize("design", DESIGNS)
-@pytest.mark.parametrize("tasks", [20, pytest.param(500, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("tasks", [20, 500])
 def test_intervals_cover_the_true_values(tasks, design):
     shares, differences, _ = simulate(None, tasks, design)
     assert 0.93 <= shares <= 0.98
     assert 0.93 <= differences <= 0.98
 
 
-@pytest.mark.extended
 def test_luckiest_of_equal_values_is_rarely_a_finding():
     _, differences, findings = simulate([0.5] * 5, 100, DESIGNS[0])
     assert 0.93 <= differences <= 0.98

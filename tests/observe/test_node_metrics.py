@@ -87,7 +87,7 @@ def families() -> dict[str, Metric]:
     return {family.name: family for family in found}
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="no promtool here")
 def test_metrics_pass_promtool_check() -> None:
     checked = subprocess.run(

@@ -15,6 +15,8 @@ from observe.synthetic_run import SyntheticRun, large_fleet, write_run
 if TYPE_CHECKING:
     from pathlib import Path
 
+pytestmark = pytest.mark.slow
+
 
 def texts(svg: bytes) -> str:
     """Returns the text content of an SVG document."""

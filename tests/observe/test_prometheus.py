@@ -48,7 +48,7 @@ def exported(tmp_path: Path, count: int, *, deterministic: bool) -> tuple[Run, d
 
 @pytest.mark.native
 @pytest.mark.parametrize("deterministic", [True, False])
-@pytest.mark.parametrize("count", [1, pytest.param(70, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("count", [1, pytest.param(70, marks=pytest.mark.slow)])
 def test_final_metrics_match_report(tmp_path: Path, count: int, deterministic: bool) -> None:
     """With 70 processes, settlement runs once per second, long after they exit."""
     finished, metrics = exported(tmp_path, count, deterministic=deterministic)

@@ -77,7 +77,7 @@ def test_report_round_trips_through_json(record: RunRecord) -> None:
     assert report_from_json(data, what="x") == record
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @given(record=records())
 @settings(max_examples=40, deadline=None)
 def test_generated_reports_match_schema(record: RunRecord) -> None:
@@ -95,7 +95,7 @@ def test_synthetic_report_matches_schema(report: Report) -> None:
     validator().validate(report.to_json())
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_schema_rejects_unknown_and_missing_keys(report: Report) -> None:
     """The schema lists exactly the keys that the serializer writes."""
     data: dict[str, Any] = dict(report.to_json())

@@ -99,7 +99,7 @@ def test_csp_hash_covers_the_inserted_labels() -> None:
     assert f"'sha256-{digest}'" in page_response().headers["content-security-policy"]
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_web_ui_produces_the_same_text() -> None:
     node = shutil.which("node")
     if node is None:

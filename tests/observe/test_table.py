@@ -68,7 +68,7 @@ def test_wide_live_table_shows_all_columns() -> None:
     assert lines[-1].startswith("energy ")
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("width", [40, 60, 80, 100, 140])
 def test_live_table_layout_is_stable(width: int) -> None:
     """Column positions and table height do not change during a run."""

@@ -107,15 +107,15 @@ def test_response_is_delivered_and_billed(tmp_path: Path, server: Server) -> Non
     ("path", "errno", "reached", "rule"),
     [
         ("/v1/hang", ETIMEDOUT, True, {"timeout": "1 s"}),
-        pytest.param("/v1/drip", ETIMEDOUT, True, {"timeout": "1 s"}, marks=pytest.mark.extended),
+        pytest.param("/v1/drip", ETIMEDOUT, True, {"timeout": "1 s"}, marks=pytest.mark.slow),
         pytest.param(
-            "/v1/drip-and-close", ETIMEDOUT, True, {"timeout": "1 s"}, marks=pytest.mark.extended
+            "/v1/drip-and-close", ETIMEDOUT, True, {"timeout": "1 s"}, marks=pytest.mark.slow
         ),
-        pytest.param("/v1/long", EFBIG, True, {}, marks=pytest.mark.extended),
-        pytest.param("/v1/garbage", EPROTO, True, {}, marks=pytest.mark.extended),
+        pytest.param("/v1/long", EFBIG, True, {}, marks=pytest.mark.slow),
+        pytest.param("/v1/garbage", EPROTO, True, {}, marks=pytest.mark.slow),
         ("/secret", EACCES, False, {}),
-        pytest.param("/v1/chat", EACCES, False, {"local": False}, marks=pytest.mark.extended),
-        pytest.param("/v1/chat", EACCES, False, {"methods": ["POST"]}, marks=pytest.mark.extended),
+        pytest.param("/v1/chat", EACCES, False, {"local": False}, marks=pytest.mark.slow),
+        pytest.param("/v1/chat", EACCES, False, {"methods": ["POST"]}, marks=pytest.mark.slow),
     ],
 )
 def test_failures_return_errno(

@@ -14,6 +14,8 @@ from cli.conftest import Maxwell, here, maxwell
 from maxwell.proofs import Model, Network
 from proofs.onnx_models import OnnxModelBuilder
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["here", "maxwell"]
 
 INPUTS = np.random.default_rng(0).standard_normal((64, 2, 4, 4)).astype(np.float32)

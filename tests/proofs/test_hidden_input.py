@@ -37,7 +37,7 @@ from maxwell.proofs.signed_claims import commit_tensor
 from proofs.random_models import random_input, random_model
 from proofs.test_claims import BUYER_NONCE, ORDER, PROCESS, claim
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 __all__ = ["here", "maxwell"]
 

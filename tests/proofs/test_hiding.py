@@ -40,6 +40,8 @@ from maxwell.proofs.weight_commitment_state import (
 from proofs.random_models import random_input, random_model
 from proofs.test_claims import BUYER_NONCE, ORDER, PROCESS, claim
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["here", "maxwell"]
 
 

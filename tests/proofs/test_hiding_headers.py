@@ -11,7 +11,7 @@ from maxwell.proofs.model_store import ModelStore
 from maxwell.proofs.transformers.quantiser import Quantiser
 from support.tiny_transformers import CONFIGS, random_tensors, write_checkpoint, write_safetensors
 
-pytestmark = [pytest.mark.native, pytest.mark.extended]
+pytestmark = [pytest.mark.native, pytest.mark.slow]
 
 
 @pytest.mark.parametrize(

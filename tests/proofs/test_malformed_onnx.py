@@ -18,7 +18,7 @@ from maxwell.proofs.importer import from_graph, load_onnx
 from maxwell.proofs.onnx_file import parse_onnx
 from proofs.onnx_models import OnnxModelBuilder
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples/models"
 MEMORY_BYTES_MAX = 64 * 1024 * 1024

@@ -14,7 +14,7 @@ from support.tiny_transformers import write_checkpoint
 
 __all__ = ["here", "maxwell"]
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 ONNX = Path(__file__).resolve().parents[2] / "examples/models/digits_mlp_int8.onnx"
 
 

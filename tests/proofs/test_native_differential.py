@@ -15,7 +15,7 @@ from maxwell.errors import ProofError
 from maxwell.proofs import native_backend, semantics
 from proofs.random_models import random_input, random_model
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("wide", [False, True])
@@ -39,9 +39,7 @@ def test_the_prover_agrees_with_the_reference(block: int, wide: bool) -> None:
         assert caught.value.code == "MX1706"
 
 
-@pytest.mark.parametrize(
-    "count", [400, pytest.param(10_000, marks=[pytest.mark.slow, pytest.mark.timeout(600)])]
-)
+@pytest.mark.parametrize("count", [400, pytest.param(10_000, marks=pytest.mark.timeout(600))])
 def test_layers_agree_with_numpy(count: int) -> None:
     """Compares native and numpy results for every layer type, with int8 and int16 extremes.
 

@@ -17,6 +17,8 @@ from maxwell.proofs.importer import FROM_FILE
 from maxwell.proofs.model import Conv2d, Dense
 from proofs.onnx_models import OnnxModelBuilder, random_ints
 
+pytestmark = pytest.mark.slow
+
 EQUAL_MIN = 0.985
 """Minimum fraction of exactly matching elements. The benchmark reports the actual fraction."""
 

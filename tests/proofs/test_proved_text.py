@@ -16,6 +16,8 @@ from maxwell.cli.ui.proved_text import escape_invisible
 from maxwell.proofs import TransformerModel
 from support.tiny_transformers import write_checkpoint
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["here", "maxwell"]
 
 VECTORS = json.loads(Path(__file__).with_name("display_vectors.json").read_text())

@@ -22,6 +22,8 @@ from maxwell.proofs.quantise import Clamp, FakeQuantise, Grid, table_values
 from maxwell.proofs.requantisation_multipliers import fit, onnx_round, thresholds
 from proofs.onnx_models import OnnxModelBuilder, random_ints
 
+pytestmark = pytest.mark.slow
+
 
 @settings(max_examples=150, deadline=None)
 @given(

@@ -20,7 +20,7 @@ from maxwell.proofs.native_backend import secret_vector, to_bytes
 from proofs.random_models import random_input, random_model
 from proofs.secret_vectors_oracle import PRIMES, Oracle
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 P = 2**64 - 2**32 + 1
 

@@ -21,6 +21,8 @@ from maxwell.proofs import Model, ModelStore, Proof, native_backend, prove
 from maxwell.proofs.profiles import Profile, hides, profile_of
 from proofs.test_hiding import INT8, SAMPLES, assert_rejected, inputs, network
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["base", "here", "maxwell", "network"]
 
 

@@ -28,7 +28,7 @@ def lookup(multiplier: int, shift: int, table: Table = IDENTITY) -> ProofModel:
 
 @pytest.mark.parametrize("wide", [False, True])
 @pytest.mark.parametrize(
-    "block", [0, *(pytest.param(block, marks=pytest.mark.extended) for block in range(1, 10))]
+    "block", [0, *(pytest.param(block, marks=pytest.mark.slow) for block in range(1, 10))]
 )
 def test_the_reference_agrees_with_the_oracle(block: int, wide: bool) -> None:
     for seed in range(block * 15, block * 15 + 15):

@@ -23,10 +23,9 @@ from support.tiny_transformers import write_checkpoint
 
 __all__ = ["here", "maxwell"]
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 ONNX = str(Path(__file__).resolve().parents[2] / "examples/models/digits_mlp_int8.onnx")
-EXTENDED = pytest.mark.extended
 
 
 @pytest.fixture(scope="module")
@@ -91,7 +90,12 @@ def test_chat_round_trip(maxwell: Maxwell, here: Path, monkeypatch: pytest.Monke
 
 
 @pytest.mark.parametrize(
-    "family", ["bert", pytest.param("gpt2", marks=EXTENDED), pytest.param("llama", marks=EXTENDED)]
+    "family",
+    [
+        "bert",
+        "gpt2",
+        "llama",
+    ],
 )
 def test_json_round_trip(maxwell: Maxwell, here: Path, family: str) -> None:
     (here / "prompt.txt").write_text("Hi\n")
@@ -109,7 +113,6 @@ def test_json_round_trip(maxwell: Maxwell, here: Path, family: str) -> None:
         assert (verified["prompt"], verified["decoding"]) == ("Hi\n", "greedy")
 
 
-@EXTENDED
 @pytest.mark.usefixtures("empty_store")
 @pytest.mark.parametrize(("family", "security"), [("bert", 100), ("gpt2", 128), ("llama", 100)])
 def test_hiding_with_refresh(maxwell: Maxwell, here: Path, family: str, security: int) -> None:
@@ -133,7 +136,6 @@ def test_hiding_with_refresh(maxwell: Maxwell, here: Path, family: str, security
     assert (verified["hiding"], verified["security"]) == (True, security)
 
 
-@EXTENDED
 @pytest.mark.usefixtures("empty_store")
 def test_prove_registers_a_directory_at_128_bits(maxwell: Maxwell, here: Path) -> None:
     source = str(write_checkpoint(here / "tiny", "gpt2", n_positions=4))
@@ -168,7 +170,6 @@ def test_verify_shows_ids_without_a_tokenizer(maxwell: Maxwell, proof: Transform
     assert (unchecked.code, unchecked.out) == (125, "")
 
 
-@EXTENDED
 def test_verify_compares_tokens_instead_of_text(maxwell: Maxwell) -> None:
     spelled = TransformerModel.stored("gpt2").prove_reply(list(b"<|endoftext|>"), max_tokens=1)
     spelled.save("p")
@@ -253,7 +254,6 @@ def test_proof_that_exceeds_memory_is_not_started(
     assert "loading" not in result.err
 
 
-@EXTENDED
 @pytest.mark.usefixtures("empty_store")
 def test_proof_that_exceeds_the_cell_limit_is_not_started(maxwell: Maxwell, here: Path) -> None:
     config = {"n_positions": 8_192, "n_layer": 16, "n_embd": 64, "n_head": 32}

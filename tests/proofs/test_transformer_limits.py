@@ -14,9 +14,7 @@ from maxwell.proofs.transformers.importer import describe_checkpoint
 from maxwell.proofs.transformers.proof_size import refresh_bytes
 from support.tiny_transformers import write_checkpoint
 
-pytestmark = pytest.mark.native
-
-QUICK_SEEDS = (0, 2, 4, 7, 9)
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 
 def register(directory, family, config, **options):
@@ -42,10 +40,7 @@ def random_shape(generator, family):
     }
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize(
-    "seed", [n if n in QUICK_SEEDS else pytest.param(n, marks=pytest.mark.slow) for n in range(48)]
-)
+@pytest.mark.parametrize("seed", range(48))
 def test_proof_size_is_bounded_from_above(tmp_path, seed, record_property):
     generator, family = random.Random(seed), ("bert", "gpt2", "llama")[seed % 3]
     model = register(

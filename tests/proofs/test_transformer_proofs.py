@@ -16,7 +16,7 @@ from maxwell.proofs import ModelStore, Proof, TransformerModel, TransformerProof
 from maxwell.proofs.transformers.sampling import Sampler
 from support.tiny_transformers import write_checkpoint
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 CONTEXT = b"nonce"
 
@@ -155,7 +155,6 @@ def test_sampler_follows_the_softmax_within_the_nucleus() -> None:
         assert np.allclose(counts / 2_000, expected, atol=0.04)
 
 
-@pytest.mark.extended
 def test_changed_embedding_is_rejected(tmp_path: Path) -> None:
     encoder = register(tmp_path, "bert")
     proof = encoder.prove_embedding("Hi", context=CONTEXT)
@@ -187,7 +186,7 @@ def mutate(data: bytes, generator: random.Random) -> bytes:
             )
 
 
-@pytest.mark.parametrize("rounds", [100, pytest.param(1_500, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("rounds", [100, 1_500])
 def test_mutated_files_are_rejected_or_prove_the_same(proof: TransformerProof, rounds: int) -> None:
     generator = random.Random(rounds)
     original = proof.to_bytes()

@@ -14,7 +14,7 @@ from maxwell.errors import ProofError
 from maxwell.proofs import Model, ModelStore, TransformerModel, TransformerProof
 from support.tiny_transformers import write_checkpoint
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 
 @pytest.fixture
@@ -33,7 +33,7 @@ def flip_byte(path: Path) -> None:
     path.write_bytes(data)
 
 
-@pytest.mark.parametrize("hiding", [False, pytest.param(True, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("hiding", [False, True])
 def test_registering_twice_commits_once(store: ModelStore, source: Path, hiding: bool) -> None:
     steps: list[str] = []
     copy = shutil.copytree(source, source.with_name("copy"))
@@ -89,10 +89,10 @@ def test_unwritable_store_is_reported(source: Path) -> None:
     "name",
     [
         "weights.bin",
-        *(
-            pytest.param(name, marks=pytest.mark.extended)
-            for name in ("header.bin", "tokenizer.json", "chat_template.jinja", "about.json")
-        ),
+        "header.bin",
+        "tokenizer.json",
+        "chat_template.jinja",
+        "about.json",
     ],
 )
 def test_damage_is_reported_and_repaired(store: ModelStore, source: Path, name: str) -> None:
@@ -143,7 +143,6 @@ def test_hiding_model_is_private_and_has_64_openings(store: ModelStore, source: 
     assert not (directory / "commitment.bin").exists()
 
 
-@pytest.mark.extended
 def test_instances_share_openings_and_refreshes(store: ModelStore, source: Path) -> None:
     first = TransformerModel.register(source, hiding=True, openings=3, store=store)
     second = TransformerModel.stored(first.digest, store)
@@ -161,7 +160,6 @@ def test_instances_share_openings_and_refreshes(store: ModelStore, source: Path)
     assert (proof.hiding, bool(proof.lineage), second.proofs_left) == (True, True, 0)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("name", ["seed", "openings"])
 def test_model_with_damaged_secrets_is_registered_anew(
     store: ModelStore, source: Path, name: str
@@ -180,7 +178,6 @@ def test_model_with_damaged_secrets_is_registered_anew(
     assert TransformerModel.resolve(source, hiding=True, store=store).digest == fresh.digest
 
 
-@pytest.mark.extended
 def test_concurrent_provers_refresh_an_exhausted_commitment_once(
     store: ModelStore, source: Path
 ) -> None:

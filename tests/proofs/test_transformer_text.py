@@ -15,6 +15,8 @@ from maxwell.proofs.transformers import chat_template, text_codec
 from maxwell.proofs.transformers.manifest import Manifest
 from support.tiny_transformers import CHAT_TEMPLATE, byte_tokenizer
 
+pytestmark = pytest.mark.slow
+
 START, END = 257, 258
 HELLO = [{"role": "user", "content": "Hi"}]
 
@@ -60,7 +62,7 @@ def test_template_has_the_hugging_face_environment() -> None:
 
 @pytest.mark.parametrize(
     ("bad", "code"),
-    [("<|im_end|>", "MX1746"), pytest.param("fail", "MX1747", marks=pytest.mark.extended)],
+    [("<|im_end|>", "MX1746"), ("fail", "MX1747")],
 )
 def test_many_conversations_are_encoded_up_to_the_first_error(
     bad: str, code: str, monkeypatch: pytest.MonkeyPatch
@@ -110,22 +112,24 @@ def test_invalid_messages_are_rejected(messages: list[dict[str, str]]) -> None:
     assert caught.value.code == "MX1746"
 
 
-def slower(template: str, reason: str, name: str) -> object:
-    return pytest.param(template, reason, id=name, marks=pytest.mark.extended)
-
-
 @pytest.mark.parametrize(
     ("template", "reason"),
     [
         pytest.param("{{ ''.__class__.__mro__ }}", "unsafe", id="python-objects"),
         pytest.param("{{ 'a' * 10**10 }}", "memory limit", id="memory"),
-        slower("{% for i in range(99999) %}{{ 'a' * 99999 }}{% endfor %}", "longer than", "output"),
-        slower("{{ raise_exception('Roles must alternate') }}", "Roles must alternate", "raise"),
-        slower("{% if %}", "Expected an expression", "syntax"),
-        slower("{% include 'other.jinja' %}", "no loader", "include"),
-        slower("{{ [1, 2] | random }}", "No filter named", "random"),
-        slower("{% macro f() %}{{ f() }}{% endmacro %}{{ f() }}", "recursion", "recursion"),
-        slower("{{ 9 ** (9 ** 9) }}", "CPU time", "cpu"),
+        pytest.param(
+            "{% for i in range(99999) %}{{ 'a' * 99999 }}{% endfor %}", "longer than", id="output"
+        ),
+        pytest.param(
+            "{{ raise_exception('Roles must alternate') }}", "Roles must alternate", id="raise"
+        ),
+        pytest.param("{% if %}", "Expected an expression", id="syntax"),
+        pytest.param("{% include 'other.jinja' %}", "no loader", id="include"),
+        pytest.param("{{ [1, 2] | random }}", "No filter named", id="random"),
+        pytest.param(
+            "{% macro f() %}{{ f() }}{% endmacro %}{{ f() }}", "recursion", id="recursion"
+        ),
+        pytest.param("{{ 9 ** (9 ** 9) }}", "CPU time", id="cpu"),
     ],
 )
 def test_template_is_sandboxed_and_bounded(

@@ -146,7 +146,7 @@ def test_race_without_a_target_finds_the_best_for_less(may_pause):
 
 @pytest.mark.parametrize("may_pause", [True, False])
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 10))]
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 10))]
 )
 def test_restarts_reach_any_target_that_some_trial_reaches(seed, may_pause):
     rng = random.Random(seed)
@@ -203,7 +203,7 @@ def test_no_trial_stops_before_its_minimum_of_reports(may_pause):
     assert [trial.reports for trial in trials] == [15, 15, 15, 40, 15]
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_decisions_score_only_resident_trials(monkeypatch):
     calls, score = [], Standings.score
     monkeypatch.setattr(Standings, "score", lambda *args: calls.append(1) or score(*args))

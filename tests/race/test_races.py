@@ -16,6 +16,8 @@ from conformance.deployment import cli, deploy, output_of, spawn, terminate
 from maxwell.race import stopping
 from support.program import HANG_S, await_true
 
+pytestmark = pytest.mark.slow
+
 EXAMPLES = Path(__file__).parents[2] / "examples/race"
 LOSS = r"loss=(\S+)"
 SPIN = "i=0; while [ $i -lt 20000 ]; do i=$((i+1)); done"
@@ -82,7 +84,6 @@ def test_real_progress_bar_on_stdout_is_read(race):
     assert race([sys.executable, "-c", program]).best.value == 1
 
 
-@pytest.mark.extended
 def test_judged_leader_is_scored_again_when_the_race_ends(race, tmp_path):
     (tmp_path / "score").write_text("loss=1")
     result = race(
@@ -105,7 +106,6 @@ def test_pattern_that_never_matches_ends_the_race_early(state, tmp_path):
     assert "last printed 'error 1'" in done.err
 
 
-@pytest.mark.extended
 def test_silent_trials_do_not_keep_the_race_alive(race, monkeypatch):
     monkeypatch.setattr(stopping, "IDLE_TIMEOUT_S", 5)
     result = race("sleep 9999", "while :; do :; done", "echo loss=1", budget="40 J", warm_up="3 J")
@@ -115,7 +115,6 @@ def test_silent_trials_do_not_keep_the_race_alive(race, monkeypatch):
     assert "no finite value" in spinner.reason
 
 
-@pytest.mark.extended
 def test_stalled_trials_make_room_for_new_ones(race):
     resident = []
     result = race(
@@ -131,7 +130,6 @@ def test_stalled_trials_make_room_for_new_ones(race):
     assert any("place in memory" in trial.reason for trial in result.trials)
 
 
-@pytest.mark.extended
 def test_hung_judge_times_out_without_ending_the_race(race):
     judge = "[ $MAXWELL_INDEX = 1 ] && sleep 9999; cat score"
     result = race("true", "echo loss=4 > score", judge=judge, judge_timeout="8 s")
@@ -174,7 +172,6 @@ def test_cancelling_stops_all_trials(race, state):
         asyncio.run(cancel())
 
 
-@pytest.mark.extended
 def test_node_explains_pauses_and_interrupt_keeps_the_result(race, state, tmp_path):
     options = ("--budget", "9kJ", "--minimize", LOSS, "--node", state, "--name", "seen", "--json")
     arguments = ("race", *options, "--vary", "n=1,2", "--", "sh", "-c", f"{LOOPER} # {{n}}")
@@ -190,7 +187,6 @@ def test_node_explains_pauses_and_interrupt_keeps_the_result(race, state, tmp_pa
         assert (process.returncode, json.load(out)["ending"]) == (130, "interrupted")
 
 
-@pytest.mark.extended
 def test_node_with_a_power_cap_funds_the_race_from_its_income():
     with maxwell.local_node(power="50 W", cells=1) as node:
         result = maxwell.run_race(LEARNER, budget="5 MJ", minimize=LOSS, node=node.address.socket)
@@ -198,7 +194,6 @@ def test_node_with_a_power_cap_funds_the_race_from_its_income():
     assert (result.ending, result.best.value) == ("finished", 1)
 
 
-@pytest.mark.extended
 def test_out_replaces_a_race_but_not_other_files(state, tmp_path):
     arguments = ("race", "--budget", "9J", "--minimize", LOSS, "--node", state, "--out", tmp_path)
     output_of(*arguments, "--", "echo", "loss=1")
@@ -235,7 +230,6 @@ def run_example(name, state, tmp_path, *options):
     return json.loads(out)
 
 
-@pytest.mark.extended
 def test_example_starves_the_looping_agent(state, tmp_path):
     productive, looping = run_example("agents.sh", state, tmp_path)["trials"]
     assert (productive["state"], productive["value"]) == ("finished", 12)
@@ -243,7 +237,6 @@ def test_example_starves_the_looping_agent(state, tmp_path):
     assert looping["energy_uj"] < productive["energy_uj"]
 
 
-@pytest.mark.slow  # CI runs this example in `make run`.
 def test_example_sweep_finds_the_best_configuration(state, tmp_path):
     result = run_example("sweep.sh", state, tmp_path)
     assert result["ending"] == "target"

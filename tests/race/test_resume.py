@@ -21,7 +21,7 @@ from maxwell.race.store import SavedRace
 from maxwell.records.run_directory import RunDirectory
 from support.program import HANG_S, await_true
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 LOSS = r"loss=(\S+)"
 COUNTED = "echo {n} >> starts; echo loss={n} # {index}"
@@ -105,12 +105,13 @@ def test_earlier_energy_and_dollars_count(race, tmp_path):
     assert race(*commands, budget="400 J").best.value == 1
 
 
-@pytest.mark.parametrize("is_local", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("is_local", [False, True])
 @pytest.mark.parametrize(
     "how",
     [
         "unseen exit",
-        *(pytest.param(name, marks=pytest.mark.slow) for name in ("SIGINT", "SIGKILL")),
+        "SIGINT",
+        "SIGKILL",
     ],
 )
 def test_resume_after_a_signal(state, tmp_path, tmp_path_factory, is_local, how):

@@ -16,6 +16,8 @@ from maxwell.race.grid import parse_vary, read_commands
 from maxwell.race.sampler import Observation, Sampler
 from maxwell.race.search_space import Range
 
+pytestmark = pytest.mark.slow
+
 
 def configure(values, **options):
     vary = parse_vary([f"x={values}"])

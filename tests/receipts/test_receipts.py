@@ -62,7 +62,7 @@ def assert_rejected(data: bytes, **keys: Any) -> BadReceipt:
 # Valid files.
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @given(processes=st.integers(1, 9), epochs=st.integers(1, 6), seed=st.integers(0, 99))
 @settings(max_examples=25, deadline=None)
 def test_two_verifiers_agree_on_any_run(processes: int, epochs: int, seed: int) -> None:

@@ -199,7 +199,7 @@ def test_matching_of_prose_is_detected(source):
     assert lines_that_match_prose(source)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_no_code_branches_on_a_reason_or_a_warning():
     found = {
         name: lines

@@ -85,7 +85,7 @@ def test_stored_proof_verifies_without_its_model(user, file):
     assert_same_output(user, {PROOFS[file]: EXPECTED["proofs"][PROOFS[file]]})
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_stored_hiding_model_proves(user):
     options = ("--prompt", "Hi", "--max-tokens", "3", "-o", "new.proof")
     assert_subset(EXPECTED["prove"], user.json("prove", DIGESTS["zk"], *options))
@@ -143,7 +143,7 @@ def test_node_image_boots_with_the_same_settings(tmp_path):
         assert_subset({key: value for key, value in old.items() if key != "options"}, new, name)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_fleet_and_environment_files_run(user):
     report = user.json("run", "fleet.toml", "--out", "new")
     assert [(p["outcome"], p["exit_code"]) for p in report["processes"]] == [("finished", 0)] * 3
@@ -153,7 +153,7 @@ def test_fleet_and_environment_files_run(user):
     assert line == "2 0027 hello|two words|hello-there|$GREETING"
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_agent_gets_the_same_reply_and_bills(user, provider_url):
     keys = ("AZURE_OPENAI_API_KEY", "GEMINI_API_KEY", "GROQ_API_KEY")
     urls = ("AZURE_OPENAI_ENDPOINT", "GOOGLE_GEMINI_BASE_URL", "GROQ_BASE_URL", "OLLAMA_HOST")
@@ -198,7 +198,7 @@ def assert_race_has_the_same_trials(user):
     assert commands[0] == commands[1]
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_daemon_resumes_the_state_directory_and_serves_the_same_apis(user):
     with user.daemon(NOW_S):
         assert_unfinished_work_continues(user)
@@ -219,7 +219,7 @@ def test_daemon_resumes_the_state_directory_and_serves_the_same_apis(user):
     assert user.json("audit", "state", "--key", KEY, "--since", "state.checkpoint")["ok"]
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_backup_restores(user):
     shutil.rmtree(user.directory / "state")
     user.run("restore", "backup.db")
@@ -229,7 +229,7 @@ def test_backup_restores(user):
         assert_unfinished_work_continues(user)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_cluster_is_upgraded_with_all_nodes_stopped(user):
     """The store has job rows of versions 1, 2 and 3, and the row of a removed node."""
 

@@ -16,7 +16,7 @@ def explain_new_job(user, name):
         return " ".join(user.run("why", name).split())
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_node_keeps_its_power_until_calibrate(user):
     del user.env["MAXWELL_CORE_POWER"]
     before = explain_new_job(user, "before")

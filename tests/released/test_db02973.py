@@ -12,18 +12,12 @@ echo "$MAXWELL_TASK_ID:$MAXWELL_TASK_MODEL" | tee -a "$RIG/ran"
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "scores", "runs"),
     [
-        pytest.param(
-            (), "solved solved solved unsolved", "c:large d:large", marks=pytest.mark.extended
-        ),
-        pytest.param(
-            ("--judge", "grep -q '^[bc]'"),
-            "unsolved solved solved unsolved",
-            "a:large d:large",
-            marks=pytest.mark.slow,
-        ),
+        ((), "solved solved solved unsolved", "c:large d:large"),
+        (("--judge", "grep -q '^[bc]'"), "unsolved solved solved unsolved", "a:large d:large"),
     ],
 )
 def test_batch_resumes_without_repeating_an_attempt(user, provider_url, options, scores, runs):

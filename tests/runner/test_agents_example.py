@@ -24,7 +24,7 @@ def test_whole_crowd_finishes_and_the_high_bidder_pays_a_premium(tmp_path):
     assert 1 < float(urgent[1]) <= 8
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_escalation_reports_exports_and_plots_each_step(tmp_path):
     environ = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "HOME": str(tmp_path)}
     script, run = SCRIPT.with_name("escalate.sh"), tmp_path / "runs/sums-1"

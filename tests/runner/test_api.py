@@ -85,7 +85,7 @@ def test_setup_energy_is_reported_separately() -> None:
         assert virtual.run().record.setup_ns == 0
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_power_cap_warns_without_income_shares_but_funds_single_module() -> None:
     from maxwell.config import single_module
     from maxwell.runner.fleet import run_fleet
@@ -204,7 +204,7 @@ def test_regex_and_python_resolvers(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     assert process.record.earned_credits == process.record.results // 2 * 3_000 > 0
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_kill_from_on_epoch() -> None:
     epochs: list[int] = []
 
@@ -224,7 +224,7 @@ def test_kill_from_on_epoch() -> None:
     assert len(epochs) == 10
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_kill_pending_process() -> None:
     """A process killed before its `start_after` time never runs and pays nothing."""
 
@@ -259,7 +259,7 @@ class Stop(Exception):
     """Raised by an observer."""
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("deterministic", [True, False])
 def test_an_observer_that_raises_ends_the_run_cleanly(deterministic: bool, tmp_path: Path) -> None:
     def on_epoch(view: NodeView) -> None:
@@ -469,7 +469,7 @@ def test_run_in_thread_does_not_change_signal_handlers() -> None:
     assert signal.getsignal(signal.SIGINT) is before
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_concurrent_hypervisors_are_isolated() -> None:
     """Concurrent hypervisors share no state, so identical runs give identical reports."""
     from concurrent.futures import ThreadPoolExecutor

@@ -10,7 +10,7 @@ from maxwell.config import load_fleet
 from support.guests import REPOSITORY
 from support.program import maxwell, report_of
 
-pytestmark = [pytest.mark.native, pytest.mark.extended]
+pytestmark = [pytest.mark.native, pytest.mark.slow]
 
 FLEET = REPOSITORY / "examples/first-run.toml"
 

@@ -16,13 +16,13 @@ from support.fleets import Run, process, run
 from support.guests import REPOSITORY
 from support.program import HANG_S, environment, maxwell, report_of
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 FUNDS = "1 J"
 CORE_POWERS = (
-    pytest.param("2 W", marks=pytest.mark.extended),
+    "2 W",
     "5 W",
-    pytest.param("8 W", marks=pytest.mark.extended),
+    "8 W",
 )
 
 
@@ -162,7 +162,6 @@ def test_sampled_energy_is_monotonic(fleet: Run) -> None:
     assert len(fleet.views) > 5
 
 
-@pytest.mark.slow
 def test_the_example_fleet(tmp_path: Path) -> None:
     """Runs the largest example through the CLI; `make fleet` prepares its inputs."""
     if not (REPOSITORY / ".cache/maxwell/fleet/design").is_dir():
@@ -195,7 +194,6 @@ def test_the_example_fleet(tmp_path: Path) -> None:
     assert abs(cpu_ns - slice_ns) <= 0.05 * cpu_ns
 
 
-@pytest.mark.slow
 def test_metering_comparison_tool_runs() -> None:
     if not (REPOSITORY / ".cache/maxwell/fleet/design").is_dir():
         pytest.skip("`make fleet` has not prepared its inputs")

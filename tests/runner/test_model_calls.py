@@ -32,6 +32,8 @@ from maxwell.observe.exit_explanation import explain_process, explain_unfinished
 from maxwell.observe.model_call_format import call_lines
 from maxwell.observe.report import Report
 
+pytestmark = pytest.mark.slow
+
 SCHEMA = Path(__file__).parents[2] / "docs/reference/report.schema.json"
 CHAT_MICROUSD = 450
 """Cost of one call: 1,000 input tokens at 0.15 and 500 output at 0.60 USD per million."""
@@ -77,7 +79,6 @@ def models(done: maxwell.CompletedCommand) -> dict[str, tuple[int, int]]:
     return {bill.model: (bill.calls, bill.cost_microusd) for bill in done.bill.models}
 
 
-@pytest.mark.extended
 def test_official_client_calls_are_billed(provider: Provider, tmp_path: Path) -> None:
     code = OPENAI + dedent("""
         import anthropic, os
@@ -190,7 +191,6 @@ def test_call_exceeding_budget_suggests_option(
     assert run(provider, code, budget=budget).bill.models[0].calls == 1
 
 
-@pytest.mark.extended
 def test_concurrent_calls_respect_spend_limit(provider: Provider) -> None:
     code = OPENAI + dedent("""
         from concurrent.futures import ThreadPoolExecutor
@@ -217,7 +217,6 @@ def test_concurrent_calls_respect_spend_limit(provider: Provider) -> None:
     assert done.report.conservation_ok
 
 
-@pytest.mark.extended
 def test_truncated_stream_is_charged_an_estimate(provider: Provider) -> None:
     code = OPENAI + dedent("""
         try:
@@ -233,7 +232,6 @@ def test_truncated_stream_is_charged_an_estimate(provider: Provider) -> None:
     assert done.report.conservation_ok
 
 
-@pytest.mark.extended
 def test_command_killed_during_a_stream_is_charged_its_usage(
     provider: Provider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -252,7 +250,6 @@ def test_command_killed_during_a_stream_is_charged_its_usage(
     assert done.report.conservation_ok
 
 
-@pytest.mark.extended
 def test_run_killed_during_call_records_the_reservation(provider: Provider, tmp_path: Path) -> None:
     agent = OPENAI + "ask('2+2?'); ask('hold')"
     program = (
@@ -286,7 +283,6 @@ def test_energy_or_spend_limit_ends_the_run(
     assert provider.seen == []
 
 
-@pytest.mark.extended
 def test_retrying_after_exhaustion_is_terminated(
     provider: Provider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -305,7 +301,6 @@ def test_retrying_after_exhaustion_is_terminated(
     assert 9 <= done.bill.models[0].calls <= 10
 
 
-@pytest.mark.extended
 def test_recovery_from_rejected_call_finishes(provider: Provider) -> None:
     code = OPENAI + dedent("""
         try:
@@ -319,7 +314,6 @@ def test_recovery_from_rejected_call_finishes(provider: Provider) -> None:
     assert (done.bill.models[0].calls, done.bill.models[0].refused) == (1, 1)
 
 
-@pytest.mark.extended
 def test_subprocess_is_limited_by_sub_budget(provider: Provider) -> None:
     helper = OPENAI + dedent("""
         calls = 0
@@ -348,7 +342,6 @@ def test_subprocess_is_limited_by_sub_budget(provider: Provider) -> None:
     assert done.report.conservation_ok
 
 
-@pytest.mark.extended
 def test_command_pauses_while_energy_is_reserved(provider: Provider, tmp_path: Path) -> None:
     second_uj = command_model(NodeConfig()).core_power_mw * 1_000
     # The call reserves 16,000 tokens and uses 500, leaving 1.25 s of CPU time until it settles.
@@ -411,7 +404,6 @@ def test_unused_sub_budget_does_not_hang_command(provider: Provider) -> None:
     assert done.report.conservation_ok
 
 
-@pytest.mark.extended
 def test_power_cap_records_call_energy_without_charging_it(provider: Provider) -> None:
     done = run(provider, OPENAI + "ask('2+2?')", power="50 W", spend_max="1 USD")
     assert done.returncode == 0, done.stderr

@@ -20,7 +20,7 @@ from support.fleets import Run, process, run
 from support.guests import REPOSITORY, SAMPLES, program, write
 from support.program import maxwell
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 CPYTHON = REPOSITORY / ".cache/maxwell/fleet/cpython/python3.11.wasm"
 
@@ -123,7 +123,6 @@ def fleet_file(directory: Path, *, cells: int) -> Path:
     return directory / "fleet.toml"
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("cells", [1, 2])
 def test_identical_runs_write_identical_files(tmp_path: Path, cells: int) -> None:
     """All output files are identical despite different hash seeds, paths and time zones.
@@ -212,7 +211,6 @@ GUESTS = {
 }
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("name", GUESTS)
 @settings(settings.get_profile("runs"), max_examples=12)
 @given(
@@ -236,7 +234,6 @@ def test_fuel_is_used_up_exactly() -> None:
     assert states[0][0] != states[1][0]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("quantum_fuel", [50_000, 3_000_000])
 def test_memory_of_python_does_not_depend_on_the_slice(quantum_fuel: int, tmp_path: Path) -> None:
     """Stops CPython 3.11 during start-up, with open files, tables and a 10 MB heap."""
@@ -254,7 +251,6 @@ def test_memory_of_python_does_not_depend_on_the_slice(quantum_fuel: int, tmp_pa
     assert states[0][0] is not None
 
 
-@pytest.mark.extended
 def test_guest_clock_is_independent_of_other_guests(tmp_path: Path) -> None:
     """A guest reads the same clock values whether it runs alone or beside other guests."""
     module = str(REPOSITORY / "build/guests/clockreader.wasm")

@@ -14,6 +14,8 @@ from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.engine.drivers.wasm.module_compiler import ModuleCompiler
 from maxwell.module_resolver import resolve_module
 
+pytestmark = pytest.mark.slow
+
 TRACING_SCRIPT = """
 import json, sys
 started = []

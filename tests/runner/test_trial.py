@@ -18,7 +18,7 @@ from maxwell.runner.trial_cache_key import TrialInputs
 from support.fleets import process, run
 from support.guests import REPOSITORY, program, write
 
-pytestmark = [pytest.mark.native, pytest.mark.extended]
+pytestmark = [pytest.mark.native, pytest.mark.slow]
 
 FIRST, LAST = 2_000_000_000_000, 2_000_000_010_000
 SCIENTIST = process(

@@ -1,4 +1,4 @@
-"""Runs seeds on each kind of machine. CI runs a few, and `make test-slow` the others."""
+"""Runs seeds on each kind of machine."""
 
 import pytest
 
@@ -12,13 +12,7 @@ from scores.transcript import note
 from scores.user import User
 from support.provider import serving
 
-
-def seeds(numbers, *, default=(), extended=()):
-    """Runs a test with each of `numbers` as its seed. Those in neither tier are `slow`."""
-    marks = dict.fromkeys(numbers, pytest.mark.slow)
-    marks |= dict.fromkeys(extended, pytest.mark.extended)
-    marks |= dict.fromkeys(default, ())
-    return pytest.mark.parametrize("seed", [pytest.param(n, marks=marks[n]) for n in marks])
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -36,27 +30,27 @@ def server(scenario, tmp_path, monkeypatch):
         yield server
 
 
-@seeds(range(1, 501), default=range(1, 5), extended=range(5, 21))
+@pytest.mark.parametrize("seed", range(1, 501))
 def test_simulated_node(scenario):
     programs = Programs(scenario)
     with simulated_machine(scenario.seed, programs) as machine:
         User(scenario, programs, machine).play()
 
 
-@seeds(range(1, 41), extended=(1, 2))
+@pytest.mark.parametrize("seed", range(1, 41))
 def test_simulated_cluster(scenario):
     programs = Programs(scenario)
     with simulated_machine(scenario.seed, programs, is_cluster=True) as machine:
         User(scenario, programs, machine).play()
 
 
-@seeds((1, 2, 3, 43))
+@pytest.mark.parametrize("seed", [1, 2, 3, 43])
 def test_processes_without_a_node(scenario, server):
     with serving() as provider:
         User(scenario, server.programs, StandaloneMachine(server, provider)).play()
 
 
-@seeds((2, 11, 23, 44), extended=(2,))
+@pytest.mark.parametrize("seed", [2, 11, 23, 44])
 def test_processes_on_a_node(scenario, server, tmp_path):
     with serving() as provider, deploy("node", tmp_path) as deployment:
         User(scenario, server.programs, NodeMachine(server, provider, deployment.home)).play()

@@ -78,7 +78,7 @@ def without_attacker() -> Run:
     return run(fleet(Path(), None), duration=f"{DURATION_MS} ms")
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("attack", hostile_names())
 def test_an_attack_in_virtual_time(tmp_path: Path, attack: str) -> None:
     expected = hostile_expected(attack)
@@ -113,7 +113,7 @@ def assert_honest_prices(result: Run) -> None:
     "attack",
     [
         REAL_TIME_ATTACKS[0],
-        *(pytest.param(name, marks=pytest.mark.extended) for name in REAL_TIME_ATTACKS[1:]),
+        *(pytest.param(name, marks=pytest.mark.slow) for name in REAL_TIME_ATTACKS[1:]),
         *(pytest.param(name, marks=pytest.mark.slow) for name in SLOW_REAL_TIME_ATTACKS),
     ],
 )
@@ -140,7 +140,7 @@ def test_an_attack_on_the_real_clock(tmp_path: Path, attack: str) -> None:
     assert result.report.energy.processes >= 0.75 * spent_uj
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("attack", ["deep_recursion", "divide_by_zero", "unreachable"])
 def test_trap_terminates_only_its_process(tmp_path: Path, attack: str) -> None:
     module = write(tmp_path, attack, hostile(attack))
@@ -152,7 +152,7 @@ def test_trap_terminates_only_its_process(tmp_path: Path, attack: str) -> None:
     assert result["one"].outcome == "deadline"
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_a_hundred_attackers_at_once(tmp_path: Path) -> None:
     """Two honest guests get equal shares beside 100 low-budget attackers of five types."""
     attackers = [
@@ -168,7 +168,7 @@ def test_a_hundred_attackers_at_once(tmp_path: Path) -> None:
     assert paid == 100 * 20_000 + 40_000_000
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_sybil_processes_gain_no_advantage(tmp_path: Path) -> None:
     """Sybil attack: fifty processes gain no advantage over one with the same total funds."""
     result = run(
@@ -189,7 +189,7 @@ def test_host_calls_reject_out_of_bounds_pointers(tmp_path: Path) -> None:
     assert run([process("p", module)], duration="1 s")["p"].exit_code == 0
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_transfer_cannot_steal_credits(tmp_path: Path) -> None:
     """Only call 6, a transfer to a nonexistent PID, may be accepted, and it is refunded."""
     module = write(tmp_path, "thief", hostile("transfer_theft"))

@@ -23,7 +23,7 @@ async def shares_ppm(node):
     return {one.name: one.share_ppm for one in await node.client.ask(requests.accounts())}
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("is_removed", [True, False])
 @simulated
 async def test_batch_of_a_default_account_survives_its_home(world, is_removed):

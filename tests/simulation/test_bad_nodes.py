@@ -60,9 +60,10 @@ async def answers(batch, via):
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "bad",
-    [pytest.param("c", marks=pytest.mark.extended), pytest.param("ab", marks=pytest.mark.slow)],
+    ["c", "ab"],
 )
 @simulated
 async def test_broken_node_is_avoided_before_the_first_success_and_by_a_retry(world, broken, bad):
@@ -78,7 +79,7 @@ async def test_broken_node_is_avoided_before_the_first_success_and_by_a_retry(wo
         assert all((one.node in broken) == (one.verdict != "solved") for one in result.history)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("terms", [{}, {"failures_max": 3}])
 @simulated
 async def test_batch_that_fails_everywhere_ends(world, broken, terms):
@@ -88,7 +89,7 @@ async def test_batch_that_fails_everywhere_ends(world, broken, terms):
     assert (bool(status.batch.cancelled), status.batch.avoided_nodes) == (bool(terms), {})
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @simulated
 async def test_avoided_node_is_used_once_no_other_is_left(world, broken):
     a, _ = await funded_cluster(world, "ab")
@@ -99,7 +100,7 @@ async def test_avoided_node_is_used_once_no_other_is_left(world, broken):
     assert list((await world.wait(batch)).batch.avoided_nodes) == ["b"]
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @simulated
 async def test_broken_node_takes_no_step_from_a_task(world, broken):
     a, b = await funded_cluster(world, "ab")
@@ -109,8 +110,8 @@ async def test_broken_node_takes_no_step_from_a_task(world, broken):
     assert await answers(batch, b) == [[(0, "unsolved"), (1, "solved")]] * 6
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("lost", [pytest.param("a", marks=pytest.mark.slow), "c"])
+@pytest.mark.slow
+@pytest.mark.parametrize("lost", ["a", "c"])
 @simulated
 async def test_escalation_survives_the_loss_of_a_node(world, broken, lost):
     a, b, _ = await funded_cluster(world, "abc")
@@ -147,7 +148,7 @@ async def test_last_task_keeps_its_step_although_no_other_node_is_busy(world, br
     assert [one.node for one in (await results(batch, b))[0].history] == ["b", "a", "b"]
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("after", [0, 8])
 @pytest.mark.parametrize("bad", ["b", "ab"])
 @simulated

@@ -9,6 +9,8 @@ from simulation.scenario import simulated
 from simulation.steps import funded_cluster, running
 from simulation.test_batch_tasks import CALL, CENT, define
 
+pytestmark = pytest.mark.slow
+
 AGENT = Script((Sleep(10), CALL, CALL, CALL))
 """Costs more than the first total, which is also each job's limit."""
 
@@ -22,7 +24,7 @@ async def fund(batch, via, total, grant=""):
 
 @pytest.mark.parametrize(
     ("names", "kind"),
-    [("a", "command"), ("a", "carried"), pytest.param("ab", "carried", marks=pytest.mark.extended)],
+    [("a", "command"), ("a", "carried"), ("ab", "carried")],
 )
 @simulated
 async def test_running_and_queued_tasks_get_the_new_total(world, names, kind):
@@ -35,7 +37,6 @@ async def test_running_and_queued_tasks_get_the_new_total(world, names, kind):
     assert (status.batch.succeeded, status.models[0].cost_microusd) == (4, 12 * CENT)
 
 
-@pytest.mark.extended
 @simulated
 async def test_new_total_survives_the_loss_of_the_home(world):
     a, b, _ = await world.cluster("a", "b", "c")

@@ -11,6 +11,8 @@ from simulation.scenario import simulated
 from simulation.steps import SHORT, await_holder, funded_cluster
 from simulation.test_batch_tasks import define
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("kind", ["module", "carried"])
 @simulated

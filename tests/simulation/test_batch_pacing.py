@@ -13,6 +13,8 @@ from simulation.scenario import simulated
 from simulation.steps import SHORT, funded_cluster, running, stored_rows
 from simulation.world import J
 
+pytestmark = pytest.mark.slow
+
 AGENT = Script((Sleep(90),))
 TERMS = {"count": 12, "parallel": 12, "has_default_parallel": True, "funds": "10 J"}
 CARRIED = {**TERMS, "kind": "carried", "spend_max": "1 USD"}
@@ -58,12 +60,9 @@ async def test_batch_follows_the_window_and_says_so(world, limit):
     "terms",
     [
         {"kind": "command"},
-        pytest.param({"kind": "carried"}, marks=pytest.mark.extended),
+        {"kind": "carried"},
         {"kind": "command", "spend_max": "1 USD", "has_default_parallel": False},
-        pytest.param(
-            {"kind": "carried", "spend_max": "1 USD", "has_default_parallel": False},
-            marks=pytest.mark.extended,
-        ),
+        {"kind": "carried", "spend_max": "1 USD", "has_default_parallel": False},
         {"kind": "module", "account": "lab"},
     ],
     ids=str,
@@ -79,7 +78,6 @@ async def test_other_batches_start_at_once(world, terms):
     await world.kill(batch)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("is_forwarded", [False, True])
 @simulated
 async def test_each_node_claims_what_it_has_room_for(world, is_forwarded):
@@ -129,7 +127,6 @@ async def test_closed_window_runs_one_job_per_node_to_the_end(world):
     assert (await asyncio.wait_for(world.wait(batch), 30)).batch.succeeded == 12
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("names", ["a", "abc"])
 @simulated
 async def test_held_batch_sends_no_more_than_one_with_parallel(world, names, monkeypatch):

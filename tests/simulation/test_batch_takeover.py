@@ -26,7 +26,7 @@ from simulation.steps import (
 )
 from simulation.test_batch_tasks import CALL, CENT, FAIL, assert_true_costs, define, results, retry
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 WRITE = Script((Sleep(2), Write("out{MAXWELL_INDEX}")))
 

@@ -25,6 +25,8 @@ from simulation.steps import (
     stored_rows,
 )
 
+pytestmark = pytest.mark.slow
+
 FAIL = Script(exit_codes=(1,))
 CALL = Call()
 CENT = CALL.price.cost_microusd
@@ -101,7 +103,6 @@ async def test_large_list_is_forwarded_and_only_an_oversized_task_fails(world):
     assert "256 KiB" in tasks[0].result.reason
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("kind", ["module", "carried", "command"])
 @simulated
 async def test_retry_from_another_node_skips_successes(world, kind):
@@ -119,7 +120,6 @@ async def test_retry_from_another_node_skips_successes(world, kind):
     assert attempts == dict.fromkeys(range(1, 61), 1) | {2: 2, 40: 3, 50: 2, 51: 2, 52: 2}
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("via", "abc")
 @simulated
 async def test_retry_carries_the_directory_of_the_submitting_node(world, via):
@@ -148,7 +148,6 @@ async def test_holder_of_a_grant_retries_its_own_batch(world):
     assert [one.attempts for one in await results(batch, a)] == [1, 2, 1]
 
 
-@pytest.mark.extended
 @simulated
 async def test_total_limits_tasks_on_another_node_across_a_retry(world):
     a, b = await funded_cluster(world, "ab")
@@ -162,7 +161,6 @@ async def test_total_limits_tasks_on_another_node_across_a_retry(world):
     assert {one.node for job in world.all_jobs() for one in job.attempts} == {b}
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("fault", ["restart", "crash", "pause"])
 @simulated
 async def test_batch_continues_without_its_home(world, fault):
@@ -203,7 +201,6 @@ async def test_takeover_reports_a_running_pinned_batch_as_lost(world, terms):
     assert (status.cause, status.batch.failed, status.batch.cancelled) == ("node_lost", 1, 2)
 
 
-@pytest.mark.extended
 @simulated
 async def test_table_has_the_jobs_that_an_adopter_counted(world):
     a, b = await funded_cluster(world, "ab")
@@ -237,7 +234,6 @@ async def test_total_and_results_survive_a_crash_during_calls(world, restart):
     assert_true_costs(batch, await results(batch, a))
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("fault", ["pause", "crash", "destroy"])
 @simulated
 async def test_retry_waits_for_the_outcome_of_a_task_whose_node_is_down(world, fault):

@@ -2,6 +2,7 @@
 
 import asyncio
 
+import pytest
 from msgspec.structs import replace
 
 from maxwell.batch.task_lists.multiplication import multiplied
@@ -11,6 +12,8 @@ from simulation.machine.programs import Script
 from simulation.scenario import simulated
 from simulation.steps import SHORT, await_holder, funded_cluster
 from simulation.test_batch_tasks import CALL, define, results
+
+pytestmark = pytest.mark.slow
 
 VARY = {"model": ["a", "b", "c"]}
 TASKS = multiplied(TaskList(["n"], [[value] for value in "123456"]), VARY)

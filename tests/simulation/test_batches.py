@@ -25,7 +25,7 @@ from simulation.steps import (
 from simulation.world import J, attempted
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @simulated
 async def test_large_batch_has_few_rows_and_lets_a_small_one_pass(world):
     a, b = await funded_cluster(world, "ab")
@@ -43,7 +43,7 @@ async def test_large_batch_has_few_rows_and_lets_a_small_one_pass(world):
     assert await reserved(a) == 0
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("is_remote", [False, True])
 @simulated
 async def test_funds_for_one_job_suffice_on_any_node(world, is_remote):
@@ -56,7 +56,7 @@ async def test_funds_for_one_job_suffice_on_any_node(world, is_remote):
     assert await reserved(a) == 0
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["destroy", "pause"])
 @simulated
 async def test_batches_survive_the_loss_of_a_home_node(world, fault):

@@ -37,6 +37,8 @@ from simulation.steps import (
 )
 from simulation.world import J, attempted
 
+pytestmark = pytest.mark.slow
+
 REFUND_S = 3
 LAB = {"account": "lab", "funds": "10 J"}
 
@@ -155,7 +157,6 @@ async def test_unconfirmed_top_up_stays_reserved_until_the_attempt_is_billed(wor
     assert await reserved(a) == 0
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("fate", ["killed", "reassigned"])
 @simulated
 async def test_attempt_that_lost_its_job_before_it_was_published_is_billed(world, fate):
@@ -308,7 +309,6 @@ async def test_restart_waits_for_credits_that_another_job_will_return(world):
     assert (await world.wait(job)).exit_code == 0
 
 
-@pytest.mark.extended
 @simulated
 async def test_restart_waits_for_a_reservation_that_no_row_shows_yet(world):
     a, b, c = await remote_pair(world, "abc")

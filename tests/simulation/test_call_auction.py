@@ -26,7 +26,7 @@ async def crowd(world, node, name, count, kind="command", **options):
     )
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("payer", ["account", "grant", "grant of an account"])
 @simulated
 async def test_more_jobs_win_no_larger_share(world, payer):
@@ -45,7 +45,7 @@ async def test_more_jobs_win_no_larger_share(world, payer):
     assert calls(batches[0]) == pytest.approx(calls(batches[1]), rel=0.15)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @simulated
 async def test_accounts_bid_as_one_on_another_node(world):
     a, _ = await funded_cluster(world, "ab")
@@ -65,7 +65,7 @@ async def test_accounts_bid_as_one_on_another_node(world):
     assert few > 30
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @simulated
 async def test_urgent_job_goes_first_and_pays_a_premium(world):
     (node,) = await funded_cluster(world, "a", is_member=False)

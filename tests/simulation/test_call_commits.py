@@ -21,6 +21,8 @@ from simulation.steps import funded_cluster
 from simulation.test_shared_limits import batch_of, granted, payer, stated
 from simulation.world import World
 
+pytestmark = pytest.mark.slow
+
 CALL = Call(duration_s=0.01)
 LIMITED = {"kind": "command", "funds": "1 J", "spend_max": "100 USD"}
 
@@ -162,9 +164,9 @@ async def test_bill_and_daily_spending_agree_after_a_crash_without_a_limit(world
 @pytest.mark.parametrize(
     ("fault", "wait_s", "file_bytes"),
     [
-        pytest.param("crash", 0, 1 << 20, marks=pytest.mark.extended),
+        ("crash", 0, 1 << 20),
         ("lose_power", 0.11, 1 << 20),
-        pytest.param("crash", 0, 16 << 10, marks=pytest.mark.extended),
+        ("crash", 0, 16 << 10),
     ],
 )
 @simulated

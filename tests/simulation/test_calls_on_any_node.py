@@ -15,6 +15,8 @@ from simulation.steps import balance, drain, funded_cluster, open_unaudited, set
 from simulation.test_remote_calls import CENT, SLOW_CENT, reported, set_limit, spent_today
 from simulation.world import MIDDAY_S, J
 
+pytestmark = pytest.mark.slow
+
 SPLIT_IDS = count(1_000)
 on_either_node = pytest.mark.parametrize("where", ["a", "b"])
 
@@ -37,7 +39,6 @@ async def split(node, job, energy_uj=None, cost_microusd=None):
     return len(calls._purses) > 1
 
 
-@pytest.mark.extended
 @on_either_node
 @simulated
 async def test_paused_job_holds_nothing_of_a_limit(world, where):
@@ -55,7 +56,6 @@ async def test_paused_job_holds_nothing_of_a_limit(world, where):
     assert ((await world.wait(paused)).exit_code, paused.invoice_microusd) == (0, 1_000)
 
 
-@pytest.mark.extended
 @on_either_node
 @simulated
 async def test_calls_without_an_output_maximum_share_a_limit(world, where):
@@ -69,7 +69,6 @@ async def test_calls_without_an_output_maximum_share_a_limit(world, where):
     assert [job.attempts[0].granted[0].cost_microusd for job in jobs] == [10_000] * 4
 
 
-@pytest.mark.extended
 @on_either_node
 @pytest.mark.parametrize("cost_microusd", [600_000, 5_000_000])
 @simulated

@@ -24,7 +24,6 @@ from simulation.tasks import STEPS, TaskBatch
 AGENT = Script((Call(), Write("{MAXWELL_TASK_ID}")))
 BROKEN = Script(exit_codes=(127,))
 NOT_SCORED = Script(exit_codes=(75,))
-extended = pytest.mark.extended
 
 
 def define(world, home, count=1, judges=(), **options):
@@ -68,7 +67,7 @@ async def start_long_judge(world, batch, worker):
     await drain(*others, on=False)
 
 
-@pytest.mark.parametrize("restart", ["on-failure", pytest.param("never", marks=extended)])
+@pytest.mark.parametrize("restart", ["on-failure", pytest.param("never", marks=pytest.mark.slow)])
 @simulated
 async def test_judge_that_does_not_score_is_repeated_alone(world, restart):
     a, b = await funded_cluster(world, "ab")
@@ -78,7 +77,7 @@ async def test_judge_that_does_not_score_is_repeated_alone(world, restart):
     assert_judged_on(batch, b)
 
 
-@extended
+@pytest.mark.slow
 @simulated
 async def test_command_that_does_not_score_is_repeated_twice_without_a_judge(world):
     a, b = await funded_cluster(world, "ab")
@@ -111,7 +110,7 @@ async def test_new_judge_sees_a_repair_but_not_the_files_of_a_later_attempt(worl
     assert {path: path.read_text() for path in batch.folder.iterdir()} == before
 
 
-@extended
+@pytest.mark.slow
 @simulated
 async def test_adopter_judges_work_that_ran_on_the_lost_home(world):
     a, b = await funded_cluster(world, "ab")
@@ -125,7 +124,7 @@ async def test_adopter_judges_work_that_ran_on_the_lost_home(world):
     assert_judged_on(batch, b)
 
 
-@extended
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["drain", "stop", "destroy", "lose_power"])
 @simulated
 async def test_judge_that_loses_its_node_runs_again_alone(world, fault):
@@ -143,7 +142,7 @@ async def test_judge_that_loses_its_node_runs_again_alone(world, fault):
     assert_judged_on(batch, a)
 
 
-@extended
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["crash", "lose_power"])
 @simulated
 async def test_node_that_restarts_at_once_repeats_only_the_judge(world, fault):
@@ -159,7 +158,7 @@ async def test_node_that_restarts_at_once_repeats_only_the_judge(world, fault):
     assert_judged_on(batch, b)
 
 
-@extended
+@pytest.mark.slow
 @simulated
 async def test_killed_judge_is_resumed_alone(world):
     a, b = await funded_cluster(world, "ab")
@@ -172,7 +171,7 @@ async def test_killed_judge_is_resumed_alone(world):
     assert_judged_on(batch, a)
 
 
-@extended
+@pytest.mark.slow
 @simulated
 async def test_work_is_gone_only_once_every_member_lacks_it(world, monkeypatch):
     monkeypatch.setattr(local, "START_RETRY_S", 1)
@@ -193,7 +192,7 @@ async def test_work_is_gone_only_once_every_member_lacks_it(world, monkeypatch):
     assert len(agent_runs(batch)) == 2
 
 
-@pytest.mark.parametrize("is_adopted", [False, pytest.param(True, marks=extended)])
+@pytest.mark.parametrize("is_adopted", [False, pytest.param(True, marks=pytest.mark.slow)])
 @simulated
 async def test_pause_holds_back_the_rows_that_wait(world, is_adopted):
     a, b = await funded_cluster(world, "ab")
@@ -212,7 +211,7 @@ async def test_pause_holds_back_the_rows_that_wait(world, is_adopted):
     assert (await resume(batch, b if is_adopted else a)).succeeded == len(agent_runs(batch)) == 3
 
 
-@extended
+@pytest.mark.slow
 @simulated
 async def test_only_the_latest_solved_batches_keep_their_directories(world, monkeypatch):
     services, retain = [], JobFiles.retain
@@ -239,7 +238,7 @@ def is_readable_by_0_4_0(world, home):
     return f"{subject}.{head.version.generation}.0" in stored
 
 
-@extended
+@pytest.mark.slow
 @simulated
 async def test_ledger_with_unjudged_work_passes_over_a_node_of_0_4_0(world, monkeypatch):
     with monkeypatch.context() as patch:
@@ -258,7 +257,7 @@ async def test_ledger_with_unjudged_work_passes_over_a_node_of_0_4_0(world, monk
     assert is_readable_by_0_4_0(world, a)
 
 
-@extended
+@pytest.mark.slow
 @simulated
 async def test_ledger_with_a_hidden_column_is_closed_to_0_4_0(world):
     (a,) = await funded_cluster(world, "a")
@@ -270,7 +269,7 @@ async def test_ledger_with_a_hidden_column_is_closed_to_0_4_0(world):
     assert stored_rows(world)["eval-1"].schema > SCHEMA_MIN
 
 
-@extended
+@pytest.mark.slow
 @simulated
 async def test_batch_with_a_soft_limit_is_closed_to_0_4_0(world):
     (a,) = await funded_cluster(world, "a")

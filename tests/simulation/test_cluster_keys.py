@@ -21,6 +21,8 @@ from simulation.money import come_back, lab_cluster, leave, limit_lab
 from simulation.steps import await_holder, refused
 from simulation.world import J, World
 
+pytestmark = pytest.mark.slow
+
 
 async def serve_keys(*nodes):
     """Does what an API process with listeners does when it starts."""
@@ -74,9 +76,7 @@ def test_three_nodes_share_one_limit(limit):
     World().run(scenario)
 
 
-@pytest.mark.parametrize(
-    "fault", ["crash", *(pytest.param(f, marks=pytest.mark.slow) for f in ("stop", "partition"))]
-)
+@pytest.mark.parametrize("fault", ["crash", "stop", "partition"])
 def test_no_call_fails_during_a_takeover_or_a_return(fault):
     async def scenario(world):
         a, b, c = await key_cluster(world, "abc")
@@ -144,7 +144,6 @@ def test_a_revocation_says_what_a_cut_off_home_can_spend():
     World().run(scenario)
 
 
-@pytest.mark.extended
 def test_a_revocation_names_the_other_side_of_a_partition():
     async def scenario(world):
         a, b = await key_cluster(world, "ab")
@@ -163,7 +162,6 @@ def test_a_revocation_names_the_other_side_of_a_partition():
     World().run(scenario)
 
 
-@pytest.mark.extended
 def test_a_failed_change_says_what_its_silent_holder_can_spend():
     async def scenario(world):
         a, b = await key_cluster(world, "ab")
@@ -182,7 +180,6 @@ def test_a_failed_change_says_what_its_silent_holder_can_spend():
     World().run(scenario)
 
 
-@pytest.mark.extended
 def test_a_lost_home_has_no_share_of_a_spent_daily_limit():
     async def scenario(world):
         a, b = await key_cluster(world, "ab")
@@ -195,10 +192,7 @@ def test_a_lost_home_has_no_share_of_a_spent_daily_limit():
     World().run(scenario)
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize(
-    "fault", ["crash", *(pytest.param(f, marks=pytest.mark.slow) for f in ("stop", "partition"))]
-)
+@pytest.mark.parametrize("fault", ["crash", "stop", "partition"])
 def test_every_report_has_the_whole_bill_of_a_key_that_has_moved(fault):
     async def check(*nodes, ended=False):
         await asyncio.sleep(3)
@@ -232,7 +226,6 @@ def test_every_report_has_the_whole_bill_of_a_key_that_has_moved(fault):
     World().run(scenario)
 
 
-@pytest.mark.extended
 def test_a_cut_off_node_lets_the_client_retry_a_key_that_it_cannot_open():
     async def scenario(world):
         a, b = await key_cluster(world, "ab")
@@ -264,7 +257,6 @@ def test_a_stopping_node_refuses_its_first_forwarded_call_before_it_exits():
     World().run(scenario)
 
 
-@pytest.mark.extended
 def test_a_revocation_follows_a_takeover_that_happens_while_it_waits():
     async def scenario(world):
         a, b = await key_cluster(world, "ab")
@@ -277,7 +269,6 @@ def test_a_revocation_follows_a_takeover_that_happens_while_it_waits():
     World().run(scenario)
 
 
-@pytest.mark.extended
 def test_a_grant_returns_only_after_its_billed_replies_are_read(monkeypatch):
     open_keys = set()
     monkeypatch.setattr(LocalLinks, "open_keys", lambda _: frozenset(open_keys))
@@ -296,7 +287,6 @@ def test_a_grant_returns_only_after_its_billed_replies_are_read(monkeypatch):
     World().run(scenario)
 
 
-@pytest.mark.extended
 def test_a_refusal_names_the_share_of_a_lost_home():
     async def scenario(world):
         a, b = await key_cluster(world, "ab")
@@ -342,7 +332,6 @@ class Echo:
         self._parts.put_nowait(b"")
 
 
-@pytest.mark.extended
 def test_a_tunnel_outlasts_a_short_partition_only(monkeypatch):
     monkeypatch.setattr(LocalLinks, "to", lambda *_: Echo())
 
@@ -365,8 +354,7 @@ def test_a_tunnel_outlasts_a_short_partition_only(monkeypatch):
     World().run(scenario)
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("delay", ["outage", pytest.param("slow client", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("delay", ["outage", "slow client"])
 def test_a_paid_reply_waits_while_both_of_its_nodes_live(monkeypatch, delay):
     monkeypatch.setattr(LocalLinks, "to", lambda *_: Echo())
 
@@ -385,10 +373,7 @@ def test_a_paid_reply_waits_while_both_of_its_nodes_live(monkeypatch, delay):
     World().run(scenario)
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize(
-    "fault", ["crash", pytest.param("restart", marks=pytest.mark.slow), "hang-up in an outage"]
-)
+@pytest.mark.parametrize("fault", ["crash", "restart", "hang-up in an outage"])
 def test_a_gateway_learns_that_its_remote_client_has_left(monkeypatch, fault):
     gateway = Echo()
     monkeypatch.setattr(LocalLinks, "to", lambda *_: gateway)

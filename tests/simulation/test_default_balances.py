@@ -13,6 +13,8 @@ from simulation.scenario import simulated
 from simulation.steps import IDLE, drain, funded_cluster, open_unaudited, running, status_when, why
 from simulation.world import J
 
+pytestmark = pytest.mark.slow
+
 AGENT = {"kind": "command", "spend_max": "1 USD"}
 BUSY = Script((Compute(10**5),))
 
@@ -29,7 +31,6 @@ async def notices(node):
     return list(wait_notices(await node.client.ask(requests.processes())).values())
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     "options",
     [
@@ -62,7 +63,6 @@ async def test_account_with_credits_to_spare_fills_balances(world):
         assert (await world.running(job)).slot.funded == joules * J
 
 
-@pytest.mark.extended
 @simulated
 async def test_default_node_sustains_full_memory_and_busy_cores(world):
     node = await standalone(world)

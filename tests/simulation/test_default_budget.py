@@ -28,6 +28,8 @@ from simulation.steps import (
 )
 from simulation.world import J
 
+pytestmark = pytest.mark.slow
+
 HOUR_S = 3_600
 LARGE = Script((Allocate(4_000), Sleep(20), Compute(0.1)))
 """Pays 1.6 J of rent a second."""
@@ -48,7 +50,6 @@ async def fast_forward(duration_s, step_s):
     await asyncio.sleep(step_s)
 
 
-@pytest.mark.extended
 @simulated
 async def test_busy_loop_goes_bankrupt(world):
     job = await world.submit(await standalone(world), "job", SPIN, kind="command")
@@ -61,7 +62,6 @@ async def test_busy_loop_goes_bankrupt(world):
     assert "a tenth of its default budget of 10 kJ" in warning
 
 
-@pytest.mark.extended
 @simulated
 async def test_paused_jobs_survive_the_night(world, monkeypatch):
     loop = Loop(tools=("search",), steps=9, cost=NOTHING, is_runaway=True)
@@ -118,9 +118,7 @@ async def test_job_stored_with_default_funds_is_refilled(world):
     assert (await world.wait(job)).outcome == "finished"
 
 
-@pytest.mark.parametrize(
-    "script", [SHORT, pytest.param(LARGE, marks=pytest.mark.extended), Script((Compute(10),))]
-)
+@pytest.mark.parametrize("script", [SHORT, LARGE, Script((Compute(10),))])
 @simulated
 async def test_home_account_refills_only_a_long_job(world, monkeypatch, script):
     sent, request = [], RemoteTopUps._request
@@ -134,7 +132,7 @@ async def test_home_account_refills_only_a_long_job(world, monkeypatch, script):
     assert await balance(a, "lab") == 1_000 * J - ended.paid_credits
 
 
-@pytest.mark.parametrize("names", ["a", pytest.param("ab", marks=pytest.mark.extended)])
+@pytest.mark.parametrize("names", ["a", "ab"])
 @simulated
 async def test_remaining_dollars_include_the_total_of_the_batch(world, names):
     nodes = await funded_cluster(world, names)

@@ -23,6 +23,8 @@ from simulation.steps import (
 )
 from simulation.world import J
 
+pytestmark = pytest.mark.slow
+
 AGENT = Script((Compute(0.1), Call(), Call(), Call()))
 CENT = Call().price.cost_microusd
 PAYERS = pytest.mark.parametrize("kind", ["grant", "account"])
@@ -48,7 +50,6 @@ def cpu_s(jobs):
     return sum(one.slot.cpu_ns for job in jobs for one in job.attempts if one.slot) / 1e9
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(("kind", "supply"), [("grant", {}), ("account", {"budget": "1 MJ"})])
 @simulated
 async def test_hundred_jobs_get_no_more_cpu_time_than_two(world, kind, supply):
@@ -64,7 +65,6 @@ async def test_hundred_jobs_get_no_more_cpu_time_than_two(world, kind, supply):
     assert all(attempt.is_running for jobs in groups for job in jobs for attempt in job.attempts)
 
 
-@pytest.mark.extended
 @PAYERS
 @simulated
 async def test_payer_without_competitors_uses_every_core(world, kind):
@@ -90,7 +90,6 @@ async def test_half_of_a_budget_remains_even_after_a_restart(world, kind):
     assert await balance(a, "default") >= 100 * J
 
 
-@pytest.mark.extended
 @simulated
 async def test_funding_account_keeps_a_share_of_a_small_income(world):
     (a,) = await world.cluster("a", is_member=False, power="8 W")
@@ -102,7 +101,6 @@ async def test_funding_account_keeps_a_share_of_a_small_income(world):
     assert all(job.attempts[0].is_running for job in jobs)
 
 
-@pytest.mark.extended
 @PAYERS
 @simulated
 async def test_model_energy_is_not_charged_after_a_crash_or_a_takeover(world, kind):
@@ -121,7 +119,6 @@ async def test_model_energy_is_not_charged_after_a_crash_or_a_takeover(world, ki
     assert (await world.wait(second, b)).exit_code == 0
 
 
-@pytest.mark.extended
 @simulated
 async def test_account_pays_for_a_batch_and_a_long_job_on_another_node(world):
     a, b = await funded_cluster(world, "ab")

@@ -16,7 +16,7 @@ async def state_of(node, *, via):
     return (await via.client.nodes())[node.name].state
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["crash", "crash_api", "lose_power"])
 @simulated
 async def test_drain_and_its_end_survive_a_restart(world, fault):
@@ -70,7 +70,7 @@ async def test_node_that_awaits_its_own_lease_is_not_told_to_rename(world):
     assert raised.value.hint == "try again in 22 seconds"
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @simulated
 async def test_jobs_stay_until_the_deadline_which_survives_a_restart(world):
     a, b = await funded_cluster(world, "ab")

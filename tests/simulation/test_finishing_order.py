@@ -77,7 +77,7 @@ def test_a_held_conversation_claims_nothing_for_a_parallel_call():
     assert list(order.release(40)) == [2]
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("tools", [(), ("lookup",)])
 def test_memory_is_bounded(tools):
     order = FinishingOrder(int)

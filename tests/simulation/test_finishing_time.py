@@ -8,6 +8,8 @@ from simulation.money import check_all, dollars
 from simulation.scenario import simulated
 from simulation.steps import funded_cluster
 
+pytestmark = pytest.mark.slow
+
 PAID = Call(bound=Call().price)
 REFUSED = PAID._replace(is_awaited=False, is_ignored=True)
 
@@ -19,7 +21,7 @@ REFUSED = PAID._replace(is_awaited=False, is_ignored=True)
         pytest.param((Compute(1), Sleep(900)), "bankrupt", 30, id="hangs"),
         pytest.param((Compute(25), Sleep(900)), "bankrupt", 60, id="works-and-hangs"),
         pytest.param((Compute(7), REFUSED) * 20, "bankrupt", 35, id="keeps-calling"),
-        pytest.param((Compute(900),), "bankrupt", 600, id="spins", marks=pytest.mark.extended),
+        pytest.param((Compute(900),), "bankrupt", 600, id="spins"),
     ],
 )
 @simulated

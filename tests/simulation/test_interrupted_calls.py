@@ -10,11 +10,13 @@ from simulation.machine.programs import Call, Compute, Script, Sleep
 from simulation.scenario import simulated
 from simulation.steps import drain, funded_cluster, running
 
+pytestmark = pytest.mark.slow
+
 SLOW = Call(duration_s=40)
 TERMS = {"kind": "command", "spend_max": "1 USD"}
 
 
-@pytest.mark.parametrize("names", ["a", pytest.param("ab", marks=pytest.mark.extended)])
+@pytest.mark.parametrize("names", ["a", "ab"])
 @pytest.mark.parametrize("ending", ["killed", "deadline"])
 @simulated
 async def test_exit_waits_for_the_reply(world, names, ending):
@@ -38,7 +40,7 @@ async def test_exit_waits_for_the_reply(world, names, ending):
     assert (bill.calls, bill.cost_microusd) == (1, SLOW.price.cost_microusd)
 
 
-@pytest.mark.parametrize("limit", ["slots", pytest.param("funds", marks=pytest.mark.extended)])
+@pytest.mark.parametrize("limit", ["slots", "funds"])
 @pytest.mark.parametrize(("sleep_s", "outcome"), [(1, "finished"), (8, "deadline")])
 @simulated
 async def test_only_held_time_is_free(world, limit, sleep_s, outcome):

@@ -11,6 +11,8 @@ from simulation.scenario import simulated
 from simulation.steps import funded_cluster, status_when, why
 from simulation.tasks import TaskBatch
 
+pytestmark = pytest.mark.slow
+
 CALLER = Script((Call(), Sleep(5)))
 CALL_MICROUSD = Call().price.cost_microusd
 BID_REASON = "the deadline is near"

@@ -25,6 +25,8 @@ from simulation.steps import (
     why,
 )
 
+pytestmark = pytest.mark.slow
+
 
 @simulated
 async def test_kill_at_the_previous_node_is_forwarded(world):
@@ -95,7 +97,6 @@ async def job_on_peer(world, script=STUBBORN, **terms):
     return a, b, job
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("via", ["a", "b"])
 @pytest.mark.parametrize("fault", ["destroy", "crash", "crash_api", "lose_power"])
 @simulated
@@ -110,7 +111,6 @@ async def test_kill_survives_a_fault_in_the_grace_period(world, fault, via):
     assert (len(job.attempts), running(world)) == (1, {})
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("outage_s", [8, 40])
 @simulated
 async def test_kill_reaches_a_node_that_was_cut_off(world, outage_s):
@@ -124,7 +124,6 @@ async def test_kill_reaches_a_node_that_was_cut_off(world, outage_s):
     assert (len(job.attempts), running(world)) == (1, {})
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(("fault", "code"), [("partition", "MX2030"), ("full", "MX2034")])
 @pytest.mark.parametrize("command", ["kill", "pause"])
 @simulated
@@ -257,7 +256,6 @@ async def pending_attempt(world):
     return a, b, job
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("outage_s", [1, 60])
 @pytest.mark.parametrize("keeps_journal", [True, False])
 @simulated

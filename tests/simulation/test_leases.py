@@ -23,6 +23,8 @@ from simulation.steps import (
 )
 from simulation.world import J
 
+pytestmark = pytest.mark.slow
+
 DAY_S = 86_400
 PAST_LEASE_S = LEASE_MS // 1_000 + 8
 BUSY = {"script": SPIN, "funds": "1 kJ"}
@@ -32,7 +34,6 @@ async def placements(node):
     return {one.name: (one.node, one.pid) for one in await node.client.ask(requests.processes())}
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("fault", ["suspend", "partition", "hung engine"])
 @simulated
 async def test_fenced_node_stops_reassigned_jobs_and_continues_the_rest(world, fault):
@@ -93,7 +94,6 @@ async def test_job_is_not_rerun_if_its_node_crashes_before_publishing_its_start(
     assert [status.name for status in await a.client.ask(requests.processes(ended=True))] == ["job"]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(("before_s", "after_s"), [(40 * DAY_S, DAY_S), (DAY_S, 40 * DAY_S)])
 @simulated
 async def test_node_rejoins_with_a_different_boot_clock(world, before_s, after_s):
@@ -112,7 +112,6 @@ async def test_node_rejoins_with_a_different_boot_clock(world, before_s, after_s
     assert (status.exit_code, [attempt.node for attempt in job.attempts]) == (0, [b, b])
 
 
-@pytest.mark.extended
 @simulated
 async def test_wall_clock_steps_do_not_affect_jobs(world):
     a, b = await funded_cluster(world, "ab")
@@ -128,7 +127,6 @@ async def test_wall_clock_steps_do_not_affect_jobs(world):
     assert {len(job.attempts) for job in world.jobs.values()} == {1}
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("has_backup", [True, False])
 @simulated
 async def test_store_rollback_reruns_no_job_and_duplicates_no_reservation(world, has_backup):

@@ -14,6 +14,8 @@ from simulation.machine.programs import Script, Sleep
 from simulation.scenario import simulated
 from simulation.steps import SHORT, drain, funded_cluster, refused, stored_rows
 
+pytestmark = pytest.mark.slow
+
 
 def logged(world, text):
     return [line for line in world.trace if text in line]
@@ -26,7 +28,6 @@ async def restart_nats(world, payload_bytes_max):
     await asyncio.sleep(5)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("limit", [PAYLOAD_BYTES_MIN, 256 << 10])
 @pytest.mark.parametrize("is_lowered_later", [False, True])
 @simulated
@@ -101,7 +102,6 @@ async def test_ledger_is_stored_within_the_payload_limit(world):
     await client.close()
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("slow", ["a", "b"])
 @simulated
 async def test_transfers_over_a_slow_link_do_not_delay_heartbeats(world, slow):

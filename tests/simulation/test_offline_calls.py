@@ -32,6 +32,8 @@ from simulation.money import (
 from simulation.steps import await_holder, retire
 from simulation.world import J, World, attempted
 
+pytestmark = pytest.mark.slow
+
 MOMENTS = ("at once", "around a crash", "around a late restart")
 
 
@@ -75,8 +77,7 @@ async def spend_on_both_sides(world, limit, moment):
 
 @pytest.mark.parametrize(
     ("limit", "moment"),
-    [(limit, MOMENTS[0]) for limit in LIMITS]
-    + [pytest.param("grant", moment, marks=pytest.mark.extended) for moment in MOMENTS[1:]],
+    [(limit, MOMENTS[0]) for limit in LIMITS] + [("grant", moment) for moment in MOMENTS[1:]],
 )
 def test_cut_off_home_spends_exactly_its_share(limit, moment):
     World().run(lambda world: spend_on_both_sides(world, limit, moment))
@@ -242,8 +243,7 @@ def test_export_is_not_lost_if_the_disk_fills_before_its_reply(monkeypatch):
     World().run(scenario)
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("runner", ["a", pytest.param("b", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("runner", ["a", "b"])
 @pytest.mark.parametrize("limit", ["total", "daily"])
 def test_tasks_keep_a_limit_while_their_home_is_cut_off(limit, runner):
     async def scenario(world):

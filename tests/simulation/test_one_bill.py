@@ -29,16 +29,14 @@ from simulation.steps import (
 )
 from simulation.test_batch_tasks import CALL, FAIL, define, results, retry
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 TASKS = 2
-QUICK = {("a", "pause", "lost", 0), ("b", "pause", "lost", 0), ("b", "destroy", "never", 0)}
 LOSSES = [
-    pytest.param(*loss, marks=() if loss in QUICK else pytest.mark.slow)
+    (victim, fault, restart, writes)
     for victim in "ab"
     for fault in ("destroy", "crash", "pause")
     for restart in ("never", "lost")
     for writes in range(6)
-    for loss in [(victim, fault, restart, writes)]
 ]
 
 
@@ -119,7 +117,7 @@ async def test_retry_leaves_out_a_task_on_a_silent_node(world, is_removed_meanwh
     assert (status.exit_code, status.batch.succeeded, status.batch.silent_nodes) == (0, 2, ())
 
 
-@pytest.mark.parametrize("delay_s", [0, pytest.param(4_500, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("delay_s", [0, 4_500])
 @simulated
 async def test_retry_has_the_directory_of_a_destroyed_submitter(world, delay_s):
     a, b = await funded_cluster(world, "ab")

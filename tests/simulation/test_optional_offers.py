@@ -16,7 +16,7 @@ CALL = Call(PRICE, BOUND, duration_s=2, optional=CONTEXT)
 AGENT = {"kind": "carried", "account": "lab", "funds": "10 J"}
 with_either_payer = pytest.mark.parametrize(
     "names",
-    [pytest.param("a", id="local"), pytest.param("ab", id="remote", marks=pytest.mark.extended)],
+    [pytest.param("a", id="local"), pytest.param("ab", id="remote", marks=pytest.mark.slow)],
 )
 
 
@@ -70,7 +70,7 @@ async def test_context_neither_pauses_a_job_nor_counts_as_its_need(world):
     assert (bill.refused, bill.wanted_microusd) == (1, BOUND.cost_microusd)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize(("limit", "reserved"), [(100_000_000, CONTEXT), (1_000_000, BOUND)])
 @simulated
 async def test_lease_covers_calls_while_the_payer_is_away(world, limit, reserved):

@@ -2,6 +2,7 @@
 
 import asyncio
 
+import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from maxwell.client import requests
@@ -9,6 +10,8 @@ from maxwell.cluster.node_api_models import membership
 from simulation.scenario import simulated
 from simulation.steps import IDLE, SHORT, await_holder, drain, funded_cluster, refused
 from simulation.world import attempted
+
+pytestmark = pytest.mark.slow
 
 
 async def gauges(node):

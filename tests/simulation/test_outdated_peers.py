@@ -27,6 +27,8 @@ from simulation.steps import (
     stored_rows,
 )
 
+pytestmark = pytest.mark.slow
+
 ADVICE = "before 0.4.0, which runs on b; stop all nodes"
 
 
@@ -67,7 +69,7 @@ async def membership_of(node):
     return await node.client.ask(node_api_models.membership())
 
 
-@pytest.mark.parametrize("schema", [pytest.param(3, marks=pytest.mark.extended), 6])
+@pytest.mark.parametrize("schema", [3, 6])
 @simulated
 async def test_node_joins_only_after_the_old_peer_has_crashed(world, schema):
     (a,) = await funded_cluster(world, "a")
@@ -116,7 +118,7 @@ async def test_job_on_an_old_peer_cannot_be_changed(world):
             await a.client.ask(request)
 
 
-@pytest.mark.parametrize("state", [pytest.param("left", marks=pytest.mark.extended), "fenced"])
+@pytest.mark.parametrize("state", ["left", "fenced"])
 @simulated
 async def test_old_member_that_is_down_blocks_no_option_queue_or_takeover(world, state):
     (a,) = await funded_cluster(world, "a")
@@ -134,7 +136,7 @@ async def test_old_member_that_is_down_blocks_no_option_queue_or_takeover(world,
 
 @pytest.mark.parametrize(
     "schema",
-    [pytest.param(1, marks=pytest.mark.extended), pytest.param(5, marks=pytest.mark.extended), 6],
+    [1, 5, 6],
 )
 @simulated
 async def test_running_and_waiting_jobs_continue_from_old_rows(world, schema):

@@ -9,6 +9,8 @@ from simulation.machine.programs import Script, Sleep, Write
 from simulation.scenario import simulated
 from simulation.steps import stored_rows
 
+pytestmark = pytest.mark.slow
+
 
 async def finish_unreported(world):
     """Runs a job to its end, while the API process cannot save its results."""
@@ -36,10 +38,10 @@ def delivered(world):
 @pytest.mark.parametrize(
     "event",
     [
-        pytest.param("reboot", marks=pytest.mark.extended),
+        "reboot",
         "crash",
         "upgrade",
-        pytest.param("reboot on a full disk", marks=pytest.mark.extended),
+        "reboot on a full disk",
     ],
 )
 @simulated

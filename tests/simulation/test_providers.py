@@ -11,6 +11,8 @@ from simulation.scenario import simulated
 from simulation.steps import SHORT, drain, join, why
 from simulation.world import J
 
+pytestmark = pytest.mark.slow
+
 AGENT = Script((Call(Amount(2 * J, 10_000), Amount(3 * J, 12_000), duration_s=0.1), Sleep(2)))
 LIMITED = {"kind": "carried", "restart": "lost", "spend_max": "0.05 USD"}
 
@@ -21,7 +23,6 @@ async def cluster_with_one_key(world):
     return a, *await world.cluster("b", "c")
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("home", ["a", "b"])
 @pytest.mark.parametrize("is_paced", [False, True])
 @simulated

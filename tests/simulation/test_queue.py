@@ -14,8 +14,9 @@ from simulation.steps import (
     running,
 )
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.extended
+
 @pytest.mark.parametrize(
     ("needs", "per_node"),
     [({}, 2), ({"cores": 2}, 1), ({"cores": "all"}, 1), ({"memory_max": "6 GiB"}, 1)],

@@ -10,6 +10,8 @@ from simulation.scenario import simulated
 from simulation.steps import IDLE, drain, funded_cluster, on_row, running, stored_rows
 from simulation.world import J, attempted
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("is_remote", [False, True])
 @simulated
@@ -193,7 +195,6 @@ async def restore_older_backup(world, older):
     return newer
 
 
-@pytest.mark.extended
 @simulated
 async def test_nodes_soon_notice_a_backup_with_higher_revisions(world):
     nodes = await funded_cluster(world, "ab")
@@ -204,7 +205,6 @@ async def test_nodes_soon_notice_a_backup_with_higher_revisions(world):
         assert len(noticed) == 2
 
 
-@pytest.mark.extended
 @simulated
 async def test_outdated_row_with_a_higher_revision_is_replaced(world):
     a, b = await funded_cluster(world, "ab")

@@ -26,6 +26,8 @@ from simulation.steps import (
 )
 from simulation.world import J, attempted
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 30
 """The time after which a submission without any answer from NATS has been given up."""
 
@@ -37,7 +39,6 @@ async def time_out(world, job, fault):
         await world.send(job)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("name", ["job", ""])
 @pytest.mark.parametrize("late", ["outbound_s", "inbound_s"])
 @simulated
@@ -89,7 +90,6 @@ async def test_withdrawn_job_never_runs(world):
     job.is_over = True
 
 
-@pytest.mark.extended
 @simulated
 async def test_withdrawal_spares_the_job_if_another_node_accepts_it_later(world):
     a, b = await funded_cluster(world, "ab")

@@ -16,6 +16,8 @@ from simulation.steps import (
 )
 from simulation.world import J
 
+pytestmark = pytest.mark.slow
+
 FOUR_JOULES = Script((Compute(0.8),))
 TOP_UP = {"kind": "carried", "account": "lab", "funds": "2 J", "top_up": True}
 

@@ -20,6 +20,8 @@ from simulation.steps import (
 )
 from simulation.world import J
 
+pytestmark = pytest.mark.slow
+
 CENT = Call(Amount(2 * J, 10_000), Amount(3 * J, 12_000), duration_s=0.1)
 SLOW_CENT = CENT._replace(duration_s=3)
 AGENT = {"kind": "carried", "restart": "lost"}
@@ -65,7 +67,6 @@ async def test_remote_call_counts_towards_the_daily_total_of_its_payer(world):
     assert await reported(a) == (30_000, 0)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("funds", ["1 J", "15 J"])
 @simulated
 async def test_balance_stops_an_agent_at_the_same_call_wherever_it_runs(world, funds):
@@ -103,7 +104,6 @@ async def test_executing_node_advances_nothing_for_calls(world):
     assert b.ledger.balance("default") > 19 * J // 10
 
 
-@pytest.mark.extended
 @simulated
 async def test_batch_under_a_daily_limit_uses_every_node_and_the_whole_limit(world):
     a, *_ = await world.cluster("a", "b", "c")
@@ -130,7 +130,6 @@ async def test_daily_limit_applies_to_a_remote_job_that_is_already_running(world
     assert (status.node, total(status.models).refused, job.invoice_microusd) == ("b", 1, 20_000)
 
 
-@pytest.mark.extended
 @simulated
 async def test_batch_total_spans_the_cluster(world):
     a, *_ = await world.cluster("a", "b", "c")
@@ -177,7 +176,6 @@ async def test_unconfirmed_calls_are_corrected_when_their_node_returns(world):
     assert await spent_today(a) == {"lab": 10_000}
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("lost", ["a", "b", "c"])
 @simulated
 async def test_limit_and_report_hold_when_any_node_is_destroyed(world, lost):
@@ -198,7 +196,6 @@ async def test_limit_and_report_hold_when_any_node_is_destroyed(world, lost):
     assert cost > 1_500_000 - 12_000, "no call was refused while the limit had room"
 
 
-@pytest.mark.extended
 @simulated
 async def test_calls_count_once_after_a_home_was_cut_off(world):
     a, b, _ = await world.cluster("a", "b", "c")

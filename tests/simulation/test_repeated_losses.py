@@ -27,7 +27,7 @@ async def test_job_that_is_always_lost_backs_off(world, is_member):
     assert 3 < len(job.attempts) <= 10
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @simulated
 async def test_backoff_is_explained_and_ends_after_a_stable_run(world):
     job = await lose_for_15_seconds(world, is_member=True)
@@ -42,7 +42,7 @@ async def test_backoff_is_explained_and_ends_after_a_stable_run(world):
     assert not (await world.status(job)).warnings
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("exit_code", [0, 1])
 @simulated
 async def test_service_that_exits_at_once_backs_off(world, exit_code):

@@ -12,6 +12,8 @@ from simulation.steps import SPIN, drain, funded_cluster, settled
 from simulation.tasks import STEPS, TaskBatch
 from simulation.test_carried_scores import resume
 
+pytestmark = pytest.mark.slow
+
 CALLS = (
     Call(answers=("rejected",), is_awaited=False, is_ignored=True),
     Call(is_discarded=True),

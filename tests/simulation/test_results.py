@@ -21,6 +21,8 @@ from simulation.test_batch_tasks import define, retry
 from simulation.test_takeover import replace_machine
 from simulation.world import J
 
+pytestmark = pytest.mark.slow
+
 WRITES = Script((Sleep(2), Write("out{MAXWELL_INDEX}")))
 
 
@@ -52,7 +54,7 @@ async def test_batch_leaves_only_its_input_on_each_node(world):
     await world.until(lambda: len(stored(a, b)) == 1, timeout_s=60, interval_s=1)
 
 
-@pytest.mark.parametrize("then", ["returns", pytest.param("removed", marks=pytest.mark.extended)])
+@pytest.mark.parametrize("then", ["returns", "removed"])
 @simulated
 async def test_results_wait_on_two_nodes_for_the_submitted_directory(world, then):
     a, b, c = await funded_cluster(world, "abc")
@@ -186,7 +188,6 @@ async def test_job_succeeds_only_once_a_peer_has_its_files(world):
     assert await download(world, b, "j") == ["out"]
 
 
-@pytest.mark.extended
 @simulated
 async def test_full_store_refuses_new_work_and_loses_none(world):
     a, b = await funded_cluster(world, "ab")
@@ -236,9 +237,9 @@ async def test_finished_job_is_explained_without_its_machine(world):
 @pytest.mark.parametrize(
     "then",
     [
-        pytest.param("returns", marks=pytest.mark.extended),
-        pytest.param("removed", marks=pytest.mark.extended),
-        pytest.param("stop", marks=pytest.mark.extended),
+        "returns",
+        "removed",
+        "stop",
         "crash",
     ],
 )

@@ -34,15 +34,15 @@ def simulate(*arguments, source=SOURCE, **variables):
     return subprocess.run(command, env=environ, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seeds",
     [
-        CI_SEEDS[0],
-        *(pytest.param(seeds, marks=pytest.mark.extended) for seeds in CI_SEEDS[1:]),
-        pytest.param("1580", marks=pytest.mark.extended, id="call-of-a-replaced-attempt"),
-        pytest.param("1800", marks=pytest.mark.extended, id="exit-under-a-reused-name"),
-        pytest.param("731920", marks=pytest.mark.extended, id="last-task-below-the-mean-cost"),
-        *(pytest.param(f"{n}-{n + 19}", marks=pytest.mark.slow) for n in range(18, 80, 20)),
+        *CI_SEEDS,
+        pytest.param("1580", id="call-of-a-replaced-attempt"),
+        pytest.param("1800", id="exit-under-a-reused-name"),
+        pytest.param("731920", id="last-task-below-the-mean-cost"),
+        *(f"{n}-{n + 19}" for n in range(18, 80, 20)),
     ],
 )
 def test_fixed_seeds_keep_the_invariants(seeds):
@@ -51,7 +51,7 @@ def test_fixed_seeds_keep_the_invariants(seeds):
     assert f"seeds: {len(parse_seeds(seeds))} passed, 0 failed" in run.stdout
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_spending_keeps_the_limits_that_the_fixed_seeds_do_not_reach():
     """These seeds bind an account, a job, a grant and a conversation."""
     run = simulate("18,27,42", "--story=spending")
@@ -71,11 +71,12 @@ def test_fixed_seeds_catch_a_planted_fault(fault, tmp_path):
     assert simulate(run.stdout.split()[1]).returncode == 0, "the seed fails without the fault too"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seeds",
     [
-        pytest.param((3, 4), marks=pytest.mark.extended),
-        pytest.param(range(5, 18), marks=pytest.mark.slow),
+        (3, 4),
+        range(5, 18),
     ],
 )
 def test_seeds_have_the_same_traces_in_any_process_and_order(seeds):

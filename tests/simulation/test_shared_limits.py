@@ -13,6 +13,8 @@ from simulation.scenario import simulated
 from simulation.steps import funded_cluster, why
 from simulation.world import J
 
+pytestmark = pytest.mark.slow
+
 CALL_S = 5
 SHARE = Amount(J // 2, 42_000)
 """The first trials of gpt-5."""
@@ -53,7 +55,7 @@ def granted(*jobs):
     return [amount for job in members for attempt in job.attempts for amount in attempt.granted]
 
 
-@pytest.mark.parametrize("is_member", [False, pytest.param(True, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("is_member", [False, True])
 @pytest.mark.parametrize("limit", ["grant", "daily", "energy"])
 @simulated
 async def test_batch_makes_its_calls_at_once(world, limit, is_member):
@@ -124,7 +126,6 @@ async def test_small_calls_do_not_starve_a_large_one(world):
     assert granted(large)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("limit", ["grant", "daily"])
 @pytest.mark.parametrize("call", [stated(980_000), stated_above_the_limit(CALL_S)])
 @simulated
@@ -169,7 +170,6 @@ async def test_overtaking_calls_delay_a_call_once_and_do_not_block_what_fits_bes
     assert granted(large) == [Amount(0, 700_000)]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("large_jobs", [1, 2])
 @simulated
 async def test_calls_that_take_the_whole_limit_leave_others_half_of_the_time(world, large_jobs):
@@ -194,7 +194,6 @@ async def test_exhausted_grant_does_not_delay_its_account(world):
     await world.revoke(node, grant)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("event", ["kill", "pause", "raise"])
 @simulated
 async def test_queue_moves_on_without_a_settlement(world, event):
@@ -222,7 +221,6 @@ async def test_queue_moves_on_without_a_settlement(world, event):
     assert granted(second)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("is_overtaking", [False, True])
 @simulated
 async def test_work_for_a_call_does_not_grow_with_waiting_jobs(world, monkeypatch, is_overtaking):

@@ -12,6 +12,8 @@ from simulation.machine.programs import Compute, Script
 from simulation.scenario import simulated
 from simulation.steps import SHORT, funded_cluster
 
+pytestmark = pytest.mark.slow
+
 JOBS = 20
 
 

@@ -14,7 +14,7 @@ from simulation.scenario import simulated
 from simulation.steps import SHORT, await_holder, drained, funded_cluster, join, refused
 from simulation.world import J
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 FULL = "the disk is full"
 CARRIED = {"kind": "carried", "restart": "lost"}

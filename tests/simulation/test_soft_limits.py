@@ -29,10 +29,11 @@ from simulation.money import (
 from simulation.scenario import simulated
 from simulation.steps import drain, funded_cluster
 
+pytestmark = pytest.mark.slow
+
 GPT_5 = Forecast(input_microusd=250, output_microusd=10_000_000, longest=128_000)
 SHORT_TOKENS, LONG_TOKENS = 20, 5_000
-extended, slow = pytest.mark.extended, pytest.mark.slow
-PLACES = ["node", pytest.param("cluster", marks=extended)]
+PLACES = ["node", "cluster"]
 
 
 def call_of(tokens, duration_s=2):
@@ -108,9 +109,9 @@ async def test_job_pauses_at_its_limit_and_continues_after_a_raise(world, place)
     ("place", "agents", "tokens"),
     [
         ("node", 20, SHORT_TOKENS),
-        pytest.param("cluster", 6, LONG_TOKENS, marks=extended),
-        pytest.param("node", 150, SHORT_TOKENS, marks=slow),
-        pytest.param("node", 150, LONG_TOKENS, marks=slow),
+        ("cluster", 6, LONG_TOKENS),
+        ("node", 150, SHORT_TOKENS),
+        ("node", 150, LONG_TOKENS),
     ],
 )
 @simulated
@@ -133,10 +134,10 @@ async def test_total_of_twice_the_cost_delays_nothing(world, place, agents, toke
     ("place", "agents", "tokens"),
     [
         ("node", 12, LONG_TOKENS),
-        pytest.param("cluster", 12, LONG_TOKENS, marks=extended),
-        pytest.param("node", 150, SHORT_TOKENS, marks=slow),
-        pytest.param("node", 150, LONG_TOKENS, marks=slow),
-        pytest.param("cluster", 50, LONG_TOKENS, marks=slow),
+        ("cluster", 12, LONG_TOKENS),
+        ("node", 150, SHORT_TOKENS),
+        ("node", 150, LONG_TOKENS),
+        ("cluster", 50, LONG_TOKENS),
     ],
 )
 @simulated
@@ -160,7 +161,6 @@ async def test_total_of_half_the_cost_finishes_tasks_with_little_excess(
     await check_all(world)
 
 
-@extended
 @pytest.mark.parametrize("options", [JUDGE, ESCALATE], ids=["judge", "escalate"])
 @simulated
 async def test_tasks_beyond_their_limits_are_solved_and_the_rest_resume(world, options):

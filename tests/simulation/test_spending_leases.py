@@ -28,7 +28,7 @@ from simulation.scenario import simulated
 from simulation.steps import drain
 from simulation.test_batch_tasks import results
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 PRICE, BOUND = 10_000, 30_000
 CALL = Call(Amount(1_000, PRICE), Amount(3_000, BOUND), duration_s=1)
 AGENT = {"kind": "carried", "account": "lab", "funds": "10 J"}
@@ -60,7 +60,7 @@ async def test_calls_within_a_lease_need_few_writes(world, limit):
     await check_all(world)
 
 
-@pytest.mark.parametrize("how", ["partition", pytest.param("crash", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("how", ["partition", "crash"])
 @simulated
 async def test_calls_continue_while_the_account_is_unreachable(world, how):
     a, _ = await remote_lab(world)
@@ -75,7 +75,6 @@ async def test_calls_continue_while_the_account_is_unreachable(world, how):
     await check_all(world)
 
 
-@pytest.mark.slow
 @simulated
 async def test_lost_node_costs_at_most_its_lease(world):
     a, b = await remote_lab(world)
@@ -123,7 +122,6 @@ async def test_new_limit_ends_a_lease_with_the_next_report(world):
     assert (await world.wait(job)).cause == "spend_max"
 
 
-@pytest.mark.slow
 @simulated
 async def test_total_for_half_of_a_batch_goes_to_tasks_that_finish(world):
     a, *_ = await lab_cluster(world, "abc")

@@ -15,6 +15,8 @@ from simulation.tasks import TaskBatch
 from simulation.test_takeover import is_paused
 from simulation.world import J
 
+pytestmark = pytest.mark.slow
+
 NINE_CENTS = Script((Call(Amount(J, 90_000), Amount(J, 90_000)), Sleep(10)))
 ERROR = (Call(answers=("rejected",), is_awaited=False, is_ignored=True), Sleep(2))
 

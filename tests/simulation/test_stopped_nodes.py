@@ -18,6 +18,8 @@ from simulation.steps import (
 )
 from simulation.world import J
 
+pytestmark = pytest.mark.slow
+
 
 async def grant_holders(node):
     return [grant.node for grant in await node.client.ask(requests.grants())]

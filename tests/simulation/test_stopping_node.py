@@ -2,10 +2,14 @@
 
 import asyncio
 
+import pytest
+
 from maxwell.client import cluster_nodes
 from simulation.machine.programs import Call, Script, Sleep
 from simulation.scenario import simulated
 from simulation.steps import drained, funded_cluster, join, running
+
+pytestmark = pytest.mark.slow
 
 TERMS = {"kind": "carried", "restart": "lost", "spend_max": "1 USD"}
 

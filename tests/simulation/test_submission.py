@@ -11,6 +11,8 @@ from simulation.scenario import simulated
 from simulation.steps import IDLE, SHORT, drain, funded_cluster, on_row
 from simulation.world import attempted
 
+pytestmark = pytest.mark.slow
+
 
 @simulated
 async def test_submission_succeeds_if_its_job_is_killed_before_it_starts(world):

@@ -35,6 +35,8 @@ from simulation.steps import (
 )
 from simulation.world import J, attempted
 
+pytestmark = pytest.mark.slow
+
 
 def is_paused(status):
     return PAUSED_WARNING in status.warnings
@@ -127,7 +129,6 @@ async def test_old_state_does_not_bring_back_spent_credits(world, how):
     assert await total_given(a, "lab") == 1_001 * J
 
 
-@pytest.mark.extended
 @simulated
 async def test_home_and_adopter_together_spend_no_more_than_the_balance(world):
     a, b = await funded_cluster(world, "ab")

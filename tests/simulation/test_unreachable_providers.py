@@ -14,6 +14,8 @@ from simulation.steps import drained, funded_cluster, running, why
 from simulation.tasks import TaskBatch
 from simulation.test_batch_tasks import define, results
 
+pytestmark = pytest.mark.slow
+
 ERROR = "cannot connect: no route"
 AGENT = Script((Sleep(3), Call(), Sleep(5)))
 TERMS = {"kind": "carried", "restart": "lost", "spend_max": "1 USD", "env": {}}
@@ -36,7 +38,7 @@ async def start_on_a(world, name, script=AGENT, **terms):
     return job
 
 
-@pytest.mark.parametrize("was_up", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("was_up", [False, True])
 @simulated
 async def test_tasks_finish_elsewhere_in_one_attempt_until_the_node_recovers(world, was_up):
     a, b = await funded_cluster(world, "ab", environ=PROVIDER_KEY)
@@ -65,7 +67,6 @@ async def test_tasks_finish_elsewhere_in_one_attempt_until_the_node_recovers(wor
     assert await run("later", AGENT, **TERMS) == ["a"]
 
 
-@pytest.mark.extended
 @simulated
 async def test_outage_for_every_node_moves_nothing(world):
     a, b = await funded_cluster(world, "ab", environ=PROVIDER_KEY)
@@ -79,7 +80,6 @@ async def test_outage_for_every_node_moves_nothing(world):
     assert nodes_of(job) == ["a"]
 
 
-@pytest.mark.slow
 @simulated
 async def test_job_that_has_paid_waits_for_its_node_first(world):
     a, _ = await funded_cluster(world, "ab", environ=PROVIDER_KEY)
@@ -92,7 +92,6 @@ async def test_job_that_has_paid_waits_for_its_node_first(world):
     assert nodes_of(job) == ["a", "b"]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(("restart", "nodes"), [("lost", ["a", "b"]), ("never", ["a"])])
 @simulated
 async def test_job_with_its_own_address_moves_if_it_may_run_twice(world, restart, nodes):
@@ -105,7 +104,6 @@ async def test_job_with_its_own_address_moves_if_it_may_run_twice(world, restart
     assert await notices(b) == [f"a cannot reach openai at https://llm.invalid: {ERROR}"]
 
 
-@pytest.mark.extended
 @simulated
 async def test_call_that_hangs_reveals_the_node_and_is_not_cut(world):
     a, b = await funded_cluster(world, "ab", environ=PROVIDER_KEY)
@@ -133,7 +131,6 @@ async def test_task_that_gives_up_during_an_outage_is_not_scored(world):
     assert verdicts == ["unsolved", "interrupted"]
 
 
-@pytest.mark.extended
 @simulated
 async def test_job_that_must_not_run_twice_waits_for_its_node_and_says_so(world):
     a, _ = await funded_cluster(world, "ab", environ=PROVIDER_KEY)

@@ -18,6 +18,8 @@ from simulation.scenario import simulated
 from simulation.steps import IDLE, await_holder, drain, funded_cluster, running, stored_rows
 from simulation.world import J, World
 
+pytestmark = pytest.mark.slow
+
 WIDE = {"count": 4, "parallel": BATCH_COUNT_MAX, "funds": "10 J", "restart": "lost"}
 NAP = Script((Sleep(6),))
 
@@ -98,7 +100,6 @@ def lines_for_four_jobs(running_count):
     return lines
 
 
-@pytest.mark.extended
 def test_running_jobs_add_no_work_to_a_start_or_an_exit(monkeypatch):
     # These two searches for lost updates have a bounded rate, which few jobs do not reach.
     monkeypatch.setattr("maxwell.cluster.core.job_watch.REREAD_MS_MIN", 60_000)

@@ -41,7 +41,7 @@ def test_only_mutants_that_change_a_value_are_given_the_test(expression, origina
     assert {one.name.removeprefix("f: ") for one in switch.mutants if one.tests} == set(mutated)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_untested_boundary_survives(tmp_path):
     (tmp_path / "limit.py").write_text("def fits(cost): return cost <= 5")
     (tmp_path / "test_limit.py").write_text(

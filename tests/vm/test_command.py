@@ -29,7 +29,7 @@ from support.program import (
     read_cmdline,
 )
 
-pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("vm_environment")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("vm_environment")]
 RUN = ("run", "--vm", "--cores", "1", "--budget", "5kJ")
 
 

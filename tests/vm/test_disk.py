@@ -55,7 +55,7 @@ def test_fuzzed_packed_files_stay_within_their_size(sparse, tmp_path):
     assert 0 < accepted < 100
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_erofs_utils_extracts_the_base(tmp_path):
     files = {f"many/{'n' * length}": "x" * length * 32 for length in range(1, 256)}
     files |= {"!first": "", "empty": None, "zeros": "\0" * (1 << 20) + "end", "\udcff/µ": "y"}

@@ -15,7 +15,7 @@ from support.program import await_true, children_of
 from support.supervised_vm import started
 from support.vm_files import NAMES, mutate, read_tree, snapshot, write_tree
 
-pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("vm_environment")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("vm_environment")]
 
 EVALUATOR = f"""
 import mmap, os, random, shutil, stat, sys
@@ -48,7 +48,7 @@ def kill(vm):
     vm.wait_for("gone")
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in (1, 2, 3))])
+@pytest.mark.parametrize("seed", [0, 1, 2, 3])
 def test_host_follows_the_overlay_and_a_recovery_completes_it(tmp_path, seed):
     files = dict.fromkeys(["x/y/z/f", "x/y/g", "x/h", "o/p/q", "t/u", "map"], "old")
     work = write_tree(tmp_path / "work", files | {"run.py": EVALUATOR})
@@ -93,7 +93,6 @@ def test_full_disk_gives_enospc_and_keeps_the_results(tmp_path):
     assert is_consistent(work.with_suffix(".disk"))
 
 
-@pytest.mark.slow
 def test_file_larger_than_memory_costs_neither_memory_nor_lasting_space(tmp_path):
     disk = tmp_path / "work.disk/disk"
     with started(tmp_path / "work", script=SHELL) as vm:
@@ -108,7 +107,6 @@ def test_file_larger_than_memory_costs_neither_memory_nor_lasting_space(tmp_path
         await_true("the space is released", lambda: disk.stat().st_blocks * 512 < 50 << 20)
 
 
-@pytest.mark.slow
 def test_write_error_on_the_host_fails_the_job_and_synced_files_are_recovered(tmp_path):
     work = write_tree(tmp_path / "work", {"input": "old"})
     with started(work, script=SHELL) as vm:

@@ -14,7 +14,7 @@ import pytest
 from support.program import CODE, HANG_S, assert_refused, environment, maxwell
 from support.vm_files import read_tree, write_tree
 
-pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("vm_environment")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("vm_environment")]
 
 RUN = ("run", "--vm", "--budget", "100kJ")
 KEY = "sk-secret-0123456789abcdef"
@@ -93,7 +93,6 @@ def test_full_disk_leaves_the_old_files(tmp_path):
     assert "(No space left on device): 'result'" in done.stderr
 
 
-@pytest.mark.slow
 def test_thousands_of_files_and_a_large_file(tmp_path):
     write_tree(tmp_path, {f"in/{number % 50}/{number}": str(number) for number in range(5_000)})
     before = read_tree(tmp_path / "in")

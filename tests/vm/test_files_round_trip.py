@@ -38,7 +38,7 @@ def start():
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(4), *(pytest.param(n, marks=pytest.mark.extended) for n in range(4, 24))]
+    "seed", [*range(4), *(pytest.param(n, marks=pytest.mark.slow) for n in range(4, 24))]
 )
 def test_host_follows_random_changes_across_restarts_and_migrations(tmp_path, work, start, seed):
     generator = random.Random(seed)
@@ -167,7 +167,7 @@ def test_oversized_file_fails_without_losing_other_files(work, start):
     assert guest.transfer.missing() == (["sparse"], True)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_interrupted_change_set_names_its_missing_files_and_is_recovered(tmp_path, start):
     for length in range(0, 560, 13):
         files = dict.fromkeys(["edited", "both", "deleted", "type"], "old")

@@ -316,7 +316,7 @@ def test_invalid_state_is_rejected(work, state):
     assert caught.value.code == "MX2105"
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_fuzzed_streams_stay_inside_the_directory(work, outside, monkeypatch):
     monkeypatch.setattr(os, "fsync", lambda _fd: None)  # Flushes would take most of the time.
     generator = random.Random(31)

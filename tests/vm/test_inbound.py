@@ -140,7 +140,7 @@ def test_blocked_client_fails_when_the_guests_server_leaves():
         assert client.recv(1) == b"\0"
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.usefixtures("vm_environment")
 def test_connections_reach_the_guest_and_survive_a_suspension(tmp_path):
     with serving(tmp_path / "work", user="nobody") as (vm, clients):

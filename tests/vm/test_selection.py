@@ -171,7 +171,7 @@ def test_timeout_excludes_time_spent_frozen(monkeypatch):
         timeout.check()
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.usefixtures("vm_environment")
 def test_probe_succeeds_with_a_working_monitor(monkeypatch):
     monkeypatch.setattr(selection, "PROBE_TIMEOUT_S", HANG_S)

@@ -17,7 +17,7 @@ from support.program import HANG_S, await_true, children_of
 from support.supervised_vm import started
 from support.vm_files import write_tree
 
-pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("vm_environment")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("vm_environment")]
 
 
 def test_vm_resumes_in_place_and_then_in_another_directory(tmp_path):

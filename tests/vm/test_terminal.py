@@ -22,6 +22,8 @@ from support.program import (
     read_cmdline,
 )
 
+pytestmark = pytest.mark.slow
+
 VM = ("--vm", "--cores", "1", "--budget", "5kJ")
 
 
@@ -68,7 +70,6 @@ def on_terminal(cwd, *arguments):
             os.close(slave)
 
 
-@pytest.mark.extended
 @pytest.mark.usefixtures("vm_environment")
 def test_shell_has_job_control_a_size_and_hidden_input(tmp_path):
     with on_terminal(tmp_path, *VM, "-it", "--user", "nobody") as terminal:
@@ -96,7 +97,6 @@ def runner_of(pid):
     return next(filter(None, map(runner_of, children_of(pid))), None)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("vm_environment")
 @pytest.mark.parametrize("ending", ["bankruptcy", "killed runner", "SIGTERM", "SIGHUP"])
 def test_terminal_is_restored_after(tmp_path, ending):
@@ -114,7 +114,6 @@ def test_terminal_is_restored_after(tmp_path, ending):
     assert (terminal.process.returncode == 120) == (ending == "bankruptcy")
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("vm_environment")
 def test_tty_alone_needs_no_terminal_on_the_host(tmp_path):
     script = "exec <&- >&- 2>&-; sleep 0.3; echo x > /dev/tty"

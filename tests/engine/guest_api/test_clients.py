@@ -53,7 +53,7 @@ def test_subcommand_outside_a_job_is_rejected(tmp_path):
     assert_refused(done, 1, "MAXWELL_GUEST_API is not set")
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("version", ["current", "3.8"])
 def test_module_is_importable_in_another_confined_environment(version, tmp_path):
     skip_without_sandbox()
@@ -73,7 +73,7 @@ def test_module_is_importable_in_another_confined_environment(version, tmp_path)
 
 
 @pytest.mark.native
-@pytest.mark.extended
+@pytest.mark.slow
 def test_subcommands_work_in_a_sandbox_without_an_installation(tmp_path):
     skip_without_sandbox()
     (tmp_path / "text").write_text("ab")
@@ -101,7 +101,7 @@ def test_subcommands_work_in_a_sandbox_without_an_installation(tmp_path):
 
 
 @pytest.mark.native
-@pytest.mark.extended
+@pytest.mark.slow
 def test_report_under_a_nested_run_pays_the_outer_command(tmp_path):
     cli = [sys.executable, "-m", "maxwell"]
     command = [*cli, "run", "--budget", "100J", "--", *cli, "guest", "report", "7"]
@@ -114,7 +114,7 @@ def test_report_under_a_nested_run_pays_the_outer_command(tmp_path):
     assert (found["outer"].exit_code, found["outer"].results) == (0, 1)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_launcher_works_if_the_installer_dropped_its_execute_permission(tmp_path, monkeypatch):
     skip_without_sandbox()
     launcher = shutil.copyfile(guest_access.LAUNCHER_SOURCE, tmp_path / "launcher")
@@ -125,7 +125,7 @@ def test_launcher_works_if_the_installer_dropped_its_execute_permission(tmp_path
     assert json.loads(done.stdout)["name"] == "job"
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_confined_subcommand_does_not_need_maxwell_on_the_hosts_path(tmp_path):
     skip_without_sandbox()
     command, env = ["maxwell", "guest", "status"], {"PATH": "/usr/bin:/bin"}

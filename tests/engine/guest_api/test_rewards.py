@@ -17,7 +17,7 @@ from maxwell.proofs.freivalds_check import sums_of
 from support.fleets import process
 from support.guests import wasm, write
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 STREAM = {
     "sponsor": "s", "resolver": "stream", "file": "text", "alphabet": "abc", "chunk": 7,
@@ -106,7 +106,7 @@ def serve_orders(directory, tier, processes, **options):
     )  # fmt: skip
 
 
-@pytest.mark.parametrize("tier", ["T0", pytest.param("T3", marks=pytest.mark.extended)])
+@pytest.mark.parametrize("tier", ["T0", "T3"])
 def test_command_runs_models_and_is_paid_for_orders(tier, tmp_path):
     code = """
     paid, outputs = 0, []
@@ -139,7 +139,6 @@ def test_command_runs_models_and_is_paid_for_orders(tier, tmp_path):
     assert shown(found, "bystander") == {"code": "no_model"}
 
 
-@pytest.mark.extended
 def test_tier_1_accumulators_are_verified(tmp_path):
     sums = [n for part in sums_of(network().proof_model, inputs(4)) for n in part.ravel().tolist()]
     code = f"""
@@ -154,7 +153,6 @@ def test_tier_1_accumulators_are_verified(tmp_path):
     assert values["paid_credits"] == found["agent"].earned_credits > 0
 
 
-@pytest.mark.extended
 def test_subcommands_form_an_inference_pipeline(tmp_path):
     guest = f"{sys.executable} -m maxwell guest"
     script = f"{guest} order --json | {guest} infer --json | {guest} deliver --json"

@@ -13,7 +13,7 @@ from maxwell.cli import main
 Capture = pytest.CaptureFixture[str]
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_lab_heat_json_is_reproducible(capsys: Capture, tmp_path: Path) -> None:
     trace, picture = tmp_path / "trace", tmp_path / "run.svg"
     line = ["lab", "heat", "--nodes", "6", "--seed", "3", "--duration", "90", "--json", "-q"]
@@ -28,7 +28,7 @@ def test_lab_heat_json_is_reproducible(capsys: Capture, tmp_path: Path) -> None:
     assert capsys.readouterr().out == first
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_animation_is_small_and_has_frames(tmp_path: Path) -> None:
     picture = tmp_path / "run.gif"
     line = ["lab", "heat", "--nodes", "6", "--seed", "3", "--duration", "70", "-q"]

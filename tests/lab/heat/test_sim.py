@@ -18,7 +18,7 @@ from maxwell.lab.heat.sim.run import run_config, sim_config
 from maxwell.lab.heat.sim.scenarios import SCENARIOS
 from maxwell.lab.heat.sim.vectorised import run_vector
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 REQUIRED_REPORT_KEYS = (
     "peak_failing_c", "peak_absorber_c", "trip_c", "node_seconds_above_trip",
@@ -65,12 +65,12 @@ def check(report: HeatReport) -> None:
         assert report.in_degree_min >= min(8, report.nodes - 2)
 
 
-@pytest.mark.parametrize("trip_c", [0, pytest.param(90, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("trip_c", [0, 90])
 @pytest.mark.parametrize(
     ("scenario", "seed"),
     [("fan-death", 1)]
     + [
-        pytest.param(scenario, seed, marks=pytest.mark.slow)
+        (scenario, seed)
         for scenario in ("fan-death", "fan-death-lossy", "overload", "gossip-off", "square-wave")
         for seed in (101, 102)
     ],
@@ -117,7 +117,7 @@ def test_node_overheats_without_market_or_guard() -> None:
     assert report.shed90_after_fault_s is None
 
 
-@pytest.mark.parametrize("nodes", [20, pytest.param(100, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("nodes", [20, 100])
 def test_vectorised_model_matches_full_simulation(nodes: int) -> None:
     config = sim_config(nodes=nodes, scenario="fan-death", policy="ours", seed=1, duration_s=110)
     vector = run_vector(config)
@@ -130,7 +130,6 @@ def test_vectorised_model_matches_full_simulation(nodes: int) -> None:
     assert vector.spatial_sd_k == pytest.approx(cores.spatial_sd_k, abs=0.7)
 
 
-@pytest.mark.slow
 def test_vectorised_model_matches_mean_over_seeds() -> None:
     # The two models place processes differently for the same seed, so compare means.
     names = ("peak_failing_c", "peak_absorber_c", "shed90_after_fault_s", "spatial_sd_k")
@@ -159,7 +158,6 @@ def test_unknown_names_and_numbers_out_of_range_are_errors() -> None:
         sim_config(nodes=1, scenario="fan-death", policy="ours", seed=1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("scenario", sorted(set(SCENARIOS) - {"steady"}))
 @pytest.mark.parametrize(("nodes", "seeds"), [(10, 20), (25, 6), (100, 3)])
 def test_every_scenario_over_seeds(scenario: str, nodes: int, seeds: int) -> None:
@@ -167,7 +165,6 @@ def test_every_scenario_over_seeds(scenario: str, nodes: int, seeds: int) -> Non
         check(run(scenario, nodes=nodes, seed=seed))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("scenario", "seed"), [("fan-death", 1), ("fan-death-lossy", 2)])
 def test_a_thousand_nodes(scenario: str, seed: int) -> None:
     report = run(scenario, nodes=1_000, seed=seed)
@@ -183,7 +180,6 @@ def test_false_accusations_cannot_quarantine_honest_node() -> None:
     assert report.quarantined_liars
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("nodes", "seeds"), [(10, 20), (60, 5), (100, 3)])
 def test_false_reports_barely_shift_honest_prices(nodes: int, seeds: int) -> None:
     for seed in range(1, seeds + 1):
@@ -194,7 +190,6 @@ def test_false_reports_barely_shift_honest_prices(nodes: int, seeds: int) -> Non
         assert report.peak_absorber_c <= report.trip_c - 8
 
 
-@pytest.mark.slow
 def test_steady_state_is_stable_until_gain_is_raised() -> None:
     def steady(gain: float, seed: int = 1) -> HeatReport:
         config = sim_config(nodes=60, scenario="steady", policy="ours", seed=seed, gain=gain)

@@ -57,7 +57,7 @@ def text_of(poller: StatusPoller) -> str:
     return "\n".join(status_lines(poller.poll(), with_usage=False))
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_console_fingerprint_and_configured_token_reach_the_node(layout: Layout) -> None:
     poller = StatusPoller(layout)
     assert "Status:      starting" in text_of(poller)
@@ -87,7 +87,7 @@ def test_unreachable_cluster_is_reported_and_retried(layout: Layout, tmp_path: P
             await_true("the console reports the loss", lambda: "MX2223" in text_of(poller))
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_node_starts_after_jobs_used_every_inode(layout: Layout) -> None:
     mount = ["mount", "-t", "tmpfs", "-o", "size=64m,nr_inodes=400", "tmpfs"]
     if subprocess.run([*mount, layout.state_partition], check=False).returncode:

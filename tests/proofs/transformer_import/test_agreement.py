@@ -17,7 +17,7 @@ from support.tiny_transformers import (
     write_safetensors,
 )
 
-pytestmark = [pytest.mark.native, pytest.mark.extended]
+pytestmark = [pytest.mark.native, pytest.mark.slow]
 
 
 def run(directory, *arguments):

@@ -19,7 +19,7 @@ from proofs.transformer_import.variants import FLOAT_OUTPUTS, TOKENS, VARIANTS, 
 from support.program import HANG_S, environment
 from support.tiny_transformers import CONFIGS, random_tensors, write_checkpoint, write_safetensors
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 IMPORTED_SHA256 = {
     "bert": "142a7fee966005a7ae23794e0379ba37",

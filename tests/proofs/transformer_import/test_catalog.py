@@ -19,7 +19,7 @@ from support.tiny_transformers import write_checkpoint
 
 __all__ = ["here", "hub", "maxwell", "server"]
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 PINNED = f"{SOURCE}@{COMMIT}"
 
 
@@ -96,7 +96,6 @@ def test_unknown_digest_gets_no_name(here, maxwell):
         TransformerProof.load("p").verify(SOURCE)
 
 
-@pytest.mark.extended
 @pytest.mark.usefixtures("hub", "publish")
 @pytest.mark.parametrize(
     ("source", "options"),

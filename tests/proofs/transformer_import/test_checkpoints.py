@@ -33,7 +33,7 @@ from support.tiny_transformers import (
     write_safetensors,
 )
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 LFS_POINTER = "version https://git-lfs.github.com/spec/v1\noid sha256:00\nsize 548105171\n"
 
@@ -414,7 +414,7 @@ def mutate_file(path: Path, generator: random.Random) -> None:
 
 
 @pytest.mark.parametrize("family", CONFIGS)
-@pytest.mark.parametrize("rounds", [40, pytest.param(1500, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("rounds", [40, 1500])
 def test_fuzzed_checkpoints_import_or_fail_cleanly(source, family, rounds):
     write_checkpoint(source, family, **({"rope_scaling": LLAMA3_ROPE} if family == "llama" else {}))
     write_shards(source, tensors_of(family))

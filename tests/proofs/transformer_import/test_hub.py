@@ -18,6 +18,8 @@ from maxwell.proofs.transformers import hub_files
 from maxwell.proofs.transformers.importer import describe_checkpoint, import_checkpoint
 from support.tiny_transformers import write_checkpoint
 
+pytestmark = pytest.mark.slow
+
 SOURCE = "hf:owner/name"
 COMMIT = "a" * 40
 WEIGHTS = "model.safetensors"

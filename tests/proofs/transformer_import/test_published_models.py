@@ -14,7 +14,7 @@ import pytest
 from support.program import maxwell
 from support.published_models import SOURCES, cached_source
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 MINILM_WEIGHTS_SHA256 = "e2a3b50774b4937479cdffed42e180058a73884503a8278880a9ea3e9ec04fd2"
 COUNTING = ("One, two, three, four,", " five, six, seven, eight,", "max_tokens")
@@ -44,7 +44,6 @@ def prove_and_verify(directory: Path, name: str, *options: str) -> dict:
     return json.loads(verified.out)
 
 
-@pytest.mark.extended
 def test_minilm_embedding_is_proved(tmp_path):
     text = "A proof shows that the model computed this embedding."
     statement = prove_and_verify(tmp_path, "minilm", "--prompt", text)
@@ -54,7 +53,6 @@ def test_minilm_embedding_is_proved(tmp_path):
     assert hashlib.sha256(weights.read_bytes()).hexdigest() == MINILM_WEIGHTS_SHA256
 
 
-@pytest.mark.extended
 def test_minilm_catalogue_entry_is_reproduced(tmp_path):
     source, env = cached_source("minilm"), {"MAXWELL_DATA_DIR": str(tmp_path)}
     done = maxwell("model", "catalog", source, "--recompute", cwd=tmp_path, env=env, timeout_s=280)
@@ -62,7 +60,6 @@ def test_minilm_catalogue_entry_is_reproduced(tmp_path):
     assert done.out.decode().endswith(f"  {source}: matches\n")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", REPLIES)
 def test_language_model_reply_is_proved(tmp_path, name):
     prompt, reply, stop_reason = REPLIES[name]

@@ -22,7 +22,7 @@ from proofs.transformer_import.tokenizer_variants import (
 from proofs.transformer_import.variants import write_modules
 from support.tiny_transformers import write_checkpoint, write_json
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 
 def import_codec(source) -> TextCodec:

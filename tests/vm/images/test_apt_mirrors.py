@@ -44,7 +44,7 @@ def test_mirror_comes_from_the_sources(tmp_path: Path, monkeypatch: pytest.Monke
     ("origin", "message"),
     [
         ("Ubuntu", "no package source is a Debian mirror"),
-        pytest.param("Debian", "does not provide trixie", marks=pytest.mark.extended),
+        pytest.param("Debian", "does not provide trixie", marks=pytest.mark.slow),
     ],
     ids=["no-mirror", "incomplete-mirror"],
 )

@@ -21,7 +21,7 @@ SOURCES = {
 }
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.usefixtures("store")
 @pytest.mark.parametrize("name", SOURCES)
 def test_sources(here, name):

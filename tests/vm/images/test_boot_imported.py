@@ -15,7 +15,7 @@ from support.program import HANG_S
 from vm.images.samples import docker_archive, shell_layer
 from vm.images.test_settings import ACCOUNT_FILES
 
-pytestmark = [pytest.mark.extended, pytest.mark.native]
+pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 ENTRY_SCRIPT = """
 while read -r key value; do case $key in Uid:|Groups:) echo $value; esac; done < /proc/self/status

@@ -97,7 +97,7 @@ def test_if_missing_keeps_an_existing_image(maxwell: Maxwell) -> None:
     assert maxwell("image", "build", "--if-missing").out == f"{image.digest}\n"
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_kernel_download_prefers_6_12_and_ignores_an_unreachable_source(
     sources: Path, here: Path, closed_port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -115,7 +115,7 @@ def test_kernel_download_prefers_6_12_and_ignores_an_unreachable_source(
     assert ensure_kernel(print).path.read_bytes() == ELF + b"6.12.1"
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_split_kernel_packages_through_deb822_sources_and_a_proxy(
     store: Path, here: Path, closed_port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -151,7 +151,7 @@ def test_split_kernel_packages_through_deb822_sources_and_a_proxy(
     assert not (here / "hook").exists()
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_sources_without_the_kernel_or_packages(
     sources: Path, store: Path, closed_port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -166,7 +166,7 @@ def test_sources_without_the_kernel_or_packages(
     assert debris(store) == []
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
 def test_interrupted_build(
     maxwell: Maxwell, sources: Path, store: Path, monkeypatch: pytest.MonkeyPatch, number: int
@@ -192,7 +192,7 @@ def test_interrupted_build(
     assert (list_images(), debris(store)) == ([existing], [])
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.usefixtures("vm_environment")
 def test_default_image_contents(tmp_path: Path) -> None:
     image = find_image("default")
@@ -215,7 +215,7 @@ def test_default_image_contents(tmp_path: Path) -> None:
     run_in_tree(extract(image.path, tmp_path / "root"), ["bash", "-c", script], "check the image")
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.usefixtures("vm_environment")
 @pytest.mark.parametrize("name", ["default", "code-interpreter-v1"])
 def test_builtin_image_programs(name: str) -> None:
@@ -244,7 +244,9 @@ def test_builtin_images_are_built_once(name: str, monkeypatch: pytest.MonkeyPatc
 
 @pytest.fixture
 def mirror(sources: Path) -> None:
-    assert (MIRROR / "Packages").exists(), "run `make test-slow`, which downloads the packages"
+    assert (MIRROR / "Packages").exists(), (
+        "run `make test-mirror-setup`, which downloads the packages"
+    )
     sources.write_text(f"deb [trusted=yes] file:{MIRROR} ./\n")
 
 

@@ -165,7 +165,7 @@ def test_listing_shows_which_images_are_cached(maxwell):
     assert {row[0]: row[-1] for row in rows} == {"a:latest": "no", "b:latest": "yes"}
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_evicted_pull_returns_by_digest_until_it_is_removed(registry, here, hold_at_most):
     name = f"{registry}/task:1"
 

@@ -25,7 +25,7 @@ from maxwell.vm.images.template_images import TemplateImages
 from vm.images.samples import corrupt, extract
 from vm.images.test_layers import DIRECTORY, write_layer
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 DATA = bytes(range(256)) * 12_000
 
 

@@ -44,7 +44,7 @@ def test_monitor_follows_the_cached_probe(
     assert (check_monitor().status, check_monitor().detail) == (status, detail)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.usefixtures("vm_environment")
 def test_names_the_installed_qemu() -> None:
     assert "with emulation, which is slow and isolates less" in check_monitor().detail

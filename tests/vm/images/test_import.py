@@ -21,7 +21,7 @@ from maxwell.vm.images.store import list_images, resolve_image
 from support.program import await_true
 from vm.images.samples import debris, docker_archive, extract, stored_image
 
-pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("store")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("store")]
 
 LAYERS = [
     [

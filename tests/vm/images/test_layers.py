@@ -80,7 +80,7 @@ def test_cache_is_bounded_and_private(tmp_path):
     assert LayerCache("").find("c", tmp_path / "link") is None
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 @pytest.mark.usefixtures("store")
 def test_tenants_image_is_layered_limited_and_removed(tmp_path):
     (root := tmp_path / "root").mkdir()

@@ -17,7 +17,7 @@ from maxwell.vm.images.pulls import obtain_image
 from maxwell.vm.images.staging import no_progress
 from vm.images.samples import corrupt, debris, tar
 
-pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("store")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("store")]
 DOCKER = "application/vnd.docker."
 MANIFEST = f"{DOCKER}distribution.manifest.v2+json"
 LAYER = tar([("shared", 0o644, b"data")])

@@ -94,7 +94,7 @@ def test_layers_without_padding_are_accepted(here: Path) -> None:
     assert attributes.describe_losses() == ["the extended attributes of /a"]
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_unprivileged_import_keeps_owners_and_modes(here: Path) -> None:
     lower = [
         *ACCOUNT_FILES,
@@ -140,7 +140,7 @@ def test_unprivileged_import_keeps_owners_and_modes(here: Path) -> None:
         assert Inodes(file).find("/hard").mode == 0o104755
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_settings_are_applied_or_reported(maxwell: Maxwell, here: Path) -> None:
     capability = {"pax_headers": {"SCHILY.xattr.security.capability": "\0\0\0\2" + "\0" * 16}}
     devices = [(name, 0o600, "", {"type": tarfile.CHRTYPE}) for name in ("dev/null", "device")]
@@ -178,7 +178,7 @@ def test_settings_are_applied_or_reported(maxwell: Maxwell, here: Path) -> None:
     assert resolve_process(released, ["id"], "app") == (("id",), APP, "", ())
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_fuzzed_file_system(here: Path) -> None:
     data = import_image(str(docker_archive(here / "a.tar", [ACCOUNT_FILES]))).path.read_bytes()
     rng = random.Random(1)

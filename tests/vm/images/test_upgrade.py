@@ -15,7 +15,7 @@ from maxwell.vm.images.image_file import ImageConfig
 from maxwell.vm.images.store import add_image, resolve_image
 from vm.images.samples import stored_image
 
-pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("store")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("store")]
 STATUS = "var/lib/dpkg/status"
 PACKAGES = "Package: git\nDepends: pager (>= 1) | jq\n\nPackage: less\nProvides: pager\n\n"
 RELEASED = {DPKG_SETTINGS: "", STATUS: PACKAGES}

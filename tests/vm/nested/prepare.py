@@ -5,7 +5,7 @@ usage: prepare.py [kvm] [sched_ext]     (default: both)
 Then `pytest -m slow tests/vm/nested` tests cgroup v2 and Firecracker inside an emulated host. The
 Firecracker tests need `MAXWELL_TEST_FIRECRACKER=PATH`.
 
-For the kernel scheduler, run `make test-scheduler-setup` and `pytest -m 'slow or extended' -s
+For the kernel scheduler, run `make test-scheduler-setup` and `pytest -m slow -s
 tests/kernel_scheduler`. The `*_checks.py` modules refuse to run outside that guest.
 """
 
