@@ -13,6 +13,8 @@ from simulation.steps import drain, funded_cluster, join, stored_rows
 from simulation.tasks import STEPS, TaskBatch
 from simulation.world import attempted
 
+pytestmark = pytest.mark.slow
+
 FAULTS = 4
 """A fault strikes this many runs, so a job that is always restarted pays for five."""
 RUNS_MAX = 6
@@ -57,11 +59,9 @@ class Case(NamedTuple):
         return f"{self.form}-{self.restart}-code_{self.code}-judge_{self.judge}-{fault}"
 
 
-QUICK_CASES = [
+CASES = [
     Case("job", "on-failure", judge=127, runs=1),
     Case("escalation", "never", fault=crash_node, runs=3),
-]
-SLOW_CASES = [
     Case("job", "never", code=1, runs=1),
     Case("job", "lost", code=1, runs=1),
     Case("job", "on-failure", runs=1),
@@ -79,17 +79,16 @@ SLOW_CASES = [
     Case("task", "on-failure", judge=75, runs=1),
     Case("task", "on-failure", judge=1, runs=2),
     Case("task", "on-failure", code=75, judge=0, runs=3),
-    Case("task", "always", judge=0, runs=RUNS_MAX),
+    Case("task", "always", judge=0, runs=1),
+    Case("task", "always", judge=1, runs=1),
     Case("task", "never", judge=0, fault=crash_node, runs=1),
     Case("task", "lost", judge=0, fault=crash_node, runs=5),
     Case("escalation", "never", code=1, runs=2),
     Case("escalation", "on-failure", code=1, runs=4),
     Case("escalation", "never", fault=crash_node_for_long, runs=3),
-    Case("escalation", "never", fault=stop_node, runs=3),
     Case("escalation", "never", fault=crash_supervisor, runs=3),
     Case("escalation", "lost", fault=crash_node, runs=5),
 ]
-CASES = [*QUICK_CASES, *(pytest.param(case, marks=pytest.mark.slow) for case in SLOW_CASES)]
 
 
 def define(world, home, kind, case):
@@ -124,10 +123,7 @@ async def wait_through_faults(job):
             return
 
 
-@pytest.mark.parametrize("kind", ["command", "carried"], ids=["pinned", "portable"])
-@pytest.mark.parametrize("case", CASES, ids=str)
-@simulated
-async def test_number_of_paid_runs(world, case, kind):
+async def check_paid_runs(world, case, kind):
     if kind == "carried":
         home, _ = await funded_cluster(world, "ab")
         await drain(home)
@@ -146,6 +142,20 @@ async def test_number_of_paid_runs(world, case, kind):
             await case.fault(paid_runs(world)[-1])
     ended.cancel()
     assert len(paid_runs(world)) == case.runs
+
+
+@pytest.mark.parametrize("kind", ["command", "carried"], ids=["pinned", "portable"])
+@pytest.mark.parametrize("case", CASES, ids=str)
+@simulated
+async def test_number_of_paid_runs(world, case, kind):
+    await check_paid_runs(world, case, kind)
+
+
+@pytest.mark.parametrize(("kind", "runs"), [("command", 3), ("carried", 5)])
+@simulated
+async def test_only_a_portable_escalation_outlasts_any_number_of_shutdowns(world, kind, runs):
+    """A rolling restart interrupts a pinned task once, but can meet a portable one on each node."""
+    await check_paid_runs(world, Case("escalation", "never", runs, fault=stop_node), kind)
 
 
 @pytest.mark.parametrize("restart", ["lost", "on-failure"])

@@ -51,6 +51,8 @@ class ExitFacts(msgspec.Struct, frozen=True):
     """Whether its command has finished, and this node has the work for a judge that is due."""
     has_unjudged_work: bool = False
     """Whether its command has finished, and its batch keeps the work, which has no verdict."""
+    has_verdict: bool = False
+    """Whether its judge has accepted or rejected the work, and that work is saved."""
     is_node_stopping: bool = False
     was_told_to_move: bool = False
     lacked_space: bool = False
@@ -129,7 +131,8 @@ def after_exit(exited: ExitFacts, job: JobFacts) -> Decision:
 def counts_as_failure(exited: ExitFacts, job: JobFacts) -> bool:
     """Returns whether a restart after this exit adds to `JobFacts.failures`."""
     if job.is_restart_implied:
-        return not exited.is_move
+        # A rolling restart stops each node that the task moves to.
+        return not exited.is_move and exited.cause != "node_shutdown"
     return exited.is_failure
 
 
@@ -140,7 +143,7 @@ def is_declined(cause: Cause | str | None, exit_code: int | None) -> bool:
 
 
 def _may_restart(exited: ExitFacts, job: JobFacts) -> bool:
-    """Returns False if no policy should run the command again."""
+    """Returns False for the exits that override the restart policy."""
     if exited.limit_reached:
         return False
     if job.is_attached and exited.is_node_stopping:
@@ -151,6 +154,8 @@ def _may_restart(exited: ExitFacts, job: JobFacts) -> bool:
         return False
     if job.is_scored and is_declined(exited.cause, exited.exit_code):
         return False
+    if job.is_scored and exited.has_verdict:
+        return job.restart == "on-failure"  # Only `retries` asks for another try at a task.
     if exited.cause == "judge_failed":
         return exited.lacked_space  # Otherwise, another paid run would meet the same judge.
     return True
@@ -161,7 +166,7 @@ def _policy_restarts(exited: ExitFacts, job: JobFacts) -> bool:
         case "never":
             return exited.cause == "node_shutdown" and not exited.has_run
         case "lost":
-            if exited.is_move:
+            if exited.is_move or exited.cause == "node_shutdown":
                 return True
             if exited.is_loss:
                 return not job.is_restart_implied or job.failures + 1 < INTERRUPTIONS_MAX

@@ -34,13 +34,14 @@ def job_facts(row: JobRow, *, is_killed: bool = False) -> JobFacts:
 def exit_facts(row: JobRow | None, exited: Process) -> ExitFacts:
     """Describes the exit of an attempt, once its results have been saved."""
     is_kept = row is not None and _runs_scored_command(row) and bool(exited.result_id)
-    lacks_verdict = bool(exited.judging and not exited.judging.has_verdict)
+    has_verdict = bool(exited.judging and exited.judging.has_verdict)
     return ExitFacts(
         exited.outcome,
         exited.cause,
         exited.exit_code,
         limit_reached=exited.limit_reached,
-        has_unjudged_work=is_kept and lacks_verdict,
+        has_unjudged_work=is_kept and bool(exited.judging) and not has_verdict,
+        has_verdict=is_kept and has_verdict,
     )
 
 

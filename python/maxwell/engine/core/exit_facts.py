@@ -39,6 +39,7 @@ def exit_facts(entry: ProcessEntry, *, is_node_stopping: bool = False) -> ExitFa
         has_run=entry.placed and not entry.waits.shortage,
         limit_reached=entry.limit_reached,
         needs_judge=entry.judge.is_next,
+        has_verdict=entry.judge.has_verdict,
         is_node_stopping=is_node_stopping,
     )
 
