@@ -47,4 +47,4 @@ def test_an_energy_budget_serves_everything(mode):
 
 def test_an_energy_limit_rejects_what_it_cannot_count(mode):
     result = mode.run(Job([SEARCH, IMAGE, CODE], energy_max="1MJ")).verify("finished")
-    assert result.statuses == [200, 400, 400]
+    assert result.statuses == [200, 200, 400]  # The image gets the default estimate.

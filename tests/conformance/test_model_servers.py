@@ -146,14 +146,15 @@ def test_calls_pay_once_for_server_gpu_energy_up_to_the_limit(private_mode, serv
     overlapping = parallel(
         [compute(f"!{use(millijoules=10**7)} > {pipe}")], [compute(f"!cat {pipe}", stream=True)]
     )
-    endless = compute(f"!{use(millijoules=10**8)}; while kill -0 $PPID 2>&-; do sleep 0.2; done")
+    endless = compute(f"!{use(millijoules=10**9)}; while kill -0 $PPID 2>&-; do sleep 0.2; done")
+    # A call that polls after the first jump of 10 kJ extrapolates it, and reserves up to 130 kJ.
     result = mode.run(
-        job_for(server, overlapping, endless, energy_max="50kJ", environ=nvml.environment)
+        job_for(server, overlapping, endless, energy_max="500kJ", environ=nvml.environment)
     )
     # The job may be stopped before it records the refusal.
     assert result.statuses in ([200, 200], [200, 200, 402]), result.summary
     assert (result.record["outcome"], result.billed("truncated")) == ("bankrupt", 1)
-    assert millionths("110000J") <= result.billed("energy_uj") < millionths("111000J")
+    assert millionths("1010000J") <= result.billed("energy_uj") < millionths("1011000J")
     why = mode.why(result.run)
     assert "plus GPU energy above idle" in why
     assert "any GPU energy of the model server" not in why

@@ -62,7 +62,8 @@ def check_repeating_job(mode):
 @also_in_vm
 def test_refused_job_has_time_to_score_its_replies(mode):
     # Less than a tenth of the limit is left, and the work outlasts the first 30 seconds.
-    plan = [*[steps.one_cent_call()] * 4, ignore_refusal(chat(prompt(30_000))), steps.spin(40)]
+    work = steps.parallel([steps.spin(4)], [steps.sleep(40)])
+    plan = [*[steps.one_cent_call()] * 4, ignore_refusal(chat(prompt(30_000))), work]
     result = mode.run(Job(plan, spend_max="0.044USD")).verify("finished")
     assert result.statuses == [200, 200, 200, 200, 402]
 
