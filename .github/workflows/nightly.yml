@@ -4,6 +4,11 @@ on:
   schedule:
     - cron: "17 2 * * *"
   workflow_dispatch:
+    inputs:
+      size:
+        description: Size of the soak and scale tests
+        type: choice
+        options: [small, large]
 
 permissions:
   contents: read
@@ -34,7 +39,9 @@ jobs:
       image: rust:1.95-bookworm
       # The tests create namespaces and cgroups, and need a process that reaps orphans.
       options: --privileged --init
-    timeout-minutes: 120
+    timeout-minutes: ${{ inputs.size == 'large' && 360 || 120 }}
+    env:
+      MAXWELL_TEST_SIZE: ${{ inputs.size }}
     steps:
       - uses: actions/checkout@v5
         with:

@@ -1,6 +1,7 @@
 """One account runs ten thousand agents, and a call costs no more messages than on ten nodes.
 
-Run it with `-s` to see the progress, and the cost of a call and of a task at both sizes.
+Run it with `-s` to see the progress, and the cost of a call and of a task in both clusters.
+The small size has a fifth of the nodes and agents.
 """
 
 import asyncio
@@ -22,6 +23,7 @@ from simulation.nats.network import Pipe
 from simulation.nats.protocol import Message
 from simulation.steps import drain, running
 from simulation.world import J, World
+from support.sizes import sized
 
 CALL = Call(Amount(J, 10_000), Amount(2 * J, 12_000), duration_s=2)
 PERIOD_S = 10
@@ -160,10 +162,11 @@ def with_saves_of(reference, cost):
 
 @pytest.mark.slow
 @pytest.mark.timeout(4 * 3_600)
-def test_ten_thousand_agents_on_a_hundred_nodes():
+def test_call_costs_no_more_messages_on_more_nodes():
     raise_descriptor_limit()
-    few = cost_per_call(10, 10_000 * 9 // 99)  # As many for each node that runs jobs.
-    many = cost_per_call(100, 10_000)
+    nodes, agents = sized(small=(20, 1_919), large=(100, 10_000))
+    few = cost_per_call(10, agents * 9 // (nodes - 1))  # As many for each node that runs jobs.
+    many = cost_per_call(nodes, agents)
     assert many["messages"] <= few["messages"]
     many = with_saves_of(few, many)
     # A node rereads rows at a bounded rate, which favours the larger cluster.
