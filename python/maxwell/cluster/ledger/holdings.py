@@ -39,6 +39,8 @@ class Holdings:
         self.losses = 0
         self._has_lost_export = False
         """Whether the engine may have taken changes for a reply that then failed."""
+        self._has_unconfirmed_import = False
+        """Whether the engine may have merged a ledger for such a reply, as on a full disk."""
 
     async def request(self, operation: rpc.LedgerOperation) -> dict[str, Rows]:
         """Sends a request to the engine, and updates `held`."""
@@ -46,6 +48,12 @@ class Holdings:
         self.held = result.holdings
         ADOPTED_ISSUERS[:] = result.issuers
         return result.rows
+
+    async def confirm_import(self) -> None:
+        """Updates `held` if a failed import may have taken effect, so that it is not repeated."""
+        if self._has_unconfirmed_import:
+            await self.request(rpc.ListHoldings())
+            self._has_unconfirmed_import = False
 
     def key_of(self, home: str) -> str:
         """Returns the name under which a ledger is stored."""
@@ -94,7 +102,9 @@ class Holdings:
             key, head.lineage, head.term, head.version.sequence, is_removed=is_removed
         )
         self.losses += home == OWN
+        self._has_unconfirmed_import = True
         await self.request(rpc.ImportLedger(home, holding, rows, base, head.version.writer))
+        self._has_unconfirmed_import = False
         if self.held.get(home) == holding:
             log(f"took over the accounts of node {home}" if home else "took back its accounts")
             await self.resume(home, head)
