@@ -1,6 +1,8 @@
-"""A home merges what an adopter has spent exactly once, even if it cannot commit that at first."""
+"""A home merges what an adopter has spent exactly once, even if either cannot commit at first."""
 
 import asyncio
+
+import pytest
 
 from maxwell.daemon.replication.importer import LedgerImporter
 from simulation.machine.programs import Call, Script
@@ -9,27 +11,29 @@ from simulation.steps import await_holder, funded_cluster, join, open_unaudited,
 from simulation.world import J
 
 
+@pytest.mark.parametrize(("name", "step"), [("a", "apply_calls"), ("b", "remove")])
 @simulated
-async def test_disk_that_fills_during_the_merge_charges_nothing_twice(world, monkeypatch):
+async def test_disk_that_fills_during_the_return_charges_once(world, monkeypatch, name, step):
     a, b = await funded_cluster(world, "ab")
     await open_unaudited(a, "lab", "1 kJ")
     await a.stop()
     await await_holder(b)
     terms = {"kind": "command", "account": "lab", "funds": "10 J"}
     await world.wait(await world.submit(a, "job", Script((Call(),)), via=b, **terms), via=b)
-    apply_calls = LedgerImporter.apply_calls
+    node, apply = world.nodes[name], getattr(LedgerImporter, step)
 
     def apply_and_fill_disk(importer, home, *arguments):
-        apply_calls(importer, home, *arguments)
-        if not home:
-            a.disk.is_full = True
+        apply(importer, home, *arguments)
+        if node is b or not home:
+            node.disk.is_full = True
             monkeypatch.undo()
 
-    monkeypatch.setattr(LedgerImporter, "apply_calls", apply_and_fill_disk)
+    monkeypatch.setattr(LedgerImporter, step, apply_and_fill_disk)
+    await asyncio.sleep(2)  # The job's bill is replicated.
     await join(a)
-    await world.until(lambda: a.disk.is_full)
+    await world.until(lambda: node.disk.is_full)
     await asyncio.sleep(2)
-    a.clear_faults()
+    node.clear_faults()
     await await_holder(a, b)
     assert await total_given(a, "lab") == 1_000 * J
     assert sum(day.model_calls for day in await a.client.usage()) == 1

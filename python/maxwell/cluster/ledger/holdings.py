@@ -39,8 +39,8 @@ class Holdings:
         self.losses = 0
         self._has_lost_export = False
         """Whether the engine may have taken changes for a reply that then failed."""
-        self._has_unconfirmed_import = False
-        """Whether the engine may have merged a ledger for such a reply, as on a full disk."""
+        self._has_unconfirmed_move = False
+        """Whether the engine may have imported or dropped a ledger for such a reply."""
 
     async def request(self, operation: rpc.LedgerOperation) -> dict[str, Rows]:
         """Sends a request to the engine, and updates `held`."""
@@ -49,11 +49,21 @@ class Holdings:
         ADOPTED_ISSUERS[:] = result.issuers
         return result.rows
 
-    async def confirm_import(self) -> None:
-        """Updates `held` if a failed import may have taken effect, so that it is not repeated."""
-        if self._has_unconfirmed_import:
-            await self.request(rpc.ListHoldings())
-            self._has_unconfirmed_import = False
+    async def confirm_move(self) -> None:
+        """Learns whether an import or a drop has taken effect although its request failed."""
+        if not self._has_unconfirmed_move:
+            return
+        await self.request(rpc.ListHoldings())
+        self._has_unconfirmed_move = False
+        for home in self.heads.keys() - self.held.keys():
+            del self.heads[home]  # Its home claims the replica; see `Takeover._has_forgotten`.
+            self.losses += 1
+
+    async def _move(self, operation: rpc.ImportLedger | rpc.DropLedger) -> dict[str, Rows]:
+        self._has_unconfirmed_move = True
+        rows = await self.request(operation)
+        self._has_unconfirmed_move = False
+        return rows
 
     def key_of(self, home: str) -> str:
         """Returns the name under which a ledger is stored."""
@@ -102,16 +112,14 @@ class Holdings:
             key, head.lineage, head.term, head.version.sequence, is_removed=is_removed
         )
         self.losses += home == OWN
-        self._has_unconfirmed_import = True
-        await self.request(rpc.ImportLedger(home, holding, rows, base, head.version.writer))
-        self._has_unconfirmed_import = False
+        await self._move(rpc.ImportLedger(home, holding, rows, base, head.version.writer))
         if self.held.get(home) == holding:
             log(f"took over the accounts of node {home}" if home else "took back its accounts")
             await self.resume(home, head)
 
     async def release(self, home: str) -> None:
         """Hands an adopted ledger back, once the jobs that it pays for here have exited."""
-        rows = await self.request(rpc.DropLedger(home))
+        rows = await self._move(rpc.DropLedger(home))
         if home in self.held:
             return
         head = self.heads.pop(home)
@@ -134,7 +142,7 @@ class Holdings:
     async def discard(self, home: str) -> None:
         """Removes an adopted ledger that is not current."""
         self.losses += 1
-        await self.request(rpc.DropLedger(home))
+        await self._move(rpc.DropLedger(home))
 
     async def flush(self, resumed: dict[str, Head] | None = None) -> None:
         """Replicates the engine's changes, and snapshots of the `resumed` ledgers."""

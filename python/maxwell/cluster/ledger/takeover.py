@@ -46,7 +46,7 @@ class Takeover:
         An older replica gets a new snapshot, and a newer one is imported into the database.
         """
         holdings, name = self._holdings, self._reconciler.name
-        await holdings.confirm_import()
+        await holdings.confirm_move()
         self.has_yielded &= self._can_yield
         for home in sorted(holdings.held.keys() - holdings.heads.keys(), reverse=True):
             if home == OWN and self.has_yielded:
