@@ -205,7 +205,9 @@ class Allowances:
 
     def remaining_uj(self, account: str) -> int | None:
         """Returns the energy still available in µJ, or None if the account is not a grant."""
-        return self._min_remaining(account, self.own_remaining_uj)
+        remaining = self._min_remaining(account, self.own_remaining_uj)
+        # A merge after a takeover can leave more usage than the limit.
+        return None if remaining is None else max(0, remaining)
 
     def own_remaining_uj(self, name: str) -> int | None:
         """Like `remaining_uj`, but ignores the limits of the allowance's ancestors."""
@@ -222,7 +224,7 @@ class Allowances:
         remaining = self.remaining_uj(account)
         if remaining is not None and remaining < credits:
             raise InsufficientEnergy(
-                f"{account}: the grant has {format_energy(max(0, remaining))} left, "
+                f"{account}: the grant has {format_energy(remaining)} left, "
                 f"but {format_energy(credits)} was requested",
                 hint="request less energy or use a larger grant",
             )
