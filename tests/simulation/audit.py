@@ -310,9 +310,9 @@ class Audit:
                 lambda: f"{job.name} ended with process {job.stored_result}, and then {result}",
             )
             job.stored_result = result
-            job.has_stored_success = '"outcome":"finished"' in row.ending and (
-                '"exit_code":0' in row.ending and not BLOCKED.search(row.ending)
-            )
+            ending = msgspec.json.decode(row.ending or "{}")
+            is_clean = (ending.get("outcome"), ending.get("exit_code")) == ("finished", 0)
+            job.has_stored_success = is_clean and not BLOCKED.search(row.ending)
         if not (row.superseded_on or self._world.nats.has_rolled_back):
             self._check_row(row, sender)
         lives = [(one.node, one.fence, one.grant, one.pid, bool(one.used)) for one in row.lives]

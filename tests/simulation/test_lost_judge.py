@@ -1,0 +1,20 @@
+"""A task whose judge was lost with its node has not succeeded, but keeps its work."""
+
+from simulation.reports import check_tasks
+from simulation.scenario import simulated
+from simulation.steps import funded_cluster, join, stored_rows
+from simulation.test_carried_scores import agent_runs, define, finish, resume, start_long_judge
+
+
+@simulated
+async def test_work_that_returns_after_its_batch_has_ended_awaits_a_resume(world):
+    a, b = await funded_cluster(world, "ab")
+    batch = define(world, a)
+    await start_long_judge(world, batch, b)
+    b.crash()
+    await finish(batch)
+    await join(b)
+    await world.until(lambda: stored_rows(world)["eval-1"].state == "ended")
+    assert (await check_tasks(world, batch, a)).batch.scores.unscored.count == 1
+    assert (await resume(batch, a)).succeeded == 1
+    assert len(agent_runs(batch)) == 1
