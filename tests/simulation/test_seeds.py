@@ -42,6 +42,7 @@ def simulate(*arguments, source=SOURCE, **variables):
         pytest.param("1580", id="call-of-a-replaced-attempt"),
         pytest.param("1800", id="exit-under-a-reused-name"),
         pytest.param("731920", id="last-task-below-the-mean-cost"),
+        pytest.param("568197756", marks=pytest.mark.slow, id="late-calls-in-the-total"),
         *(f"{n}-{n + 19}" for n in range(18, 80, 20)),
     ],
 )

@@ -163,10 +163,14 @@ class BatchArchive:
 
     def save_correction(self, batch: Batch, wall_s: float) -> None:
         """Stages the changes to a batch from `correctable`."""
+        name, is_final = batch.config.name, not batch.cursor.provisional
+        if is_final and self._totals.limit_microusd(name) is not None:
+            # The cursor may have a late job's calls twice: from the ledger, and from its task.
+            batch.cursor.total_spent_microusd = self._totals.spent_microusd(name)
         self.save_record(batch)
-        if not batch.cursor.provisional:
-            self._totals.close(batch.config.name)
-        old = self.statuses[batch.config.name]
+        if is_final:
+            self._totals.close(name)
+        old = self.statuses[name]
         new = self._with_record(batch_status(old.pid, batch.template, batch.cursor, wall_s))
         self.update(
             replace(new, what=old.what, quoted=old.quoted, age_ms=old.age_ms, node=old.node)
