@@ -22,6 +22,9 @@ from simulation.spending import SEED_INTERVAL, spend_through_faults
 from simulation.stories import STORIES_PER_SEED, all_stories, stories_named, stories_of
 from simulation.world import ViolationError, World
 
+SEEDS_PER_PROCESS = 10
+"""A simulated node that is never shut down leaves its files open, about 80 in each seed."""
+
 
 class Outcome(NamedTuple):
     seed: int
@@ -104,10 +107,9 @@ def outcomes(arguments):
         finally:
             print(*trace, sep="\n")
         yield outcome
-    elif workers == 1:
-        yield from map(run, seeds)
     else:
-        with multiprocessing.get_context("fork").Pool(workers) as pool:
+        context = multiprocessing.get_context("fork")
+        with context.Pool(workers, maxtasksperchild=SEEDS_PER_PROCESS) as pool:
             yield from pool.imap(run, seeds)
 
 
