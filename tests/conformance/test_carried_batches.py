@@ -99,12 +99,12 @@ def test_forwarded_batch_escalates_with_a_script_above_its_directory(cluster, ho
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
-def test_task_restarts_if_its_node_is_lost_during_the_judge(tmp_path, monkeypatch, number):
+def test_task_continues_if_its_node_is_lost_during_the_judge(tmp_path, monkeypatch, number):
     (work := tmp_path / "work").mkdir()
     monkeypatch.chdir(work)
     Path("agent.py").write_text(AGENT)
     mark = tmp_path / "judging"
-    check = script(work / "check.sh", f"#!/bin/sh\nmkdir {mark} && sleep 600\ntouch judged")
+    check = script(work / "check.sh", f"#!/bin/sh\nmkdir {mark} && sleep 600\ntouch {mark}/again")
     terms = {"judge": str(check), "total_spend_max": "1USD", "restart": "lost", "carry": True}
     with (
         deploy("cluster", tmp_path) as cluster,
@@ -117,14 +117,17 @@ def test_task_restarts_if_its_node_is_lost_during_the_judge(tmp_path, monkeypatc
         await_true("the judge runs", mark.exists)
         cluster.worker.stop(number)
         home.drain("home", on=False)
-        assert batch.wait().exit_code == 0, [*batch.tasks()]
-        assert Path("judged").exists()
-        cluster.worker.start()
+        await_true("the home node runs the judge", (mark / "again").exists)
+        cluster.worker.start()  # A result counts once two nodes have stored it.
         cluster.worker.await_ready()
         cluster.home.await_members("worker")
+        assert batch.wait().exit_code == 0, [*batch.tasks()]
+        # A node that stops saves the command's work. One that crashes may not have yet.
+        runs = len(provider.invoice.lines)
+        assert runs == 1 or (runs == 2 and number == signal.SIGKILL)
         (task,) = batch.tasks()
-        assert task.result.cost_microusd == provider.invoice.total_microusd == 20_000
-        assert "0.0200 USD" in cluster.home.request("report")
+        assert task.result.cost_microusd == provider.invoice.total_microusd == runs * 10_000
+        assert f"{runs / 100:.4f} USD" in cluster.home.request("report")
 
 
 def test_excluded_workdir_is_rejected(home):

@@ -19,7 +19,7 @@ from tiers.plan import Plan, Shard
 
 MAKE = ("make", "--no-print-directory", "--keep-going")
 PYTEST = (".venv/bin/python", "-m", "pytest", "--continue-on-collection-errors")
-TIMEOUTS = ("--timeout=1800", "-o", "faulthandler_timeout=0")
+TIMEOUTS = ("--timeout=600", "-o", "faulthandler_timeout=0")
 """The stack dump of faulthandler can crash a test that is only busy."""
 NO_TESTS_COLLECTED = 5
 
