@@ -122,6 +122,21 @@ def test_retry_starts_from_the_highest_known_spending(store, earlier, in_ledger,
     assert node.archive.statuses["b"].batch.total_spent_microusd == spent
 
 
+@pytest.mark.parametrize(
+    ("provisional", "is_open", "spent"), [(0, True, 30), (1, True, 40), (0, False, 40)]
+)
+def test_last_correction_takes_the_spending_of_an_open_total(store, provisional, is_open, spent):
+    node = Archive(store)
+    node.totals.open("b", 100, 30)
+    node.finish(provisional=2)
+    if not is_open:
+        node.totals.close("b")
+    node.batch.cursor.total_spent_microusd = 40  # It counts a late job's 10 twice.
+    node.batch.cursor.provisional = provisional
+    node.archive.save_correction(node.batch, 0.0)
+    assert node.archive.statuses["b"].batch.total_spent_microusd == spent
+
+
 @pytest.mark.parametrize(("total", "spent", "rest"), [(100, 20, 80), (None, 0, None)])
 def test_total_outlasts_its_batch_while_a_lost_job_may_still_run(store, total, spent, rest):
     node = Archive(store, total)
