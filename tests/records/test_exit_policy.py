@@ -1,4 +1,4 @@
-"""What follows each kind of exit under `never`, `lost`, `on-failure` and `always`."""
+"""The decision after each kind of exit under `never`, `lost`, `on-failure` and `always`."""
 
 import pytest
 from msgspec.structs import replace
