@@ -98,6 +98,27 @@ def test_ledger_adds_the_calls_that_a_lost_job_did_not_report():
     assert batch.cursor.steps[0].result.cost_microusd == spending(batch).spent_microusd == 3 * CENT
 
 
+@pytest.mark.parametrize("corrections", [[(10, 0)], [(55, 50), (10, 0)], [(35, 30), (10, 0)]])
+def test_ledger_corrects_several_attempts_with_unconfirmed_cost(corrections):
+    batch = new_batch(1, escalate="m=a,b")
+    run(
+        batch,
+        billed(WRONG, 50, unconfirmed_microusd=50, reserve_charged=1),
+        billed(SOLVED, 30, unconfirmed_microusd=30, reserve_charged=1),
+    )
+    batch.cursor.has_charges = True
+    for cost, unconfirmed in corrections:
+        used = CallUsage(calls=2, cost_microusd=cost, unconfirmed_microusd=unconfirmed)
+        batch.results.charged[1] = {"share": used}
+        assert apply_charges(batch.results, batch.cursor, 1)
+        attempts = batch.result(1).history
+        assert sum(one.cost_microusd for one in attempts) == cost
+        assert sum(one.unconfirmed_microusd for one in attempts) == unconfirmed
+        confirmed = [one.cost_microusd - one.unconfirmed_microusd for one in attempts]
+        assert min(confirmed) >= 0
+        assert [step.paid_microusd for step in batch.cursor.steps] == confirmed
+
+
 @pytest.mark.parametrize("seed", range(20))
 def test_interrupted_escalation_gives_the_answers_of_a_plain_loop(seed):
     rng = random.Random(seed)

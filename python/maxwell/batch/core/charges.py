@@ -39,12 +39,13 @@ def apply_charges(results: TaskResults, cursor: BatchCursor, index: int) -> bool
     change: dict[str, int] = {key: getattr(new, key) - getattr(old, key) for key in _BILL_FIELDS}
 
     history = list(old.history)
-    position = _misbilled_attempt(old.history, change["unconfirmed_microusd"])
-    history[position] = _changed_attempt(history[position], change)
-    new = replace(new, history=tuple(history))
+    for position, part in _split_change(old.history, change).items():
+        before = new
+        history[position] = _changed_attempt(history[position], part)
+        new = replace(new, history=tuple(history))
+        cursor.change_steps(before, new, part["unconfirmed_microusd"])
     results.set(index, new)
 
-    cursor.change_steps(old, new, change["unconfirmed_microusd"])
     old_models = cursor.models
     cursor.models = _changed_models(old_models, change)
     cursor.used_uj += change["energy_uj"]
@@ -66,6 +67,29 @@ def _charged(result: TaskResult, charges: Collection[CallUsage]) -> TaskResult:
         sums[key] = max(getattr(result, key), sum(getattr(one, key) for one in charges))
     added_uj = sums["model_uj"] - result.model_uj
     return replace(result, **sums, energy_uj=result.energy_uj + added_uj)
+
+
+def _split_change(
+    history: tuple[TaskAttempt, ...], change: dict[str, int]
+) -> dict[int, dict[str, int]]:
+    """Divides a correction among the attempts, by position.
+
+    The ledger does not name attempts. One of them gets the correction, and the others give up
+    the unconfirmed cost that it does not have.
+    """
+    misbilled = _misbilled_attempt(history, change["unconfirmed_microusd"])
+    rest = dict(change)
+    parts = {misbilled: rest}
+    for position, attempt in enumerate(history):
+        excess_microusd = -rest["unconfirmed_microusd"] - history[misbilled].unconfirmed_microusd
+        taken_microusd = min(excess_microusd, attempt.unconfirmed_microusd)
+        if position == misbilled or taken_microusd <= 0:
+            continue
+        parts[position] = dict.fromkeys(change, 0)
+        for key in ("cost_microusd", "unconfirmed_microusd"):
+            parts[position][key] = -taken_microusd
+            rest[key] += taken_microusd
+    return parts
 
 
 def _misbilled_attempt(history: tuple[TaskAttempt, ...], unconfirmed_change_microusd: int) -> int:
