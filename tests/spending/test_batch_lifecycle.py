@@ -123,9 +123,9 @@ def test_retry_starts_from_the_highest_known_spending(store, earlier, in_ledger,
 
 
 @pytest.mark.parametrize(
-    ("provisional", "is_open", "spent"), [(0, True, 30), (1, True, 40), (0, False, 40)]
+    ("provisional", "is_open", "spent"), [(0, True, 30), (1, True, 30), (0, False, 40)]
 )
-def test_last_correction_takes_the_spending_of_an_open_total(store, provisional, is_open, spent):
+def test_correction_takes_the_spending_of_an_open_total(store, provisional, is_open, spent):
     node = Archive(store)
     node.totals.open("b", 100, 30)
     node.finish(provisional=2)

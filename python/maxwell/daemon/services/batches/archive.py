@@ -163,12 +163,12 @@ class BatchArchive:
 
     def save_correction(self, batch: Batch, wall_s: float) -> None:
         """Stages the changes to a batch from `correctable`."""
-        name, is_final = batch.config.name, not batch.cursor.provisional
-        if is_final and self._totals.limit_microusd(name) is not None:
+        name = batch.config.name
+        if self._totals.limit_microusd(name) is not None:
             # The cursor may have a late job's calls twice: from the ledger, and from its task.
             batch.cursor.total_spent_microusd = self._totals.spent_microusd(name)
         self.save_record(batch)
-        if is_final:
+        if not batch.cursor.provisional:
             self._totals.close(name)
         old = self.statuses[name]
         new = self._with_record(batch_status(old.pid, batch.template, batch.cursor, wall_s))
