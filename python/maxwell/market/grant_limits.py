@@ -206,7 +206,7 @@ class Allowances:
     def remaining_uj(self, account: str) -> int | None:
         """Returns the energy still available in µJ, or None if the account is not a grant."""
         remaining = self._min_remaining(account, self.own_remaining_uj)
-        # A merge after a takeover can leave more usage than the limit.
+        # A crashed node counts its reservations as spent, so a merge can exceed the limit.
         return None if remaining is None else max(0, remaining)
 
     def own_remaining_uj(self, name: str) -> int | None:
