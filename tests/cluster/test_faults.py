@@ -7,6 +7,7 @@ import signal
 import time
 from collections.abc import Iterator
 from contextlib import suppress
+from http.client import IncompleteRead
 from pathlib import Path
 
 import msgspec
@@ -127,6 +128,7 @@ def test_jobs_fail_over_after_node_crash(members: Members) -> None:
         assert "node b is down" in a.client.process(name).why()
     ended = stranded.pop()
     assert c.client.process(ended).kill().outcome == "killed"
+    await_true("node a learns of it", lambda: a.client.process(ended).info().state != "unknown")
     assert a.client.process(ended).wait().outcome == "killed"
     b.start()
     b.await_joined()
@@ -154,7 +156,8 @@ def test_wait_returns_when_node_dies(members: Members, tmp_path: Path) -> None:
         for response in (job_wait, command_wait):
             status = msgspec.json.decode(response.read(), type=Process)
             assert (status.outcome, status.cause) == ("lost", "node_lost")
-        assert logs.read() == b""
+        with pytest.raises(IncompleteRead):  # The client can tell that the log may be incomplete.
+            logs.read()
 
 
 def test_graceful_shutdown_migrates_jobs(members: Members) -> None:

@@ -222,8 +222,9 @@ def test_lagging_replica_is_not_a_rollback(tmp_path: Path) -> None:
 
         await retry(lambda: js.add_stream(jetstream._stream(), num_replicas=3))
         leader = await asyncio.to_thread(replicated.leader)
-        leader.close()
-        next(server for server in replicated.servers if server is not leader).close()
+        # In the other order, or after a clean shutdown, the survivor can become the leader.
+        next(server for server in replicated.servers if server is not leader).kill()
+        leader.kill()
         # The leader delivered one more write than the survivor has applied.
         store.last_revision = (await retry(lambda: js.stream_info(STREAM))).state.last_seq + 1
         with suppress(NatsError):

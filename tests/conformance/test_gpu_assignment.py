@@ -177,7 +177,8 @@ def test_separate_runs_share_no_card(nvml, tmp_path):
     ],
 )
 def test_daemon_queues_jobs_and_shows_cards(kind, nvml, tmp_path, tmp_path_factory):
-    terms = {"funds": FUNDS, "cwd": tmp_path, "carry": kind == "cluster"}
+    # Each carried job has its own copy of `cwd`, so the log and the locks are elsewhere.
+    terms = {"funds": FUNDS, "cwd": tmp_path_factory.mktemp("work"), "carry": kind == "cluster"}
     with (
         deploy(kind, tmp_path_factory.mktemp(kind), environ=nvml.environment) as daemons,
         connect_sync(daemons.home.state) as node,

@@ -39,6 +39,13 @@ def await_paused(mode, run):
     return status(mode, run)
 
 
+def run_until_next_pause(mode, run):
+    used_uj = status(mode, run)["energy_uj"]
+    mode.home.request("fund", run.name, mode.joules(2))
+    await_true("the job resumes", lambda: status(mode, run)["energy_uj"] > used_uj)
+    return await_paused(mode, run)
+
+
 @only(*DAEMON_MODES)
 @pytest.mark.parametrize("kind", ["command", "module"])
 def test_paused_job_pays_only_rent_and_resumes_when_funded(mode, kind, tmp_path):
@@ -89,7 +96,10 @@ def test_paused_command_can_be_killed(mode, action):
     run = mode.start(
         pausable(on_sigterm(action), spin(60), funds=mode.joules(3), pause_reserve=mode.joules(1))
     )
-    before = await_paused(mode, run)
+    await_paused(mode, run)
+    while not run.events("start"):  # A slow processor has used up the funds during the boot.
+        run_until_next_pause(mode, run)
+    before = run_until_next_pause(mode, run)  # By now, it handles SIGTERM.
     mode.home.request("kill", run.name)
     assert (
         mode.wait(run).verify("killed", "kill_requested").record["energy_uj"] > before["energy_uj"]

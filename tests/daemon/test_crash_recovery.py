@@ -15,6 +15,7 @@ import pytest
 
 from daemon.crash_harness import CrashHarness
 from gateway.provider import Provider, serving
+from support.sizes import sized
 
 
 @pytest.fixture
@@ -24,7 +25,8 @@ def provider() -> Iterator[Provider]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kills", [pytest.param(10, id="few"), pytest.param(500, id="many")])
+@pytest.mark.parametrize("kills", [10, sized(small=100, large=500)], ids=["few", "many"])
+@pytest.mark.timeout(sized(small=600, large=3_600))
 def test_crashes_never_lose_or_duplicate_credits(
     tmp_path: Path, provider: Provider, kills: int
 ) -> None:

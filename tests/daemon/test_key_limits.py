@@ -164,5 +164,5 @@ def test_a_node_that_is_cut_off_keeps_to_its_share(tmp_path, send, provider):
             )
             assert provider.invoice.total_microusd - before <= 10_000 + call_microusd
             nats.start()
-            assert refusal.result().status_code == 402
+            assert refusal.result().status_code == 402, refusal.result().text
         assert 10_000 + call_microusd < provider.invoice.total_microusd - before <= 20_000

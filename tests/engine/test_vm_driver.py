@@ -122,7 +122,7 @@ def test_suspended_vm_can_end_and_leaves_no_checkpoint(node, tmp_path, outcome):
     if outcome == "killed":
         node.driver.stop(entry, KILLED)
     elif outcome == "deadline":
-        node.driver._vms[entry.pid].deadline_ns = 0
+        node.driver._vms[entry.pid].tree.deadline_ns = 0
     else:
         with pytest.MonkeyPatch.context() as patch:  # Let the rent use up the reserve at once.
             patch.setattr(node.driver, "_schedule", lambda *_: None)
@@ -192,7 +192,7 @@ def test_shutdown_keeps_the_checkpoint_of_a_vm_that_is_being_moved(node, tmp_pat
 def test_deadline_lets_the_guest_copy_its_files_back(node, tmp_path):
     entry = start(node, SAVE + COUNT, tmp_path, deadline_ns=1_000 * 10**9)
     node.run_until(lambda: numbers(node, entry))
-    node.driver._vms[entry.pid].deadline_ns = 0
+    node.driver._vms[entry.pid].tree.deadline_ns = 0
     assert node.wait(entry).outcome == "deadline"
     assert (tmp_path / "result").exists()
 
