@@ -265,9 +265,9 @@ lint-tiers: $(DEV_STAMP) build ## Checks that every test is in a tier.
 # --- tests ---------------------------------------------------------------------------------
 
 .PHONY: test test-rust test-python test-parallel test-alone test-system
-# The Rust tests use the time that the Python tests spend on set-up, subprocesses and timers.
+# The Rust tests take two minutes to compile, so CI runs them. The Python tests use every crate.
 test: build ## Runs Ruff, the quick tests and one end-to-end test of each feature that needs no download.
-	@$(MAKE) --no-print-directory --jobs 3 test-rust lint-ruff test-parallel
+	@$(MAKE) --no-print-directory --jobs 3 lint-ruff test-parallel
 	@$(MAKE) --no-print-directory test-alone
 
 # The default tests can run only these programs, the build's prerequisites and essential ones.
@@ -329,11 +329,10 @@ test-upgrade-setup: $(DEV_STAMP) build
 # dependencies, and compile them again.
 test-rust: CRATES := --workspace --exclude maxwell-proofs
 test-proofs: CRATES := --package maxwell-proofs --package maxwell-python
+test-rust: ## Runs the Rust tests, except those of proofs.
 test-rust test-proofs: $(NATIVE_STAMP)
 	$(share_target_dir)
-	@# The output is printed in one piece, because pytest may be writing too.
-	@status=0; output="$$(MAKEFLAGS= cargo test $(CRATES) $(CARGO_CHECKS) --no-fail-fast -- $(RUST_TEST_ARGS) 2>&1)" || status=$$?; \
-		printf '\n%s\n' "$$output"; exit $$status
+	MAKEFLAGS= cargo test $(CRATES) $(CARGO_CHECKS) --no-fail-fast -- $(RUST_TEST_ARGS)
 
 test-proofs-exhaustive:
 	@$(MAKE) --no-print-directory test-proofs RUST_TEST_ARGS=--ignored
