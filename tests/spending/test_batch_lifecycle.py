@@ -11,10 +11,12 @@ from maxwell.batch.core.cursor import BatchCursor
 from maxwell.daemon.replication.replica import ReplicatedTotal
 from maxwell.daemon.rpc.batch_messages import SyncBatches
 from maxwell.daemon.services.batches.archive import BatchArchive
+from maxwell.daemon.services.batches.charges import TaskCharges
 from maxwell.daemon.services.batches.status import batch_status
 from maxwell.daemon.storage.state import PersistentState
-from maxwell.daemon.storage.task_store import BatchRecord
+from maxwell.daemon.storage.task_store import BatchRecord, StoredResults
 from maxwell.market.batch_totals import BatchTotals
+from maxwell.records.call_approvals import CallUsage
 from maxwell.records.task_results import TaskResult
 from simulation.machine.programs import Script, Sleep
 from simulation.scenario import simulated
@@ -134,6 +136,27 @@ def test_correction_takes_the_spending_of_an_open_total(store, provisional, is_o
     node.batch.cursor.total_spent_microusd = 40  # It counts a late job's 10 twice.
     node.batch.cursor.provisional = provisional
     node.archive.save_correction(node.batch, 0.0)
+    assert node.archive.statuses["b"].batch.total_spent_microusd == spent
+
+
+@pytest.mark.parametrize(
+    ("in_ledger", "is_open", "spent"), [(35, True, 35), (20, True, 30), (25, False, 35)]
+)
+def test_late_charge_counts_once_against_the_total(store, in_ledger, is_open, spent):
+    node = Archive(store)
+    tasks = node.persistent.tasks
+    StoredResults(tasks, "b", 0.0).set(1, node.batch.result(1))
+    node.batch.cursor.has_charges = True
+    node.totals.open("b", 100, in_ledger)
+    node.finish(provisional=1)
+    if not is_open:
+        node.totals.close("b")
+
+    charges = TaskCharges(tasks, SimpleNamespace(active={}), node.archive)
+    charges.charge("b", "b-1", "late", CallUsage(calls=2, cost_microusd=30))
+
+    assert tasks.result("b", 1).cost_microusd == 30
+    assert tasks.record("b").cursor.total_spent_microusd == spent
     assert node.archive.statuses["b"].batch.total_spent_microusd == spent
 
 

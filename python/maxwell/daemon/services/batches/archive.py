@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.batch.core.batch import Batch
+from maxwell.batch.core.charges import apply_charges
 from maxwell.batch.core.scores import recounted
 from maxwell.batch.quotas import (
     BATCHES_MAX,
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
     from maxwell.api import models as api
+    from maxwell.batch.core.cursor import BatchCursor
     from maxwell.batch.core.template import BatchTemplate
     from maxwell.daemon.storage.state import PersistentState
     from maxwell.market.batch_totals import BatchTotals
@@ -141,6 +143,33 @@ class BatchArchive:
                 continue
             self._tasks.save(name, replace(record, is_replicated=False))
 
+    def apply_charges(self, name: str, index: int) -> None:
+        """Gives a finished batch's task the cost that its account has paid for it."""
+        status, record = self.statuses.get(name), self._tasks.record(name)
+        if status is None or record is None or record.cursor is None:
+            return
+        cursor = record.cursor
+        if not apply_charges(StoredResults(self._tasks, name, record.submitted_s), cursor, index):
+            return
+        self._follow_open_total(name, cursor)
+        self._tasks.save(name, record)
+
+        status = replace(status, models=cursor.models, used_uj=cursor.used_uj)
+        if status.batch:
+            steps = tuple(step.result for step in cursor.steps)
+            status = replace(status, batch=replace(status.batch, steps=steps))
+        self.update(self._with_record(status))
+
+    def _follow_open_total(self, name: str, cursor: BatchCursor) -> None:
+        """Takes a finished batch's spending from the ledger, for as long as that counts it.
+
+        The ledger has a late job's calls before its task does, so adding the task's correction
+        would count them twice.
+        """
+        if self._totals.limit_microusd(name) is not None:
+            billed_microusd = total(cursor.models).cost_microusd
+            cursor.total_spent_microusd = max(billed_microusd, self._totals.spent_microusd(name))
+
     # Provisional results.
 
     def limit_provisional_jobs(self, name: str) -> None:
@@ -164,9 +193,7 @@ class BatchArchive:
     def save_correction(self, batch: Batch, wall_s: float) -> None:
         """Stages the changes to a batch from `correctable`."""
         name = batch.config.name
-        if self._totals.limit_microusd(name) is not None:
-            # The cursor may have a late job's calls twice: from the ledger, and from its task.
-            batch.cursor.total_spent_microusd = self._totals.spent_microusd(name)
+        self._follow_open_total(name, batch.cursor)
         self.save_record(batch)
         if not batch.cursor.provisional:
             self._totals.close(name)

@@ -4,14 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from msgspec.structs import replace
-
 from maxwell.batch.core.charges import apply_charges
 from maxwell.config.batches import split_member_name
-from maxwell.daemon.storage.task_store import StoredResults
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Process
     from maxwell.daemon.services.batches.archive import BatchArchive
     from maxwell.daemon.services.batches.registry import BatchRegistry
     from maxwell.daemon.storage.task_store import TaskStore
@@ -53,20 +49,5 @@ class TaskCharges:
         if (batch := self._registry.active.get(name)) is not None:
             if apply_charges(batch.core.results, batch.core.cursor, index):
                 self._registry.save(batch)
-        elif (status := self._archive.statuses.get(name)) is not None:
-            self._correct_finished(status, index)
-
-    def _correct_finished(self, status: Process, index: int) -> None:
-        record = self._tasks.record(status.name)
-        if record is None or record.cursor is None:
-            return
-        cursor = record.cursor
-        results = StoredResults(self._tasks, status.name, record.submitted_s)
-        if not apply_charges(results, cursor, index):
-            return
-        self._tasks.save(status.name, record)
-        status = replace(status, models=cursor.models, used_uj=cursor.used_uj)
-        if status.batch:
-            steps = tuple(step.result for step in cursor.steps)
-            status = replace(status, batch=replace(status.batch, steps=steps))
-        self._archive.update(status)
+        else:
+            self._archive.apply_charges(name, index)
