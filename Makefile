@@ -265,7 +265,7 @@ lint-tiers: $(DEV_STAMP) build ## Checks that every test is in a tier.
 # --- tests ---------------------------------------------------------------------------------
 
 .PHONY: test test-rust test-python test-parallel test-alone test-system
-# The Rust tests take two minutes to compile, so CI runs them. The Python tests use every crate.
+# The Rust tests take two minutes to compile, so CI runs them.
 test: build ## Runs Ruff, the quick tests and one end-to-end test of each feature that needs no download.
 	@$(MAKE) --no-print-directory --jobs 3 lint-ruff test-parallel
 	@$(MAKE) --no-print-directory test-alone

@@ -25,8 +25,17 @@ def provider() -> Iterator[Provider]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kills", [10, sized(small=100, large=500)], ids=["few", "many"])
-@pytest.mark.timeout(sized(small=600, large=3_600))
+@pytest.mark.parametrize(
+    "kills",
+    [
+        pytest.param(10, id="few"),
+        pytest.param(
+            sized(small=100, large=500),
+            id="many",
+            marks=pytest.mark.timeout(sized(small=600, large=3_600)),
+        ),
+    ],
+)
 def test_crashes_never_lose_or_duplicate_credits(
     tmp_path: Path, provider: Provider, kills: int
 ) -> None:

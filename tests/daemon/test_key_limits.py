@@ -164,5 +164,10 @@ def test_a_node_that_is_cut_off_keeps_to_its_share(tmp_path, send, provider):
             )
             assert provider.invoice.total_microusd - before <= 10_000 + call_microusd
             nats.start()
-            assert refusal.result().status_code == 402, refusal.result().text
+            response = refusal.result()
+        if response.status_code == 502:  # Rejoining can take longer than a key's call waits.
+            assert "out of contact with its cluster" in response.text
+            await_true("it has rejoined", a.has_lease)
+            response = send_until_refused(first)
+        assert response.status_code == 402, response.text
         assert 10_000 + call_microusd < provider.invoice.total_microusd - before <= 20_000

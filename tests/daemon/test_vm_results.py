@@ -70,7 +70,7 @@ class Trial:
     def wait(self, job):
         await_true("the job ends", lambda: job.info().outcome, within_s=LONG_S)
 
-    def verify(self, node):
+    def verify(self, node, *, follows_shutdown=False):
         """Recovers the files if the exit code says so, checks them, and returns the cause."""
         job = node.client.process(self.name)
         self.wait(job)
@@ -85,7 +85,7 @@ class Trial:
             assert done.code == 0, done.err
         for number in range(1, count + 1):
             path = self.work / f"out/{number}"
-            if disks and not path.read_text():
+            if follows_shutdown and not path.read_text():
                 # A shutdown copied it before it was written. A crashed disk replaces no file.
                 (recovered,) = path.parent.glob(f"{number}.*")
                 recovered.replace(path)
@@ -151,7 +151,7 @@ def test_sigkill_of_the_runner_after_a_node_restart(trial):
         await_true("it resumes", lambda: job.info().vm_state == "running" and synced(job) == 2_000)
         runner = next(pid for pid in descendants(node.pid) if b"vm.runner" in read_cmdline(pid))
         os.kill(runner, signal.SIGKILL)
-        assert trial.verify(node) == "results_missing"
+        assert trial.verify(node, follows_shutdown=True) == "results_missing"
 
 
 @pytest.mark.parametrize("joules_max", [pytest.param(j, marks=large) for j in (40, 200)])

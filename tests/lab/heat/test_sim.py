@@ -78,9 +78,9 @@ def check(report: HeatReport) -> None:
 def test_settings_for_real_sensors_catch_fan_failures(
     scenario: str, seed: int, trip_c: int
 ) -> None:
-    config = sim_config(nodes=10, scenario=scenario, policy="ours", seed=seed)
+    config = sim_config(nodes=10, scenario=scenario, policy="ours", seed=seed, keep_trace=True)
     settings = sensor_settings(HeatConfig(sensor="auto", trip_c=trip_c))
-    report, _ = run_config(msgspec.structs.replace(config, settings=settings))
+    report, simulation = run_config(msgspec.structs.replace(config, settings=settings))
     assert report.node_seconds_above_trip == 0
     if SCENARIOS[scenario].fails:
         assert report.distress_after_fault_s is not None
@@ -88,7 +88,10 @@ def test_settings_for_real_sensors_catch_fan_failures(
         # Without peers, jobs first wait 10 s for a target.
         assert report.shed90_after_fault_s <= (55 if scenario == "gossip-off" else 45)
     else:
-        assert report.evacuations == report.frozen_distress == 0
+        assert "distress" not in "".join(simulation.trace)
+        assert report.frozen_distress == 0
+        # A process that outgrows its reservation on the way bounces, and its next move is forced.
+        assert report.evacuations <= report.bounced
 
 
 def test_the_same_seed_gives_the_same_trace_byte_for_byte() -> None:
