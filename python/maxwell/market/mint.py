@@ -103,6 +103,10 @@ class PowerMint:
         """The maximum minting rate: the power cap minus idle power, plus `rent_mw`."""
         return self._net_mw + self.rent_mw
 
+    def start_at(self, elapsed_ns: int) -> None:
+        """Mints nothing for the time before `elapsed_ns`. Call it before the first epoch."""
+        self._elapsed_ns = elapsed_ns
+
     def set_shares(self, shares_ppm: Mapping[str, int]) -> None:
         """Sets the accounts' income shares, effective from the end of the last epoch."""
         assert sum(shares_ppm.values()) <= PPM, "income shares must sum to at most 1"

@@ -21,6 +21,11 @@ class SimulatedClock(Clock):
     def step(self, step_s):
         self._wall_offset_ns += int(step_s * NS_PER_S)
 
+    def stall(self, duration_s):
+        """Lets time pass on this machine alone, as during a blocking call."""
+        self._boot_offset_ns += int(duration_s * NS_PER_S)
+        self.step(duration_s)
+
     def monotonic_ns(self):
         return int(self._time() * NS_PER_S) + self._boot_offset_ns
 

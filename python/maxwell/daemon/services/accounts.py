@@ -456,8 +456,11 @@ def credit_supply(engine: AuctionEngine) -> Supply:
     )
 
 
-def log_mint_limits(engine: AuctionEngine) -> None:
-    """Records the node's initial credits, energy budget and power cap in the audit log."""
+def start_minting(engine: AuctionEngine) -> None:
+    """Records the node's initial credits, energy budget and power cap in the audit log.
+
+    An audit allows income only from that record on, so the start-up before it earns none.
+    """
     ledger = engine.economy.ledger
     engine.journal.event(
         "allowed",
@@ -467,3 +470,5 @@ def log_mint_limits(engine: AuctionEngine) -> None:
         power_mw=(engine.config.power_mw or 0) + engine.economy.rent_mw,
         covers_gpus=engine.economy.has_default_cap,
     )
+    engine.clock.read()
+    engine.economy.start_income(engine.clock.elapsed_ns)

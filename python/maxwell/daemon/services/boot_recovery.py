@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.daemon.services.accounts import log_mint_limits
+from maxwell.daemon.services.accounts import start_minting
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -45,7 +45,7 @@ class BootRecovery:
             waiting: the processes to resume, keyed by their process number in the previous boot.
             previous_pids: maps the number of each process that was running to its old ledger ID.
         """
-        log_mint_limits(self._engine)
+        start_minting(self._engine)
         rows = (*waiting.values(), *self._batches.queries.templates)
         self._resources.restore_models([row.config for row in rows])
         self._sponsors.restore([row.config for row in rows], previous_pids)

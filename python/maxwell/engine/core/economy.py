@@ -189,6 +189,11 @@ class Economy:
         self.has_default_cap = True
         self.rent_mw = self._mint.rent_mw = rent_mw
 
+    def start_income(self, elapsed_ns: int) -> None:
+        """Lets the income of a power cap begin at `elapsed_ns` instead of 0."""
+        if isinstance(self._mint, PowerMint):
+            self._mint.start_at(elapsed_ns)
+
     def cover_gpus(self, account: str, energy_uj: int = 0, *, cards: int = 0) -> None:
         """Under a default power cap, mints the credits for energy that an account's GPUs used.
 
