@@ -34,6 +34,7 @@ def test_expected_benchmarks_exist() -> None:
 
 @pytest.mark.slow
 @pytest.mark.native
+@pytest.mark.timeout(6 * HANG_S)  # Each benchmark has a shorter limit of its own.
 @pytest.mark.parametrize("path", BENCHES, ids=lambda path: path.stem)
 def test_bench_runs_and_prints_result_lines(path: Path) -> None:
     timeout_s = 5 * HANG_S if path.stem == "schedulers" else HANG_S  # It emulates whole nodes.
