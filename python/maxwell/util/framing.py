@@ -16,6 +16,12 @@ def frame(body: bytes) -> bytes:
     return len(body).to_bytes(HEADER_BYTES, "little") + body
 
 
+def append_frame(buffer: bytearray, body: bytes) -> None:
+    """Adds a frame to `buffer`, without a temporary copy of a body that may be large."""
+    buffer += len(body).to_bytes(HEADER_BYTES, "little")
+    buffer += body
+
+
 def body_length(header: bytes | bytearray, bytes_max: int) -> int:
     """Decodes a length prefix.
 

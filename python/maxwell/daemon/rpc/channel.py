@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 import msgspec
 
-from maxwell.util.framing import FrameSplitter, frame
+from maxwell.util.framing import FrameSplitter, append_frame
 
 if TYPE_CHECKING:
     import socket
@@ -91,15 +91,17 @@ class RpcChannel(Generic[T]):
             _log.warning("dropped an internal %s of %d bytes", type(record).__name__, len(body))
             return False
         queue = self._held if self._holds and not force else self._outgoing
-        queue += frame(body)
+        append_frame(queue, body)
         return True
 
     def release(self) -> None:
         """Moves held messages to the send queue."""
         self.has_urgent = False
-        if self._held:
+        if self._outgoing:
             self._outgoing += self._held
             self._held.clear()
+        else:  # A ledger's snapshot can have megabytes, so avoid the copy.
+            self._outgoing, self._held = self._held, self._outgoing
 
     def flush(self) -> None:
         """Sends as much queued data as possible without blocking."""

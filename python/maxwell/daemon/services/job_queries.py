@@ -70,7 +70,7 @@ class JobQueries:
         )
         listed = [
             *finished,
-            *(self._batches.queries.statuses(bytes_max) if wanted.batches else ()),
+            *(self._batches.queries.statuses(bytes_max, prefix) if wanted.batches else ()),
             *exited,
             *(process_status(self._engine.refresh(entry), bytes_max) for entry in active),
         ]

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.batch.core.results import NOT_RUN
 from maxwell.config.batches import is_member_name, member_name, split_member_name
+from maxwell.config.job_names import unqualified_name
 from maxwell.errors import ConfigError, NodeError
 from maxwell.records.task_results import Task
 
@@ -80,9 +81,16 @@ class BatchQueries:
             return False  # It is that batch's job.
         return is_member_name(name, batch.core.config)
 
-    def statuses(self, bytes_max: int) -> list[Process]:
-        """Returns the status of each unfinished batch; see `batch_status`."""
-        return [batch.status(bytes_max) for batch in self._active.values()]
+    def statuses(self, bytes_max: int, prefix: str) -> list[Process]:
+        """Lists the unfinished batches that may have a job whose name starts with `prefix`.
+
+        `batch_status` explains `bytes_max`.
+        """
+        return [
+            batch.status(bytes_max)
+            for name, batch in self._active.items()
+            if name.startswith(prefix) or prefix.startswith(f"{unqualified_name(name)}-")
+        ]
 
     def find(self, name: str) -> Process | None:
         """Returns the status of an unfinished or retained batch."""
