@@ -21,9 +21,10 @@ from batch.driver import (
 from maxwell.batch.core.scores import recounted
 from maxwell.errors import ConfigError
 from maxwell.records.judging import CLEAN_EXIT, Judging
-from maxwell.records.task_results import TaskAttempt, TaskResult
+from maxwell.records.task_results import PIDS_MAX, TaskAttempt, TaskResult
 
 DECLINED = replace(SOLVED, exit_code=75)
+PINNED_LOST = replace(LOST, node="")
 STEPS = "m=a,b,c"
 
 
@@ -142,6 +143,35 @@ def test_command_and_judge_are_each_repeated_twice_after_75(escalate):
     run(batch, ACCEPTED)
     assert history(batch, 1) == [(0, "interrupted"), (0, "interrupted"), (0, "solved")]
     assert scores(batch).extra_tries == 0
+
+
+@pytest.mark.parametrize("node", ["", "b"], ids=["pinned", "portable"])
+def test_each_resume_repeats_a_task_that_loses_its_node_twice(node):
+    batch = new_batch(1, escalate=STEPS)
+    for _ in range(2):
+        run(batch, *[replace(LOST, node=node)] * 3)
+        assert outcomes(batch) == ["failed"]
+        batch = resumed(batch)
+
+
+def test_repeats_after_75_do_not_use_up_those_after_a_lost_node():
+    batch = new_batch(1, escalate=STEPS)
+    for _ in range(3):
+        for exited in (DECLINED, DECLINED):
+            run(batch, exited)
+            pass_delay(batch)
+        run(batch, PINNED_LOST)
+    assert outcomes(batch) == ["failed"]
+
+
+def test_task_that_always_loses_its_node_stops_although_its_history_is_full():
+    batch = new_batch(1, escalate=STEPS)
+    for _ in range(PIDS_MAX):
+        for _ in range(3):
+            if batch.has_next:
+                run(batch, PINNED_LOST)
+        batch = resumed(batch)
+    assert len(batch.result(1).history) == PIDS_MAX
 
 
 def test_75_after_an_answer_makes_the_repeat_an_extra_try():

@@ -2,11 +2,14 @@
 
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from maxwell.api.log_files import STDERR
+from maxwell.client import requests
 from maxwell.config.batches import INDEX_VARIABLE, member_name
 from maxwell.executor.judge import EXIT_CODE_VARIABLE
 from maxwell.records.task_results import TaskList
-from simulation.jobs import Job
+from simulation.jobs import PROVIDER_KEY, Job
 from simulation.machine.programs import Script, Sleep
 
 STEPS = ("small", "large")
@@ -102,3 +105,11 @@ class TaskBatch(Job):
             world.fail("runs once", f"{job} starts without a retry")
         if job.step == STEPS[1] and not any(attempt.exit_code for attempt in attempts):
             world.fail("escalation", f"{job} escalates without a wrong answer")
+
+
+async def send_resume(batch, via, **fields):
+    """Continues a finished batch as `maxwell resume` does, and does not wait for it."""
+    batch.retries += 1
+    work = await via.client.ask(requests.retry_submission(batch.name, resume=True))
+    work = replace(work, process=work.process | {"env": PROVIDER_KEY}, **fields)
+    await via.client.ask(requests.submit(work))

@@ -5,7 +5,6 @@ import zlib
 
 import msgspec
 import pytest
-from msgspec.structs import replace
 
 from maxwell.client import requests
 from maxwell.cluster.core import leases
@@ -15,11 +14,10 @@ from maxwell.cluster.ledger.store import Head
 from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS
 from maxwell.config.job_options import SCHEMA_MIN
 from maxwell.records.task_results import TaskList
-from simulation.jobs import PROVIDER_KEY
 from simulation.machine.programs import Call, Script, Sleep, Write
 from simulation.scenario import simulated
 from simulation.steps import IDLE, await_holder, drain, funded_cluster, join, retire, stored_rows
-from simulation.tasks import STEPS, TaskBatch
+from simulation.tasks import STEPS, TaskBatch, send_resume
 
 AGENT = Script((Call(), Write("{MAXWELL_TASK_ID}")))
 BROKEN = Script(exit_codes=(127,))
@@ -39,10 +37,7 @@ async def finish(batch, via=None):
 
 
 async def resume(batch, via, **fields):
-    batch.retries += 1
-    work = await via.client.ask(requests.retry_submission(batch.name, resume=True))
-    work = replace(work, process=work.process | {"env": PROVIDER_KEY}, **fields)
-    await via.client.ask(requests.submit(work))
+    await send_resume(batch, via, **fields)
     return await finish(batch, via)
 
 

@@ -10,7 +10,7 @@ from maxwell.cluster.jobs.result_delivery import ResultDelivery
 from simulation.machine.programs import Call, Script, Sleep
 from simulation.scenario import simulated
 from simulation.steps import drain, funded_cluster, join, stored_rows
-from simulation.tasks import STEPS, TaskBatch
+from simulation.tasks import STEPS, TaskBatch, send_resume
 from simulation.world import attempted
 
 pytestmark = pytest.mark.slow
@@ -130,18 +130,24 @@ async def check_paid_runs(world, case, kind):
     else:
         (home,) = await funded_cluster(world, "a")
     job = await world.send(define(world, home, kind, case))
+    assert await count_further_runs(world, job, case.fault) == case.runs
+    return job
+
+
+async def count_further_runs(world, job, fault):
+    earlier = len(paid_runs(world))
     ended = asyncio.create_task(wait_through_faults(job))
     for count in range(RUNS_MAX):
-        await world.until(lambda count=count: ended.done() or len(paid_runs(world)) > count)
+        await world.until(lambda n=earlier + count: ended.done() or len(paid_runs(world)) > n)
         if ended.done():
             break
         if job.is_batch:
             job.retries += 1  # The table, and not an invariant, says which repeats are due.
-        if case.fault and count < FAULTS:
+        if fault and count < FAULTS:
             await asyncio.sleep(0.5)
-            await case.fault(paid_runs(world)[-1])
+            await fault(paid_runs(world)[-1])
     ended.cancel()
-    assert len(paid_runs(world)) == case.runs
+    return len(paid_runs(world)) - earlier
 
 
 @pytest.mark.parametrize("kind", ["command", "carried"], ids=["pinned", "portable"])
@@ -149,6 +155,15 @@ async def check_paid_runs(world, case, kind):
 @simulated
 async def test_number_of_paid_runs(world, case, kind):
     await check_paid_runs(world, case, kind)
+
+
+@pytest.mark.parametrize("kind", ["command", "carried"], ids=["pinned", "portable"])
+@simulated
+async def test_resume_pays_for_as_many_runs_of_a_task_that_crashes_its_node(world, kind):
+    case = Case("escalation", "never", fault=crash_node, runs=3)
+    batch = await check_paid_runs(world, case, kind)
+    await send_resume(batch, batch.home)
+    assert await count_further_runs(world, batch, case.fault) == case.runs
 
 
 @pytest.mark.parametrize(("kind", "runs"), [("command", 3), ("carried", 5)])

@@ -142,6 +142,11 @@ def is_declined(cause: Cause | str | None, exit_code: int | None) -> bool:
     return exit_code == NOT_SCORED and cause in _CAUSES_WITH_CODE
 
 
+def is_node_fault(cause: Cause | str | None) -> bool:
+    """Returns whether a process ended because its node or its supervisor did."""
+    return cause in _NODE_CAUSES or cause == "supervisor_lost"
+
+
 def _may_restart(exited: ExitFacts, job: JobFacts) -> bool:
     """Returns False for the exits that override the restart policy."""
     if exited.limit_reached:
@@ -180,7 +185,7 @@ def _policy_restarts(exited: ExitFacts, job: JobFacts) -> bool:
 
 
 def _batch_repeats(exited: ExitFacts, job: JobFacts) -> bool:
-    has_lost_node = exited.cause in _NODE_CAUSES or exited.cause == "supervisor_lost"
+    has_lost_node = is_node_fault(exited.cause)
     has_left_node = job.is_portable_task and (has_lost_node or exited.cause == "migrated")
     if has_left_node and exited.has_unjudged_work:
         return True  # A pinned job's node repeats the judge itself, unless the batch was killed.

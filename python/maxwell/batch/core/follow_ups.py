@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import takewhile
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -9,7 +10,14 @@ from msgspec.structs import replace
 from maxwell.batch.core.attempts import with_attempt
 from maxwell.batch.core.template import step_count
 from maxwell.batch.core.verdicts import blocker_of, declines_score, was_answered
-from maxwell.records.exit_policy import INTERRUPTIONS_MAX, ExitFacts, JobFacts, after_exit
+from maxwell.records.exit_policy import (
+    INTERRUPTIONS_MAX,
+    ExitFacts,
+    JobFacts,
+    after_exit,
+    is_node_fault,
+)
+from maxwell.records.task_results import PIDS_MAX
 
 if TYPE_CHECKING:
     from maxwell.api.models import Process
@@ -85,10 +93,20 @@ def _after_node_fault(config: ProcessConfig, result: TaskResult, exited: Process
     if last.verdict == "unsolved":
         last = replace(last, verdict="interrupted", work=None, is_discarded=was_answered(exited))
         result = with_attempt(result, last)
-    verdicts = [attempt.verdict for attempt in result.history[-INTERRUPTIONS_MAX:]]
-    interruptions = verdicts.count("interrupted")
+    interruptions = _earlier_node_faults(result) + 1
     if config.restart == "never":
         interruptions += exited.attempts.failures  # See `JobFacts.is_restart_implied`.
     if interruptions < INTERRUPTIONS_MAX:
         return replace(result, outcome="queued")
     return result
+
+
+def _earlier_node_faults(result: TaskResult) -> int:
+    """Counts the faults of nodes before the last attempt, since the latest verdict or `resume`."""
+    earlier = reversed(result.history[:-1])
+    interrupted = list(takewhile(lambda attempt: attempt.verdict == "interrupted", earlier))
+    if len(interrupted) == PIDS_MAX - 1:
+        return INTERRUPTIONS_MAX  # The history may have lost the first ones.
+    # A portable attempt does not record whether its node was blamed.
+    faults = sum(bool(one.node) or is_node_fault(one.cause) for one in interrupted)
+    return faults % INTERRUPTIONS_MAX  # Only `resume` has continued the task after that many.
