@@ -85,6 +85,8 @@ CASES = [
     Case("task", "lost", judge=0, fault=crash_node, runs=5),
     Case("escalation", "never", code=1, runs=2),
     Case("escalation", "on-failure", code=1, runs=4),
+    Case("escalation", "always", runs=1),
+    Case("escalation", "always", code=1, runs=2),
     Case("escalation", "never", fault=crash_node_for_long, runs=3),
     Case("escalation", "never", fault=crash_supervisor, runs=3),
     Case("escalation", "lost", fault=crash_node, runs=5),

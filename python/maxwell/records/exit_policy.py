@@ -159,11 +159,16 @@ def _may_restart(exited: ExitFacts, job: JobFacts) -> bool:
         return False
     if job.is_scored and is_declined(exited.cause, exited.exit_code):
         return False
-    if job.is_scored and exited.has_verdict:
+    if job.is_scored and _is_verdict(exited):
         return job.restart == "on-failure"  # Only `retries` asks for another try at a task.
     if exited.cause == "judge_failed":
         return exited.lacked_space  # Otherwise, another paid run would meet the same judge.
     return True
+
+
+def _is_verdict(exited: ExitFacts) -> bool:
+    """Returns whether an exit scores a task. Without a judge, the command's exit code does."""
+    return exited.has_verdict or (exited.cause == "exited" and not exited.lacked_space)
 
 
 def _policy_restarts(exited: ExitFacts, job: JobFacts) -> bool:
