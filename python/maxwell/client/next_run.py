@@ -55,7 +55,7 @@ def check_takes_options(status: Process, address: Address, options: Sequence[str
         raise ConfigError(
             f"{listed}: only for a batch, but {name!r} is a single job",
             code="MX1009",
-            hint="`maxwell fund` raises the limits of a job",
+            hint="`maxwell fund` raises its limits; to change anything else, submit it again",
         )
     if status.outcome is None:
         pause = "" if status.paused_by_user else f"`maxwell pause {name}` and "
