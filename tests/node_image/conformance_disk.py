@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import shutil
 import subprocess
-from importlib import metadata
 from pathlib import Path
 from typing import Final
 
@@ -19,13 +18,9 @@ from support.guests import REPOSITORY
 from vm.nested.root_disk import find_program
 
 MOUNT: Final = "/mnt"
-_TEST_PACKAGES: Final = (
-    *("anthropic", "hypothesis", "openai", "prometheus-client"),
-    *("pytest", "pytest-timeout", "wasmtime"),
-)
+_REQUIREMENTS: Final = [REPOSITORY / f"requirements/{name}.txt" for name in ("extras", "dev")]
 _EXTRAS: Final = ("models", "proofs")
 """The scenarios need these extras, which the default image lacks."""
-
 
 PYTEST: Final = (
     *("/usr/bin/env", f"PYTHONPATH={MOUNT}/tests", "PYTEST_DISABLE_PLUGIN_AUTOLOAD=1"),
@@ -38,7 +33,8 @@ PYTEST: Final = (
 def _packages() -> tuple[Path, Path]:
     """Returns the image's Debian tree, and a virtual environment with the suite's packages."""
     tree = package_tree((), no_progress, refresh=False)
-    pins = [f"{name}=={metadata.version(name)}" for name in _TEST_PACKAGES]
+    lines = [line for file in _REQUIREMENTS for line in file.read_text().splitlines()]
+    pins = [line for line in lines if line and not line.startswith("#")]
     return tree / "root", dependency_environment(tree, [*pins, *requirements(_EXTRAS)], no_progress)
 
 
