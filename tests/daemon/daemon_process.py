@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import signal
 import sqlite3
 from pathlib import Path
 from types import TracebackType
@@ -28,7 +29,11 @@ class DaemonProcess(NodeProcess):
     def __enter__(self) -> Self:
         self._log.write_text("")
         self.start()
-        self.await_ready()
+        try:
+            self.await_ready()
+        except AssertionError:
+            self.stop(signal.SIGKILL)
+            raise
         self.client: SyncNode = connect_sync(self.state)
         return self
 
