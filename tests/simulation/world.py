@@ -134,6 +134,8 @@ class World:
     def note(self, text):
         if not self._is_over:
             text = re.sub(r"SHA-256 \w+", "SHA-256", text)  # Archives contain real file times.
+            # A grant's ID comes from its signature, whose native entropy is not seeded.
+            text = re.sub(r"((?<=key-)[0-9a-f]{10})?@[0-9a-f]{16}\b", "@grant", text)
             line = f"{self.loop.time():11.6f} {text.replace(str(self.root), '')}"
             self.trace.append(line)
             if self._on_note is not None:
