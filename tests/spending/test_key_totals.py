@@ -84,6 +84,7 @@ def test_call_log_gives_the_totals_of_named_conversations(tmp_path):
     for number, name in enumerate(("a", "", "a"), 1):
         call = ModelCall(number=number, conversation=1, conversation_name=name, cost_microusd=5)
         logs.write(1, STDOUT, encode_step(1, call))
+    logs.write(1, STDOUT, encode_step(1, replace(call, sandbox="box")))
     limited, unlimited = job_entry(conversation_spend_max_microusd=99), job_entry()
     restore_totals(limited, logs)
     restore_totals(unlimited, logs)
