@@ -17,7 +17,10 @@ from support.program import await_true, report_of
 
 pytestmark = pytest.mark.slow
 
-TARIFF = '"smol" = { input = "1 USD", output = "2 USD", output_energy = "0.5 J" }\n'
+TARIFF = """
+"smol" = { input = "1 USD", output = "2 USD", output_energy = "0.5 J", output_tokens_max = 32 }
+"""
+"""Without the maximum, the gateway would add a larger one, which overrides `--n-predict`."""
 
 
 def metrics(url):
