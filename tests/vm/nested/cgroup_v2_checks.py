@@ -5,6 +5,7 @@ from pathlib import Path
 
 from engine.driver_harness import Harness
 from executor.meters import MEMORY_METERS, cgroups_of
+from support.exit_causes import KILLED
 
 
 def test_cgroup_v2_provides_every_controller():
@@ -19,7 +20,7 @@ def test_competing_commands_are_frozen_in_turn(tmp_path):
 
     with ExitStack() as stack:
         node = Harness(stack, tmp_path, "process")
-        stack.callback(node.engine.stop, "killed", "the test is over")
+        stack.callback(node.engine.stop, KILLED)
         command = ("sh", "-c", "cat /proc/self/cgroup; while :; do :; done")
         first, second = (node.start("spin", command=command) for _ in range(2))
         node.run_until(lambda: first.name in node.stdout and second.name in node.stdout)

@@ -18,7 +18,7 @@ from typing import Final
 from support.guests import REPOSITORY
 
 QEMU: Final = "qemu-system-x86_64"
-_PROGRAMS: Final = ("sh", "bash", "bwrap", "make", "env", "mke2fs", QEMU)
+_PROGRAMS: Final = ("sh", "bash", "bwrap", "make", "env", "mke2fs", "setpriv", QEMU)
 """Copied from the host. BusyBox provides the other standard utilities."""
 _HOST_DATA: Final = ("/usr/share/qemu", "/usr/lib/x86_64-linux-gnu/qemu/accel-tcg-x86_64.so")
 _CHECKOUT: Final = (
