@@ -10,6 +10,7 @@ import pytest
 from inference.reply_helpers import AGENTS, tiny_models
 from maxwell.records.reply_record import ReplyRecord
 from support.fleets import run
+from support.published_models import SOURCES, cached_source
 
 pytestmark = pytest.mark.native
 
@@ -52,4 +53,11 @@ def test_example_with_tiny_models(tmp_path):
 @pytest.mark.timeout(1_800)
 def test_example_with_real_models(tmp_path, monkeypatch):
     monkeypatch.setenv("MAXWELL_DATA_DIR", str(tmp_path / "data"))
-    check_example(example(), tmp_path / "run")
+    tables = example()
+    # The set-up downloads pinned commits, which an offline client cannot find by their branch.
+    pinned = {SOURCES[name]: cached_source(name) for name in ("smollm2", "distilgpt2")}
+    for model in tables["model"]:
+        model["source"] = pinned[model["source"]]
+    for process in tables["process"]:
+        process["command"] = [pinned.get(word, word) for word in process["command"]]
+    check_example(tables, tmp_path / "run")
