@@ -23,6 +23,11 @@ pub(crate) fn sample_stride<E: Extension>(many: usize) -> usize {
     if E::DEGREE == 2 { 1 } else { many }
 }
 
+/// Returns the value for the size that `MAXWELL_TEST_SIZE` selects, like tests/support/sizes.py.
+pub(crate) fn sized(small: usize, large: usize) -> usize {
+    if std::env::var("MAXWELL_TEST_SIZE").is_ok_and(|size| size == "large") { large } else { small }
+}
+
 /// Returns the soundness level whose challenge field is E.
 pub(crate) fn security<E: Extension>() -> Security {
     Security::ALL.into_iter().find(|security| security.degree() == E::DEGREE).unwrap()

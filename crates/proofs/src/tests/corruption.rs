@@ -1,7 +1,7 @@
 //! Tests that corrupted plain and hiding proofs are rejected without panicking.
 
 use super::models::{self, Rng};
-use super::{sample_stride, security};
+use super::{sample_stride, security, sized};
 use crate::extension::Extension;
 use crate::prover::Prepared;
 use crate::verifier::verify;
@@ -108,9 +108,10 @@ fn corrupted_proofs_are_rejected<E: Extension>() {
     }
 }
 
+/// The small size flips every seventh byte, which still reaches each field element and digest.
 fn every_byte_flip_is_rejected<E: Extension>() {
     for case in Case::both::<E>() {
-        for offset in 0..case.proof.len() {
+        for offset in (0..case.proof.len()).step_by(sized(7, 1)) {
             case.flip(offset);
         }
     }
@@ -124,8 +125,8 @@ fn random_mutations_are_rejected<E: Extension>() {
 
 fn million_mutations_are_rejected<E: Extension>() {
     let [plain, hiding] = Case::both::<E>();
-    plain.mutate(1_000_000, 2);
-    hiding.mutate(100_000, 2);
+    plain.mutate(sized(100_000, 1_000_000), 2);
+    hiding.mutate(sized(10_000, 100_000), 2);
 }
 
 test_both_extensions!(
