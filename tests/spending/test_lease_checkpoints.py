@@ -141,11 +141,13 @@ def test_call_waits_for_its_checkpoint_but_a_new_lease_does_not(home_account):
     ("options", "is_reservation", "waits"),
     [
         ({}, False, False),
-        ({"replicates_usage": False}, True, False),
+        ({"replicates_usage": False, "cluster_batch": "eval"}, True, False),
+        # Its payer stores the cost for the account, but only the job's row has the job's bill.
+        ({"replicates_usage": False}, True, True),
         ({"replicates_usage": False, "home_account": ""}, True, True),
     ],
 )
-def test_only_a_call_that_no_payer_has_stored_waits(is_covered, options, is_reservation, waits):
+def test_call_waits_unless_its_payer_has_stored_the_bill(is_covered, options, is_reservation, waits):
     job = Job(**options)
     if is_covered:
         job.checkpoints.save(job.entry, is_reservation=False)

@@ -118,7 +118,8 @@ class Checkpoints(UsageStore):
         if self.is_member and not is_reservation:
             self._usage.count([entry])
         if entry.job.replicates_usage or entry.job.epoch:
-            is_awaited = entry.job.replicates_usage or not entry.config.home_account
+            is_stored_by_payer = entry.config.home_account and entry.config.cluster_batch
+            is_awaited = entry.job.replicates_usage or not is_stored_by_payer
             replica = self._replicas.get(entry.number)
             if replica is None or not self._is_covered(entry, replica):
                 self._replicate(entry, is_required=is_reservation and is_awaited)
