@@ -108,6 +108,14 @@ def test_retry_keeps_the_log_and_starts_in_a_clean_directory(node, tmp_path):
         output(node, "again-1", attempt=3)
 
 
+@pytest.mark.parametrize("carry", [False, True], ids=["pinned", "carried"])
+def test_exit_code_ends_an_attempt_under_restart_always(node, tmp_path, carry):
+    terms = {"tasks": ["b", "x"], "escalate": "m=a,b", "cwd": tmp_path, "carry": carry}
+    batch = node.submit(["sh", "-c", SOLVES], restart="always", **terms)
+    batch.wait()
+    assert histories(batch) == ["0u 1s", "0u 1u"]
+
+
 def test_column_named_attempt_wins(node):
     command = ["sh", "-c", 'echo "$0 $MAXWELL_TASK_ATTEMPT"', "{attempt}"]
     node.submit(command, name="column", tasks=[{"attempt": "mine"}]).wait()
