@@ -25,7 +25,11 @@ pub(crate) fn sample_stride<E: Extension>(many: usize) -> usize {
 
 /// Returns the value for the size that `MAXWELL_TEST_SIZE` selects, like tests/support/sizes.py.
 pub(crate) fn sized(small: usize, large: usize) -> usize {
-    if std::env::var("MAXWELL_TEST_SIZE").is_ok_and(|size| size == "large") { large } else { small }
+    match std::env::var("MAXWELL_TEST_SIZE").unwrap_or_default().as_str() {
+        "" | "small" => small,
+        "large" => large,
+        size => panic!("MAXWELL_TEST_SIZE must be `small` or `large`: {size}"),
+    }
 }
 
 /// Returns the soundness level whose challenge field is E.

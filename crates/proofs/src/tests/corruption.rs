@@ -109,7 +109,7 @@ fn corrupted_proofs_are_rejected<E: Extension>() {
 }
 
 /// The small size flips every seventh byte, which still reaches each field element and digest.
-fn every_byte_flip_is_rejected<E: Extension>() {
+fn flipped_bytes_are_rejected<E: Extension>() {
     for case in Case::both::<E>() {
         for offset in (0..case.proof.len()).step_by(sized(7, 1)) {
             case.flip(offset);
@@ -123,7 +123,7 @@ fn random_mutations_are_rejected<E: Extension>() {
     hiding.mutate(1_000, 1);
 }
 
-fn million_mutations_are_rejected<E: Extension>() {
+fn many_mutations_are_rejected<E: Extension>() {
     let [plain, hiding] = Case::both::<E>();
     plain.mutate(sized(100_000, 1_000_000), 2);
     hiding.mutate(sized(10_000, 100_000), 2);
@@ -131,9 +131,9 @@ fn million_mutations_are_rejected<E: Extension>() {
 
 test_both_extensions!(
     corrupted_proofs_are_rejected,
-    #[ignore = "slow: one verification per byte"]
-    every_byte_flip_is_rejected,
+    #[ignore = "slow: up to one verification per byte"]
+    flipped_bytes_are_rejected,
     random_mutations_are_rejected,
-    #[ignore = "slow: a million mutations"]
-    million_mutations_are_rejected,
+    #[ignore = "slow: up to a million mutations"]
+    many_mutations_are_rejected,
 );
