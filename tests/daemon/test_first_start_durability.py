@@ -37,6 +37,33 @@ def test_files_are_flushed_before_they_get_their_names(
     assert [name for name, when_flushed in names.items() if name == when_flushed] == []
 
 
+@pytest.mark.parametrize(
+    "create",
+    [
+        pytest.param(load_or_create_token, id="token"),
+        pytest.param(lambda path: self_signed_certificate(path.parent, ["localhost"]), id="tls"),
+        pytest.param(store_core_power, id="core-power"),
+        pytest.param(node_key, id="node-key"),
+        pytest.param(_load_node_secret, id="cluster-key"),
+    ],
+)
+def test_names_are_flushed_before_the_files_are_used(create, tmp_path, monkeypatch):
+    """Otherwise, a power cut can replace a token or fingerprint that the operator has copied."""
+    durable_names = set()
+    fsync = os.fsync
+
+    def record(descriptor):
+        if os.path.samestat(os.fstat(descriptor), tmp_path.stat()):
+            durable_names.update(os.listdir(tmp_path))
+        fsync(descriptor)
+
+    monkeypatch.setattr(os, "fsync", record)
+    create(tmp_path / "file")
+    names = set(os.listdir(tmp_path))
+    assert names
+    assert names <= durable_names
+
+
 def test_unreadable_cluster_key_is_not_replaced(tmp_path: Path) -> None:
     key = tmp_path / "cluster.key"
     key.symlink_to(key)  # Unreadable even for root.

@@ -28,6 +28,7 @@ from cryptography.hazmat.primitives.serialization import (
 
 from maxwell.errors import ConfigError
 from maxwell.receipts.cose import KEY_BYTES, Signer
+from maxwell.util.durability import sync_name
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -157,6 +158,7 @@ def install_key(key: Ed25519PrivateKey, path: Path) -> None:
             os.link(name, path)
     finally:
         os.unlink(name)
+    sync_name(path)
 
 
 def _read(path: Path) -> Ed25519PrivateKey:

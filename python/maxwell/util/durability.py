@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -23,3 +24,9 @@ def sync_path(path: Path, *, drop_cache: bool = False) -> None:
             os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
     finally:
         os.close(descriptor)
+
+
+def sync_name(path: Path) -> None:
+    """Flushes a new file's directory entry, if the directory can be read and flushed."""
+    with suppress(OSError):
+        sync_path(path.parent)

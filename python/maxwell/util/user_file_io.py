@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.util import fdio
+from maxwell.util.durability import sync_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
@@ -120,8 +121,8 @@ def put_file(
         target: the destination.
         source: the content.
         mode: permissions of a new file, before the umask. An existing file retains its own.
-        secret: make the file readable only by its owner; a newly created file is fsynced.
-        sync: fsync a newly created file before it is renamed, so that it is never left empty.
+        secret: make the file readable only by its owner. Implies `sync`.
+        sync: flush a newly created file and its name, so that they survive a power failure.
 
     Raises:
         OSError: the write failed. The file is left unchanged.
@@ -187,6 +188,8 @@ def _replace(
     except BaseException:
         dst.unlink(missing_ok=True)
         raise
+    if secret or sync:
+        sync_name(target)
 
 
 def _overwrite(target: Path, source: Source) -> None:
