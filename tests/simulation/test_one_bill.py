@@ -280,3 +280,29 @@ async def test_returning_node_corrects_the_usage_of_a_restarted_task(world, faul
     (task,) = await a.client.tasks(batch.name)
     assert (task.result.output_tokens, task.result.model_uj) == (8 * OUTPUT_TOKENS, bill.energy_uj)
     assert "on 8 model calls" in await a.client.ask(requests.bill("j-1"))
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+@simulated
+async def test_home_bills_a_call_that_its_adopter_never_saw(world, monkeypatch, has_ended):
+    """The home stores its task's first reservation, and fails before it has replicated that."""
+    reserve = ScriptedGateway._reserve
+
+    def reserve_and_crash(*arguments, **options):
+        monkeypatch.setattr(ScriptedGateway, "_reserve", reserve)
+        a.fail_at_commit(a.crash, is_durable=True)
+        reserve(*arguments, **options)
+
+    a, b = await funded_cluster(world, "ab")
+    batch = define(world, a, Script((Sleep(5), CALL, Sleep(15))), 1, restart="lost")
+    async with drained(b):
+        await world.send(batch)
+        await world.until(lambda: running(world))
+    monkeypatch.setattr(ScriptedGateway, "_reserve", reserve_and_crash)
+    await await_holder(b)
+    await (world.wait(batch, b) if has_ended else world.running(batch.members[1], 2))
+    await join(a)
+    await await_holder(a, b)
+    await world.wait(batch)
+    await assert_one_bill(batch, a)
+    assert total((await world.status(batch, a)).models).unconfirmed_microusd

@@ -149,12 +149,25 @@ class LedgerImporter:
                     replace(template, config=config), cursor, spent_microusd
                 )
         self._apply_tasks(home, theirs, adopted)
+        self._apply_charges(base, ours, theirs, adopted)
+
+    def _apply_charges(
+        self, base: Replica, ours: Replica, theirs: Replica, local_names: dict[str, str]
+    ) -> None:
+        """Stores the charges of adopted batches, with what the home's processes have added."""
         old, our, their = (_by_batch(s.charges, dict[str, CallUsage]) for s in (base, ours, theirs))
-        for name, local in adopted.items():
-            for index, charges in their[name].items():
-                # Only the home knows what its own processes have spent meanwhile.
-                known = our[name].get(index, {}).items() - old[name].get(index, {}).items()
-                own = {pid: used for pid, used in known if pid.isdecimal() and pid in charges}
+        for name, local in local_names.items():
+            # The home can fail before it has replicated the first charge of a process.
+            is_same_batch = _submitted_s(ours, name) == _submitted_s(theirs, name)
+            indexes = their[name] | our[name] if is_same_batch else their[name]
+            for index in indexes:
+                charges = their[name].get(index, {})
+                added = our[name].get(index, {}).items() - old[name].get(index, {}).items()
+                own = {
+                    pid: used
+                    for pid, used in added
+                    if pid.isdecimal() and (is_same_batch or pid in charges)
+                }
                 self._batches.charges.set_charges(local, index, charges | own)
 
     def _apply_tasks(self, home: str, theirs: Replica, local_names: dict[str, str]) -> None:
@@ -185,6 +198,11 @@ class LedgerImporter:
 
 def _changes(old: Mapping[str, T], new: Mapping[str, T]) -> Iterator[tuple[str, T | None]]:
     return ((key, new.get(key)) for key in {**old, **new} if old.get(key) != new.get(key))
+
+
+def _submitted_s(replica: Replica, batch: str) -> float | None:
+    record = replica.records.get(batch)
+    return None if record is None else record.submitted_s
 
 
 def _has_changed(old: BatchRecord | None, new: BatchRecord) -> bool:
