@@ -168,7 +168,8 @@ class LedgerImporter:
                     for pid, used in added
                     if pid.isdecimal() and (is_same_batch or pid in charges)
                 }
-                self._batches.charges.set_charges(local, index, charges | own)
+                if charges or own:
+                    self._batches.charges.set_charges(local, index, charges | own)
 
     def _apply_tasks(self, home: str, theirs: Replica, local_names: dict[str, str]) -> None:
         """Stores the task lists and results of the batches that were just adopted."""
