@@ -122,7 +122,7 @@ def put_file(
         source: the content.
         mode: permissions of a new file, before the umask. An existing file retains its own.
         secret: make the file readable only by its owner. Implies `sync`.
-        sync: flush a newly created file and its name, so that they survive a power failure.
+        sync: flush the file and its name to disk, unless it has to be overwritten in place.
 
     Raises:
         OSError: the write failed. The file is left unchanged.
