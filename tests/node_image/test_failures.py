@@ -84,6 +84,10 @@ class TestFailures:
         done = node.machine.maxwell("submit", *options, "--", "sh", "-c", script)
         assert done.code == 0, done.err
 
+    def test_batch_is_rejected(self, node: Node) -> None:
+        with node.machine.connect() as client, pytest.raises(NodeError, match="the disk is full"):
+            client.submit(["true"], count=2, parallel=1, cwd=WORK_DIR)
+
     def test_broken_configuration_stops_the_node(self, node: Node) -> None:
         machine = node.machine
         machine.cut_power()

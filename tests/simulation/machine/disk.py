@@ -54,6 +54,8 @@ class Disk:
 class Reserve:
     """Implements `DiskReserve`. It has nothing to release, because `Disk` decides each commit."""
 
+    is_full_only_for_jobs = False
+
     def __init__(self, disk):
         self._disk, self.is_full = disk, False
 

@@ -53,10 +53,17 @@ class StorageStatus:
         if self.error is not None:
             raise self.error
 
-    def require_space(self) -> None:
-        """Leaves the disk's reserve to the jobs that are already running."""
+    def require_space(self, *, is_batch: bool) -> None:
+        """Leaves the disk's reserve to the jobs that are already running.
+
+        A daemon with space of its own refuses only batches, which would not start. A single job is
+        how the operator of a node image frees its disk.
+        """
         self.check_disk()
-        if self._persistent.store.is_disk_full:
+        reserve = self._persistent.store.reserve
+        if reserve is None or not reserve.is_full:
+            return
+        if is_batch or not reserve.is_full_only_for_jobs:
             raise NodeError(
                 f"the node is not accepting work: {DISK_FULL}",
                 code="MX2007",

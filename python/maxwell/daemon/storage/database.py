@@ -495,7 +495,7 @@ class Store:
 
     @property
     def is_disk_full(self) -> bool:
-        """Whether the node has no space other than its reserve."""
+        """See `DiskReserve.is_full`."""
         return self.reserve is not None and self.reserve.is_full
 
     def _record_commit(self, took_ns: int, rows: int) -> None:

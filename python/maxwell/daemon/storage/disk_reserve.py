@@ -11,12 +11,16 @@ import os
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from maxwell.engine.kernel.capabilities import may_use_reserved_blocks
+
 if TYPE_CHECKING:
     from pathlib import Path
 
 RESERVE_BYTES_MAX: Final = 16 << 20
 RESERVE_DIVISOR: Final = 16
 DISK_FULL: Final = "the disk is full"
+_INTERNAL_BYTES_MAX: Final = 16 << 20
+"""The space that ext4 reports as free, but keeps for itself."""
 
 
 def reserve_bytes(disk_bytes: int) -> int:
@@ -32,12 +36,15 @@ class DiskReserve:
 
     Attributes:
         is_full: whether the disk was full at the last `check`, or a commit has found it so.
+        is_full_only_for_jobs: whether the daemon has room all the same, in the blocks that the file
+            system keeps for root. Only the daemon of the node image can use more than its jobs.
     """
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._size_bytes = 0
-        self.is_full = False
+        self._may_use_reserved_blocks = may_use_reserved_blocks()
+        self.is_full = self.is_full_only_for_jobs = False
 
     def open(self) -> None:
         """On a full disk, releases the space that the start needs."""
@@ -55,7 +62,11 @@ class DiskReserve:
         free = (disk.f_bavail if os.geteuid() else disk.f_bfree) * disk.f_frsize
         missing = max(0, size - self._held_bytes())
         needed = missing + size // 2 if missing or self.is_full else size // 4
-        self.is_full = free < needed or bool(disk.f_files and not disk.f_favail)
+        has_inodes = bool(disk.f_favail or not disk.f_files)
+        self.is_full = free < needed or not has_inodes
+        own_free = disk.f_bfree * disk.f_frsize - _INTERNAL_BYTES_MAX
+        has_own_room = self._may_use_reserved_blocks and has_inodes and own_free >= needed
+        self.is_full_only_for_jobs = self.is_full and has_own_room
         if restores and missing and not self.is_full:
             self._allocate()
 

@@ -1,12 +1,14 @@
-"""The Linux capabilities that loading the kernel scheduler requires."""
+"""The Linux capabilities that an unprivileged daemon may hold, mainly for the kernel scheduler."""
 
 from __future__ import annotations
 
 import ctypes
 import re
+from pathlib import Path
 from typing import Final
 
 CAP_SYS_ADMIN: Final = 21
+CAP_SYS_RESOURCE: Final = 24
 CAP_PERFMON: Final = 38
 CAP_BPF: Final = 39
 PR_CAP_AMBIENT: Final = 47
@@ -16,10 +18,20 @@ _PR_CAP_AMBIENT_CLEAR_ALL: Final = 4
 
 def may_load_bpf(status: str) -> bool:
     """Returns whether a process can load the scheduler, given its `/proc/PID/status`."""
-    match = re.search(r"^CapEff:\s*([0-9a-f]+)$", status, re.MULTILINE)
-    held = int(match[1], 16) if match else 0
+    held = _effective_set(status)
     masks = (1 << CAP_SYS_ADMIN, (1 << CAP_BPF) | (1 << CAP_PERFMON))
     return any(held & mask == mask for mask in masks)
+
+
+def may_use_reserved_blocks() -> bool:
+    """Returns whether this process can write to the blocks that a file system keeps for root."""
+    status = Path("/proc/self/status").read_text(errors="replace")
+    return bool(_effective_set(status) & (1 << CAP_SYS_RESOURCE))
+
+
+def _effective_set(status: str) -> int:
+    match = re.search(r"^CapEff:\s*([0-9a-f]+)$", status, re.MULTILINE)
+    return int(match[1], 16) if match else 0
 
 
 def withhold_from_children() -> None:
