@@ -201,6 +201,8 @@ async def total_is_spent_once_by_home_and_adopter(world):
         batch.options["total_spend_max"] = dollars(limit)
         await rng.choice((a, b)).client.ask(requests.fund("eval", None, spend_max=dollars(limit)))
     await leave(a, rng.choice((*ABSENCES, "destroy")))
+    # An earlier probe could wait 30 s for the lost node, while the tasks use up the adopter's part.
+    await world.next_note("b api: .*took over the accounts of node a", timeout_s=120)
     await await_holder(b)
     await spend()
     await come_back(a)
