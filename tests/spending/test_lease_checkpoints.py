@@ -147,7 +147,7 @@ def test_call_waits_for_its_checkpoint_but_a_new_lease_does_not(home_account):
         ({"replicates_usage": False, "home_account": ""}, True, True),
     ],
 )
-def test_call_waits_unless_its_payer_has_stored_the_bill(is_covered, options, is_reservation, waits):
+def test_call_waits_unless_its_payer_has_the_bill(is_covered, options, is_reservation, waits):
     job = Job(**options)
     if is_covered:
         job.checkpoints.save(job.entry, is_reservation=False)
