@@ -144,7 +144,8 @@ def test_call_waits_for_its_checkpoint_but_a_new_lease_does_not(home_account):
         ({"replicates_usage": False, "cluster_batch": "eval"}, True, False),
         # Its payer stores the cost for the account, but only the job's row has the job's bill.
         ({"replicates_usage": False}, True, True),
-        ({"replicates_usage": False, "home_account": ""}, True, True),
+        ({"replicates_usage": False, "cluster_batch": "eval", "home_account": ""}, True, True),
+        ({"cluster_batch": "eval"}, True, True),
     ],
 )
 def test_call_waits_unless_its_payer_has_the_bill(is_covered, options, is_reservation, waits):
