@@ -197,6 +197,7 @@ OPTIONS = {
         "--vary": Option("m=a,b", "", None),
         "--total-spend-max": Option("1USD", "", None),
         "--failures-max": Option("1", "", None),
+        "--preload": Option(None, "", None),
         "--escalate": Option("m=a,b", "", None),
         "--judge": Option("false", "command", process_has("cause", "wrong_answer")),
         "--judge-only": Option("answer", "", None),

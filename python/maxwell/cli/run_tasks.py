@@ -42,7 +42,7 @@ _NODE_FLAGS: Final[dict[str, NodeFlag]] = {
 }
 _BATCH_ONLY: Final = {
     *("tasks", "tasks_max", "count", "parallel", "failures_max"),
-    *("total_spend_max", "vary", "escalate", "judge_only"),
+    *("total_spend_max", "vary", "escalate", "judge_only", "preload"),
 }
 _RUN_OPTIONS: Final = {"out", "sandboxes", "image_cache_max", *_NODE_FLAGS}
 _BATCH_HELP: Final = (

@@ -42,6 +42,8 @@ class RetryTerms(TypedDict, total=False):
     parallel: int | None
     judge: str | None
     failures_max: int | None
+    preload: bool | None
+    """False starts each job the ordinary way again."""
     env: Mapping[str, str] | None
     """Variables to add or replace. If omitted, keys come from the caller's environment."""
 
@@ -97,8 +99,9 @@ def retry_submission(
             from here.
     """
     process = (kept.process or {}) | process_table({**terms, "env": None})
-    if terms.get("soft_limit") is False:
-        process.pop("soft_limit", None)
+    for switch in ("soft_limit", "preload"):
+        if terms.get(switch) is False:
+            process.pop(switch, None)
     if terms.get("judge") and not address.is_remote:
         process["judge_folder"] = os.path.abspath(".")
     given = terms.get("env")

@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 
 SCHEMA_MIN: Final = 7
 """The row schema of release 0.4.0, which every running node of a cluster must support."""
+PRELOAD_SCHEMA: Final = 9
+"""The first row schema whose nodes support `preload`."""
 RESTARTS: Final = ("never", "lost", "on-failure", "always")
 ON_BROKE: Final = ("kill", "pause")
 ON_LOOP: Final = ("warn", "refuse", "pause", "stop", "ignore")
@@ -65,6 +67,8 @@ class Flag(NamedTuple):
     repeats: bool = False
     values: tuple[str, ...] | Literal["text", "count", "index", "fraction", "number"] = "text"
     """The type of its value, or its choices. A count starts at 1 and an index at 0."""
+    negation: str = ""
+    """The flag with which `retry` and `resume` turn a switch off."""
 
     @property
     def name(self) -> str:
@@ -471,6 +475,14 @@ JOB_OPTIONS: Final = (
         read=lambda table, key: table.integer(key, default=1, minimum=1, maximum=1_000_000),
         flag=Flag("--failures-max", "N", BATCHES, "submit retry",
             "Cancel the batch's queued jobs after N jobs have failed in a row.", values="count"),
+    ),
+    JobOption(
+        "preload", schema=PRELOAD_SCHEMA, read=_switch, workload="command",
+        requires=("count", None), excludes="confine",
+        hint="a sandboxed job cannot share a process with other jobs; remove one of the two",
+        flag=Flag("--preload", None, BATCHES, "submit retry",
+            "Import a Python command's libraries once, and fork each job of the batch from that "
+            "process. Also applies to a Python judge.", negation="--no-preload"),
     ),
     JobOption(
         "judge", read=_shell_command, workload="command",

@@ -102,7 +102,8 @@ def conflicts(
                 settings = f"{_spell(other, value, syntax)} or `maxwell submit --carry`"
             yield Conflict(key, "requires", f"requires {settings}")
         elif option.excludes and _is_set(process, key) and _is_set(process, option.excludes):
-            text = f"cannot be used with {_spell(option.excludes, None, syntax)}"
+            other = _origin(process, option.excludes)
+            text = f"cannot be used with {_spell(other, None, syntax)}"
             yield Conflict(key, "excludes", text, option.hint)
     count, parallel = process.get("count"), process.get("parallel")
     is_queued = isinstance(count, int) and isinstance(parallel, int) and parallel < count
@@ -118,6 +119,14 @@ def conflicts(
 
 def _is_set(process: Mapping[str, object], key: str) -> bool:
     return process.get(key, False) is not False or is_enabled(process, key)
+
+
+def _origin(process: Mapping[str, object], key: str) -> str:
+    """Returns the setting that implies a key, or else the key itself."""
+    for option in JOB_OPTIONS:
+        if option.implies == key and is_enabled(process, option.key):
+            return _origin(process, option.key)
+    return key
 
 
 def _is_met(

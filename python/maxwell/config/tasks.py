@@ -26,6 +26,8 @@ if TYPE_CHECKING:
     from maxwell.config.schema import ProcessConfig
 
 VARIABLE_PREFIX: Final = "MAXWELL_TASK_"
+DIRECTORY_VARIABLE: Final = "PWD"
+"""Stands for the working directory in `ProcessConfig.task_variables`."""
 COLUMNS_MAX: Final = 256
 COLUMN_LENGTH_MAX: Final = 128
 VALUE_BYTES_MAX: Final = 120 << 10
@@ -133,6 +135,18 @@ class TaskTemplate(msgspec.Struct, frozen=True):
         result |= {variable_name(name): value for name, value in self.provided.items()}
         return result | {name: row[index] for name, index in column_variables(self.columns).items()}
 
+    def task_variables(self, env: Mapping[str, str]) -> tuple[str, ...]:
+        """Returns `ProcessConfig.task_variables`, given the variables of the batch's template.
+
+        >>> TaskTemplate(["id"], folder="{id}").task_variables({"A": "{id}", "B": "{other}"})
+        ('A', 'PWD')
+        """
+        fillable = env.keys() if self.variables is None else env.keys() & self.variables
+        names = {n for n in fillable if self.is_in(env[n]) and not n.startswith("MAXWELL_")}
+        if self.folder:
+            names.add(DIRECTORY_VARIABLE)
+        return tuple(sorted(names))
+
     def apply(self, config: ProcessConfig, row: Sequence[str]) -> ProcessConfig:
         """Returns the job of a row, except for its working directory.
 
@@ -146,6 +160,7 @@ class TaskTemplate(msgspec.Struct, frozen=True):
             command=tuple(self.fill(config.command, row)),
             args=tuple(self.fill(config.args, row)),
             image=config.image and self.fill([config.image], row)[0],
+            task_variables=self.task_variables(dict(env)) if config.preload else (),
             **{key: tuple(self.environment(dict(env), row).items())},
         )
 

@@ -36,7 +36,7 @@ _BILLING_FIELDS: Final = frozenset(
      "deadline_ns", "top_up", "energy_max_uj", "default_budget_uj", "retries", "on_broke",
      "pause_reserve_uj", "parallel", "has_default_parallel", "batch", "index",
      "cluster_batch", "model_wait_max_ns", "total_spend_max_microusd", "failures_max",
-     "escalate", "tenant_grant", "has_soft_limit", "discounts",
+     "escalate", "tenant_grant", "has_soft_limit", "discounts", "preload", "task_variables",
      "home_share", "has_home_limit", "judge", "judge_folder"}
 )  # fmt: skip
 """Process fields omitted from the cache key because they affect only billing and scheduling."""

@@ -127,6 +127,12 @@ def build_work(target: str, options: dict[str, Any], address: Address) -> Submis
     is_module = not (is_command or is_script or is_fleet(target))
     if options["cwd"] is not None and is_script:
         raise click.UsageError("--workdir applies only to commands")
+    if options.get("preload") and is_script:
+        raise ConfigError(
+            "--preload cannot be used with SCRIPT.py, which is always sandboxed",
+            code="MX1009",
+            hint=f"to run it without a sandbox, use `-- python {target}`",
+        )
     if options["carry"] and is_module:
         raise click.UsageError(
             "--carry applies only to commands; modules are transferred automatically"

@@ -80,14 +80,18 @@ def job_flags(subcommand: str) -> Callable[[_Function], _Function]:
             flag = option.flag
             assert flag is not None
             form: dict[str, Any] = {"metavar": flag.metavar, "multiple": flag.repeats}
-            if flag.metavar is None:
+            names = flag.names.split()
+            if flag.negation and subcommand == "retry":
+                names = [f"{flag.name}/{flag.negation}"]
+                form = {"default": None}
+            elif flag.metavar is None:
                 form = {"is_flag": True}
             elif isinstance(flag.values, str):
                 form["type"] = _TYPES[flag.values]
             else:
                 form |= {"type": click.Choice(flag.values), "metavar": "|".join(flag.values)}
             function = click.option(
-                *flag.names.split(),
+                *names,
                 option.term,
                 cls=Option,
                 heading=flag.heading,
@@ -142,13 +146,16 @@ def check_values(process: Mapping[str, object]) -> None:
 
 def given_flags(context: click.Context, names: Collection[str]) -> list[str]:
     """Returns the flags of those of the parameters `names` that the user has set."""
-    return [
-        "ARGS" if parameter.name == "args" else parameter.opts[0]
-        for parameter in context.command.params
-        if parameter.name in names
-        and (value := context.params[parameter.name]) is not False
-        and value not in (None, ())
-    ]
+    flags: list[str] = []
+    for parameter in context.command.params:
+        if parameter.name not in names:
+            continue
+        value = context.params[parameter.name]
+        if value is False:
+            flags += parameter.secondary_opts
+        elif value not in (None, ()):
+            flags.append("ARGS" if parameter.name == "args" else parameter.opts[0])
+    return flags
 
 
 def reject_with_fleet(context: click.Context, names: Collection[str]) -> None:

@@ -24,7 +24,7 @@ from maxwell.cluster.core.state_schema import (
     JobRow,
     NodeRow,
 )
-from maxwell.config.job_options import JOB_OPTIONS, SCHEMA_MIN
+from maxwell.config.job_options import JOB_OPTIONS, PRELOAD_SCHEMA, SCHEMA_MIN
 
 _OVERHEAD_BYTES: Final = 1_024
 """Allowance for the envelope and the NATS headers."""
@@ -52,6 +52,8 @@ def required_schema(row: JobRow) -> int:
     versions = [option.schema for option in JOB_OPTIONS if option.key in process]
     if row.judged is not None:  # An earlier release would run the command.
         versions.append(JUDGING_SCHEMA)
+    if row.preload:
+        versions.append(PRELOAD_SCHEMA)
     return max(versions, default=SCHEMA_MIN)
 
 

@@ -381,6 +381,10 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     has_follow_ups: bool = False
     """Whether its batch, and not `restart`, repeats a command or judge that was not scored."""
     saved_work: SavedWork | None = None
+    preload: bool = False
+    """Whether its batch has that option, which the `work` of a single job cannot hold."""
+    task_variables: tuple[str, ...] = ()
+    """See `ProcessConfig.task_variables`."""
 
     @property
     def is_placeholder(self) -> bool:

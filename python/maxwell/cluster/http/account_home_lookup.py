@@ -10,8 +10,8 @@ import msgspec
 from starlette.routing import Route
 
 from maxwell.api import models as api
-from maxwell.cluster.core.state_schema import JUDGING_SCHEMA
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S, PeerProcesses
+from maxwell.cluster.ledger.store import LEDGER_SCHEMAS
 from maxwell.config.account_names import is_qualified, join_account, split_account
 from maxwell.daemon.http.grant_auth import ADOPTED_ISSUERS, issuer_key, issuer_key_for
 from maxwell.daemon.http.responses import json_response
@@ -218,7 +218,7 @@ class HomeNodes:
         return all(map(self._has_own_ledger, healthy))
 
     def _has_own_ledger(self, node: str) -> bool:
-        if self._member.reconciler.nodes[node].schema_max < JUDGING_SCHEMA:
+        if self._member.reconciler.nodes[node].schema_max < max(LEDGER_SCHEMAS):
             return True  # A restricted ledger stays with its adopter.
         if self._member.reconciler.holder_of(node) != node:
             return False

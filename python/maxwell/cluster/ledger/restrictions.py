@@ -1,8 +1,10 @@
-"""Finds the batches in a ledger that a node of release 0.4.0 would misread.
+"""Finds the batches in a ledger that a node of an earlier release would misread.
 
-Such a node could run a finished attempt again, go past a pilot, show a job a hidden column,
+A node of 0.4.0 could run a finished attempt again, go past a pilot, show a job a hidden column,
 forget its variants or take a soft limit for a hard one. So a ledger with such a batch is
 *restricted* to the nodes that support `JUDGING_SCHEMA`.
+
+A node of 0.5.0 cannot read the jobs of a batch with `preload`, whose ledger needs `PRELOAD_SCHEMA`.
 """
 
 from __future__ import annotations
@@ -17,6 +19,8 @@ from maxwell.daemon.storage.database import decode_path
 from maxwell.daemon.storage.task_store import BatchRecord
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from maxwell.daemon.rpc.ledger_messages import Rows
 
 _decode_template: Final = msgspec.json.Decoder(BatchTemplate, dec_hook=decode_path).decode
@@ -26,9 +30,27 @@ _decode_record: Final = msgspec.json.Decoder(BatchRecord, dec_hook=decode_path).
 
 def restricted_keys(before: tuple[str, ...], changes: Rows) -> tuple[str, ...]:
     """Returns the keys of the rows that restrict a ledger, given those before some changes."""
+    return _matching_keys(before, changes, _restricts)
+
+
+def preloading_keys(before: tuple[str, ...], changes: Rows) -> tuple[str, ...]:
+    """Returns the keys of the running portable batches with `preload`, in the same way."""
+    return _matching_keys(before, changes, _preloads)
+
+
+def _matching_keys(
+    before: tuple[str, ...], changes: Rows, matches: Callable[[str, bytes], bool]
+) -> tuple[str, ...]:
     unchanged = (key for key in before if key not in changes)
-    changed = (key for key, value in changes.items() if value and _restricts(key, value))
+    changed = (key for key, value in changes.items() if value and matches(key, value))
     return (*unchanged, *changed)
+
+
+def _preloads(key: str, value: bytes) -> bool:
+    if not key.startswith("batches/"):
+        return False
+    template = _decode_template(value)
+    return template.is_portable and template.config.preload
 
 
 def _restricts(key: str, value: bytes) -> bool:

@@ -17,7 +17,7 @@ from nats.errors import Error as NatsError
 from nats.js.errors import APIError, NotFoundError
 
 from maxwell.cluster.core.state_schema import JUDGING_SCHEMA
-from maxwell.cluster.ledger.restrictions import restricted_keys
+from maxwell.cluster.ledger.restrictions import preloading_keys, restricted_keys
 from maxwell.cluster.transport.jetstream import (
     DELETE_MARKER_TTL_S,
     REQUEST_TIMEOUT_S,
@@ -26,7 +26,7 @@ from maxwell.cluster.transport.jetstream import (
     key_of,
 )
 from maxwell.cluster.transport.payload_limit import data_bytes_max
-from maxwell.config.job_options import SCHEMA_MIN
+from maxwell.config.job_options import PRELOAD_SCHEMA, SCHEMA_MIN
 from maxwell.daemon.rpc.ledger_messages import Rows, apply_changes
 
 if TYPE_CHECKING:
@@ -37,11 +37,13 @@ TAIL_BYTES_MAX: Final = 4 << 10
 """Size above which the changes in the head move to a chunk."""
 CHANGE_CHUNKS: Final = 64
 """A new snapshot is due after this many chunks of changes for each chunk of the snapshot."""
-_RESTRICTED: Final = "restricted-"
-"""Precedes the generation in the stored head of a restricted ledger.
+_PREFIXES: Final = {SCHEMA_MIN: "", JUDGING_SCHEMA: "restricted-", PRELOAD_SCHEMA: "schema9-"}
+"""Precedes the generation in the stored head of a ledger that needs the schema.
 
-Release 0.4.0 checks no schema, but reads a ledger before it claims it, and so finds no chunks.
+An earlier release reads a ledger before it claims it, and finds no chunks under an unknown prefix.
 """
+LEDGER_SCHEMAS: Final = tuple(_PREFIXES)
+"""The possible values of `Version.schema`."""
 
 
 class Version(msgspec.Struct, frozen=True):
@@ -57,11 +59,23 @@ class Version(msgspec.Struct, frozen=True):
     writer: str = ""
     restricted: tuple[str, ...] = ()
     """See `restricted_keys`."""
+    preloading: tuple[str, ...] = ()
+    """See `preloading_keys`."""
 
     @property
     def schema(self) -> int:
         """The schema that its holder must support."""
+        if self.preloading:
+            return PRELOAD_SCHEMA
         return JUDGING_SCHEMA if self.restricted else SCHEMA_MIN
+
+    def restricted_by(self, changes: Rows) -> Version:
+        """Returns the version with the restrictions that apply after some changes."""
+        return replace(
+            self,
+            restricted=restricted_keys(self.restricted, changes),
+            preloading=preloading_keys(self.preloading, changes),
+        )
 
     @property
     def needs_snapshot(self) -> bool:
@@ -106,7 +120,8 @@ class LedgerStore:
         except NotFoundError:
             return Head()
         head = msgspec.msgpack.decode(zlib.decompress(message.data), type=Head)
-        head = _with_generation(head, head.version.generation.removeprefix(_RESTRICTED))
+        prefix = _PREFIXES[head.version.schema]
+        head = _with_generation(head, head.version.generation.removeprefix(prefix))
         return replace(head, revision=message.seq)
 
     async def commit(self, home: str, old: Head, new: Head) -> Head:
@@ -115,7 +130,7 @@ class LedgerStore:
         for version in old.versions:
             known.setdefault(version.generation, version.count)
         headers = {"Nats-Expected-Last-Subject-Sequence": str(old.revision)}
-        prefix = _RESTRICTED if new.version.restricted else ""
+        prefix = _PREFIXES[new.version.schema]
         stored = _with_generation(new, prefix + new.version.generation)
         revision = await self._publish(_subject(home), _pack(stored), headers)
         for generation in known.keys() - {version.generation for version in new.versions}:
@@ -141,11 +156,11 @@ class LedgerStore:
     async def snapshot(self, home: str, rows: Rows) -> Version:
         """Stores a version that has exactly `rows`."""
         version = await self._write_chunks(home, Version(secrets.token_hex(8)), rows)
-        return replace(version, snapshot_count=version.count, restricted=restricted_keys((), rows))
+        return replace(version, snapshot_count=version.count).restricted_by(rows)
 
     async def append(self, home: str, version: Version, changes: Rows) -> Version:
         """Extends a version that this store wrote. After a failure, start a new snapshot."""
-        version = replace(version, restricted=restricted_keys(version.restricted, changes))
+        version = version.restricted_by(changes)
         tail = version.tail | changes
         if sum(len(key) + len(value) for key, value in tail.items()) <= TAIL_BYTES_MAX:
             return replace(version, tail=tail)

@@ -7,8 +7,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.cluster.core.health import HANDOVER_MS
-from maxwell.cluster.core.state_schema import JUDGING_SCHEMA
-from maxwell.config.job_options import SCHEMA_MIN
+from maxwell.cluster.ledger.store import LEDGER_SCHEMAS
 from maxwell.daemon.rpc.ledger_messages import OWN, SetHolding
 
 if TYPE_CHECKING:
@@ -85,7 +84,7 @@ class Takeover:
             if (
                 self._clock.monotonic_s() < self._next_check_s.get(home, 0)
                 or reconciler.holder_of(home) not in (home, reconciler.name)
-                or not any(self._is_heir(home, schema) for schema in (SCHEMA_MIN, JUDGING_SCHEMA))
+                or not any(self._is_heir(home, schema) for schema in LEDGER_SCHEMAS)
             ):
                 continue
             head = await holdings.store.head(home)

@@ -202,6 +202,9 @@ def check_submission(body: Submission) -> None:
     if "gpus" in process:
         forbidden = ["gpus"]
         hint = "a grant's jobs cannot use GPUs; ask the node's owner to submit it"
+    elif "preload" in process:
+        forbidden = ["preload"]
+        hint = "omit --preload, or ask the node's owner to submit the batch"
     elif "command" in process and not requests_vm(process):
         forbidden = ["command"]  # The other settings would only obscure the cause.
     elif "command" in process:

@@ -465,6 +465,12 @@ class GrantManager:
             )
         if process.has_soft_limit:
             raise grant_error()
+        if process.preload:
+            raise ConfigError(
+                "preload: cannot be used with a grant",
+                code="MX1009",
+                hint="omit --preload, or unset MAXWELL_GRANT",
+            )
         if process.on_spend_max == "pause":
             raise ConfigError(
                 'on_spend_max: "pause" cannot be used with a grant, which fixes the limit',

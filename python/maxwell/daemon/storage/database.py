@@ -86,12 +86,18 @@ def _migrate_to_v5(connection: sqlite3.Connection) -> None:
     del connection
 
 
+def _migrate_to_v6(connection: sqlite3.Connection) -> None:
+    """Migrates to version 6, whose new fields have defaults."""
+    del connection
+
+
 MIGRATIONS: Final[tuple[Callable[[sqlite3.Connection], None], ...]] = (
     _migrate_to_v1,
     _migrate_to_v2,
     _migrate_to_v3,
     _migrate_to_v4,
     _migrate_to_v5,
+    _migrate_to_v6,
 )
 """Schema migrations; entry N upgrades version N to N + 1. They run in one transaction."""
 assert len(MIGRATIONS) == DATABASE_VERSION, "BUG: each schema version needs a migration"

@@ -28,7 +28,9 @@ if TYPE_CHECKING:
     from maxwell.records.task_results import TaskResult
     from maxwell.util.clock import Clock
 
-_BATCH_KEYS: Final = ("count", "parallel", "start_after", "failures_max", "total_spend_max")
+_BATCH_KEYS: Final = frozenset(
+    {"count", "parallel", "start_after", "failures_max", "total_spend_max", "preload"}
+)
 """Settings that apply to a whole batch instead of each job."""
 
 
@@ -89,6 +91,8 @@ class PortableBatch:
                 code="MX1006",
             )
         row = encryption.encrypt_row(replace(self.template, work=work, encrypted_env=""))
+        if process.get("preload"):
+            row = replace(row, task_variables=tasks.task_variables(env))
         if escalate:  # It repeats what a node has interrupted, preferably elsewhere.
             nodes = tuple(one.node for one in result.history[-1:] if one.verdict == "interrupted")
             restart = "lost" if row.restart == "never" else row.restart
@@ -167,6 +171,7 @@ class BatchJob:
             id=self.id,
             batch=self.batch.state.name,
             is_task=self.batch.tasks is not None,
+            preload=bool((spec.process or {}).get("preload")),
             has_follow_ups=self.batch.state.has_follow_ups,
             grants=(share,),
             avoided=self.batch.state.avoided_nodes,
