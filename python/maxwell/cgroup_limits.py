@@ -38,10 +38,7 @@ def group_limits(host: HostPaths | None = None) -> GroupLimits:
     memory: list[int] = []
     cores: list[Fraction] = []
     for directory in _cgroup_directories(HostPaths() if host is None else host):
-        for name in ("memory.max", "memory.high", "memory.limit_in_bytes"):
-            memory += [
-                value for value in _read_integers(directory / name) if value < NO_LIMIT_BYTES
-            ]
+        memory += _memory_limits(directory)
         quota = _read_integers(directory / "cpu.max")
         quota = quota or _read_integers(
             directory / "cpu.cfs_quota_us", directory / "cpu.cfs_period_us"
@@ -51,12 +48,37 @@ def group_limits(host: HostPaths | None = None) -> GroupLimits:
     return GroupLimits(memory_bytes=min(memory, default=None), cores=min(cores, default=None))
 
 
-def available_memory_bytes() -> int:
-    """Returns the memory that the machine can provide without swapping."""
-    with suppress(OSError, IndexError, ValueError):
-        fields = Path("/proc/meminfo").read_text("ascii").partition("MemAvailable:")[2].split()
-        return int(fields[0]) << 10
-    return physical_memory_bytes()
+def available_memory_bytes(host: HostPaths | None = None) -> int:
+    """Returns the memory that the machine and this process's cgroups provide without swapping."""
+    host = HostPaths() if host is None else host
+    available_kib = _read_counters(host.procfs / "meminfo").get("MemAvailable:")
+    available = physical_memory_bytes() if available_kib is None else available_kib << 10
+    for directory in _memory_cgroups(host):
+        if limits := _memory_limits(directory):
+            available = min(available, min(limits) - _unreclaimable_bytes(directory))
+    return max(0, available)
+
+
+def _memory_limits(directory: Path) -> list[int]:
+    limits: list[int] = []
+    for name in ("memory.max", "memory.high", "memory.limit_in_bytes"):
+        limits += _read_integers(directory / name)
+    return [limit for limit in limits if limit < NO_LIMIT_BYTES]
+
+
+def _unreclaimable_bytes(directory: Path) -> int:
+    """Returns a cgroup's memory without its caches, which Linux drops before it kills."""
+    counters = _read_counters(directory / "memory.stat")
+    if current := _read_integers(directory / "memory.current"):
+        caches = ("active_file", "inactive_file", "slab_reclaimable")
+        return current[0] - sum(counters.get(name, 0) for name in caches)
+    # Cgroup v1 does not say how much of its kernel memory is a cache.
+    return counters.get("total_rss", 0) + counters.get("total_shmem", 0)
+
+
+@cache
+def _memory_cgroups(host: HostPaths) -> list[Path]:
+    return [path for path in _cgroup_directories(host) if os.path.exists(path / "memory.stat")]
 
 
 def physical_memory_bytes() -> int:
@@ -93,6 +115,14 @@ def _cgroup_directories(host: HostPaths) -> Iterator[Path]:
         for tree in (root / (controllers or "unified"), *(() if controllers else (root,))):
             for depth in range(len(names), -1, -1):
                 yield tree.joinpath(*names[:depth])
+
+
+def _read_counters(path: Path) -> dict[str, int]:
+    """Returns the number after the first word of each line, or nothing if that fails."""
+    with suppress(OSError, ValueError, IndexError):
+        lines = map(str.split, path.read_text(encoding="ascii").splitlines())
+        return {words[0]: int(words[1]) for words in lines}
+    return {}
 
 
 def _read_integers(*paths: Path) -> list[int]:

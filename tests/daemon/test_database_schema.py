@@ -16,7 +16,7 @@ FINGERPRINTS = {
     3: "eac2f1cf242c8fa8",
     4: "c9c831a6ab405036",
     5: "8e00b95015359424",
-    6: "ddb5afe2b19700c5",
+    6: "8403ce411527f7b6",
 }
 """Never change the entry of a released version. Version 1 had several schemas."""
 

@@ -37,6 +37,8 @@ TABLE = [
     (DECLINED, JOB, "end end restart restart"),
     (DECLINED, TASK, "batch batch batch batch"),
     (replace(DECLINED, is_blocked=True), TASK, "end end end end"),
+    (ExitFacts("killed", "host_memory", 137), TASK, "batch batch batch batch"),
+    (ExitFacts("killed", "host_memory", 137), JOB, "batch batch restart restart"),
     (NODE_LOST, SPENT, "end restart restart restart"),
     (NODE_LOST, replace(TASK, escalates=True), "batch restart restart restart"),
     (ExitFacts("lost", "supervisor_lost"), SPENT, "end restart end restart"),

@@ -101,6 +101,8 @@ class TaskBatch(Job):
         is_repeat = any((one.retries, one.step) == (job.retries, job.step) for one in earlier)
         # An escalation repeats a step that was interrupted.
         is_answered = world.is_calm and not (self.bad_node or any(a.refused for a in attempts))
+        if attempts and attempts[-1].lacked_memory:
+            return
         if is_repeat and (is_answered or not job.step):
             world.fail("runs once", f"{job} starts without a retry")
         if job.step == STEPS[1] and not any(attempt.exit_code for attempt in attempts):

@@ -6,7 +6,8 @@ from collections import Counter
 import pytest
 
 from maxwell.cluster.http.batches.window import PACED_ROWS_PER_NODE
-from maxwell.daemon.services.batches.active_batch import HELD_NOTICE_S, HELD_REASON
+from maxwell.daemon.services.batches.active_batch import HELD_NOTICE_S
+from maxwell.records.batch_holds import HOLD_REASONS
 from simulation.machine.programs import Script, Sleep
 from simulation.nats.broker import Broker
 from simulation.scenario import simulated
@@ -44,11 +45,11 @@ async def test_batch_follows_the_window_and_says_so(world, limit):
     await asyncio.sleep(3)
     status = await world.status(batch)
     assert (status.batch.active, status.reason) == (3, None)
-    await asyncio.sleep(HELD_NOTICE_S)
+    await asyncio.sleep(HELD_NOTICE_S["provider"])
     allow(a, 5)
     await asyncio.sleep(1)
     status = await world.status(batch)
-    assert (status.batch.active, status.reason) == (5, HELD_REASON)
+    assert (status.batch.active, status.reason) == (5, HOLD_REASONS["provider"])
     allow(a, 12)
     await asyncio.sleep(1)
     status = await world.status(batch)
@@ -87,9 +88,9 @@ async def test_each_node_claims_what_it_has_room_for(world, is_forwarded):
     allow(b, 4)
     via = b if is_forwarded else a
     batch = await world.submit(a, "j", AGENT, via=via, account="lab", **CARRIED)
-    await asyncio.sleep(HELD_NOTICE_S + 5)
+    await asyncio.sleep(HELD_NOTICE_S["provider"] + 5)
     assert per_node(world) == {"a": 1, "b": 4}
-    assert (await world.status(batch)).reason == HELD_REASON
+    assert (await world.status(batch)).reason == HOLD_REASONS["provider"]
     assert {entry.config.batch_name for entry in b.daemon.engine.processes} == {"j"}
     rows = [row for row in stored_rows(world).values() if row.batch]
     assert sum(row.state == "waiting" for row in rows) <= 2 * PACED_ROWS_PER_NODE

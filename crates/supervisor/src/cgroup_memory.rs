@@ -2,8 +2,11 @@
 
 use std::path::PathBuf;
 
-use crate::kernel_files::{counter, read, write};
+use crate::kernel_files::{counter, read, words, write};
 use crate::memory::MemorySample;
+
+/// A charge of more than eight pages, of up to 64 KiB each, fails without an OOM kill.
+const FAILED_CHARGE_BYTES_MAX: u64 = 512 << 10;
 
 #[derive(Clone)]
 pub(crate) struct MemoryController {
@@ -40,14 +43,35 @@ impl MemoryController {
         read(self.path("stat")).map(|text| parse_stat(&text)).unwrap_or_default()
     }
 
-    /// Returns how many of the command's processes the OOM killer has killed.
+    /// Returns how many of the command's processes the OOM killer has killed at its own limit.
     pub(crate) fn oom_kills(&self) -> u64 {
-        let count = |name, key| counter(&read(self.path(name))?, key);
-        if !self.is_v2 {
-            return count("oom_control", "oom_kill").unwrap_or(0);
+        // `memory.events` also counts the limits of nested cgroups.
+        let kills = self.all_oom_kills();
+        if kills > 0 && self.has_reached_limit("events.local") { kills } else { 0 }
+    }
+
+    /// Whether a process was killed because the machine or an enclosing cgroup lacked memory.
+    pub(crate) fn has_host_kill(&self) -> bool {
+        self.all_oom_kills() > 0 && !self.has_reached_limit("events")
+    }
+
+    fn all_oom_kills(&self) -> u64 {
+        self.count(if self.is_v2 { "events" } else { "oom_control" }, "oom_kill").unwrap_or(0)
+    }
+
+    /// Cgroup v1 does not count its OOM events, so there the peak usage decides.
+    fn has_reached_limit(&self, v2_events: &str) -> bool {
+        if self.is_v2 {
+            return self.count(v2_events, "oom") != Some(0);
         }
-        // `memory.events` also counts kills caused by the limit of a nested cgroup.
-        count("events", "oom_kill").filter(|_| count("events.local", "oom") != Some(0)).unwrap_or(0)
+        let bytes = |name| words::<u64>(self.path(name)).pop();
+        let peak = bytes("max_usage_in_bytes").max(bytes("memsw.max_usage_in_bytes"));
+        let limit = bytes("limit_in_bytes");
+        peak.zip(limit).is_none_or(|(peak, limit)| peak + FAILED_CHARGE_BYTES_MAX >= limit)
+    }
+
+    fn count(&self, name: &str, key: &str) -> Option<u64> {
+        counter(&read(self.path(name))?, key)
     }
 
     fn path(&self, name: &str) -> PathBuf {

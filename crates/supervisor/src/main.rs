@@ -2,6 +2,7 @@
 //!
 //!     maxwell-supervisor command CHANNEL_FD
 //!     maxwell-supervisor fork-server CONTROL_FD METER USAGE_PREFIX
+//!     maxwell-supervisor forked CHANNEL_FD PID LINK_FD MAXWELL_PID USAGE_PREFIX [CGROUP...]
 //!
 //! Each command has its own supervisor process, which adopts the command's orphans. Its parent
 //! cleans up if it crashes: a watchdog for a standalone command, or the fork server of a fleet or
@@ -15,6 +16,7 @@ mod channel;
 mod erasure;
 mod exec_commands;
 mod fork_server;
+mod host_kills;
 mod kernel_files;
 mod launch;
 mod memory;
@@ -25,6 +27,7 @@ mod process_tree;
 mod protocol;
 mod runner_link;
 mod sampler;
+mod shared_process;
 mod signals;
 mod supervisor;
 mod sys;
@@ -46,6 +49,7 @@ fn run(arguments: &[OsString]) -> io::Result<()> {
         (Some("fork-server"), [meter, usage_prefix]) => {
             fork_server::run(socket, &meter.to_string_lossy(), usage_prefix)
         }
+        (Some("forked"), _) => shared_process::supervise_fork(socket, rest).ok_or_else(usage),
         _ => Err(usage()),
     }
 }

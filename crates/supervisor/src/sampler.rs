@@ -2,6 +2,7 @@
 
 use crate::erasure::ErasureMeter;
 use crate::exec_commands;
+use crate::host_kills::HostKills;
 use crate::memory::{self, MemorySample};
 use crate::pacing::{INTERVAL_NS, Pacing};
 use crate::process_tree::descendants;
@@ -32,6 +33,7 @@ pub(crate) struct Sampler {
     pub(crate) memory_bytes: u64,
     pub(crate) processes: u64,
     pub(crate) erasure: ErasureMeter,
+    pub(crate) host_kills: HostKills,
     pub(crate) memory_due_ns: u64,
     /// The CPU time of the page table walks since this field was last cleared.
     pub(crate) walk_ns: u64,
@@ -58,6 +60,7 @@ impl Sampler {
     /// Takes on the limits, and hands the memory limit to the kernel if possible.
     pub(crate) fn set_limits(&mut self, settings: &Settings, tree: &Tree) {
         self.is_enterable = settings.program == Program::SignalProxy;
+        self.host_kills = HostKills::new(tree, sys::now_ns());
         let kills_all = !self.is_enterable;
         let is_accepted =
             |&limit: &u64| tree.memory().is_some_and(|memory| memory.set_limit(limit, kills_all));

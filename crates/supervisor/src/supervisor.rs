@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use crate::cgroup::Cgroup;
 use crate::channel::Channel;
 use crate::erasure::Method;
-use crate::launch::{Child, Launch};
+use crate::launch::{Child, Forked, Launch};
 use crate::memory::runnable_count;
 use crate::output::Output;
 use crate::pacing::{IDLE_INTERVAL_NS, INTERVAL_NS, Pacing, VM_INTERVAL_NS};
@@ -34,6 +34,8 @@ use crate::watchdog::SignalProbe;
 const TERM_DELAY_NS: u64 = 100_000_000;
 /// Delay between SIGTERM and SIGKILL for remaining descendants.
 const KILL_DELAY_NS: u64 = 5_000_000_000;
+/// The exit code of a runner whose VM has failed.
+const RUNNER_FAILURE: i32 = 125;
 /// The sampling interval while descendants remain after the command's exit.
 const CLEANUP_INTERVAL_NS: u64 = 5_000_000;
 /// The supervisor's CPU time after which it reports on a scheduled command that has not changed.
@@ -58,6 +60,8 @@ pub(crate) struct Inheritance {
     pub(crate) startup_ns: u64,
     /// The file for the command's final CPU time, in case the daemon has crashed.
     pub(crate) usage_path: Option<PathBuf>,
+    /// The command's process, if a shared process has forked it.
+    pub(crate) forked: Option<Forked>,
 }
 
 /// Runs a command until it and all of its descendants have exited, and then exits.
@@ -206,7 +210,9 @@ impl Supervisor {
             self.sampler.erasure.method = Method::Resident { is_counting: false };
         }
         let (cgroup, mask) = (self.tree.cgroup.as_ref(), self.inherited.mask);
-        let child = Launch { settings: &self.settings, cgroup, mask, runner_socket }.fork()?;
+        let launch = Launch { settings: &self.settings, cgroup, mask, runner_socket };
+        let adopted = self.inherited.forked.take().and_then(|forked| launch.adopt(forked));
+        let child = adopted.map_or_else(|| launch.fork(), Ok)?;
         self.main.pid = child.pid;
         self.sampler.erasure.setup_faults = child.setup_faults;
         let Inheritance { channel, maxwell, signal_probe, .. } = &mut self.inherited;
@@ -436,6 +442,11 @@ impl Supervisor {
             self.report_excess(excess);
             self.main.kill_at_ns = Some(now_ns);
         }
+        // A runner outlives its monitor, and then fails.
+        let has_lost_vm = self.settings.program == Program::Runner && status == RUNNER_FAILURE;
+        if self.sampler.host_kills.take(&self.tree, now_ns, was_killed || has_lost_vm) {
+            self.inherited.channel.report("host_oom", &[]);
+        }
         self.inherited.channel.report("ended", &[Signed(status)]);
     }
 
@@ -508,6 +519,9 @@ impl Supervisor {
     fn check_limits(&mut self, now_ns: u64, sleeps: bool) {
         if sleeps {
             self.sampler.memory_due_ns = 0; // This sample stands until the job runs again.
+        }
+        if self.sampler.host_kills.take_if_due(&self.tree, now_ns, sleeps) {
+            self.inherited.channel.report("host_oom", &[]);
         }
         // On cgroup v1, the kernel kills only one process.
         let mut excess = self.sampler.take_oom_kill(&self.tree, false);

@@ -88,6 +88,7 @@ class DaemonLoop:
         if not self._was_idle:
             wait_s = max(0, self._next_epoch_ns - self._clock.monotonic_ns()) / NS_PER_S
         self._needs_poll = self.engine.pauses.needs_poll or self.api_process.channel.needs_poll
+        self._needs_poll |= self.services.batches.starts.awaits_sleep
         return min(wait_s, PAUSE_POLL_S if self._needs_poll else IDLE_S)
 
     def step(self, wait_s: float) -> None:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
+from math import ceil
 from typing import TYPE_CHECKING
 
 from maxwell.api.state_dir import RESERVE_FILE
-from maxwell.cgroup_limits import physical_memory_bytes
+from maxwell.cgroup_limits import available_memory_bytes, group_limits, physical_memory_bytes
 from maxwell.daemon.api_process_supervisor import ApiProcess
 from maxwell.daemon.orphans import kill_orphans
 from maxwell.daemon.storage.database import Store
@@ -39,6 +40,14 @@ class DaemonHost:
     def memory_bytes(self) -> int:
         """Returns the size of the machine's memory."""
         return physical_memory_bytes()
+
+    def available_memory_bytes(self) -> int:
+        """Returns the memory that new jobs can use now."""
+        return available_memory_bytes()
+
+    def usable_cores(self, cells: int) -> int:
+        """Returns how many of a node's cores its container's CPU quota lets it keep busy."""
+        return min(cells, ceil(group_limits().cores or cells))
 
     def reclaim(self, state: Path) -> MeterFiles:
         """Kills the processes that the previous daemon left, and returns their usage counters.

@@ -236,6 +236,7 @@ class Daemon:
             persistent=persistent,
             metrics=metrics,
             catalog=ResourceCatalog(fleet),
+            host=host,
         )
         for source in (api_process.channel.fileno(), compile_queue.fileno()):
             engine.cell_pool.watch(source)

@@ -11,6 +11,7 @@ The methods of `SupervisorChannel` send the requests. A supervisor sends these r
     ("asleep",)                                  an idle job is not sampled again until `wake`
     ("stopped",)                                 job control has stopped a standalone command
     ("limit", "memory" or "processes", usage)    the supervisor is killing the tree
+    ("host_oom",)                                the host lacked memory, and has killed a process
     ("vm", ...)                                  a report of `maxwell.vm.runner`
     ("ended", returncode)                        the main process has exited
     ("survivors", count)                         processes of another user could not be killed

@@ -24,6 +24,7 @@ _REMEDIES: Final = {
     "credit": "add credit at the provider",
     "key": "export a valid key",
     "start_failed": "remove what kept the jobs from starting",
+    "host_memory": "make more memory available",
 }
 """The steps that must precede `resume`, by cause."""
 _OWN_LIMITS: Final = {

@@ -34,6 +34,7 @@ CAUSE_WORDS: Final = {
     "spend_max": "reached --spend-max",
     "loop": "stopped in a loop",
     "memory_max": "reached the memory limit",
+    "host_memory": "killed by the host for lack of memory",
     "processes_max": "reached the limit on processes",
     "timeout": "timed out",
     "kill_requested": "killed on request",

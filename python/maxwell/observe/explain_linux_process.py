@@ -217,6 +217,8 @@ def counterfactuals(process: ProcessRecord, spending: int) -> list[str]:
     Args:
         spending: final spending rate, in credits per second.
     """
+    if process.cause == "host_memory":
+        return ["Make more memory available on the machine, or in its container."]
     if process.cause == "loop":
         return ["If the agent is meant to repeat itself, use `--on-loop warn`."]
     if process.loop is not None and process.outcome in {"bankrupt", "deadline"}:

@@ -20,6 +20,7 @@ Cause = Literal[
     "provider_key",
     "failures_max",
     "memory_max",
+    "host_memory",
     "processes_max",
     "timeout",
     "run_ended",

@@ -22,6 +22,8 @@ FULL_DISKS_MAX: Final = 2
 """How often a job that fails on a full disk counts as lost. It may fill each disk itself."""
 INTERRUPTIONS_MAX: Final = 3
 """After this many in a row, an escalation's task waits for `resume`: it may crash its nodes."""
+MEMORY_REPEATS_MAX: Final = 2
+"""How often a task runs again after the host has killed it. The last time, it runs alone."""
 
 _NODE_CAUSES: Final = frozenset({"node_shutdown", "node_lost", "reassigned"})
 """A rebooted node also gives up, as `reassigned`, attempts that turn out to be its own."""
@@ -31,6 +33,7 @@ _OWN_CAUSES: Final = _CAUSES_WITH_CODE | {
     "trap",
     "timeout",
     "memory_max",
+    "host_memory",
     "processes_max",
 }
 """These show that a process has ended by itself, even if it was told to stop."""
@@ -123,6 +126,8 @@ def after_exit(exited: ExitFacts, job: JobFacts) -> Decision:
         return "judge"
     if _may_restart(exited, job) and _policy_restarts(exited, job):
         return "restart"
+    if exited.cause == "host_memory":  # Only a batch's job has this cause.
+        return "batch"
     if job.is_scored and _batch_repeats(exited, job):
         return "batch"
     return "end"
@@ -159,6 +164,8 @@ def _may_restart(exited: ExitFacts, job: JobFacts) -> bool:
         return False
     if job.is_scored and is_declined(exited.cause, exited.exit_code):
         return False
+    if job.is_scored and exited.cause == "host_memory":
+        return False  # A restart would not wait for memory.
     if job.is_scored and _is_verdict(exited):
         return job.restart == "on-failure"  # Only `retries` asks for another try at a task.
     if exited.cause == "judge_failed":

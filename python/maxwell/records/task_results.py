@@ -143,6 +143,10 @@ class TaskResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """How often in a row its command or its judge was repeated because it was not scored."""
     follow_ups: int = 0
     """Counts such repeats and the jobs that ran only its judge, which need IDs of their own."""
+    memory_kills: int = 0
+    """How many of its jobs have ended with `host_memory` since its last verdict or `resume`."""
+    node_faults: int = 0
+    """How many of an escalation's attempts its nodes have interrupted in that time."""
     has_step_left: bool = False
     """Whether its last attempt was counted too late for its batch to start the next step."""
 

@@ -18,6 +18,7 @@ from maxwell.engine.core.worker_protocol import (
     Withdrawn,
 )
 from maxwell.rent import rent_per_second
+from simulation.machine.memory import kill_until_it_fits
 
 SLICE_S = 0.1
 READY, BLOCKED, DEAD, BROKE, PAUSED = 2, 4, 5, 6, 7
@@ -194,6 +195,7 @@ class ScriptedCells(CellPool):
             self._exit(job, *status)
         elif op == "weigh":
             job.slot.memory_bytes = message["bytes"]
+            job.slot.memory_bytes_max = max(job.slot.memory_bytes_max, message["bytes"])
             self._publish(job)
         else:
             self._adjust(job, op, message["credits"])
@@ -259,6 +261,8 @@ class ScriptedCells(CellPool):
                 slot.state = BLOCKED
         for job in runnable:
             self._run(job, int(SLICE_S * 1e9 * min(1, len(self.cpus) / len(runnable))))
+        if any(job.supervisor and job.supervisor.memory_bytes for job in runnable):
+            kill_until_it_fits(self._node)
         for job in self._jobs.values():
             self._publish(job)
         self._timer = self.process.call_later(SLICE_S, self._tick) if self._jobs else None

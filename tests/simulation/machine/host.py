@@ -25,10 +25,9 @@ from maxwell.engine.job_runtime import JobRuntime
 from simulation.machine.cells import ScriptedCells, Slots
 from simulation.machine.disk import Reserve
 from simulation.machine.gateway import ScriptedGateway
+from simulation.machine.memory import MEMORY_BYTES, available_bytes
 from simulation.machine.processes import MemorySocket
 from simulation.machine.supervisors import ScriptedForkClient
-
-MEMORY_BYTES = 8 << 30
 
 
 class _Compiler(ModuleCompiler):
@@ -111,7 +110,8 @@ class _MemberHost(MemberHost):
     def memory_bytes(self):
         return MEMORY_BYTES
 
-    available_memory_bytes = memory_bytes
+    def available_memory_bytes(self):
+        return available_bytes(self._node)
 
     def runs_vms(self):
         return False
@@ -194,6 +194,12 @@ class SimulatedHost(DaemonHost):
 
     def memory_bytes(self):
         return MEMORY_BYTES
+
+    def available_memory_bytes(self):
+        return available_bytes(self._node)
+
+    def usable_cores(self, cells):
+        return cells
 
     def reclaim(self, state):
         if self._node.api is not None:

@@ -90,6 +90,7 @@ class Attempt:
         is_recorded: whether the engine has committed since, or after recovering from a crash.
         has_crashed: whether its daemon crashed before `is_recorded`.
         has_lost_cell: whether its cell crashed under it, which cuts its calls off.
+        lacked_memory: whether its machine has killed it to free memory.
         has_lost_meter: whether its machine lost power before `is_recorded`.
     """
 
@@ -104,6 +105,7 @@ class Attempt:
         self.is_running, self.is_superseded = True, False
         self.is_reported = self.is_recorded = self.has_crashed = self.has_lost_meter = False
         self._steps = list(job.script_on(node).steps)
+        self.lacked_memory = False
         self._progress_s = 0.0
         self._is_calling = self.has_lost_cell = False
 

@@ -20,6 +20,7 @@ class ScriptedSupervisor:
     erasure = Erasure()
     is_asleep = False
     own_cpu_ns = 0
+    memory_bytes = 0
     output_stream = 1
 
     def __init__(self, node, cwd, stdin):
@@ -56,6 +57,7 @@ class ScriptedSupervisor:
         self._node.gateway.call(self._environ, self, call)
 
     def weigh(self, memory_bytes):
+        self.memory_bytes = memory_bytes
         self._report(("used", self.cpu_ns, memory_bytes, 0, 0))
 
     def append(self, path, text):
@@ -85,7 +87,13 @@ class ScriptedSupervisor:
     def kill(self):
         self.exit(-signal.SIGKILL)
 
+    def kill_for_memory(self):
+        self.attempt.lacked_memory = True
+        self._report(("host_oom",))
+        self.kill()
+
     def exit(self, returncode, output=b""):
+        self.memory_bytes = 0
         if self._is_gone:
             return
         if self.attempt is not None:

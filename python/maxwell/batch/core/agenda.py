@@ -1,4 +1,7 @@
-"""Orders a batch's queued jobs: judges of finished attempts, then attempts. Repeats are delayed."""
+"""Orders a batch's queued jobs: judges of finished attempts, then attempts. Repeats are delayed.
+
+A job that must run alone comes last, so that the other tasks never wait for the batch to empty.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,7 @@ from heapq import heappop, heappush
 from typing import TYPE_CHECKING
 
 from maxwell.batch.core.escalation import StepQueues
-from maxwell.batch.core.follow_ups import REPEAT_DELAYS_S
+from maxwell.batch.core.follow_ups import REPEAT_DELAYS_S, runs_alone
 from maxwell.batch.core.index_queue import IndexQueue
 
 if TYPE_CHECKING:
@@ -42,6 +45,7 @@ class Agenda:
         self._new_repeats: list[tuple[int, TaskResult]] = []
         self._delayed: list[tuple[float, int, TaskResult]] = []
         """A heap of the repeats whose delays have begun, by their ends."""
+        self._lone_tasks = deque[tuple[int, "TaskResult"]]()
         for index, result in tasks:
             if index not in cursor.active:
                 self.add(index, result)
@@ -54,6 +58,19 @@ class Agenda:
         """Takes up a task if its result says that it is queued."""
         if result.outcome != "queued":
             return
+        if runs_alone(result):
+            self._lone_tasks.append((index, result))
+        else:
+            self._enqueue(index, result)
+
+    def release_lone_task(self, count: int) -> None:
+        """Queues one of the tasks that must run alone, if a batch of `count` has no others left."""
+        if self._cursor.active or not self._lone_tasks:
+            return
+        if self._cursor.unstarted(count) == len(self._lone_tasks):
+            self._enqueue(*self._lone_tasks.popleft())
+
+    def _enqueue(self, index: int, result: TaskResult) -> None:
         if result.repeats:
             self._new_repeats.append((index, result))
         else:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from maxwell.batch.core.agenda import Agenda
 from maxwell.batch.core.attempts import after_job, given_up, with_attempt
 from maxwell.batch.core.charges import apply_charges
-from maxwell.batch.core.follow_ups import after_verdict, followed_up
+from maxwell.batch.core.follow_ups import after_verdict, followed_up, is_repeated
 from maxwell.batch.core.results import NOT_RUN
 from maxwell.batch.core.scores import changed, recounted
 from maxwell.batch.core.step_totals import rebuilt_curve
@@ -66,7 +66,9 @@ class Batch:
             tasks = ((n, known.get(n, NOT_RUN)) for n in range(1, cursor.last_index + 1))
         else:
             tasks = ((n, self.result(n)) for n in sorted(cursor.active))
-        return Agenda(cursor, self.results, tasks)
+        agenda = Agenda(cursor, self.results, tasks)
+        agenda.release_lone_task(self.config.count)
+        return agenda
 
     def reload_queue(self) -> None:
         """Takes up results that were changed other than by `end_attempt`."""
@@ -185,7 +187,7 @@ class Batch:
         before = self.result(index)
         result = replace(before, outcome="queued", follow_ups=before.follow_ups + 1)
         self._record(index, None, before, result)
-        self._agenda.finish(index, result)
+        self._finish(index, result)
 
     def give_up_judging(self, index: int, loss: str) -> None:
         """Ends a job before its start, because the work that it was to judge is gone for good."""
@@ -195,7 +197,7 @@ class Batch:
         result = with_attempt(result, given_up(before.judged_next, loss))
         result = after_verdict(self.config, result)
         self._record(index, None, before, result)
-        self._agenda.finish(index, result)
+        self._finish(index, result)
         self._conclude_judge_checks()
 
     def add_process(self, index: int, exited: Process) -> None:
@@ -219,7 +221,7 @@ class Batch:
         """
         judged = self.result(index).judged_next
         result = self.record_attempt(index, exited, problem, blames_node=blames_node)
-        self._agenda.finish(index, result)
+        self._finish(index, result)
         attempt = result.history[-1]
         if judged is not None:
             attempt = next(one for one in result.history if one.number == judged.number)
@@ -228,11 +230,15 @@ class Batch:
         self._check_judge(attempt, exited)
         if judged is not None and not attempt.awaits_judge:
             self.cursor.failures_in_row = 0  # The judge works, and no command has run.
-        elif not (blames_node or result.repeats or self._blames_work(judged, attempt)):
+        elif not (blames_node or is_repeated(result) or self._blames_work(judged, attempt)):
             self.cursor.count_in_row(result)
             if result.outcome != "succeeded" and self.queued > 0:
                 self._apply_stop_rules(exited, result)
         self._conclude_judge_checks()
+
+    def _finish(self, index: int, result: TaskResult) -> None:
+        self._agenda.finish(index, result)
+        self._agenda.release_lone_task(self.config.count)
 
     def _blames_work(self, judged: TaskAttempt | None, attempt: TaskAttempt) -> bool:
         """Returns whether a judge that accepts other work has failed on the same attempt again.

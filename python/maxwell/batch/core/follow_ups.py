@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from itertools import takewhile
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -12,12 +11,11 @@ from maxwell.batch.core.template import step_count
 from maxwell.batch.core.verdicts import blocker_of, declines_score, was_answered
 from maxwell.records.exit_policy import (
     INTERRUPTIONS_MAX,
+    MEMORY_REPEATS_MAX,
     ExitFacts,
     JobFacts,
     after_exit,
-    is_node_fault,
 )
-from maxwell.records.task_results import PIDS_MAX
 
 if TYPE_CHECKING:
     from maxwell.api.models import Process
@@ -44,6 +42,8 @@ def followed_up(
     if exited is None or result.outcome == "succeeded":
         return result
     if _is_left_to_batch(config, result, exited, blames_node=blames_node):
+        if exited.cause == "host_memory":
+            return _after_memory_kill(result)
         has_declined = declines_score(config, exited) and not blocker_of(exited)
         if has_declined or waiting is not None:
             is_first_judge = judged is None and waiting is not None
@@ -56,10 +56,28 @@ def followed_up(
 
 def after_verdict(config: ProcessConfig, result: TaskResult) -> TaskResult:
     """Marks a task as queued if it has another attempt to judge, or is unsolved and has a step."""
+    result = without_interruptions(result)
     has_step = result.outcome == "failed" and result.next_step < step_count(config)
     if has_step or result.judged_next is not None:
         return replace(result, outcome="queued")
     return result
+
+
+def without_interruptions(result: TaskResult) -> TaskResult:
+    """Gives a task all of its repeats again."""
+    return replace(result, repeats=0, memory_kills=0, node_faults=0)
+
+
+def is_repeated(result: TaskResult) -> bool:
+    """Returns whether a task's last job runs again, because it was not scored or lacked memory."""
+    if result.cause == "host_memory":
+        return result.outcome == "queued"
+    return result.repeats > 0
+
+
+def runs_alone(result: TaskResult) -> bool:
+    """Returns whether a queued task's job must be the only one of its batch."""
+    return result.memory_kills >= MEMORY_REPEATS_MAX
 
 
 def _is_left_to_batch(
@@ -88,25 +106,22 @@ def _repeated(result: TaskResult, repeats: int) -> TaskResult:
     return replace(result, outcome="queued", repeats=repeats + 1, follow_ups=result.follow_ups + 1)
 
 
+def _after_memory_kill(result: TaskResult) -> TaskResult:
+    result = replace(result, memory_kills=result.memory_kills + 1)
+    if result.memory_kills > MEMORY_REPEATS_MAX:
+        return result
+    return replace(result, outcome="queued", follow_ups=result.follow_ups + 1)
+
+
 def _after_node_fault(config: ProcessConfig, result: TaskResult, exited: Process) -> TaskResult:
     last = result.history[-1]
     if last.verdict == "unsolved":
         last = replace(last, verdict="interrupted", work=None, is_discarded=was_answered(exited))
         result = with_attempt(result, last)
-    interruptions = _earlier_node_faults(result) + 1
+    result = replace(result, node_faults=result.node_faults + 1)
+    interruptions = result.node_faults
     if config.restart == "never":
         interruptions += exited.attempts.failures  # See `JobFacts.is_restart_implied`.
     if interruptions < INTERRUPTIONS_MAX:
         return replace(result, outcome="queued")
     return result
-
-
-def _earlier_node_faults(result: TaskResult) -> int:
-    """Counts the faults of nodes before the last attempt, since the latest verdict or `resume`."""
-    earlier = reversed(result.history[:-1])
-    interrupted = list(takewhile(lambda attempt: attempt.verdict == "interrupted", earlier))
-    if len(interrupted) == PIDS_MAX - 1:
-        return INTERRUPTIONS_MAX  # The history may have lost the first ones.
-    # A portable attempt does not record whether its node was blamed.
-    faults = sum(bool(one.node) or is_node_fault(one.cause) for one in interrupted)
-    return faults % INTERRUPTIONS_MAX  # Only `resume` has continued the task after that many.

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from maxwell.batch.core.agenda import Agenda
 from maxwell.batch.core.attempts import withdrawn
 from maxwell.batch.core.cursor import OMITTED, cancelled
+from maxwell.batch.core.follow_ups import without_interruptions
 from maxwell.batch.core.judge_checks import NewJudgeCheck
 from maxwell.batch.core.old_attempts import completed
 from maxwell.batch.core.results import NOT_RUN, Command
@@ -53,7 +54,7 @@ def continued(config: ProcessConfig, result: TaskResult, command: Command) -> Ta
         return result
     has_step = bool(result.history) and result.next_step < step_count(config)
     if result.score == "unscored" or has_step:
-        return replace(result, outcome="queued", repeats=0)
+        return replace(without_interruptions(result), outcome="queued")
     if command == "retry" and not config.escalate:
         return _restarted(result)
     return result
@@ -63,9 +64,8 @@ def _restarted(result: TaskResult) -> TaskResult:
     """Queues a task for its first step, in place of any judge that it waits for."""
     has_tried = result.score == "unsolved" or any(attempt.is_try for attempt in result.history)
     return replace(
-        result,
+        without_interruptions(result),
         outcome="queued",
-        repeats=0,
         history=tuple(_abandoned(one) if one.awaits_judge else one for one in result.history),
         restarted_at=result.next_attempt,
         first_extra=result.first_extra or (result.next_attempt if has_tried else 0),
@@ -186,7 +186,7 @@ class NextRun:
         if self._judges_again:
             result = replace(result, history=tuple(map(withdrawn, result.history)))
             if result.judged_next is not None:
-                return replace(result, outcome="queued", repeats=0)
+                return replace(without_interruptions(result), outcome="queued")
         return continued(self._config, result, request.command)
 
     @property

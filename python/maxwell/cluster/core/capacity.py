@@ -61,7 +61,7 @@ class Capacity:
         claimed: the jobs that this node is claiming, and that have no attempt yet.
         busy_gpus: the number of cards that other runs, nodes or programs on the machine occupy.
         idle_headroom_mw: the power that is available to jobs while none runs.
-        pacing: the room that the model provider has for the jobs of paced batches.
+        pacing: the room that the model provider and the machine have for the jobs of batches.
     """
 
     def __init__(self, cache: JobCache, leases: LeaseManager) -> None:

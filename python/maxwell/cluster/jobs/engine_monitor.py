@@ -181,14 +181,15 @@ class EngineMonitor:
         return capacity.fits(1, 0, capacity.free()) and not (queue.held or queue.skipped)
 
     async def _poll_batch_room(self) -> bool:
-        """Returns whether the provider's limits decide when some batch's jobs start."""
+        """Returns whether the provider or the machine decides when some batch's jobs start."""
         pacing = self._member.reconciler.capacity.pacing
         room = BatchRoom({})
         if (active := pacing.question()) or pacing.may_be_refused:
             with suppress(MaxwellError):
-                room = await self._engine.request(GetBatchRoom(active), BatchRoom)
+                room = await self._engine.request(GetBatchRoom(active, pacing.claimed()), BatchRoom)
         pacing.on_answer(room.starts, room.refused)
-        return bool(active or room.refused)
+        pacing.on_machine_answer(room.machine)
+        return bool(active or room.refused) or pacing.is_machine_full
 
     def _with_metrics(self, before: NodeRow, info: messages.NodeInfo) -> NodeRow:
         node, headroom_mw = info.node, self._config.full_mw - info.cpu_power_mw

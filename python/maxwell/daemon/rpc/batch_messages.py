@@ -13,6 +13,7 @@ import msgspec
 from maxwell.api.daily_usage import Used
 from maxwell.api.models import Process
 from maxwell.config.tasks import TaskTemplate
+from maxwell.records.batch_holds import Hold
 from maxwell.records.call_approvals import Answer, Report
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.task_results import Task
@@ -143,8 +144,8 @@ class SyncBatches(msgspec.Struct, frozen=True, tag="sync_batches"):
     """Whether to list every batch in full, instead of the changes since the previous response."""
     credit_waits: dict[int, str] = {}
     """Why a batch waits for credits, by batch number."""
-    held: set[int] = set()
-    """The numbers of the batches whose next job waits for room at the model provider."""
+    held: dict[int, Hold] = {}
+    """What a batch's next job waits for on this node, by batch number."""
     corrections: list[Correction] = []
     used_nodes: dict[int, list[str]] = {}
     """The nodes that are up and have had jobs of the batches in `exits`, by batch number."""
@@ -191,10 +192,19 @@ class ClusterBatches(msgspec.Struct, frozen=True, tag="batches"):
 
 
 class GetBatchRoom(msgspec.Struct, frozen=True, tag="get_batch_room"):
-    """Asks the call scheduler how many more jobs of some batches may start on this node."""
+    """Asks how many more jobs of some batches may start on this node."""
 
     active: dict[str, int]
-    """The number of each batch's jobs that this node has."""
+    """The number of each paced batch's jobs that this node has."""
+    claimed: dict[str, int] = {}
+    """The same for every batch, paced or not."""
+
+
+class MachineStarts(msgspec.Struct, frozen=True):
+    """How many more of a batch's jobs the machine can run, and what limits that."""
+
+    starts: int
+    limit: Hold
 
 
 class BatchRoom(msgspec.Struct, frozen=True, tag="batch_room"):
@@ -203,6 +213,7 @@ class BatchRoom(msgspec.Struct, frozen=True, tag="batch_room"):
     starts: dict[str, int]
     refused: list[str] = []
     """The batches, paced or not, that must start no job because their credit may be exhausted."""
+    machine: dict[str, MachineStarts] = {}
 
 
 class GetTasks(msgspec.Struct, frozen=True, tag="get_tasks"):

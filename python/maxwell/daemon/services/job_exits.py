@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from maxwell.daemon.services.judging import start_judge
+from maxwell.daemon.services.judging import add_judge
 from maxwell.daemon.storage.process_status_views import (
     exited_process,
 )
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.rpc import messages
     from maxwell.daemon.rpc.channel import RpcChannel
     from maxwell.daemon.services.batches.local_exits import LocalExits
+    from maxwell.daemon.services.batches.machine_room import MachineRoom
     from maxwell.daemon.services.cluster_rewards import ClusterRewardService
     from maxwell.daemon.services.job_events import JobEvents
     from maxwell.daemon.services.job_restarts import JobRestarts
@@ -58,6 +59,7 @@ class JobExits:
         keeper: SandboxKeeper,
         vms: VmSuspender,
         batches: LocalExits,
+        machine: MachineRoom,
         submissions: SubmissionManager,
         sponsors: SponsorManager,
         rewards: ClusterRewardService,
@@ -76,9 +78,11 @@ class JobExits:
         self._keeper = keeper
         self._vms = vms
         self._batches = batches
+        self._machine = machine
         self._submissions = submissions
         self._sponsors = sponsors
         self._rewards = rewards
+        self._new_judges: list[ProcessEntry] = []
         self.count = 0
         """The number of exits since boot, except those that a judge or a kept sandbox follows."""
 
@@ -96,10 +100,20 @@ class JobExits:
             self._reap(entry)
         if not self._shutdown.has_begun:
             self._sandboxes.owners.match(self._submissions.is_compiling)
+        self._start_judges()
         self._exited.trim()
+
+    def _start_judges(self) -> None:
+        """Spares judges the wait for the next epoch. Their jobs' sandboxes must know them first."""
+        judges, self._new_judges = self._new_judges, []
+        for judge in judges:
+            if judge.exit_status is None:
+                self._engine.placement.place(judge)
 
     def _reap(self, entry: ProcessEntry) -> None:
         self._sandboxes.owners.on_exit(entry)
+        if entry.is_batch_job:
+            self._machine.on_exit(entry)
         is_kept = self._keeper.settle(entry)
         exited = exited_process(entry)
         continues = is_kept or entry.judge.is_next
@@ -115,7 +129,9 @@ class JobExits:
             self._engine.forget(entry)
             return
         if entry.judge.is_next:
-            start_judge(self._engine, self._persistent, entry, is_deferred=self._shutdown.has_begun)
+            is_deferred = self._shutdown.has_begun
+            if judge := add_judge(self._engine, self._persistent, entry, is_deferred=is_deferred):
+                self._new_judges.append(judge)
             return
         self._exited.add(exited)
         self._events.publish("ended", entry, exited.process)

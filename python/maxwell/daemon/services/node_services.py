@@ -13,6 +13,7 @@ from maxwell.daemon.replication.service import LedgerService
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.services.accounts import AccountManager
 from maxwell.daemon.services.batches.attempt_logs import find_kept_attempt
+from maxwell.daemon.services.batches.machine_room import MachineRoom
 from maxwell.daemon.services.batches.service import BatchServices
 from maxwell.daemon.services.boot_recovery import BootRecovery
 from maxwell.daemon.services.cluster_attempts import ClusterAttempts
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config import ProcessConfig
+    from maxwell.daemon.host import DaemonHost
     from maxwell.daemon.rpc.channel import RpcChannel
     from maxwell.daemon.services.compile_queue import CompileQueue
     from maxwell.daemon.services.log_router import DaemonJournal
@@ -73,6 +75,7 @@ class NodeServices:
         persistent: PersistentState,
         metrics: MetricsCollector,
         catalog: ResourceCatalog,
+        host: DaemonHost,
     ) -> None:
         self._engine = engine
         self.metrics: Final = metrics
@@ -120,6 +123,7 @@ class NodeServices:
         self.checkpoints.unused_lease = self.call_reports.unused_lease
 
         # Batches, submissions and work that other nodes pay for or run.
+        machine = MachineRoom(engine.processes, host, engine.config.cells)
         self.batches: Final = BatchServices(
             engine,
             persistent,
@@ -128,6 +132,7 @@ class NodeServices:
             publish_job=events.publish,
             find_kept=partial(find_kept_attempt, self.exited, journal),
             kill=kill,
+            machine=machine,
         )
         self.checkpoints.on_charged = self.batches.charges.charge
         self.exited.is_judging_again = self.batches.queries.is_judging_again
@@ -222,6 +227,7 @@ class NodeServices:
             keeper=self.keeper,
             vms=self.vms,
             batches=self.batches.exits,
+            machine=machine,
             submissions=self.submissions,
             sponsors=self.sponsors,
             rewards=self.rewards,

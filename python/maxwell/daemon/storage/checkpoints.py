@@ -147,6 +147,7 @@ def continuation_of(entry: ProcessEntry) -> Continuation:
         checkpoint_bytes=vm.checkpoint_bytes,
         is_paused=vm.is_broke,
         judged_exit=entry.job.judged_exit,
+        lacked_memory=entry.job.command_lacked_memory,
     )
 
 

@@ -236,7 +236,9 @@ def _continued(row: ProcessRow, saved: PausedVm | None, exited: ExitedProcess) -
         state = judge_continuation(row.config, exited.total, row.job.judged_exit)
     else:
         state = saved.continuation(exited.total, exited.record.returned_credits)
-    state = replace(state, judged_exit=row.job.judged_exit)
+    state = replace(
+        state, judged_exit=row.job.judged_exit, lacked_memory=row.job.command_lacked_memory
+    )
     usage = JobUsage(exited.process.used_uj, exited.process.models)
     return replace(row.with_job(row.job.for_resume(usage, state)), models=())
 

@@ -30,6 +30,7 @@ from maxwell.daemon.storage.redo_log import RedoLog, RedoRecord
 from maxwell.daemon.storage.stored_clock import StoredClock
 from maxwell.daemon.storage.task_store import TaskStore
 from maxwell.engine.core.exit_facts import decision_for
+from maxwell.engine.core.host_kills import command_lacked_memory
 from maxwell.engine.core.job import Continuation, Job
 from maxwell.engine.core.process_reports import process_record
 from maxwell.gateway.shared.conversation_state import ConversationState
@@ -350,6 +351,7 @@ class PersistentState:
         if entry.placed or job.judged_exit is None:  # A judge that has not started stays as it is.
             usage = total_record(process_record(entry), job.earlier_usage)
             state = judge_continuation(entry.config, usage, job.judged_exit or entry.exit_status)
+            state = msgspec.structs.replace(state, lacked_memory=command_lacked_memory(entry))
             job = job.for_judge(entry.bill.usage, state)
         row = self._row_of(entry, job, entry.seen_ns)
         row = msgspec.structs.replace(row, is_attached=False, paused_vm=None)

@@ -31,6 +31,8 @@ class Continuation(msgspec.Struct, frozen=True, kw_only=True):
     is_paused: bool = False
     judged_exit: ExitStatus | None = None
     """How the job's command ended, if its judge is what continues."""
+    lacked_memory: bool = False
+    """Whether the host has killed one of that command's processes; see `host_kills`."""
 
 
 class Job(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -144,6 +146,10 @@ class Job(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         if self.kept is not None:
             return self.kept.command_exit
         return None if self.continuation is None else self.continuation.judged_exit
+
+    @property
+    def command_lacked_memory(self) -> bool:
+        return self.continuation is not None and self.continuation.lacked_memory
 
     @property
     def command_usage(self) -> JobUsage:

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from maxwell.batch.core import judge as rules
 from maxwell.engine.core.exit_facts import job_facts
+from maxwell.engine.core.host_kills import blamed_on_host, is_killed_outright
 from maxwell.records.exit_policy import ExitFacts, after_exit
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.judging import Judging
@@ -35,6 +36,8 @@ class JudgeState:
         """Set once the judge has been given its input."""
         self.exit_code: int | None = None
         self.has_verdict = False
+        self.is_work_void = False
+        """Whether the command lacked memory and was not accepted, so that it must run again."""
 
 
 def is_judged_next(entry: ProcessEntry, status: ExitStatus) -> bool:
@@ -49,8 +52,20 @@ def apply_judge(entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | 
 
     `stopping` is `Engine.stopping`.
     """
-    if not entry.config.judge:
+    if entry.config.judge:
+        status = _judged_status(entry, status, stopping)
+    if entry.judge.is_next:
         return status
+    status = blamed_on_host(entry, status)
+    if status.cause == "host_memory":
+        entry.judge.has_verdict = False
+        entry.judge.is_work_void = entry.job.command_lacked_memory
+    return status
+
+
+def _judged_status(
+    entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | None
+) -> ExitStatus:
     command = entry.job.judged_exit
     entry.judge.unjudged_exit = None  # A limit may have changed the status since it was set.
     if _needs_judge(entry, status):
@@ -95,6 +110,8 @@ def _decide(entry: ProcessEntry, status: ExitStatus, *, is_node_stopping: bool) 
 def _needs_judge(entry: ProcessEntry, status: ExitStatus) -> bool:
     if entry.is_batch_job and rules.is_not_scored(status):
         return False
+    if is_killed_outright(entry, status):
+        return False
     return rules.needs_judge(status, is_judge=entry.job.judged_exit is not None)
 
 
@@ -115,6 +132,8 @@ def _apply_verdict(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) 
 def judging_of(entry: ProcessEntry) -> Judging | None:
     """Returns `Process.judging`, or None unless the job's command has finished."""
     state = entry.judge
+    if state.is_work_void:
+        return None
     if (command := entry.job.judged_exit) is not None:
         models = entry.job.command_usage.models
     elif (command := state.unjudged_exit) is not None:

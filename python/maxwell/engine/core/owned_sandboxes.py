@@ -21,6 +21,7 @@ class OwnedSandboxes:
     Attributes:
         active: what each of them had used before it became the process's.
         closed: the bill of those that have ended or left.
+        peak_bytes: the highest `active_peak_bytes` at which one has ended or left.
         are_awaited: whether the job has ended, and its exit is recorded once it has no sandboxes.
         keep_disks: whether the job ended for lack of funds, so that their disks are kept.
         refusal: the exit status for their last model call, if it was refused for lack of funds.
@@ -29,6 +30,7 @@ class OwnedSandboxes:
     def __init__(self) -> None:
         self.active: Final[dict[ProcessEntry, SandboxBill]] = {}
         self.closed = NO_SANDBOXES
+        self.peak_bytes = 0
         self.are_awaited = False
         self.keep_disks = False
         self.refusal: ExitStatus | None = None
@@ -37,7 +39,13 @@ class OwnedSandboxes:
         self.active[sandbox] = _bill_of(sandbox)
 
     def remove(self, sandbox: ProcessEntry) -> None:
+        self.peak_bytes = max(self.peak_bytes, self.active_peak_bytes)
         self.closed = self.closed.plus(_bill_of(sandbox).plus(self.active.pop(sandbox), -1))
+
+    @property
+    def active_peak_bytes(self) -> int:
+        """The sum of the peak memory of the active ones."""
+        return sum(one.slot.memory_bytes_max for one in self.active if one.slot is not None)
 
     def bill(self, *, is_worst_case: bool = False) -> SandboxBill:
         """Returns the usage so far; see `ProcessBill.worst_case`."""

@@ -56,6 +56,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.member import Member
     from maxwell.daemon.http.engine_client import EngineClient
     from maxwell.daemon.rpc.batch_messages import ClusterBatch
+    from maxwell.records.batch_holds import Hold
 
 POLL_INTERVAL_S: Final = 0.5
 """Interval between checks for killed batches and lost nodes, and between retries."""
@@ -240,7 +241,11 @@ class BatchSubmitter:
         self._needs_sync = False
         await self._refund(list(exits))
         waits = {n: text for n, b in self._batches.items() if (text := b.wait_reason)}
-        held = {number for number, batch in self._batches.items() if self._is_held(batch)}
+        held: dict[int, Hold] = {
+            number: hold
+            for number, batch in self._batches.items()
+            if (hold := self._hold_of(batch))
+        }
         request = SyncBatches(list(exits.values()), wanted, is_full, waits, held, corrections)
         used = {b.state.number: self._used_nodes(b) for b in {job.batch for job in exits}}
         request = replace(request, used_nodes=used)
@@ -292,11 +297,18 @@ class BatchSubmitter:
         cores = [node.cells for node in self._member.reconciler.nodes.values() if node.is_up]
         self._window.resize(len(cores), sum(cores), self._batches.values())
 
-    def _is_held(self, batch: PortableBatch) -> bool:
-        """Returns whether a batch has a further job, for which this node's provider has no room."""
-        if not (batch.template.is_paced and (batch.waiting or batch.state.startable)):
-            return False
-        return not self._member.reconciler.capacity.pacing.starts(batch.state.name)
+    def _hold_of(self, batch: PortableBatch) -> Hold | None:
+        """Returns what this node lacks for a batch's next job, if it has one."""
+        if not (batch.waiting or batch.state.startable):
+            return None
+        capacity = self._member.reconciler.capacity
+        if batch.template.is_paced and not capacity.pacing.starts(batch.state.name):
+            return "provider"
+        if hold := capacity.pacing.machine_hold(batch.state.name):
+            return hold
+        if batch.tasks is not None and capacity.free().cores <= 0:
+            return "cores"
+        return None
 
     async def _refund(self, exited: list[BatchJob]) -> None:
         """Refunds unused shares first, so that the balance is final when a batch ends."""

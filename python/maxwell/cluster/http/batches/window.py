@@ -43,16 +43,16 @@ class BatchWindow:
         self._each = max(1, self._total // max(1, len(queues)))
         self._fed = {key: fed for key, fed in self._fed.items() if any(b.waiting for b in fed)}
         for batch in queues:
-            if self._each > before or batch.template.is_paced:
+            if self._each > before or batch.template.is_paced or _starts_here(batch):
                 self.request(batch)
 
     def _rows_max(self, batch: PortableBatch) -> int:
-        row = batch.template
-        if not row.is_paced:
-            return self._each
-        rows_max = min(self._each, PACED_ROWS_PER_NODE * self._nodes)
-        if row.vm is not None and row.vm.is_implicit:  # It bypasses the queue, and starts here.
-            return min(rows_max, self._pacing.starts(batch.state.name))
+        is_paced = batch.template.is_paced
+        rows_max = min(self._each, PACED_ROWS_PER_NODE * self._nodes) if is_paced else self._each
+        if _starts_here(batch):
+            rows_max = min(rows_max, self._pacing.machine_starts(batch.state.name))
+            if is_paced:
+                rows_max = min(rows_max, self._pacing.starts(batch.state.name))
         return rows_max
 
     def request(self, batch: PortableBatch) -> None:
@@ -74,6 +74,11 @@ class BatchWindow:
             if not line:
                 del self._next[key]
         return wanted
+
+
+def _starts_here(batch: PortableBatch) -> bool:
+    """Returns whether a batch's jobs bypass the queue, and start as soon as they have a row."""
+    return batch.template.vm is not None and batch.template.vm.is_implicit
 
 
 def _requirements(batch: PortableBatch) -> Hashable:

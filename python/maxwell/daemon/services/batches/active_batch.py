@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from maxwell.api.abridged_text import TEXT_BYTES_MAX
 from maxwell.config.account_names import split_account
 from maxwell.daemon.services.batches.status import batch_status
+from maxwell.records.batch_holds import HOLD_REASONS, Hold
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
@@ -18,13 +19,10 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.util.clock import Clock
 
-HELD_NOTICE_S: Final = 10.0
-"""How long a batch must wait for the provider before its status says so."""
+HELD_NOTICE_S: Final[dict[Hold, float]] = {"provider": 10.0, "memory": 2.0, "cores": 2.0}
+"""How long a batch must be held before its status says so."""
 HELD_GAP_S: Final = 2.0
 """The wait is over once no job has been held back for this long."""
-HELD_REASON: Final = (
-    "starting further jobs as the provider has room; --parallel sets a fixed number"
-)
 
 
 class Wait(NamedTuple):
@@ -58,8 +56,8 @@ class ActiveBatch:
         self.newest_index = core.cursor.last_index
         self._clock = clock
         self._starts_s = clock.monotonic_s() + _delay_left_s(core, clock)
-        self._held_from_s = 0.0
-        self._held_until_s = 0.0
+        self._held_from_s: dict[Hold, float] = {}
+        self._held_until_s: dict[Hold, float] = {}
 
     @property
     def home(self) -> str:
@@ -73,12 +71,17 @@ class ActiveBatch:
         """Whether its start delay is still running."""
         return self._clock.monotonic_s() < self._starts_s
 
-    def hold(self) -> None:
-        """Records that the next job waits for room at the model provider."""
+    @property
+    def waits_for_cores(self) -> bool:
+        """Whether it starts no task while its jobs wait for cores."""
+        return self.core.config.has_default_parallel and self.core.template.tasks is not None
+
+    def hold(self, hold: Hold) -> None:
+        """Records that the next job waits for room at the model provider or on the machine."""
         now_s = self._clock.monotonic_s()
-        if now_s >= self._held_until_s:
-            self._held_from_s = now_s
-        self._held_until_s = now_s + HELD_GAP_S
+        if now_s >= self._held_until_s.get(hold, 0.0):
+            self._held_from_s[hold] = now_s
+        self._held_until_s[hold] = now_s + HELD_GAP_S
 
     def status(self, bytes_max: int = TEXT_BYTES_MAX) -> Process:
         """Returns its `batch_status`, with the reason for any wait."""
@@ -100,8 +103,11 @@ class ActiveBatch:
         # The total holds back only a job that could otherwise leave the queue.
         if self.wait is not None and (self.wait.kind != "total" or self.core.has_next):
             return self.wait.reason
-        if self._held_from_s + HELD_NOTICE_S <= self._clock.monotonic_s() < self._held_until_s:
-            return HELD_REASON
+        now_s = self._clock.monotonic_s()
+        for hold, notice_s in HELD_NOTICE_S.items():
+            is_held = now_s < self._held_until_s.get(hold, 0.0)
+            if is_held and now_s >= self._held_from_s[hold] + notice_s:
+                return HOLD_REASONS[hold]
         return ""
 
 

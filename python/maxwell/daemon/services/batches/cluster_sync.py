@@ -142,8 +142,8 @@ class ClusterSync:
         self._underfunded = set(request.credit_waits)
         for number in self._underfunded & known.keys():
             known[number].wait = Wait("credits", request.credit_waits[number])
-        for number in request.held & known.keys():
-            known[number].hold()
+        for number in request.held.keys() & known.keys():
+            known[number].hold(request.held[number])
 
     # Reports.
 

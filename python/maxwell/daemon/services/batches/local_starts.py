@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
     from maxwell.daemon.services.batches.active_batch import ActiveBatch
     from maxwell.daemon.services.batches.archive import BatchArchive
+    from maxwell.daemon.services.batches.machine_room import MachineRoom
     from maxwell.daemon.services.batches.pacing import ProviderPacing
     from maxwell.daemon.services.batches.registry import BatchRegistry
     from maxwell.daemon.services.batches.start_gate import BatchGate
@@ -53,6 +54,7 @@ class LocalStarts:
 
     Attributes:
         needs_poll: whether `poll` can make more progress without waiting for I/O.
+        awaits_sleep: whether it can once a new job falls asleep, which no event announces.
     """
 
     def __init__(
@@ -64,6 +66,7 @@ class LocalStarts:
         archive: BatchArchive,
         gate: BatchGate,
         pacing: ProviderPacing,
+        machine: MachineRoom | None,
         publish_job: Callable[[api.What, ProcessEntry], None],
         find_kept: Callable[[str, TaskAttempt], KeptAttempt | None],
     ) -> None:
@@ -73,10 +76,12 @@ class LocalStarts:
         self._archive = archive
         self._gate = gate
         self._pacing = pacing
+        self._machine = machine
         self._publish_job = publish_job
         self._find_kept = find_kept
         self._judged_bytes = 0
         self.needs_poll = False
+        self.awaits_sleep = False
 
     def waiting_job(self, name: str) -> ProcessEntry | None:
         """Returns a batch's newest job if it is waiting for credits or another resource."""
@@ -99,6 +104,7 @@ class LocalStarts:
     def poll(self, *, may_start: bool) -> None:
         """Starts the jobs that are due, unless the node cannot start jobs now."""
         self.needs_poll = False
+        self.awaits_sleep = False
         batches = self._registry.active
         are_all_portable = len(self._registry.changes.known) == len(batches)
         if are_all_portable or not may_start:
@@ -123,7 +129,11 @@ class LocalStarts:
 
     def _try_start(self, batch: ActiveBatch) -> bool:
         """Starts a batch's next job, or records why it has to wait and returns False."""
-        if batch.admitted is None or not self._host_has_room(batch):
+        if (
+            batch.admitted is None
+            or not self._host_has_room(batch)
+            or self._hold_for_machine(batch)
+        ):
             batch.wait = None
             return False
         config = batch.core.config
@@ -139,7 +149,7 @@ class LocalStarts:
             return False
         if is_held:
             batch.wait = None
-            batch.hold()
+            batch.hold("provider")
             return False
         credits = self._engine.start_credits(config, batch.admitted)
         if active and not self._try_cover(batch, credits):
@@ -158,6 +168,22 @@ class LocalStarts:
             return False
         newest = self.waiting_job(batch.name)
         return newest is None or not (newest.waits.shortage or newest.waits.for_gpus)
+
+    def _hold_for_machine(self, batch: ActiveBatch) -> bool:
+        """Holds a batch and returns True if its next job lacks memory or cores."""
+        if (machine := self._machine) is None:
+            return False
+        if not batch.core.cursor.position:
+            machine.forget(batch.name)
+        machine.refresh()
+        if not machine.starts_within_memory(batch.name):
+            batch.hold("memory")
+            return True
+        if batch.waits_for_cores and not machine.starts_within_cores(batch.name):
+            batch.hold("cores")
+            self.awaits_sleep |= machine.has_just_started(batch.name)
+            return True
+        return False
 
     def _try_cover(self, batch: ActiveBatch, credits: int) -> bool:
         """Tops up a dollar-only account; returns whether each unfunded job can get `credits`."""
@@ -189,6 +215,8 @@ class LocalStarts:
         self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
         self._publish_job("submitted", entry)
         self._engine.placement.place(entry)
+        if self._machine is not None:
+            self._machine.on_start(entry)
         if entry.waits.for_image:
             batch.fetching = [*filter(_is_pending, batch.fetching), entry]
         if (status := entry.exit_status) is None:

@@ -5,11 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.batch.core.total import has_pacing_limit
-from maxwell.daemon.rpc.batch_messages import BatchRoom
 
 if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
-    from maxwell.daemon.rpc.batch_messages import GetBatchRoom
     from maxwell.engine.auction_engine import AuctionEngine
 
 ROOM_MAX: Final = 32
@@ -39,10 +37,9 @@ class ProviderPacing:
         calls = self._engine.model_calls
         return [] if calls is None else calls.refused_batches()
 
-    def request_room(self, request: GetBatchRoom) -> BatchRoom:
-        """Returns how many jobs of each paced batch this node may claim from the cluster."""
-        starts = dict.fromkeys(request.active, 0)
-        for name, active in request.active.items():
-            while starts[name] < ROOM_MAX and self.request_start(name, active + starts[name]):
-                starts[name] += 1
-        return BatchRoom(starts, self.refused_batches())
+    def request_starts(self, name: str, active: int) -> int:
+        """Returns how many jobs of a paced batch this node may claim from the cluster."""
+        starts = 0
+        while starts < ROOM_MAX and self.request_start(name, active + starts):
+            starts += 1
+        return starts

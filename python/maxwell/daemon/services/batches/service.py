@@ -8,6 +8,7 @@ from maxwell.api import models as api
 from maxwell.daemon.rpc.messages import ProcessChanged
 from maxwell.daemon.services.batches.archive import BatchArchive
 from maxwell.daemon.services.batches.charges import TaskCharges
+from maxwell.daemon.services.batches.cluster_room import ClusterRoom
 from maxwell.daemon.services.batches.cluster_sync import ClusterSync
 from maxwell.daemon.services.batches.control import BatchControl
 from maxwell.daemon.services.batches.local_exits import LocalExits
@@ -22,6 +23,7 @@ from maxwell.daemon.services.batches.takeover import BatchTakeover
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from maxwell.daemon.services.batches.machine_room import MachineRoom
     from maxwell.daemon.services.reward_funding import SponsorManager
     from maxwell.daemon.storage.state import PersistentState
     from maxwell.engine.auction_engine import AuctionEngine
@@ -42,6 +44,7 @@ class BatchServices:
         publish_job: does the same for one of its jobs.
         find_kept: see `find_kept_attempt`. Without it, no attempt has any output left.
         kill: terminates a process and prevents its restart.
+        machine: limits the starts to its memory and cores; None if jobs use neither.
 
     Attributes:
         archive: retains finished batches.
@@ -54,6 +57,7 @@ class BatchServices:
         exits: counts them.
         cluster: does both for the cluster's jobs.
         charges: takes the cost of those from the ledger.
+        cluster_room: limits how many of those this node claims.
         takeover: moves batches between nodes.
     """
 
@@ -67,6 +71,7 @@ class BatchServices:
         publish_job: Callable[[api.What, ProcessEntry], None],
         find_kept: Callable[[str, TaskAttempt], KeptAttempt | None] = lambda _name, _attempt: None,
         kill: Callable[[ProcessEntry, ExitStatus], None],
+        machine: MachineRoom | None = None,
     ) -> None:
         def publish_batch(change: api.What, status: api.Process) -> None:
             publish(ProcessChanged(api.Change(change=change, process=status)))
@@ -87,11 +92,13 @@ class BatchServices:
             archive=archive,
             gate=self.gate,
             pacing=self.pacing,
+            machine=machine,
             publish_job=publish_job,
             find_kept=find_kept,
         )
         self.exits: Final = LocalExits(registry)
         self.cluster: Final = ClusterSync(engine, tasks, registry, archive, self.gate)
+        self.cluster_room: Final = ClusterRoom(registry.active, self.pacing, machine)
         self.charges: Final = TaskCharges(tasks, registry, archive)
         self.takeover: Final = BatchTakeover(
             engine,

@@ -71,6 +71,8 @@ class CommandMonitor:
             case ("limit", "processes", int(count)):
                 reason = f"exceeded the process limit with {count:,} processes"
                 self._on_limit(ExitStatus("killed", "processes_max", reason))
+            case ("host_oom",):
+                self._warnings.append("the host ran out of memory, and killed a process of a job")
             case ("survivors", int(count)):
                 subject = "a process" if count == 1 else f"{count} processes"
                 self._warnings.append(f"failed to kill {subject} owned by another user")

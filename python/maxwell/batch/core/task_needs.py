@@ -1,0 +1,82 @@
+"""Estimates the memory and CPU time of a batch's next task from its tasks on one machine."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+ASSUMED_BYTES: Final = 256 << 20
+"""What a command is taken to need at first: an agent with a large SDK, or a small VM."""
+_ASLEEP_HALF_LIFE_S: Final = 1.0
+_BUSY_HALF_LIFE_S: Final = 10.0
+"""Tasks that all compute may still be importing their libraries, or booting."""
+_SAMPLES_MAX: Final = 32
+"""Only the latest tasks count, because a list's later rows or steps may differ from its first."""
+_SHORT_TASK_CPU_NS: Final = 20_000_000
+_SHORT_TASKS_PER_CORE: Final = 4
+"""Such tasks spend most of their time being started, so fewer would leave the cores idle."""
+
+
+class TaskNeeds:
+    """What a batch's tasks have needed, each with its sandboxes and its judge.
+
+    A task may allocate late, so the first ones prove little. The estimate is therefore at least
+    `assumed_bytes`, which halves with each task that ends, and as the running ones get older.
+    """
+
+    def __init__(self, assumed_bytes: int, now_s: float) -> None:
+        self._assumed_bytes = assumed_bytes
+        self._halved_s = now_s
+        self._peaks_bytes = deque[int](maxlen=_SAMPLES_MAX)
+        self._cpu_times_ns = deque[int](maxlen=_SAMPLES_MAX)
+
+    def add_ended(self, peak_bytes: int, cpu_ns: int) -> None:
+        self._assumed_bytes //= 2
+        self._peaks_bytes.append(peak_bytes)
+        self._cpu_times_ns.append(cpu_ns)
+
+    def add_killed(self, peak_bytes: int, share_bytes: int) -> None:
+        """Records a task that the host has killed while each could have had `share_bytes`.
+
+        It needed more than it got, and may have grown since its last sample.
+        """
+        self._peaks_bytes.append(2 * max(peak_bytes, share_bytes))
+
+    def advance(self, now_s: float, *, running: int, busy: int) -> None:
+        """Lets the assumption decay while tasks are `running`, of which `busy` want a core."""
+        half_life_s = _ASLEEP_HALF_LIFE_S if busy < running else _BUSY_HALF_LIFE_S
+        if not running:
+            self._halved_s = now_s
+        elif now_s >= self._halved_s + half_life_s:
+            self._assumed_bytes //= 2
+            self._halved_s = now_s
+
+    def memory_bytes(self, running_peaks_bytes: Sequence[int]) -> int:
+        """Returns the memory to set aside for each task."""
+        ended_bytes = _typical_peak(self._peaks_bytes)
+        return max(self._assumed_bytes, ended_bytes, _typical_peak(running_peaks_bytes))
+
+    def busy_tasks_max(self, cores: int) -> int:
+        """Returns how many tasks may want a core at once. One waits, so that no core falls idle."""
+        if self._cpu_times_ns and max(self._cpu_times_ns) < _SHORT_TASK_CPU_NS:
+            return _SHORT_TASKS_PER_CORE * cores
+        return cores + 1
+
+
+def _typical_peak(peaks_bytes: Sequence[int]) -> int:
+    """Returns the 90th percentile, or up to twice the mean if a few peaks are far above that.
+
+    With the maximum, one outlier would make hundreds of small tasks take turns.
+
+    >>> _typical_peak([10, 50]), _typical_peak([10] * 19 + [1_010])
+    (50, 120)
+    """
+    if not peaks_bytes:
+        return 0
+    ordered = sorted(peaks_bytes)
+    percentile = ordered[len(ordered) * 9 // 10]
+    mean = sum(ordered) // len(ordered)
+    return min(ordered[-1], max(percentile, 2 * mean))
