@@ -87,6 +87,9 @@ def test_released_row_schemas_gain_no_keys():
         "count", "parallel", "total_spend_max", "escalate", "failures_max", "judge", "judge_folder",
         "restart", "retries",
     }  # fmt: skip
+    assert keys_with(lambda option: option.schema == 8) == {
+        "soft_limit", "discount", "judge_only", "judge_only_files",
+    }  # fmt: skip
 
 
 @pytest.mark.parametrize(

@@ -34,6 +34,17 @@ def leased(ledger: Ledger, credits: int = 60) -> FakeSlot:
     return slot
 
 
+@pytest.mark.parametrize(("due", "paid"), [(30, 30), (70, 70), (500, 100)])
+def test_account_pays_for_preloading_as_far_as_it_can(ledger: Ledger, due: int, paid: int) -> None:
+    """The process's refund is whole, and no basic income returns part of the payment."""
+    assert ledger.close(1, leased(ledger), preload_credits=due) == 60
+    assert ledger.basic_income(["a"]) == 0
+    assert ledger.balance("a") == 100 - paid
+    statement = ledger.statement(1)
+    assert (statement.admission, statement.leased, statement.balance) == (paid, 60 + paid, 0)
+    ledger.check({})
+
+
 def test_process_lifecycle_conserves_credits(ledger: Ledger) -> None:
     """Every credit is accounted for from admission to exit."""
     ledger.lease(1, "a", 60)

@@ -12,7 +12,7 @@ from maxwell.cluster.jobs import local, result_store
 from maxwell.cluster.jobs.file_transfer import JobFiles
 from maxwell.cluster.ledger.store import Head
 from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS
-from maxwell.config.job_options import SCHEMA_MIN
+from maxwell.config.job_options import PRELOAD_SCHEMA, SCHEMA_MIN
 from maxwell.records.task_results import TaskList
 from simulation.machine.programs import Call, Script, Sleep, Write
 from simulation.scenario import simulated
@@ -226,11 +226,19 @@ async def test_only_the_latest_solved_batches_keep_their_directories(world, monk
 
 
 def is_readable_by_0_4_0(world, home):
-    """Looks for a ledger's first chunk where that release does."""
+    return is_readable(world, home, known_prefix="")
+
+
+def is_readable_by_0_5_0(world, home):
+    return is_readable(world, home, known_prefix="restricted-")
+
+
+def is_readable(world, home, known_prefix):
+    """Looks for a ledger's first chunk where an earlier release does."""
     stored = world.nats.last(STREAM, f"{SUBJECTS}ledger.>")
     subject = f"{SUBJECTS}ledger.{home.name}"
     head = msgspec.msgpack.decode(zlib.decompress(stored[subject]), type=Head)
-    return f"{subject}.{head.version.generation}.0" in stored
+    return f"{subject}.{head.version.generation.removeprefix(known_prefix)}.0" in stored
 
 
 @pytest.mark.slow
@@ -262,6 +270,24 @@ async def test_ledger_with_a_hidden_column_is_closed_to_0_4_0(world):
     assert not is_readable_by_0_4_0(world, a)
     await finish(batch)
     assert stored_rows(world)["eval-1"].schema > SCHEMA_MIN
+
+
+@pytest.mark.slow
+@simulated
+async def test_ledger_with_a_preloaded_batch_passes_over_a_node_of_0_5_0(world, monkeypatch):
+    a, c = await funded_cluster(world, "ac")
+    await drain(a)
+    batch = await world.send(define(world, a, judges=[Script((Sleep(120),))], preload=True))
+    with monkeypatch.context() as patch:
+        patch.setattr(leases, "SCHEMA_VERSION", PRELOAD_SCHEMA - 1)
+        await funded_cluster(world, "b")
+    assert not is_readable_by_0_5_0(world, a)
+    await retire(a, c)
+    await await_holder(c)
+    assert (await finish(batch, c)).succeeded == 1
+    assert stored_rows(world)["eval-1"].schema == PRELOAD_SCHEMA
+    await asyncio.sleep(1)
+    assert is_readable_by_0_5_0(world, a)
 
 
 @pytest.mark.slow

@@ -25,6 +25,7 @@ from maxwell.records.gpu_bill import GpuBill
 from maxwell.records.heat_view import HeatView
 from maxwell.records.judging import Judging
 from maxwell.records.model_bill import ModelBill
+from maxwell.records.preload_bill import PreloadBill
 from maxwell.records.rate_limits import CallWait, RateLimit
 from maxwell.records.states import Outcome, ProcessState
 from maxwell.records.task_results import CurvePoint, Scores, StepResult, TaskList
@@ -323,6 +324,11 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     """Energy counted against `energy_max`: all charges and model calls, across restarts."""
     rent_credits: int = 0
     """The part of `paid_credits` that paid for memory."""
+    preload_bill: PreloadBill | None = None
+    """The cost of a batch's shared processes, which its totals include.
+
+    A job has the part that was paid when it exited, and its own totals exclude that.
+    """
     models: tuple[ModelBill, ...] = ()
     """Usage and cost of the process's model API calls, across restarts."""
     call_wait: CallWait | None = None

@@ -63,6 +63,7 @@ def _row(process: ProcessRecord) -> dict[str, object]:
     plain["lived_ms"] = (process.died_ns - process.born_ns) // 1_000_000
     plain["unsupported_calls"] = " ".join(process.unsupported_calls)
     del plain["prior"]  # only a daemon restarts processes
+    del plain["preload_bill"]  # or runs batches
     del plain["gpu"]
     if process.gpu is not None:
         plain["gpu_uj"] = process.gpu_uj

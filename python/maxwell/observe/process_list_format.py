@@ -145,7 +145,8 @@ def explain_batch(batch: Process) -> str:
     has_total = batch.batch and batch.batch.total_spend_max_microusd is not None
     bill = "; ".join([bill_text(batch, has_cost=not has_total), *delay_parts(total(batch.models))])
     savings = discount_lines(total(batch.models), batch.discounts)
-    lines = [exit_status_text(batch), bill, *savings, *wait_lines(batch.call_wait)]
+    lines = [exit_status_text(batch), bill, *_preload_lines(batch), *savings]
+    lines += wait_lines(batch.call_wait)
     if batch.batch:  # A node also keeps the adopted results of single jobs among its batches.
         advice = soft_limit_advice(batch, batch.batch.total_spend_max_microusd, is_batch=True)
         lines += [*detail_lines(batch), *advice, ending_hint(batch), cut_warning(batch)]
@@ -155,7 +156,7 @@ def explain_batch(batch: Process) -> str:
 def short_bill(process: Process) -> list[str]:
     """Returns the outcome, dollars and energy of a batch or job, from its status alone."""
     if not (models := process.models):
-        return [exit_status_text(process), bill_text(process)]
+        return [exit_status_text(process), bill_text(process), *_preload_lines(process)]
     limit_microusd = process.spend_max_microusd
     if process.batch:
         limit_microusd = process.batch.total_spend_max_microusd
@@ -164,9 +165,19 @@ def short_bill(process: Process) -> list[str]:
         exit_status_text(process),
         spending_line(models, limit_microusd, is_soft=process.has_soft_limit),
         _energy_text(process),
+        *_preload_lines(process),
         *discount_lines(total(models), process.discounts),
         *soft_limit_advice(process, limit_microusd, is_batch=bool(process.batch)),
         *(f"warning: {text}" for text in overruns),
+    ]
+
+
+def _preload_lines(process: Process) -> list[str]:
+    """Names the part of a batch's bill that belongs to no task."""
+    if not process.batch or (bill := process.preload_bill) is None:
+        return []
+    return [
+        f"of that, --preload used {joules(bill.energy_uj)} and paid {joules(bill.paid_credits)}"
     ]
 
 

@@ -18,6 +18,7 @@ from maxwell.records.gpu_bill import GpuBill
 from maxwell.records.job_usage import NO_SANDBOXES, JobUsage, SandboxBill
 from maxwell.records.ledger_types import Credits
 from maxwell.records.model_bill import Loop, ModelBill
+from maxwell.records.preload_bill import PreloadBill
 from maxwell.records.reply_record import ReplyRecord
 from maxwell.records.states import Outcome
 
@@ -151,6 +152,8 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     """Set if the command's model calls formed several conversations."""
     sandboxes: SandboxBill | None = None
     """Set if the process had sandboxes, which the other fields exclude."""
+    preload_bill: PreloadBill | None = None
+    """The charges of its batch that were paid when it exited, which the other fields exclude."""
 
     def __post_init__(self) -> None:
         if not self.cause:
@@ -191,6 +194,7 @@ OPTIONAL_FIELDS: Final = (
     "conversations",
     "gpu",
     "sandboxes",
+    "preload_bill",
 )
 """Fields of `ProcessRecord` that `report.json` omits when they are empty."""
 

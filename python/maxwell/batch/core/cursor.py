@@ -18,6 +18,7 @@ from maxwell.file_trees.write_back.report import RENAMED
 from maxwell.records.exit_causes import Cancellation, is_old_stop_at_total
 from maxwell.records.judging import NOT_SCORED
 from maxwell.records.model_bill import Bill, ModelBill, last_errors, total, with_last_errors
+from maxwell.records.preload_bill import PreloadBill, add_preload_bills
 from maxwell.records.states import Role
 from maxwell.records.task_results import CurvePoint, Scores, StepResult, TaskResult
 from maxwell.records.uncounted_calls import no_calls_warning
@@ -110,6 +111,8 @@ class BatchCursor(msgspec.Struct):
     """Whether any task has needed a job that release 0.4.0 would not derive from its result."""
     is_portable: bool = False
     """That of the template. It is set only in a replica, whose rows are read one by one."""
+    preload_bill: PreloadBill | None = None
+    """The cost of its shared processes, which the other totals exclude."""
 
     def __post_init__(self) -> None:
         if self.is_stopped_by_total is None:
@@ -258,6 +261,7 @@ class BatchCursor(msgspec.Struct):
         self.paid_credits += sign * exited.paid_credits
         self.earned_credits += sign * exited.earned_credits
         self.bits_q32 += sign * exited.bits_q32
+        self.preload_bill = add_preload_bills(self.preload_bill, exited.preload_bill, sign)
 
     def _add_job(
         self, exited: Process | None, before: TaskResult, result: TaskResult, sign: int

@@ -40,7 +40,7 @@ class Option(click.Option):
         if record is None:
             return None
         usage = self.opts[0] if self.is_flag else f"{self.opts[0]} {record[0].split()[-1]}"
-        return usage, record[1]
+        return " / ".join([usage, *self.secondary_opts]), record[1]
 
     def get_error_hint(self, ctx: click.Context | None) -> str:
         del ctx

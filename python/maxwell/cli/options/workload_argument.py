@@ -27,6 +27,7 @@ _BATCH_FLAGS: Final = (
     "--escalate",
     "--judge",
     "--judge-only",
+    "--preload",
     "--total-spend-max",
     "--failures-max",
     "--parallel",

@@ -31,7 +31,14 @@ def net_cost(process: Process, discount_ppm: int) -> AttemptCost:
     """Returns the cost of an attempt to the paying account."""
     discount = discount_credits(process.energy_uj, process.paid_credits, discount_ppm)
     paid = process.paid_credits - discount
-    return AttemptCost(process.energy_uj, paid, process.earned_credits, discount, process.bits_q32)
+    return AttemptCost(
+        process.energy_uj,
+        paid,
+        process.earned_credits,
+        discount,
+        process.bits_q32,
+        process.preload_bill,
+    )
 
 
 def evacuation_price_ppm(node: NodeRow, cluster: Reconciler) -> int | None:

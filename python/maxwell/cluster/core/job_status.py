@@ -17,6 +17,7 @@ from maxwell.cluster.core.discounts import discount_credits
 from maxwell.errors import MaxwellError, NodeError, VmError, error_of
 from maxwell.records.attempts import AttemptHistory, loss_delay_ns
 from maxwell.records.model_bill import Bill
+from maxwell.records.preload_bill import add_preload_bills
 from maxwell.records.task_results import RESULT_DAYS
 from maxwell.units import NS_PER_S, format_bytes, format_energy
 
@@ -387,4 +388,5 @@ def with_cost(process: api.Process, cost: AttemptCost) -> api.Process:
         paid_credits=process.paid_credits + cost.paid_credits,
         earned_credits=process.earned_credits + cost.earned_credits,
         bits_q32=process.bits_q32 + cost.bits_q32,
+        preload_bill=add_preload_bills(process.preload_bill, cost.preload_bill),
     )

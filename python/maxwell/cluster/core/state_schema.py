@@ -14,6 +14,7 @@ from maxwell.records.directory_use import TaskDirectory
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.judging import KeptAttempt
 from maxwell.records.model_bill import ModelBill
+from maxwell.records.preload_bill import PreloadBill, add_preload_bills
 
 JUDGING_SCHEMA: Final = 8
 """The first schema whose nodes keep an attempt's work apart from its verdict."""
@@ -185,6 +186,7 @@ class AttemptCost(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The evacuation discount, which `paid_credits` excludes."""
     bits_q32: int = 0
     """The verified bits."""
+    preload_bill: PreloadBill | None = None
 
     def __add__(self, other: AttemptCost) -> AttemptCost:
         return AttemptCost(
@@ -193,6 +195,7 @@ class AttemptCost(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
             self.earned_credits + other.earned_credits,
             self.discount_credits + other.discount_credits,
             self.bits_q32 + other.bits_q32,
+            add_preload_bills(self.preload_bill, other.preload_bill),
         )
 
 

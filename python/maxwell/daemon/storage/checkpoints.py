@@ -18,6 +18,7 @@ from maxwell.engine.core.job import Continuation
 from maxwell.engine.core.process_reports import process_record
 from maxwell.engine.drivers.vm.launch_setup import has_manifest
 from maxwell.records.job_usage import NO_SANDBOXES, NO_USAGE
+from maxwell.records.preload_bill import add_preload_bills
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
@@ -117,6 +118,7 @@ def total_record(record: ProcessRecord, earlier: ProcessRecord | None) -> Proces
         born_ns=record.born_ns - (earlier.died_ns - earlier.born_ns),
         models=NO_USAGE.plus(0, (*earlier.models, *record.models)).models,
         prior=earlier.prior,
+        preload_bill=add_preload_bills(earlier.preload_bill, record.preload_bill),
         sandboxes=record.sandboxes.plus(earlier.sandboxes or NO_SANDBOXES)
         if record.sandboxes
         else earlier.sandboxes,

@@ -26,6 +26,7 @@ from maxwell.engine.drivers.model_calls.key_driver import NO_WORKLOAD
 from maxwell.observe.event_log_replay import ProcessHistory, Sample
 from maxwell.observe.status_text import active_label
 from maxwell.records.judging import KeptAttempt
+from maxwell.records.preload_bill import add_preload_bills
 from maxwell.records.run_metrics import ProcessRecord
 from maxwell.rent import rent_per_second
 from maxwell.units import PPM, format_bytes, format_cost
@@ -121,6 +122,7 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
         bits_q32=entry.earnings.bits_q32,
         used_uj=usage.used_uj,
         rent_credits=0 if slot is None else slot.rent,
+        preload_bill=entry.bill.preload,
         models=usage.models,
         spend_max_microusd=config.spend_max_microusd,
         has_soft_limit=config.has_soft_limit,
@@ -168,6 +170,7 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
         energy_uj=status.energy_uj + earlier.energy_uj,
         results=status.results + earlier.results,
         bits_q32=status.bits_q32 + earlier.bits_q32,
+        preload_bill=add_preload_bills(status.preload_bill, earlier.preload_bill),
     )
 
 

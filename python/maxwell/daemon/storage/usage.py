@@ -21,6 +21,7 @@ from maxwell.api.daily_usage import (
     usage_key,
 )
 from maxwell.grants.token import grant_of
+from maxwell.records.preload_bill import PreloadBill
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -318,9 +319,10 @@ def _current_counters(entry: ProcessEntry) -> Counters:
 def _final_counters(record: ProcessRecord, exits: int = 1) -> Counters:
     """Returns an exited process's final usage."""
     count, cost, unconfirmed = _billed(record.models)
+    preload = record.preload_bill or PreloadBill()
     return (
-        record.energy_uj,
-        record.paid_credits,
+        record.energy_uj + preload.energy_uj,
+        record.paid_credits + preload.paid_credits,
         record.earned_credits,
         record.results,
         exits,

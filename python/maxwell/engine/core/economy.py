@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Final, Protocol
 
+from msgspec.structs import replace
+
 from maxwell.config.schema import GPU_FLOAT_UJ
 from maxwell.errors import InsufficientEnergy
 from maxwell.market.ledger import Ledger
@@ -336,13 +338,24 @@ class Economy:
 
     def close(self, entry: ProcessEntry, slot: Slot | None) -> int:
         """Records a process's final charges and returns the credits refunded to its account."""
+        owed = self._close_gpu_bill(entry, slot)
+        if (preload := entry.bill.preload) is None:
+            return self.ledger.close(entry.pid, slot, owed=owed)
+        own_fee_credits = self.ledger.statement(entry.pid).admission
+        refund = self.ledger.close(entry.pid, slot, owed=owed, preload_credits=preload.used_uj)
+        paid_credits = self.ledger.statement(entry.pid).admission - own_fee_credits
+        entry.bill.preload = replace(preload, paid_credits=paid_credits)
+        return refund
+
+    def _close_gpu_bill(self, entry: ProcessEntry, slot: Slot | None) -> int:
+        """Returns the part of a process's debt for GPUs that its balance can pay."""
         if entry.gpu is None:
-            return self.ledger.close(entry.pid, slot)
+            return 0
         if slot is not None:
             self.ledger.settle(entry.pid, slot)
         left = max(0, entry.funds.balance(self.ledger))
         entry.gpu.close(owed := min(entry.gpu.owed_uj, left))
-        return self.ledger.close(entry.pid, slot, owed=owed)
+        return owed
 
     def set_cap(self, ppm: int) -> None:
         """Sets the fraction of the power cap that is issued as credits, in parts per million."""

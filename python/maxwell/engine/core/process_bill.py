@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.records.job_usage import JobUsage
     from maxwell.records.model_bill import ModelBill
+    from maxwell.records.preload_bill import PreloadBill
 
 
 class ProcessBill:
@@ -28,6 +29,8 @@ class ProcessBill:
         """What it has paid above the cost of energy, for inferences and turns for model calls."""
         self.energy_basis: EnergyBasis | None = None
         """How the process's energy is determined, if the node's provenance does not describe it."""
+        self.preload: PreloadBill | None = None
+        """The charges of its batch that are paid when it exits. No total here includes them."""
 
     @property
     def gpu_uj(self) -> int:

@@ -150,6 +150,7 @@ def process_record(entry: ProcessEntry) -> ProcessRecord:
         replies=entry.inference.replies,
         gpu=None if entry.gpu is None else entry.gpu.bill,
         sandboxes=None if (bill := entry.sandboxes.bill()) == NO_SANDBOXES else bill,
+        preload_bill=entry.bill.preload,
     )
     return record if entry.calls is None else entry.calls.annotate(record)
 

@@ -12,6 +12,7 @@ from maxwell.batch.core.judge_checks import TASKS_MIN
 from maxwell.batch.core.node_tallies import avoided_nodes
 from maxwell.daemon.storage.process_status_views import command_line
 from maxwell.observe.batch_scores import judge_error_text
+from maxwell.records.preload_bill import PreloadBill
 
 if TYPE_CHECKING:
     from maxwell.batch.core.cursor import BatchCursor
@@ -41,6 +42,7 @@ def batch_status(
     warnings = _warnings(template, cursor, has_finished=has_finished)
     if progress.judge_error:
         warnings = (judge_error_text(progress), *warnings)
+    preload = cursor.preload_bill or PreloadBill()
     return Process(
         name=config.name,
         pid=number,
@@ -52,10 +54,11 @@ def batch_status(
         submitted_at=template.submitted_at,
         age_ms=max(0, int((wall_s - template.submitted_s) * 1_000)),
         balance_credits=0,
-        paid_credits=cursor.paid_credits,
+        paid_credits=cursor.paid_credits + preload.paid_credits,
         earned_credits=cursor.earned_credits,
-        energy_uj=cursor.energy_uj,
-        used_uj=cursor.used_uj,
+        energy_uj=cursor.energy_uj + preload.energy_uj,
+        used_uj=cursor.used_uj + preload.used_uj,
+        preload_bill=cursor.preload_bill,
         models=cursor.models,
         spend_max_microusd=config.own_spend_max_microusd,
         has_soft_limit=config.has_soft_limit,
