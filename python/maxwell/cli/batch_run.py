@@ -14,8 +14,9 @@ import os
 import secrets
 import shlex
 import shutil
+import threading
 import time
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext, suppress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -47,6 +48,8 @@ if TYPE_CHECKING:
 
 _NODE_OPTIONS: Final = ("--cancel-batches", "--keep-days=36500", "--keep=1024GiB")
 _POLL_INTERVAL_S: Final = 0.05
+_PLOT_IMPORT_DELAY_S: Final = 1.0
+"""Leaves the cores to the node and the first tasks, and a refused submission without delay."""
 
 
 class BatchRun:
@@ -139,7 +142,8 @@ class BatchRun:
             with private, RecordingNode(state, self._write_history) as node:
                 may_be_active = True
                 try:
-                    yield node
+                    with nullcontext() if self._file.is_single else _importing_plots():
+                        yield node
                 except NodeError as error:
                     if error.code != "MX2001":
                         raise
@@ -270,10 +274,6 @@ class BatchRun:
 
     def _export(self, node: SyncNode) -> bool:
         """Writes the results; returns False if the node has no such batch."""
-        from maxwell.observe.comparison_plot import comparison_svg
-        from maxwell.observe.solved_plot import solved_svg
-        from maxwell.observe.task_table import TaskTable
-
         if self._status(node) is None:
             return False
         self._is_new, batch = False, node.process(self.name)
@@ -282,6 +282,10 @@ class BatchRun:
             self._job_names = {job.name for job in node.processes(ended=True)}
         if not progress:
             return True
+        from maxwell.observe.comparison_plot import comparison_svg
+        from maxwell.observe.solved_plot import solved_svg
+        from maxwell.observe.task_table import TaskTable
+
         table = TaskTable(progress.columns, len(progress.steps))
         self._write(self._dir.results, table.csv_header() + table.csv_rows(batch.tasks()))
         self._write(self._dir.solved_plot, solved_svg(progress))
@@ -338,3 +342,23 @@ class BatchRun:
                 hint=f"its state is kept in {self._state.path}; remove the cause, and run "
                 f"{self._why}",
             ) from error
+
+
+@contextmanager
+def _importing_plots() -> Generator[None]:
+    """Imports Matplotlib while the batch runs. Afterwards, that would double the time to stop."""
+    timer = threading.Timer(_PLOT_IMPORT_DELAY_S, _import_plots)
+    timer.daemon = True
+    with suppress(RuntimeError):  # At the process limit, the export imports it.
+        timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+    if timer.is_alive():
+        timer.join()
+
+
+def _import_plots() -> None:
+    with suppress(Exception):  # The export reports a failure.
+        import maxwell.observe.comparison_plot as _  # noqa: F401

@@ -6,16 +6,24 @@ With `:TERM`, it then shuts down gracefully rather than at once. With `-` for th
 the pipe on its standard input closes instead.
 """
 
+import atexit
+import gc
 import signal
 import sys
 
 from maxwell.cli import main as run
 from maxwell.util.parent_death import die_with_parent, die_with_pipe
+from maxwell.util.startup_imports import startup_imports
 
 
 def main() -> int:
     owner, *options = sys.argv[1:]
-    return run(["up", *options]) if _follow(owner) else 1
+    if not _follow(owner):
+        return 1
+    with startup_imports():
+        import maxwell.daemon.main_loop as _  # noqa: F401
+    atexit.register(gc.freeze)  # The owner would wait for the final garbage collections.
+    return run(["up", *options])
 
 
 def _follow(owner: str) -> bool:

@@ -5,7 +5,6 @@ Runs `maxwell up` with a temporary state directory, in a child that exits when i
 
 from __future__ import annotations
 
-import asyncio
 import fcntl
 import os
 import shutil
@@ -27,7 +26,6 @@ from maxwell.api.state_dir import (
     fits_socket_address,
     read_connection_info,
 )
-from maxwell.client.aio import AsyncNode
 from maxwell.client.sync import SyncNode
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.errors import ConfigError, NodeError
@@ -37,6 +35,8 @@ from maxwell.util.watchdog import Watchdog
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
+
+    from maxwell.client.aio import AsyncNode
 
 MAIN_MODULE: Final = "maxwell.cli.local_node_main"
 START_TIMEOUT_S: Final = 600
@@ -102,6 +102,10 @@ class LocalNode:
         self._stop()
 
     async def __aenter__(self) -> AsyncNode:
+        import asyncio
+
+        from maxwell.client.aio import AsyncNode  # aiohttp would slow the start of every run.
+
         try:
             for _ in self._start():
                 await asyncio.sleep(_POLL_INTERVAL_S)
@@ -112,6 +116,8 @@ class LocalNode:
         return self._async
 
     async def __aexit__(self, *_: object) -> None:
+        import asyncio
+
         if self._async is not None:
             await self._async.close()
         await asyncio.to_thread(self._stop)

@@ -139,6 +139,8 @@ class GatewayManager(Subsystem):
             self._open[gateway.number] = entry, entry.calls
             if not gateway.is_key_restored:
                 self._callers[job_prefix(gateway.key)] = environ
+            if entry.is_batch_job and entry.config.expects_model_calls:
+                self.gateway_process.launch()  # It starts while the first tasks import their SDK.
         return changed | kept
 
     def caller_of(self, environ: Mapping[str, str]) -> Mapping[str, str] | None:
