@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from functools import reduce
+from functools import lru_cache, reduce
 from itertools import compress
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
@@ -589,4 +589,9 @@ def with_last_errors(
 
 def total(models: Iterable[ModelBill]) -> ModelBill:
     """Returns the sum over all models."""
+    return _total(tuple(models))
+
+
+@lru_cache(256)  # Each start and exit sums the same few bills dozens of times.
+def _total(models: tuple[ModelBill, ...]) -> ModelBill:
     return reduce(ModelBill.merged, models, ModelBill(provider="", model=""))

@@ -297,6 +297,8 @@ def _routed(environ: Mapping[str, str]) -> dict[str, ProviderSpec]:
 
 
 def _is_configured(spec: ProviderSpec, environ: Mapping[str, str]) -> bool:
+    if environ.keys().isdisjoint(spec.variables):  # Each job asks this about every provider.
+        return False
     return bool(spec.address and _nonempty(spec.credentials, environ)) or any(
         environ[variable].strip().rstrip("/") != spec.address + spec.addresses[variable]
         for variable in _nonempty(spec.addresses, environ)

@@ -35,6 +35,7 @@ def bare_name(model: str) -> str:
     return match[1] if match else name
 
 
+@lru_cache(256)
 def find_output_max(model: str) -> int | None:
     """Returns a model's output token limit, or None if it is unknown."""
     name = bare_name(model)

@@ -10,6 +10,7 @@ Patterns are searched for in `SELLER:MODEL`, in lower case, and must not match f
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
 from maxwell.gateway.shared.providers import OPENROUTER, provider_spec
@@ -97,6 +98,7 @@ def _family_context(name: str, provider: str, prices: Prices) -> int | None:
     return _look_up(_CONTEXT_BOUNDS, name)
 
 
+@lru_cache(256)
 def _look_up(table: tuple[tuple[str, int], ...], name: str) -> int | None:
     return next((tokens for pattern, tokens in table if re.search(pattern, name)), None)
 
