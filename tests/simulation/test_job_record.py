@@ -115,6 +115,19 @@ async def test_judge_continues_the_attempt(world, kind):
 
 
 @simulated
+async def test_judge_starts_without_waiting_for_an_epoch(world, monkeypatch):
+    (node,) = await funded_cluster(world, "a", is_member=False)
+    options = {"parallel": 1, "judge": "simulated-judge"}
+    batch = world.jobs["eval"] = TaskBatch({1: CALLER}, node, node, "command", options)
+    await world.send(batch)
+    await after_call(world, node)
+    monkeypatch.setattr(node.daemon.engine.placement, "on_epoch", lambda: None)
+    status = await status_when(batch, lambda status: status.outcome)
+    assert status.batch.succeeded == 1
+    monkeypatch.undo()
+
+
+@simulated
 async def test_process_entry_stays_small(world):
     """The docstring of `ProcessEntry` says where new state belongs."""
     _, job, entry = await paused_caller(world)

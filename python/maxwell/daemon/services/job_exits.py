@@ -100,15 +100,19 @@ class JobExits:
             self._reap(entry)
         if not self._shutdown.has_begun:
             self._sandboxes.owners.match(self._submissions.is_compiling)
-        self._start_judges()
+        if self._new_judges:
+            self._start_judges()
         self._exited.trim()
 
     def _start_judges(self) -> None:
         """Spares judges the wait for the next epoch. Their jobs' sandboxes must know them first."""
         judges, self._new_judges = self._new_judges, []
+        self._engine.placement.apply_kills()
         for judge in judges:
             if judge.exit_status is None:
                 self._engine.placement.place(judge)
+        if self._engine.processes.unreaped:  # A judge was killed, or could not start.
+            self.publish_and_reap()
 
     def _reap(self, entry: ProcessEntry) -> None:
         self._sandboxes.owners.on_exit(entry)

@@ -16,13 +16,18 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
 
 
-def start_judge(
+def add_judge(
     engine: AuctionEngine, persistent: PersistentState, entry: ProcessEntry, *, is_deferred: bool
-) -> None:
-    """Replaces a process that has `judge.is_next` set. A deferred judge runs in the next boot."""
+) -> ProcessEntry | None:
+    """Replaces a process that has `judge.is_next` set, and returns its pending judge.
+
+    A deferred judge is only stored, and runs in the next boot.
+    """
     job = persistent.save_for_judge(entry)
     engine.forget(entry)
-    if not is_deferred:
-        judge = engine.add(entry.config, entry.admitted, job, number=entry.number)
-        if job.continuation is not None:
-            apply_continuation(judge)
+    if is_deferred:
+        return None
+    judge = engine.add(entry.config, entry.admitted, job, number=entry.number)
+    if job.continuation is not None:
+        apply_continuation(judge)
+    return judge
