@@ -201,3 +201,29 @@ def test_judge_starts_although_the_total_is_spent():
     attempt = TaskAttempt(number=1, verdict="interrupted", work=AttemptWork(awaits_judge=True))
     queued = [(1, TaskResult(outcome="queued", history=(attempt,)))]
     assert Agenda(batch.cursor, batch.results, queued).has_room(batch.config, Spending(TOTAL))
+
+
+def overtaken_batch(slow, samples, running):
+    """Returns a batch whose first tasks still run, and whose list no small total covers."""
+    batch = batch_with([], slow, count=100_000)
+    for _ in range(samples):
+        batch.end_attempt(batch.start_attempt(spending(batch)), PAID)
+    for _ in range(running - slow):
+        batch.start_attempt(spending(batch))
+    return batch
+
+
+@pytest.mark.parametrize(
+    ("slow", "samples", "running", "running_microusd", "left"),
+    [
+        pytest.param(0, 4, 9, 0, 10 * 250 * 100, id="long list"),
+        pytest.param(1, 4, 39, 0, 40 * 250 * 100, id="one slow task"),
+        pytest.param(1, 4, 9, 400, 10 * 250 * 200, id="running tasks have paid as much"),
+        pytest.param(1, 4, 9, 401, 6 * USD, id="running tasks have paid more"),
+        pytest.param(2, 4, 9, 0, 6 * USD, id="two slow tasks"),
+        pytest.param(1, 3, 9, 0, 7 * USD, id="too few samples"),
+        pytest.param(1, 4, 40, 0, 37 * USD, id="too many tasks per sample"),
+    ],
+)
+def test_cheap_tasks_start_after_the_first_samples(slow, samples, running, running_microusd, left):
+    assert needed(overtaken_batch(slow, samples, running), running_microusd) == left

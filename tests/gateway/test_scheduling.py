@@ -294,6 +294,16 @@ def test_batch_without_contention_starts_all_of_its_jobs(limits, tokens, within_
     assert len(crowd.running) == 200
 
 
+@pytest.mark.parametrize("limits", [{"tokens": 10**8}, {}])
+def test_short_jobs_with_little_load_start_almost_as_fast_as_without_pacing(limits):
+    durations_s = []
+    for parallel in (None, 500):
+        crowd = Crowd(Limiter("openai", **limits))
+        run_batch(crowd, [Agent([(10, 50)], tool_s=0) for _ in range(500)], parallel)
+        durations_s.append(crowd.now_s)
+    assert durations_s[0] <= 4 * durations_s[1]
+
+
 def test_scheduler_forgets_jobs_that_have_ended():
     crowd = Crowd(Limiter("openai", requests=60))
     node = crowd.node(power_mw=500_000)

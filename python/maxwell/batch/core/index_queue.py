@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from heapq import heappop, heappush
+from itertools import islice
 from math import isqrt
 from typing import TYPE_CHECKING, Final
 
@@ -34,6 +35,8 @@ _AMPLE_COST_MICROUSD: Final = 5 * ASSUMED_COST_MICROUSD
 _JOBS_PER_SAMPLE: Final = 10
 """Bounds the jobs that start on the strength of one task, in case the list begins cheaply."""
 _SAMPLES_MIN: Final = 4
+_CHEAP_FACTOR: Final = 250
+"""Tasks are cheap if the total has this many times their cost for each one that runs."""
 
 
 class IndexQueue:
@@ -103,7 +106,7 @@ class IndexQueue:
         needed = self._expected_cost_microusd(spending, samples_min) * (1 + RUNNING_FACTOR * active)
         if max(1, needed) <= left and active < trusted_jobs(config, self._cursor, left):
             return True
-        return self._covers_the_rest(config, spending, left)
+        return self._covers_the_rest(config, spending, left) or self._are_cheap(spending, left)
 
     def _expected_cost_microusd(self, spending: Spending, samples_min: int = 0) -> int:
         """Estimates what a task costs, and so what a running one may still need.
@@ -127,18 +130,43 @@ class IndexQueue:
     ) -> bool:
         """Returns whether the total is likely to cover all tasks, so that none need wait.
 
-        Only the tasks before the oldest running one count as samples, because the cheap ones end
-        first. The margin is two standard errors, for costs whose deviation equals their mean.
+        The margin is two standard errors, for costs whose deviation equals their mean.
         """
         cursor = self._cursor
-        if not (active := len(self._running)):
+        if not (samples := self._samples(slow_tasks=0)):
             return False
-        overtakers = self._starts + 1 - next(iter(self._running.values())) - active
-        samples = cursor.paying_tasks - overtakers
-        if samples < _SAMPLES_MIN or active >= samples * _JOBS_PER_SAMPLE:
-            return False
+        active = len(self._running)
         ended_microusd = total(cursor.models).cost_microusd
         running_microusd = spending.spent_microusd - ended_microusd
         mean = max(ended_microusd // samples, running_microusd // active)
         needed = mean * (active + cursor.unstarted(config.count))
         return needed + 2 * needed // isqrt(samples) < left_microusd
+
+    def _are_cheap(self, spending: Spending, left_microusd: int) -> bool:
+        """Returns whether the running tasks can finish even if the estimate is far too low.
+
+        Neither a long list nor one slow task then holds the batch back, unless it keeps spending.
+        """
+        if not self._samples(slow_tasks=1):
+            return False
+        ended_microusd = total(self._cursor.models).cost_microusd
+        if spending.spent_microusd - ended_microusd > ended_microusd:
+            return False
+        cost = _CHEAP_FACTOR * self._expected_cost_microusd(spending)
+        return cost * (len(self._running) + 1) <= left_microusd
+
+    def _samples(self, *, slow_tasks: int) -> int:
+        """Counts the ended tasks that show what one costs; 0 if they justify no further job.
+
+        Only those before the oldest running task count, because the cheap ones end first. That
+        ignores the `slow_tasks` oldest.
+        """
+        active = len(self._running)
+        if active <= slow_tasks:
+            return 0
+        oldest = next(islice(self._running.values(), slow_tasks, None))
+        overtakers = self._starts + 1 - oldest - (active - slow_tasks)
+        samples = self._cursor.paying_tasks - overtakers
+        if samples < _SAMPLES_MIN or active >= samples * _JOBS_PER_SAMPLE:
+            return 0
+        return samples

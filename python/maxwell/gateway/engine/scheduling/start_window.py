@@ -40,6 +40,8 @@ class StartWindow:
         self.held_calls = 0
         self.asked_ns = now_ns
         self._jobs = FIRST_JOBS * _SCALE
+        self._active = 0
+        """The jobs that were active at `asked_ns`."""
         self._cautious_until_ns = 0
         self._limits: dict[ModelLimit, None] = {}
 
@@ -52,6 +54,7 @@ class StartWindow:
     def allows(self, active: int, now_ns: int) -> bool:
         """Returns whether a job may start beside `active` others."""
         elapsed_ns, self.asked_ns = min(NS_PER_S, now_ns - self.asked_ns), now_ns
+        ended, self._active = max(0, self._active - active), active
         # If only other jobs' calls wait, the batch has less than its share.
         loads_ppm = (limit.room.load_ppm(now_ns) for limit in self._limits if not limit.queue.calls)
         load_ppm = PPM if self.held_calls else max(loads_ppm, default=0)
@@ -62,6 +65,8 @@ class StartWindow:
             return not active
         is_cautious = now_ns < self._cautious_until_ns
         is_blind = not all(limit.room.is_reported for limit in self._limits)
+        if ended and load_ppm and not is_cautious:
+            self._widen(active + ended, ended, load_ppm)
         wanted = active + 1
         if load_ppm and not (is_cautious or is_blind):
             # While its total holds a batch back, the jobs that run show how many more would fit.
@@ -73,3 +78,9 @@ class StartWindow:
             per_s = min(jobs * NS_PER_S // doubling_ns, _JOBS_PER_S_MAX * _SCALE)
             self._jobs += per_s * elapsed_ns // NS_PER_S
         return (active + 1) * _SCALE <= self._jobs
+
+    def _widen(self, jobs: int, ended: int, load_ppm: int) -> None:
+        """Adds room for jobs like those that have just `ended`, whose prompts grow no further."""
+        fitting = min(jobs * _BUSY_PPM // load_ppm, jobs * _AHEAD_FACTOR_MAX)
+        widened = min(self._jobs + ended * _AHEAD_FACTOR_MAX * _SCALE, fitting * _SCALE)
+        self._jobs = max(self._jobs, widened)
