@@ -442,7 +442,8 @@ $(FRAMEWORKS)/llama/bin/llama-server:
 	micromamba create --quiet --yes --prefix '$(CURDIR)/$(FRAMEWORKS)/llama' --channel conda-forge 'llama.cpp=9222=cpu*'
 
 PYTEST_ARGS ?=
-.PHONY: test-frameworks-setup test-frameworks
+.PHONY: test-sdk-setup test-frameworks-setup test-frameworks
+test-sdk-setup: $(FRAMEWORKS_STAMP) $(HARNESSES_STAMP)
 test-frameworks-setup: $(DEV_STAMP) build $(FRAMEWORKS_STAMP) $(HARNESSES_STAMP) $(HARBOR_STAMP) $(FRAMEWORKS)/model.gguf $(LLAMA_SERVER)
 	@.ci/system-packages bwrap ip skopeo umoci
 
@@ -503,6 +504,7 @@ BENCH ?=
 .PHONY: bench
 bench: $(if $(filter verifier_page,$(BENCH)),test-verifier-setup)
 bench: $(if $(filter active_agents,$(BENCH)),$(NGINX))
+bench: $(if $(filter real_agents,$(BENCH)),test-sdk-setup)
 bench: $(if $(filter schedulers,$(BENCH)),test-scheduler-setup)
 bench: $(if $(filter transformer_accuracy,$(BENCH)),$(MAXWELL_BENCH_TORCH_PYTHON))
 bench: $(DEV_STAMP) build guests fleet lua test-vm-setup ## Updates docs/measurements.md (15 minutes). Select benchmarks with BENCH='gateway market/decision'.

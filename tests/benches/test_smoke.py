@@ -21,7 +21,7 @@ VIRTUAL_TIME = {"call_replay", "heat_scenarios"}
 
 
 def test_expected_benchmarks_exist() -> None:
-    names = ["active_agents", "agents", "batch", "call_cost", "call_replay"]
+    names = ["active_agents", "agents", "batch", "call_cost", "call_replay", "real_agents"]
     names += ["books", "cluster", "cluster_scale", "command", "erasure", "gateway", "grants"]
     names += ["cluster_simulation", "discounts", "heat_cost", "heat_scenarios", "local_models"]
     names += ["information", "market_cost", "metering", "microvm", "multicore", "node"]
