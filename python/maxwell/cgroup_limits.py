@@ -11,7 +11,6 @@ import os
 from contextlib import suppress
 from fractions import Fraction
 from functools import cache
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -20,6 +19,7 @@ from maxwell.energy.host_paths import HostPaths
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from pathlib import Path
 
 NO_LIMIT_BYTES: Final = 1 << 62
 """Threshold for "unlimited", which cgroup v1 reports as a value just below 2^63."""

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from maxwell.cgroup_limits import GroupLimits, group_limits
+from maxwell.cgroup_limits import GroupLimits, available_memory_bytes, group_limits
 from maxwell.cli.doctor_checks import check_cgroup
 from maxwell.energy import HostPaths
 from maxwell.inference.memory_estimates import MEMORY_BYTES_MAX, memory_bytes_max
@@ -87,9 +87,7 @@ CASES: dict[str, tuple[str, dict[str, str], int | None, Fraction | None]] = {
 }
 
 
-@pytest.mark.parametrize("case", CASES)
-def test_cgroup_limits_are_detected(tmp_path: Path, case: str) -> None:
-    groups, files, memory_bytes, cores = CASES[case]
+def fake_host(tmp_path: Path, groups: str, files: dict[str, str]) -> HostPaths:
     host = HostPaths(sysfs=tmp_path / "sys", procfs=tmp_path / "proc")
     (host.procfs / "self").mkdir(parents=True)
     (host.procfs / "self/cgroup").write_text(groups)
@@ -97,6 +95,34 @@ def test_cgroup_limits_are_detected(tmp_path: Path, case: str) -> None:
         path = host.sysfs / "fs/cgroup" / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text + "\n")
+    return host
+
+
+V2_USAGE = {
+    "a/memory.max": f"{500 * MIB}",
+    "a/memory.current": f"{490 * MIB}",
+    "a/memory.stat": f"active_file {90 * MIB}\ninactive_file {200 * MIB}",
+}
+V1_USAGE = {
+    "memory/memory.limit_in_bytes": f"{500 * MIB}",
+    "memory/memory.stat": f"total_cache {340 * MIB}\ntotal_rss {150 * MIB}\ntotal_shmem {50 * MIB}",
+}
+
+
+@pytest.mark.parametrize("machine_mib", [100, 4_000])
+@pytest.mark.parametrize(("groups", "files"), [("0::/a/b", V2_USAGE), ("4:memory:/c", V1_USAGE)])
+def test_available_memory_of_a_container_includes_its_caches(
+    tmp_path: Path, groups: str, files: dict[str, str], machine_mib: int
+) -> None:
+    host = fake_host(tmp_path, groups, files)
+    (host.procfs / "meminfo").write_text(f"MemAvailable: {machine_mib << 10} kB\n")
+    assert available_memory_bytes(host) == min(300, machine_mib) * MIB
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_cgroup_limits_are_detected(tmp_path: Path, case: str) -> None:
+    groups, files, memory_bytes, cores = CASES[case]
+    host = fake_host(tmp_path, groups, files)
     assert group_limits(host) == GroupLimits(memory_bytes=memory_bytes, cores=cores)
     physical_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     assert memory_bytes_max(host) == min(

@@ -73,6 +73,9 @@ class CommandLine:
     def output(self, index):
         return cli("logs", f"{self.name}-{index}", *self._selector).out
 
+    def why(self):
+        return " ".join(cli("why", self.name, *self._selector).out.decode().split())
+
     def close(self):
         if self._process is not None:
             terminate(self._process)

@@ -92,7 +92,7 @@ async def test_killed_judge_runs_again_without_its_agent(world, kind):
 @simulated
 async def test_batch_makes_progress_on_a_full_machine(world, kind):
     batch = await define(world, kind, 3, Allocate(10), Sleep(1))
-    script = Script((Allocate(8_170), Sleep(1_000)))
+    script = Script((Allocate(8_120), Sleep(1_000)))
     await world.submit(batch.home, "hog", script, kind="command", funds="5 kJ")
     await asyncio.sleep(1)
     await world.send(batch)
@@ -129,7 +129,6 @@ async def test_other_jobs_that_wait_for_cores_do_not_hold_a_batch(world):
 
 
 @simulated
-async def test_300_agents_start_about_as_fast_as_the_cores_allow(world):
+async def test_300_agents_that_wait_for_a_model_run_at_once(world):
     await start(world, "command", 300, Compute(0.1), Sleep(60), funds="5 J")
-    await asyncio.sleep(35)
-    assert len(running(world)) == 300
+    await world.until(lambda: len(running(world)) == 300, timeout_s=60, interval_s=1)

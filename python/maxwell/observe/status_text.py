@@ -70,6 +70,7 @@ def active_label(process: Process) -> str:
 def wait_notices(processes: Iterable[Process]) -> dict[str, str]:
     """Returns a sentence for each reason for which jobs wait, unless their state shows it."""
     from maxwell.observe.rate_limit_format import queue_text, sized_limit_text
+    from maxwell.records.batch_holds import HOLD_REASONS
     from maxwell.records.rate_limits import limit_text
 
     names: dict[str, list[str]] = {}
@@ -79,6 +80,7 @@ def wait_notices(processes: Iterable[Process]) -> dict[str, str]:
         if job.outcome or job.paused or job.paused_by_user or job.awaits_gpus:
             continue
         reasons = {job.reason: job.age_ms} if job.reason else {}
+        reasons.pop(HOLD_REASONS["cores"], None)  # Most batches do, so it deserves no warning.
         if (wait := job.call_wait) is not None:
             limit = wait.limit
             reason = f"waiting for {limit_text(limit.binding, limit.provider, limit.model)}"

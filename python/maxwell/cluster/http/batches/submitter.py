@@ -306,7 +306,10 @@ class BatchSubmitter:
             return "provider"
         if hold := capacity.pacing.machine_hold(batch.state.name):
             return hold
-        if batch.tasks is not None and capacity.free().cores <= 0:
+        free = capacity.free()
+        if not capacity.fits(0, batch.template.memory_bytes, free):
+            return "memory"
+        if batch.tasks is not None and free.cores <= 0:
             return "cores"
         return None
 

@@ -15,6 +15,8 @@ _BUSY_STATES: Final = frozenset({"pending", "born", "ready", "running"})
 
 
 class TaskUsage(NamedTuple):
+    """The sums over a task and its sandboxes."""
+
     memory_bytes: int
     peak_bytes: int
     is_busy: bool
