@@ -84,6 +84,8 @@ class NodeEnergy:
         self._cells: list[MeteredCell] = []
         self.gpu_uj = 0
         """The energy billed for GPUs. `split` includes it; `read`, which prices CPUs, does not."""
+        self.shared_uj = 0
+        """The energy of batches' shared processes, which `split` adds to that of the others."""
         self._is_virtual = clock.is_virtual
         self._cpu = CpuMeter()
         self._charged_uj: Callable[[], int] = int
@@ -170,6 +172,7 @@ class NodeEnergy:
 
     def split(self, reading: NodeReading, processes_uj: int) -> EnergySplit:
         """Splits a reading into process, idle, system and unattributed energy."""
+        processes_uj += self.shared_uj
         system = self.system_uj(reading)
         if self._is_virtual:
             # There is no meter in virtual time, so the total is the sum of its parts.

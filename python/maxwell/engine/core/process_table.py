@@ -40,7 +40,6 @@ class ProcessTable:
         batch_sizes: the number of live processes of each batch.
         by_number: processes by the stable ID that guests use.
         ended_uj: the total energy of exited processes.
-        shared_uj: the total energy of the processes that batches share under `--preload`.
         capacity: the maximum number of concurrent processes.
         last_pid: the highest pid allocated so far.
     """
@@ -57,7 +56,6 @@ class ProcessTable:
         self.batch_sizes = Counter[str]()
         self.by_number: dict[int, ProcessEntry] = {}
         self.ended_uj = 0
-        self.shared_uj = 0
         self.capacity: Final = (slots.capacity - 1) // 2
         self._has_started: set[ProcessEntry] = set()
         self._started: list[ProcessEntry] = []
@@ -78,8 +76,7 @@ class ProcessTable:
     @property
     def processes_uj(self) -> int:
         """The total energy of all processes, including exited ones."""
-        current_uj = sum(entry.energy_uj for entry in self.current.values())
-        return self.ended_uj + self.shared_uj + current_uj
+        return self.ended_uj + sum(entry.energy_uj for entry in self.current.values())
 
     @property
     def live_count(self) -> int:

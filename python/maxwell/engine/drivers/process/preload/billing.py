@@ -24,7 +24,7 @@ class SharedBill:
     """What one batch owes for its shared processes on this node."""
 
     def __init__(self, engine: EngineContext) -> None:
-        self._processes = engine.processes
+        self._energy = engine.energy
         self._owed: PreloadBill | None = None
 
     def add(self, energy_uj: int, rent_credits: int) -> None:
@@ -32,7 +32,7 @@ class SharedBill:
         assert min(energy_uj, rent_credits) >= 0, "BUG: a shared process's usage has decreased"
         if energy_uj or rent_credits:
             self._owed = add_preload_bills(self._owed, PreloadBill(energy_uj, rent_credits))
-            self._processes.shared_uj += energy_uj
+            self._energy.shared_uj += energy_uj
 
     def collect(self, entry: ProcessEntry) -> None:
         """Hands the debt to a process of the batch whose lease is about to close."""
