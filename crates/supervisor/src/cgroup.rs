@@ -63,14 +63,20 @@ impl Cgroup {
     /// Moving a whole process waits for an RCU grace period, which takes longer than a short command.
     /// Moving the calling thread on v1 does not, and neither does starting in the v2 cgroup.
     pub(crate) fn enter(&self, is_in_unified: bool) -> io::Result<()> {
+        self.entry_files(is_in_unified).into_iter().try_for_each(|path| write(path, "0"))
+    }
+
+    /// Returns the files to which a process writes 0 in order to `enter`.
+    pub(crate) fn entry_files(&self, is_in_unified: bool) -> Vec<PathBuf> {
+        let mut files = Vec::new();
         for directory in self.directories() {
             if Some(directory) != self.unified() {
-                write(directory.join("tasks"), "0")?;
+                files.push(directory.join("tasks"));
             } else if !is_in_unified {
-                write(directory.join("cgroup.procs"), "0")?;
+                files.push(directory.join("cgroup.procs"));
             }
         }
-        Ok(())
+        files
     }
 
     /// Limits the number of processes and threads, if the pids controller is available.

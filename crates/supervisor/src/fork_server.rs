@@ -17,11 +17,17 @@ use std::path::PathBuf;
 use crate::cgroup::Cgroup;
 use crate::cgroup_parents::Parents;
 use crate::channel::Channel;
+use crate::launch::Forked;
+use crate::process_tree::kill_each;
 use crate::protocol::Field;
+use crate::shared_process::SharedProcesses;
 use crate::signals::{self, ChildEvents, SignalSet};
 use crate::supervisor::{self, Inheritance, append_usage};
 use crate::sys::{self, Pid, Resource, readable};
 use crate::tree::Tree;
+
+/// The request for a shared process. Any other is for a job, and may be a shared process's PID.
+const START_SHARED: &[u8] = b"shared";
 
 struct Server<'a> {
     maxwell: Option<OwnedFd>,
@@ -29,6 +35,7 @@ struct Server<'a> {
     usage_prefix: &'a OsStr,
     /// Each supervisor's channel, cgroup and GPU locks, which close only after the cleanup.
     jobs: BTreeMap<Pid, (OwnedFd, Option<Cgroup>, Vec<OwnedFd>)>,
+    shared: SharedProcesses,
 }
 
 pub(crate) fn run(control: OwnedFd, meter: &str, usage_prefix: &OsStr) -> io::Result<()> {
@@ -37,11 +44,16 @@ pub(crate) fn run(control: OwnedFd, meter: &str, usage_prefix: &OsStr) -> io::Re
     (1..=libc::SIGRTMAX())
         .filter(|&number| number != libc::SIGPIPE)
         .for_each(signals::restore_default);
-    sys::set_soft_limit(Resource::Files, |_| u64::MAX);
+    sys::set_soft_limit(sys::SELF, Resource::Files, |_| u64::MAX);
     sys::become_subreaper();
     let (maxwell, events) = (sys::pidfd(sys::parent_pid()), ChildEvents::open()?);
-    let mut server =
-        Server { maxwell, parents: Parents::find(meter), usage_prefix, jobs: BTreeMap::new() };
+    let mut server = Server {
+        maxwell,
+        parents: Parents::find(meter),
+        usage_prefix,
+        jobs: BTreeMap::new(),
+        shared: SharedProcesses::default(),
+    };
     loop {
         let entries =
             [readable(server.maxwell.as_ref()), readable(Some(&control)), readable(Some(&events))];
@@ -54,18 +66,26 @@ pub(crate) fn run(control: OwnedFd, meter: &str, usage_prefix: &OsStr) -> io::Re
             while server.reap(libc::WNOHANG) {}
         }
         if request != 0 {
-            let Some(descriptors) = sys::receive(&control, &mut Vec::new(), 1) else { break };
-            server.accept(descriptors);
+            let mut request = Vec::new();
+            let Some(descriptors) = sys::receive(&control, &mut request, 16) else { break };
+            if request != START_SHARED {
+                server.accept(descriptors, String::from_utf8_lossy(&request).parse().ok());
+            } else if let Ok([socket, directory]) = <[OwnedFd; 2]>::try_from(descriptors) {
+                let _ = server.shared.start(socket, &directory);
+            }
         }
     }
     drop(control);
-    while !server.jobs.is_empty() && server.reap(0) {}
+    kill_each(server.shared.pids());
+    while server.children().next().is_some() && server.reap(0) {}
     Ok(())
 }
 
 impl Server<'_> {
     /// Forks a supervisor. The descriptors are its channel, working directory, stdin and locks.
-    fn accept(&mut self, descriptors: Vec<OwnedFd>) {
+    ///
+    /// If the `shared` process fails to fork it, the job starts the ordinary way.
+    fn accept(&mut self, descriptors: Vec<OwnedFd>, shared: Option<Pid>) {
         let mut descriptors = descriptors.into_iter();
         let Some(socket) = descriptors.next() else { return };
         let (Some(directory), Some(stdin)) = (descriptors.next(), descriptors.next()) else {
@@ -73,7 +93,10 @@ impl Server<'_> {
             return report_failure(socket, None, libc::EMFILE);
         };
         let cgroup = self.parents.create();
-        match sys::fork() {
+        let passed = [&socket, &directory, &stdin].map(AsRawFd::as_raw_fd);
+        let supervisor = shared
+            .and_then(|pid| self.shared.fork(pid, passed, cgroup.as_ref(), self.usage_prefix));
+        match supervisor.map_or_else(sys::fork, Ok) {
             Ok(0) => self.supervise(socket, cgroup, directory, stdin),
             Ok(pid) => drop(self.jobs.insert(pid, (socket, cgroup, descriptors.collect()))),
             Err(error) => report_failure(socket, cgroup.as_ref(), sys::errno_of(&error)),
@@ -99,48 +122,66 @@ impl Server<'_> {
         sys::close_all_except(
             &maxwell.iter().chain([&socket]).map(AsRawFd::as_raw_fd).collect::<Vec<_>>(),
         );
-        // A high descriptor number would give the command a large descriptor table.
-        let mut channel = Channel::new(socket.try_clone().unwrap_or(socket));
-        let Some(settings) = channel.await_settings() else {
-            cgroup.inspect(Cgroup::remove);
-            sys::exit(0);
-        };
-        let inherited = Inheritance {
-            channel,
-            cgroup,
-            maxwell,
-            signal_probe: None,
-            mask: SignalSet::of(&[]),
-            relays_output: true,
-            startup_ns: 0,
-            usage_path: self.usage_path(sys::pid()),
-        };
-        supervisor::run(settings, inherited)
+        supervise_job(socket, cgroup, maxwell, self.usage_prefix, None)
     }
 
-    /// Reaps one supervisor or adopted orphan; returns whether there was one.
+    /// Returns the children that are not adopted orphans.
+    fn children(&self) -> impl Iterator<Item = Pid> {
+        self.jobs.keys().copied().chain(self.shared.pids())
+    }
+
+    /// Reaps one child or adopted orphan; returns whether there was one.
     fn reap(&mut self, flags: i32) -> bool {
         let Ok(Some((pid, status, _))) = sys::wait(-1, flags) else { return false };
+        self.shared.remove(pid);
         if let Some((socket, cgroup, _locks)) = self.jobs.remove(&pid)
             && status != 0
         {
             let mut tree = Tree::new(cgroup);
-            tree.kill(&self.jobs.keys().copied().collect(), || {});
+            tree.kill(&self.children().collect(), || {});
             let mut channel = Channel::new(socket);
             if let Some(cpu_ns) = tree.cgroup.as_ref().and_then(Cgroup::cpu_ns) {
-                append_usage(self.usage_path(pid).as_deref(), cpu_ns);
+                append_usage(usage_path(self.usage_prefix, pid).as_deref(), cpu_ns);
                 channel.report_crash(cpu_ns, 0);
             }
             tree.remove_cgroup();
         }
         true
     }
+}
 
-    fn usage_path(&self, supervisor: Pid) -> Option<PathBuf> {
-        let mut path = self.usage_prefix.to_owned();
-        path.push(supervisor.to_string());
-        (!self.usage_prefix.is_empty()).then(|| path.into())
-    }
+/// Makes this child of the fork server the supervisor of the job whose settings `socket` delivers.
+pub(crate) fn supervise_job(
+    socket: OwnedFd,
+    cgroup: Option<Cgroup>,
+    maxwell: Option<OwnedFd>,
+    usage_prefix: &OsStr,
+    forked: Option<Forked>,
+) -> ! {
+    // A high descriptor number would give the command a large descriptor table.
+    let mut channel = Channel::new(socket.try_clone().unwrap_or(socket));
+    let Some(settings) = channel.await_settings() else {
+        cgroup.inspect(Cgroup::remove);
+        sys::exit(0);
+    };
+    let inherited = Inheritance {
+        channel,
+        cgroup,
+        maxwell,
+        signal_probe: None,
+        mask: SignalSet::of(&[]),
+        relays_output: true,
+        startup_ns: 0,
+        usage_path: usage_path(usage_prefix, sys::pid()),
+        forked,
+    };
+    supervisor::run(settings, inherited)
+}
+
+fn usage_path(prefix: &OsStr, supervisor: Pid) -> Option<PathBuf> {
+    let mut path = prefix.to_owned();
+    path.push(supervisor.to_string());
+    (!prefix.is_empty()).then(|| path.into())
 }
 
 fn report_failure(socket: OwnedFd, cgroup: Option<&Cgroup>, errno: i32) {

@@ -1,7 +1,7 @@
 //! Forks the supervisor's child, which sets up its signals and limits and then executes the command.
 
 use std::convert::Infallible;
-use std::ffi::{CStr, CString};
+use std::ffi::{CStr, CString, OsStr, OsString};
 use std::fs::File;
 use std::io::{self, PipeReader, PipeWriter, Read, Write};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -52,6 +52,12 @@ fn decode_errno(reply: &[u8]) -> io::Error {
     io::Error::from_raw_os_error(String::from_utf8_lossy(reply).parse().unwrap_or(libc::EIO))
 }
 
+/// A child that a shared process has forked, and that waits for its setup on `link`.
+pub(crate) struct Forked {
+    pub(crate) pid: Pid,
+    pub(crate) link: OwnedFd,
+}
+
 pub(crate) struct Launch<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) cgroup: Option<&'a Cgroup>,
@@ -90,6 +96,37 @@ impl Launch<'_> {
         Ok(Child { pid, is_in_cgroup: outcome == b'+', setup_faults, start, replies })
     }
 
+    /// Sets up a forked child as `become_command` would. If that fails, the child is killed.
+    pub(crate) fn adopt(&self, forked: Forked) -> Option<Child> {
+        let pid = forked.pid;
+        let child = self.set_up_fork(forked);
+        if child.is_err() {
+            let _ = sys::kill(pid, libc::SIGKILL);
+            let _ = sys::wait(pid, 0);
+        }
+        child.ok()
+    }
+
+    /// Sends the child its streams, its input and the steps that only it can take.
+    fn set_up_fork(&self, Forked { pid, link }: Forked) -> io::Result<Child> {
+        let huge_pages = if self.allows_huge_pages(self.cgroup) { "+" } else { "-" };
+        let mut steps = vec![OsString::from(huge_pages)];
+        let entry_files = self.cgroup.into_iter().flat_map(|cgroup| cgroup.entry_files(false));
+        steps.extend(entry_files.map(OsString::from));
+        let spec = spec_file(&self.settings.spec)?;
+        let request = steps.join(OsStr::new("\0"));
+        sys::send_descriptors(&link, request.as_bytes(), &[1, 2, spec.as_raw_fd()])?;
+        let mut replies = PipeReader::from(link.try_clone()?);
+        let mut reply = [0; 9];
+        replies.read_exact(&mut reply)?;
+        let [outcome, faults @ ..] = reply;
+        let is_in_cgroup = outcome == b'+';
+        self.set_limits(pid, self.cgroup.filter(|_| is_in_cgroup));
+        set_cpus(pid, self.settings)?;
+        let setup_faults = u64::from_le_bytes(faults);
+        Ok(Child { pid, is_in_cgroup, setup_faults, start: link.into(), replies })
+    }
+
     fn become_command(
         &self,
         is_in_unified: bool,
@@ -116,20 +153,21 @@ impl Launch<'_> {
             argv.push(CString::new(descriptor.to_string())?);
         }
         let cgroup = self.cgroup.filter(|cgroup| cgroup.enter(is_in_unified).is_ok());
-        self.set_limits(cgroup);
+        self.set_limits(sys::SELF, cgroup);
+        if !self.allows_huge_pages(cgroup) {
+            sys::disable_huge_pages();
+        }
         let outcome = if cgroup.is_some() { b"+" } else { b"-" };
         replies.write_all(&[&outcome[..], &sys::own_minor_faults().to_le_bytes()].concat())?;
         start.read_exact(&mut [0])?;
         // Until now the child could run on any CPU, so a busy one did not delay its setup.
-        if !settings.cpus.is_empty() {
-            sys::set_affinity(&choose_cpus(&settings.cpus, settings.cores, sys::current_cpu()))?;
-        }
+        set_cpus(sys::SELF, settings)?;
         self.release_signals();
         Err(execute(&argv, &environ))
     }
 
     /// Sets resource limits to catch growth that sampling would detect too late.
-    fn set_limits(&self, cgroup: Option<&Cgroup>) {
+    fn set_limits(&self, pid: Pid, cgroup: Option<&Cgroup>) {
         let (settings, memory) = (self.settings, cgroup.and_then(|cgroup| cgroup.memory.as_ref()));
         if let (Some(bytes), None) = (settings.memory_max, memory) {
             // Allow for untouched allocations; resident memory is sampled separately.
@@ -137,18 +175,20 @@ impl Launch<'_> {
                 .saturating_mul(4)
                 .saturating_add(1 << 30)
                 .max(bytes.saturating_add(STACKS_BYTES));
-            sys::set_soft_limit(Resource::Data, |current| current.min(limit));
+            sys::set_soft_limit(pid, Resource::Data, |current| current.min(limit));
         }
         if cgroup.is_none_or(|cgroup| cgroup.limits.is_none()) && sys::user() != 0 {
             let limit = user_thread_count() + settings.processes_max;
-            sys::set_soft_limit(Resource::Processes, |current| current.min(limit));
+            sys::set_soft_limit(pid, Resource::Processes, |current| current.min(limit));
         }
-        sys::set_soft_limit(Resource::Files, |_| settings.files_max);
-        // Only cgroup v2 counts huge page faults, and a tax must not rest on an estimate.
-        let taxes_faults = settings.erasure_tax && settings.program != Program::Runner;
-        if taxes_faults && !memory.is_some_and(|memory| memory.is_v2) {
-            sys::disable_huge_pages();
-        }
+        sys::set_soft_limit(pid, Resource::Files, |_| settings.files_max);
+    }
+
+    /// Only cgroup v2 counts huge page faults, and a tax must not rest on an estimate.
+    fn allows_huge_pages(&self, cgroup: Option<&Cgroup>) -> bool {
+        let taxes_faults = self.settings.erasure_tax && self.settings.program != Program::Runner;
+        let memory = cgroup.and_then(|cgroup| cgroup.memory.as_ref());
+        !taxes_faults || memory.is_some_and(|memory| memory.is_v2)
     }
 
     /// Delivers the signals that have been pending, unless the program unblocks them itself.
@@ -169,6 +209,32 @@ impl Launch<'_> {
         };
         mask.set_mask();
     }
+}
+
+/// Executes a shared process, with the numbers of `descriptors` as its last arguments.
+pub(crate) fn execute_shared_process(
+    settings: &Settings,
+    descriptors: [RawFd; 2],
+) -> io::Result<Infallible> {
+    let mut argv = c_strings(&settings.argv)?;
+    let environ = settings.environ.as_ref().map_or_else(own_environment, c_strings)?;
+    for descriptor in descriptors {
+        sys::pass_on(&descriptor)?;
+        argv.push(CString::new(descriptor.to_string())?);
+    }
+    if let Some(mask) = settings.umask {
+        sys::set_umask(mask);
+    }
+    sys::set_soft_limit(sys::SELF, Resource::Files, |_| settings.files_max);
+    SignalSet::of(&[]).set_mask();
+    Err(execute(&argv, &environ))
+}
+
+fn set_cpus(pid: Pid, settings: &Settings) -> io::Result<()> {
+    if settings.cpus.is_empty() {
+        return Ok(());
+    }
+    sys::set_affinity(pid, &choose_cpus(&settings.cpus, settings.cores, sys::current_cpu()))
 }
 
 /// Returns `cores` consecutive CPUs of `cpus`, from the one on which Linux has just woken the child.

@@ -33,7 +33,7 @@ pub(crate) struct Settings {
     pub(crate) program: Program,
     pub(crate) argv: Strings,
     pub(crate) environ: Option<Strings>,
-    /// The input of a signal proxy or runner.
+    /// The input of a signal proxy, a runner or a shared process's fork.
     pub(crate) spec: Vec<u8>,
     pub(crate) process_group: Pid,
     pub(crate) cpus: Vec<u32>,

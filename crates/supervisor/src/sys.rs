@@ -11,6 +11,8 @@ use std::ptr::{null, null_mut};
 use libc::{c_int, c_long, c_ulong};
 
 pub(crate) type Pid = libc::pid_t;
+/// Stands for the calling process.
+pub(crate) const SELF: Pid = 0;
 
 fn check<T: Default + PartialOrd>(result: T) -> io::Result<T> {
     if result < T::default() { Err(io::Error::last_os_error()) } else { Ok(result) }
@@ -157,6 +159,29 @@ pub(crate) fn send(socket: &OwnedFd, packet: &[u8]) -> io::Result<()> {
     // SAFETY: the pointer and length describe a slice.
     check(unsafe { libc::send(socket.as_raw_fd(), packet.as_ptr().cast(), packet.len(), flags) })
         .map(drop)
+}
+
+/// Sends one packet with up to four descriptors.
+pub(crate) fn send_descriptors(socket: &OwnedFd, packet: &[u8], files: &[RawFd]) -> io::Result<()> {
+    assert!(files.len() <= 4);
+    let files_bytes = u32::try_from(size_of_val(files)).expect("checked above");
+    let mut control = [0_u64; 4];
+    let mut data =
+        libc::iovec { iov_base: packet.as_ptr().cast_mut().cast(), iov_len: packet.len() };
+    // SAFETY: the header points to live buffers, which the kernel only reads. `control` is aligned,
+    // and has room for a control message with four descriptors.
+    unsafe {
+        let mut header: libc::msghdr = zeroed();
+        (header.msg_iov, header.msg_iovlen) = (&raw mut data, 1);
+        header.msg_control = control.as_mut_ptr().cast();
+        header.msg_controllen = libc::CMSG_SPACE(files_bytes) as _;
+        let message = libc::CMSG_FIRSTHDR(&header);
+        (*message).cmsg_level = libc::SOL_SOCKET;
+        (*message).cmsg_type = libc::SCM_RIGHTS;
+        (*message).cmsg_len = libc::CMSG_LEN(files_bytes) as _;
+        libc::CMSG_DATA(message).cast::<RawFd>().copy_from(files.as_ptr(), files.len());
+        check(libc::sendmsg(socket.as_raw_fd(), &header, libc::MSG_NOSIGNAL)).map(drop)
+    }
 }
 
 /// Makes the peer's further writes fail.
@@ -432,7 +457,7 @@ pub(crate) enum Resource {
 }
 
 /// Sets a soft limit to `choose(current)`, or to the hard limit if that is lower.
-pub(crate) fn set_soft_limit(resource: Resource, choose: impl FnOnce(u64) -> u64) {
+pub(crate) fn set_soft_limit(pid: Pid, resource: Resource, choose: impl FnOnce(u64) -> u64) {
     let resource = match resource {
         Resource::Data => libc::RLIMIT_DATA,
         Resource::Files => libc::RLIMIT_NOFILE,
@@ -441,9 +466,9 @@ pub(crate) fn set_soft_limit(resource: Resource, choose: impl FnOnce(u64) -> u64
     let mut limit = libc::rlimit64 { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the pointers are valid.
     unsafe {
-        if libc::getrlimit64(resource, &mut limit) == 0 {
+        if libc::prlimit64(pid, resource, null(), &mut limit) == 0 {
             limit.rlim_cur = choose(limit.rlim_cur).min(limit.rlim_max);
-            libc::setrlimit64(resource, &limit);
+            libc::prlimit64(pid, resource, &limit, null_mut());
         }
     }
 }
@@ -453,7 +478,7 @@ pub(crate) fn set_soft_limit(resource: Resource, choose: impl FnOnce(u64) -> u64
 /// A CPU mask for the 8,192 CPUs that Linux supports.
 type CpuMask = [c_ulong; 1_024 / size_of::<c_ulong>()];
 
-pub(crate) fn set_affinity(cpus: &[u32]) -> io::Result<()> {
+pub(crate) fn set_affinity(pid: Pid, cpus: &[u32]) -> io::Result<()> {
     let mut mask: CpuMask = [0; _];
     for cpu in cpus {
         if let Some(word) = mask.get_mut((cpu / c_ulong::BITS) as usize) {
@@ -461,7 +486,7 @@ pub(crate) fn set_affinity(cpus: &[u32]) -> io::Result<()> {
         }
     }
     // SAFETY: the pointer and size describe the mask.
-    check(unsafe { libc::syscall(libc::SYS_sched_setaffinity, 0, size_of::<CpuMask>(), &mask) })
+    check(unsafe { libc::syscall(libc::SYS_sched_setaffinity, pid, size_of::<CpuMask>(), &mask) })
         .map(drop)
 }
 

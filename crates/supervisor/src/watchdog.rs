@@ -65,6 +65,7 @@ pub(crate) fn run(socket: OwnedFd) -> io::Result<()> {
                 relays_output: false,
                 startup_ns,
                 usage_path: None,
+                forked: None,
             };
             supervisor::run(settings, inherited)
         }

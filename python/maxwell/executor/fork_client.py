@@ -14,7 +14,7 @@ from maxwell.executor.handle import SUPERVISOR_PATH, SupervisorChannel, channel_
 from maxwell.util.child_process import wait_or_kill
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Sequence
+    from collections.abc import Collection, Mapping, Sequence
 
 TIMEOUT_S: Final = 30.0
 """How long to wait for the fork server to accept a request or to exit."""
@@ -58,34 +58,49 @@ class ForkClient:
         self._variables = (*_VARIABLES, *variables)
         self._server: tuple[subprocess.Popen[bytes], socket.socket] | None = None
 
-    def spawn(self, cwd: str, stdin: int, locks: Sequence[int] = ()) -> ForkedSupervisor:
+    def spawn(
+        self, cwd: str, stdin: int, locks: Sequence[int] = (), shared_pid: int = 0
+    ) -> ForkedSupervisor:
         """Requests a supervisor without waiting for it to start.
 
-        The server keeps `locks` open until it has cleaned up after the supervisor.
+        The server keeps `locks` open until it has cleaned up after the supervisor. The shared
+        process `shared_pid` forks the command, unless it is 0 or has exited.
 
         Raises:
             OSError: the fork server is unavailable, or `cwd` is not a directory.
         """
+        return ForkedSupervisor(self._request(b"%d" % shared_pid, cwd, (stdin, *locks)))
+
+    def start_shared(
+        self, argv: Sequence[str], environ: Mapping[str, str], cwd: str, umask: int | None
+    ) -> int:
+        """Requests a shared process for `--preload`, and returns its socket. Raises like `spawn`."""
+        descriptor = self._request(b"shared", cwd, ())
+        SupervisorChannel(descriptor).prepare(argv, environ=environ, umask=umask)
+        return descriptor
+
+    def _request(self, request: bytes, cwd: str, files: Sequence[int]) -> int:
+        """Returns a socket to the requested process."""
         with ExitStack() as sent, ExitStack() as kept:
             directory = os.open(cwd, os.O_PATH | os.O_DIRECTORY)
             sent.callback(os.close, directory)
             own, remote = channel_pair()
             kept.callback(os.close, own)
             sent.callback(os.close, remote)
-            descriptors = (remote, directory, stdin, *locks)
+            descriptors = (remote, directory, *files)
             try:
-                self._send(descriptors)
+                self._send(request, descriptors)
             except ConnectionError:
                 self.close()
-                self._send(descriptors)
+                self._send(request, descriptors)
             kept.pop_all()
-        return ForkedSupervisor(own)
+        return own
 
-    def _send(self, descriptors: Sequence[int]) -> None:
+    def _send(self, request: bytes, descriptors: Sequence[int]) -> None:
         if self._server is None:
             self._server = self._start()
         try:
-            socket.send_fds(self._server[1], [b"+"], descriptors)
+            socket.send_fds(self._server[1], [request], descriptors)
         except TimeoutError:
             raise OSError(errno.ETIMEDOUT, "the fork server is not responding") from None
 

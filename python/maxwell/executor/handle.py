@@ -82,6 +82,7 @@ class SupervisorChannel:
         umask: int | None = None,
         erasure_tax: bool = False,
         runner_spec: bytes | None = None,
+        fork_spec: bytes = b"",
         tty: bool = False,
         locks: Sequence[int] = (),
     ) -> None:
@@ -100,10 +101,11 @@ class SupervisorChannel:
             umask: the file mode creation mask; inherited by default.
             erasure_tax: whether the command is taxed on the memory that it releases.
             runner_spec: the input of a VM's runner, if `argv` starts one.
+            fork_spec: the input of the command's process, if a shared process has forked it.
             tty: whether the stdout of a forked supervisor's command is a pseudo-terminal.
             locks: descriptors that the supervisor keeps open until the last process is dead.
         """
-        program, spec = ("command", b"") if runner_spec is None else ("runner", runner_spec)
+        program, spec = ("command", fork_spec) if runner_spec is None else ("runner", runner_spec)
         if argv[0] == CONFINED:
             # The proxy runs outside the sandbox, so the command's variables must not affect it.
             variables = dict(os.environ if environ is None else environ)
@@ -334,10 +336,10 @@ def channel_pair() -> tuple[int, int]:
 
 
 def _c_strings(strings: Collection[str]) -> tuple[int, bytes]:
-    return len(strings), b"\0".join((*map(_encode_text, strings), b""))
+    return len(strings), b"\0".join((*map(encode_text, strings), b""))
 
 
-def _encode_text(text: str) -> bytes:
+def encode_text(text: str) -> bytes:
     try:
         return os.fsencode(text)
     except UnicodeEncodeError:  # A file or a client can use characters that the locale lacks.

@@ -21,6 +21,8 @@ if TYPE_CHECKING:
     from maxwell.config.schema import ProcessConfig
 
 EXIT_CODE_VARIABLE: Final = "MAXWELL_EXIT_CODE"
+JOIN_OUTPUT: Final = "exec >&2; "
+"""The start of every judge's script."""
 _PLACEHOLDER: Final = r"(?<!\$)\{([^{}'\"]+)\}"
 _TOKEN: Final = re.compile(rf"""{_PLACEHOLDER}|\$\(|(?<!\S)\#|[\\'"()\n]""")
 _INTERPRETER: Final = re.compile(r"(.*/)?((ba|z)?sh|python[\d.]*|node|perl|ruby)")
@@ -37,7 +39,7 @@ def judge_config(job: ProcessConfig, exit_code: int) -> ProcessConfig:
     env |= {_in_ascii(k): value for k, value in env.items() if k.startswith(VARIABLE_PREFIX)}
     return replace(
         job,
-        command=("/bin/sh", "-c", f"exec >&2; {with_variables(job.judge, env)}", "judge"),
+        command=("/bin/sh", "-c", JOIN_OUTPUT + with_variables(job.judge, env), "judge"),
         env=tuple(env.items()),
         judge_only=(),
         dirs=(*job.dirs, *_judge_mounts(job, _writable(job))),

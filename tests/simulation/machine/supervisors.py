@@ -142,7 +142,7 @@ class ScriptedForkClient:
     def __init__(self, node, usage_prefix):
         self._node, self._usage_prefix = node, usage_prefix
 
-    def spawn(self, cwd, stdin, locks=()):
+    def spawn(self, cwd, stdin, locks=(), shared_pid=0):
         supervisor = ScriptedSupervisor(self._node, cwd, stdin)
         self._node.supervisors.append(supervisor)
         return supervisor

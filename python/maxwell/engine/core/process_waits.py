@@ -23,6 +23,8 @@ class Waits(msgspec.Struct):
     """Why the process is queued for cards, in words; empty if it is not."""
     for_image: str = ""
     """How far the lookup or pull of its image has come, in words; empty if there is none."""
+    for_libraries: bool = False
+    """Whether the process waits for its batch's shared process, which will fork it."""
     shortage: str = ""
     """The host's limit that keeps the process from starting, in words; empty if none does."""
 

@@ -52,6 +52,7 @@ class BatchRegistry:
         self._clock = engine.clock.source
         self._processes = engine.processes
         self._totals = engine.economy.ledger.batch_totals
+        self._preload = engine.preload
         self._persistent = persistent
         self._cursors = CursorStore(persistent)
         self._archive = archive
@@ -145,3 +146,5 @@ class BatchRegistry:
         self._cursors.delete(batch.number, batch.core.config, batch.core.cursor)
         self._totals.close(batch.name)
         self.changes.remove(batch)
+        if self._preload is not None:
+            self._preload.end_batch(batch.name)

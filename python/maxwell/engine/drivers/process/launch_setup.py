@@ -45,6 +45,9 @@ class LaunchSpec(NamedTuple):
     memory_max: int | None
     runner_spec: bytes | None = None
     """The settings of a VM's runner."""
+    shared_pid: int = 0
+    """The shared process that forks the program under `--preload`; 0 for an ordinary start."""
+    fork_spec: bytes = b""
 
 
 class HostServices(NamedTuple):

@@ -1,0 +1,79 @@
+"""Separates what a job has in common with others from its keys and columns."""
+
+from __future__ import annotations
+
+import os
+import re
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from maxwell.batch.redaction import SECRET_NAME, SECRET_VALUE
+from maxwell.engine.core.temp_dirs import MARK_VARIABLE
+from maxwell.gateway.shared.environment import KEY_PREFIX
+
+if TYPE_CHECKING:
+    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.executor.preload.command import PythonCommand
+
+_READ_AT_START: Final = re.compile(
+    r"(?!PYTHONPATH$)(PYTHON|LD_|LC_|MALLOC_).*|LANG|LOCPATH|TZ|TZDIR|GLIBC_TUNABLES"
+)
+"""The variables that the interpreter or the C library has read before any fork."""
+_SETTING: Final = re.compile(r"(?i)true|false|yes|no|on|off|\d{0,6}")
+
+
+class Profile(NamedTuple):
+    """All that a shared process is told. Jobs with equal profiles can share one."""
+
+    is_judge: bool
+    argv: tuple[str, ...]
+    """The interpreter and its options."""
+    variables: frozenset[tuple[str, str]]
+    withheld: frozenset[str]
+    directory: str
+    """Empty if each task has its own."""
+    umask: int | None
+    cores: int
+
+
+def profile_of(entry: ProcessEntry, command: PythonCommand, cwd: str, cores: int) -> Profile | str:
+    """Returns a job's profile, or why no fork could run the job."""
+    config = entry.config
+    varying = {*config.task_variables, *command.derived_variables}
+    if config.tty:
+        return "its output is a terminal"
+    for name in sorted(filter(_READ_AT_START.fullmatch, varying)):
+        return f"Python reads {name} when it starts, and it differs between tasks"
+    if "PWD" in varying and command.interpreter.startswith(os.path.join(cwd, "")):
+        return "each task has its own interpreter"
+    varying.add("PYTHONPATH")  # Each task resolves it in its own directory.
+    withheld = frozenset(
+        name
+        for name, value in command.environ.items()
+        if name in varying or _is_private(name, value)
+    )
+    return Profile(
+        is_judge=entry.job.judged_exit is not None,
+        argv=(command.interpreter, *command.options),
+        variables=frozenset(item for item in command.environ.items() if item[0] not in withheld),
+        withheld=withheld,
+        directory="" if "PWD" in varying else cwd,
+        umask=config.umask,
+        cores=cores,
+    )
+
+
+def _is_private(name: str, value: str) -> bool:
+    if name.startswith("MAXWELL_"):
+        return name != MARK_VARIABLE
+    if KEY_PREFIX in value or SECRET_VALUE.search(value):
+        return True
+    if not _is_secret_name(name):
+        return False
+    # Settings such as TIKTOKEN_CACHE_DIR only sound like secrets.
+    return not (_SETTING.fullmatch(value) or (value.startswith("/") and os.path.exists(value)))
+
+
+@lru_cache(maxsize=1_024)
+def _is_secret_name(name: str) -> bool:
+    return SECRET_NAME.search(name) is not None

@@ -1,0 +1,190 @@
+"""Keeps the shared processes of each batch on this node, and passes on their bills and warnings."""
+
+from __future__ import annotations
+
+import selectors
+from functools import partial
+from itertools import count
+from typing import TYPE_CHECKING, Final
+
+from maxwell.config.schema import ALL_CORES
+from maxwell.engine.core.subsystem_interface import Subsystem
+from maxwell.engine.drivers.process.preload.billing import SharedBill
+from maxwell.engine.drivers.process.preload.preloader import (
+    Owner,
+    Preloader,
+    ordinary_start_warning,
+)
+from maxwell.engine.drivers.process.preload.profile import Profile, profile_of
+from maxwell.executor.preload.command import NOT_PYTHON, PythonCommand, python_command
+from maxwell.units import NS_PER_S
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.core.subsystem_interface import EngineContext
+    from maxwell.engine.drivers.process.launch_setup import LaunchSpec
+    from maxwell.executor.fork_client import ForkClient
+
+PROFILES_MAX: Final = 16
+"""The shared processes of a batch: enough for a command and a judge on each of eight GPUs."""
+WARNINGS_MAX: Final = 4
+"""Leaves room for other warnings among the ten that a batch reports."""
+IDLE_NS_MAX: Final = 10 * NS_PER_S
+"""How long shared processes wait for a job. A node is not told when another node's batch ends."""
+_WARNING_LENGTH_MAX: Final = 400
+
+
+class _Batch:
+    """The shared processes of one batch."""
+
+    def __init__(self, bill: SharedBill) -> None:
+        self.bill: Final = bill
+        self.preloaders: Final[dict[Profile, Preloader]] = {}
+        self.pids: Final[set[int]] = set()
+        """Its processes that have not exited."""
+        self.last_exit_ns = 0
+        self._warnings: list[str] = []
+        self._reported = 0
+
+    def warn(self, text: str) -> None:
+        text = "".join(filter(str.isprintable, text[:_WARNING_LENGTH_MAX]))
+        if text not in self._warnings and len(self._warnings) < WARNINGS_MAX:
+            self._warnings.append(text)
+
+    def take_warnings(self) -> list[str]:
+        new = self._warnings[self._reported :]
+        self._reported = len(self._warnings)
+        return new
+
+
+class PreloadSubsystem(Subsystem):
+    """Starts the jobs that have `preload` for the process driver, which must be polled first.
+
+    Args:
+        engine: the engine.
+        forks: the driver's fork server.
+        directory: a private directory for sockets.
+
+    Attributes:
+        cpu_ns: the CPU time of all shared processes so far.
+    """
+
+    def __init__(self, engine: EngineContext, forks: ForkClient, directory: Path) -> None:
+        self._engine = engine
+        self._forks = forks
+        self._directory = directory
+        self._selector = selectors.EpollSelector()
+        self._batches: dict[str, _Batch] = {}
+        self._socket_numbers = count()
+        self.cpu_ns = 0
+
+    @property
+    def poll_fd(self) -> int:
+        """Readable when a shared process or a task has sent a message."""
+        return self._selector.fileno()
+
+    def launch(
+        self, entry: ProcessEntry, launch: LaunchSpec, cwd: str, start: Callable[[LaunchSpec], None]
+    ) -> None:
+        """Calls `start` when the job can be forked, or cannot be. It is dropped if the job ends."""
+        name = entry.config.batch_name
+        if name not in self._batches:
+            self._batches[name] = _Batch(SharedBill(self._engine))
+        batch = self._batches[name]
+        batch.pids.add(entry.pid)
+
+        def start_ordinarily(reason: str) -> None:
+            is_judge = entry.job.judged_exit is not None
+            if not is_judge or "python" in entry.config.judge or reason not in NOT_PYTHON:
+                batch.warn(ordinary_start_warning(reason, is_judge=is_judge))
+            start(launch)
+
+        command = python_command(launch.argv, launch.environ, cwd)
+        if isinstance(command, str):
+            start_ordinarily(command)
+            return
+        preloader = self._preloader(batch, entry, command, cwd)
+        if isinstance(preloader, str):
+            start_ordinarily(preloader)
+            return
+        spec = command.fork_spec()
+        preloader.add(entry, lambda pid: start(launch._replace(shared_pid=pid, fork_spec=spec)))
+
+    def _preloader(
+        self, batch: _Batch, entry: ProcessEntry, command: PythonCommand, cwd: str
+    ) -> Preloader | str:
+        """Returns the preloader of a job's profile, or why it has none."""
+        node, cores = self._engine.config, entry.config.cores
+        if cores == ALL_CORES or node.scheduler != "freezer":
+            cores = node.cells
+        profile = profile_of(entry, command, cwd, cores)
+        if isinstance(profile, str):
+            return profile
+        if profile in batch.preloaders:
+            return batch.preloaders[profile]
+        if len(batch.preloaders) == PROFILES_MAX:
+            return f"the tasks have more than {PROFILES_MAX} different interpreters or environments"
+        owner = Owner(
+            clock=self._engine.clock,
+            forks=self._forks,
+            selector=self._selector,
+            empty_directory=self._directory / "empty",
+            warn=batch.warn,
+            charge=partial(self._charge, batch.bill),
+        )
+        report_path = self._directory / f"preload-{next(self._socket_numbers)}"
+        try:
+            batch.preloaders[profile] = Preloader(owner, profile, report_path)
+        except OSError as error:
+            return f"its shared process could not start: {error}"
+        return batch.preloaders[profile]
+
+    def _charge(self, bill: SharedBill, cpu_ns: int, rent_credits: int) -> None:
+        self.cpu_ns += cpu_ns
+        bill.add(self._engine.model.cpu_energy_uj(cpu_ns), rent_credits)
+
+    def poll(self) -> None:
+        """Handles messages, and starts the jobs that need wait no longer."""
+        if not self._batches:
+            return
+        for key, _ in self._selector.select(0):
+            key.data()
+        if self._engine.stopping is not None:
+            return
+        for batch in list(self._batches.values()):
+            for preloader in list(batch.preloaders.values()):
+                preloader.advance()
+
+    def on_epoch(self) -> None:
+        """Ends the shared processes that have had no job for a while."""
+        now_ns = self._engine.clock.elapsed_ns
+        for name, batch in list(self._batches.items()):
+            if now_ns - batch.last_exit_ns > IDLE_NS_MAX:
+                self.end_batch(name)
+
+    def before_exit(self, entry: ProcessEntry) -> None:
+        """Has a process take the charges and warnings so far to its batch."""
+        batch = self._batches.get(entry.config.batch_name)
+        if batch is None or entry.pid not in batch.pids:
+            return
+        batch.pids.remove(entry.pid)
+        batch.last_exit_ns = self._engine.clock.elapsed_ns
+        for preloader in batch.preloaders.values():
+            preloader.measure()
+        batch.bill.collect(entry)
+        entry.warnings += batch.take_warnings()
+
+    def end_batch(self, name: str) -> None:
+        """Ends a batch's shared processes, unless it still has a job on this node."""
+        if name in self._batches and not self._batches[name].pids:
+            for preloader in self._batches.pop(name).preloaders.values():
+                preloader.close()
+
+    def close(self) -> None:
+        for name, batch in list(self._batches.items()):
+            batch.pids.clear()
+            self.end_batch(name)
+        self._selector.close()

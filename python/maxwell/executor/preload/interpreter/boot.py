@@ -1,0 +1,22 @@
+"""The script of a shared process: `python boot.py ENGINE_FD FORK_SERVER_FD`.
+
+Any version of Python must be able to compile this file, in order to refuse.
+"""
+
+import os
+import sys
+
+PACKAGE = "_maxwell_preload"
+DIRECTORY = os.path.dirname(__file__)
+VERSION_MIN = (3, 10)
+
+if __name__ == "__main__":
+    if sys.version_info < VERSION_MIN:
+        os.write(int(sys.argv[1]), b'["refused", "it needs Python 3.10 or later"]')
+        sys.exit(1)
+    startup_modules = frozenset(sys.modules)
+    if os.path.realpath(sys.path[0]) == os.path.realpath(DIRECTORY):
+        del sys.path[0]
+    package = sys.modules[PACKAGE] = type(sys)(PACKAGE)
+    package.__path__ = [DIRECTORY]
+    __import__(PACKAGE + ".server").server.main(startup_modules)

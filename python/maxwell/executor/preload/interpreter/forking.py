@@ -1,0 +1,85 @@
+"""Forks a task and its supervisor; see `crates/supervisor/src/shared_process.rs`."""
+
+from __future__ import annotations
+
+import marshal
+import os
+import resource
+from _socket import AF_UNIX, SOCK_SEQPACKET, socket, socketpair
+from contextlib import closing, suppress
+
+from . import system
+from .messages import Task
+
+
+def fork_task(fork_server: socket, engine: socket) -> Task | None:
+    """Handles a request of the fork server. Returns the task in its process, once it may run."""
+    arguments, descriptors = system.receive_request(fork_server)
+    pid = system.clone_sibling()
+    if pid != 0:
+        if pid < 0:
+            fork_server.send(b"0")
+        for descriptor in descriptors:
+            os.close(descriptor)
+        return None
+    try:
+        channel, directory, stdin = descriptors
+        engine.close()
+        os.fchdir(directory)
+        os.close(directory)
+        system.move_descriptor(stdin, 0)
+        link, supervisor_link = socketpair(AF_UNIX, SOCK_SEQPACKET)
+        fork_server.send(b"%d" % os.getpid())
+        fork_server.close()
+    except OSError:
+        with suppress(OSError):
+            fork_server.send(b"0")
+        os._exit(0)
+    _fork_under_supervisor(arguments, channel, supervisor_link)
+    with closing(link):
+        return _await_start(link)
+
+
+def _fork_under_supervisor(arguments: list[bytes], channel: int, link: socket) -> None:
+    """Returns in a new child. This process becomes its supervisor."""
+    try:
+        pid = os.fork()
+    except OSError:
+        pid = -1  # The supervisor tries an ordinary start.
+    if pid == 0:
+        os.close(channel)
+        link.close()
+        return
+    os.set_inheritable(link.fileno(), True)
+    program, *rest = arguments
+    numbers = [b"%d" % number for number in (channel, pid, link.fileno())]
+    os.execv(program, [program, b"forked", *numbers, *rest])  # noqa: S606 - runs Maxwell itself
+
+
+def _await_start(link: socket) -> Task:
+    """Takes the steps of `Launch::become_command` that the supervisor cannot take from outside."""
+    system.die_with_parent()
+    os.setpgid(0, 0)
+    (huge_pages, *cgroup_files), (stdout, stderr, spec) = system.receive_request(link)
+    system.move_descriptor(stdout, 1)
+    system.move_descriptor(stderr, 2)
+    with open(spec, "rb", buffering=0) as file:
+        task = Task(*marshal.loads(file.readall()))  # noqa: S302 - the engine wrote it
+    if huge_pages == b"-":
+        system.disable_huge_pages()
+    outcome = b"+" if cgroup_files and _enter_cgroups(cgroup_files) else b"-"
+    faults = resource.getrusage(resource.RUSAGE_SELF).ru_minflt
+    link.send(outcome + faults.to_bytes(8, "little"))
+    if not link.recv(1):
+        os._exit(127)
+    return task
+
+
+def _enter_cgroups(paths: list[bytes]) -> bool:
+    try:
+        for path in paths:
+            with open(path, "wb", buffering=0) as file:
+                file.write(b"0")
+    except OSError:
+        return False
+    return True

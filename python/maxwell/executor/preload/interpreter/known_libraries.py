@@ -1,0 +1,78 @@
+"""What particular libraries do when they are imported, and how a fork makes up for it."""
+
+from __future__ import annotations
+
+import os
+import time
+from typing import TYPE_CHECKING, Any, Final, Literal
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+Action = Literal["arguments", "directory", "files", "network", "process", "random", "variables"]
+
+HARMLESS: Final[dict[Action, tuple[str, ...]]] = {
+    # LiteLLM checks whether its own console script is running.
+    "arguments": ("litellm.litellm_core_utils.get_model_cost_map", "warnings"),
+    # These use it in passing, add it to `sys.path`, or are in `REPAIRS`.
+    "directory": (
+        *("inspect", "inspect_ai._eval.list", "litellm.proxy.proxy_cli"),
+        *("multiprocessing.process", "rich", "tempfile"),
+    ),
+    # These search `sys.path`, read source lines, or probe the temporary directory.
+    "files": (
+        *("ctypes.util", "importlib.metadata", "importlib_metadata", "inspect", "linecache"),
+        *("tempfile", "zipimport"),
+    ),
+    # LiteLLM downloads its price list.
+    "network": ("litellm.litellm_core_utils.get_model_cost_map",),
+    "process": ("ctypes.util", "platform"),
+    # These draw internal keys and separators, or are in `REPAIRS`.
+    "random": (
+        *("anthropic", "langsmith", "litellm", "multiprocessing.process", "numpy.random"),
+        *("openai", "opentelemetry.context", "rich", "tempfile"),
+    ),
+    # These pass over all variables, to find proxies or to start one of the processes above.
+    "variables": ("ctypes.util", "urllib.request"),
+}
+"""For each action that keeps an import from being shared, the modules that may take it anyway."""
+
+SHORT_THREADS: Final = ("litellm-model-cost-map-refresh",)
+"""Threads that only finish their library's import, and are worth waiting for."""
+
+QUIET_FINALIZERS: Final = frozenset(
+    {"_socket", "anthropic", "httpcore", "httpx", "langchain_openai", "litellm", "openai"}
+)
+"""Packages whose finalizers only close connections, as the exit of the process does anyway."""
+
+NATIVE_GENERATORS: Final = {"fastuuid": ("uuid4", "uuid4_as_strings_bulk", "uuid4_bulk", "uuid7")}
+"""Functions that seed their thread's generator on first use, and not again after a fork."""
+
+
+def _repair_inspect_ai(module: Any) -> None:  # noqa: ANN401
+    function = module.list_tasks
+    function.__defaults__ = tuple(
+        module.Path.cwd() if isinstance(value, module.Path) else value
+        for value in function.__defaults__ or ()
+    )
+
+
+def _repair_logging(module: Any) -> None:  # noqa: ANN401
+    module._startTime = time.time_ns() if isinstance(module._startTime, int) else time.time()
+
+
+def _repair_multiprocessing(module: Any) -> None:  # noqa: ANN401
+    module.ORIGINAL_DIR = os.getcwd()
+    module.current_process().authkey = os.urandom(32)
+
+
+REPAIRS: Final[dict[str, Callable[[Any], object]]] = {
+    "inspect_ai._eval.list": _repair_inspect_ai,
+    "logging": _repair_logging,
+    "multiprocessing.process": _repair_multiprocessing,
+    "numpy.random": lambda module: module.seed(),
+    "rich": lambda module: setattr(module, "_IMPORT_CWD", os.getcwd()),
+    "tempfile": lambda module: setattr(module, "tempdir", None),
+    "torch": lambda module: module.default_generator.seed(),
+}
+"""Gives a module the state that it would have if the task had just imported it."""

@@ -1,0 +1,139 @@
+"""Serves a task's imports from the shared libraries, and reports those that are missing."""
+
+from __future__ import annotations
+
+import json
+import operator
+import os
+import sys
+from _socket import AF_UNIX, SOCK_DGRAM, socket
+from _thread import get_ident
+from contextlib import AbstractContextManager, closing, nullcontext, suppress
+from functools import partial
+from importlib.machinery import PathFinder
+from typing import TYPE_CHECKING, Final
+
+
+from .import_hook import MACHINERY_FILE, calling_frames, intercept_imports
+from .libraries import attributes_of, file_of, is_library_path, is_users, package_of
+from .messages import Import
+
+if TYPE_CHECKING:
+    from .shared_imports import SharedImports
+
+_REPORT_TIMEOUT_S: Final = 5.0
+_PER_TASK: Final = frozenset({"sys.argv", "sys.orig_argv", "sys.path", "tempfile.tempdir"})
+
+
+class ModuleSnapshot:
+    """The attributes of the library modules, from which to tell which ones a task has replaced."""
+
+    def __init__(self) -> None:
+        self._attributes: dict[str, dict[str, object]] = {}
+
+    def update(self) -> None:
+        for name, module in sys.modules.copy().items():
+            if name in sys.builtin_module_names or is_library_path(file_of(module)):
+                self._attributes[name] = dict(attributes_of(module))
+
+    def patches(self) -> set[str]:
+        """Returns the public attributes that were replaced since the last update."""
+        found: set[str] = set()
+        for name, before in self._attributes.copy().items():
+            now = attributes_of(sys.modules.get(name))
+            if all(map(operator.is_, before.values(), now.values())):
+                continue
+            for key, value in before.items():
+                if now.get(key, value) is not value and not key.startswith("_"):
+                    found.add(f"{name}.{key}")
+        return found - _PER_TASK
+
+
+class TaskImports:
+    """The import hook of a task."""
+
+    def __init__(self, shared: SharedImports, snapshot: ModuleSnapshot, report_path: str) -> None:
+        self._shared = shared
+        self._snapshot = snapshot
+        self._report_path = report_path
+        self._first_variables: dict[bytes, bytes] = {}
+        self._patches: set[str] = set()
+        self._unfinished: dict[int, Import] = {}
+        """The import that each thread has yet to report."""
+
+    def install(self) -> None:
+        """Call this once the process has the task's variables."""
+        self._first_variables = dict(os.environb)
+        intercept_imports(self._around)
+
+    def report(self, *message: object) -> None:
+        """Sends the engine a message. A lost one costs only time."""
+        with suppress(OSError), closing(socket(AF_UNIX, SOCK_DGRAM)) as sender:
+            sender.settimeout(_REPORT_TIMEOUT_S)
+            sender.connect(self._report_path)
+            sender.send(json.dumps(message).encode())
+
+    def _around(self, name: str) -> AbstractContextManager[object]:
+        """Returns the context in which a module is loaded; see `intercept_imports`."""
+        if name in sys.modules:
+            return nullcontext()
+        if name in self._shared.by_module:
+            self._shared.reveal(name, partial(self.report, "differs"))
+            return nullcontext()
+        if (outer := self._unfinished.get(get_ident())) is not None:
+            if "." not in name:
+                outer.packages.insert(0, name)
+            return nullcontext()
+        if name in self._shared.tried or not _is_library(name):
+            return nullcontext()
+        self.report("importing")
+        self._patches |= self._snapshot.patches()
+        self._unfinished[get_ident()] = Import(
+            name=name,
+            has_failed=False,
+            is_lazy=is_library_path(_importing_file()),
+            packages=[],
+            variables_before=self._changed_variables(),
+            variables_after=[],
+            patches=sorted(self._patches),
+        )
+        return self
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
+        begun = self._unfinished.pop(get_ident())
+        self._shared.tried.add(begun.name)
+        if error_type is not None and not issubclass(error_type, ImportError):
+            return
+        packages = [name for name in begun.packages if file_of(sys.modules.get(name))]
+        finished = begun._replace(
+            has_failed=error_type is not None,
+            packages=packages,
+            variables_after=self._changed_variables(),
+        )
+        self.report("imported", finished)
+        self._snapshot.update()
+
+    def _changed_variables(self) -> list[str]:
+        changes = self._first_variables.items() ^ dict(os.environb).items()
+        return sorted({os.fsdecode(name) for name, _ in changes})
+
+
+def _is_library(name: str) -> bool:
+    package = package_of(name)
+    if package in sys.modules:
+        spec = attributes_of(sys.modules[package]).get("__spec__")
+    else:
+        spec = PathFinder.find_spec(package)
+    return spec is not None and not is_users(spec)
+
+
+def _importing_file() -> str:
+    """Returns the file of the code that has begun the current import."""
+    for frame in calling_frames():
+        path = frame.f_code.co_filename
+        if path not in (__file__, MACHINERY_FILE) and not path.endswith("/importlib/__init__.py"):
+            return path
+    return ""

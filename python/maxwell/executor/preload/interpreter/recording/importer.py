@@ -1,0 +1,186 @@
+"""Repeats a task's import under all watchers, and finds out which modules depend on which."""
+
+from __future__ import annotations
+
+import builtins
+import sys
+from contextlib import contextmanager, nullcontext
+from importlib.util import find_spec
+from types import CodeType, ModuleType
+from typing import TYPE_CHECKING, Any
+
+from ..import_hook import as_machinery, calling_frames, intercept_imports
+from ..known_libraries import REPAIRS
+from ..libraries import attributes_of, is_users, package_of
+from ..shared_imports import Binding, SharedImport, SharedImports
+from .identity import IdentityWatcher
+from .outside import OutsideWatcher
+from .process_state import IMPORTER_FILE, ProcessWatcher
+from .record import Recording, module_of
+from .variables import VariableWatcher
+
+if TYPE_CHECKING:
+    from collections.abc import Generator, Sequence
+
+
+class Importer:
+    """Runs one import, which must not reach the modules that are `left_out`."""
+
+    def __init__(self, recording: Recording, shared: SharedImports, left_out: set[str]) -> None:
+        self._recording = recording
+        self._shared = shared
+        self._left_out = left_out
+        self._used: set[str] = set()
+        self._searched: set[str] = set()
+        self._patches: dict[str, list[str]] = {}
+        for patch in recording.request.patches:
+            self._patches.setdefault(package_of(patch), []).append(patch)
+
+    def run(self) -> SharedImport:
+        """Returns the result, unless the recording gives up."""
+        recording = self._recording
+        lazy_modules = {
+            name: set(attributes_of(module))
+            for name, module in sys.modules.items()
+            if "__getattr__" in attributes_of(module)
+        }
+        with recording.finish:
+            process = ProcessWatcher(recording)
+            VariableWatcher(recording)
+            IdentityWatcher(recording)
+            OutsideWatcher(recording)
+            self._watch_import_statements()
+            intercept_imports(self._around)
+            recording.finish.callback(intercept_imports, nullcontext)
+            self._import()
+            process.wait_for_threads()
+        return self._result(lazy_modules)
+
+    def _import(self) -> None:
+        request = self._recording.request
+        statement = compile("__import__(name)", IMPORTER_FILE, "exec")
+        importer = "library" if request.is_lazy else "__main__"  # It decides which warnings show.
+        try:
+            exec(statement, {"__name__": importer, "name": request.name})  # noqa: S102
+        except BaseException as error:
+            if not (request.has_failed and isinstance(error, ImportError)):
+                self._recording.refuse(f"raises {type(error).__name__} outside a task")
+
+    @contextmanager
+    def _around(self, name: str) -> Generator[None]:
+        recording = self._recording
+        self._add_dependency(name)
+        if name in sys.modules:
+            yield
+            return
+        if name in self._left_out:
+            recording.refuse_quietly()
+        if "." not in name and name not in self._searched:
+            self._searched.add(name)
+            if is_users(find_spec(name)):
+                recording.refuse(f"loads {name}, which is not an installed library")
+        self._at_boundary()
+        recording.stack.append(name)
+        try:
+            yield
+            if name in sys.modules:
+                self._after_module(name)
+        finally:
+            self._at_boundary()
+            recording.stack.pop()
+
+    def _at_boundary(self) -> None:
+        for function in self._recording.at_boundary:
+            function()
+
+    def _after_module(self, name: str) -> None:
+        module = sys.modules[name]
+        if is_users(attributes_of(module).get("__spec__")):
+            self._recording.refuse("runs code that is not an installed library")
+        for function in self._recording.after_module:
+            function(name)
+        if name in REPAIRS:
+            self._recording.add("effect", REPAIRS[name], module)
+
+    def _watch_import_statements(self) -> None:
+        """Sees the imports of modules that are already loaded, which reach no other hook."""
+        original = builtins.__import__
+        is_recording = True
+
+        @as_machinery
+        def watched(
+            name: str,
+            globals: Any = None,  # noqa: A002, ANN401
+            locals: Any = None,  # noqa: A002, ANN401
+            fromlist: Sequence[str] | None = (),
+            level: int = 0,
+        ) -> ModuleType:
+            module = original(name, globals, locals, fromlist, level)
+            if is_recording:
+                self._on_statement(module.__name__ if level else name, fromlist or ())
+            return module
+
+        def restore() -> None:
+            nonlocal is_recording
+            is_recording = False
+            if builtins.__import__ is watched:
+                builtins.__import__ = original
+
+        builtins.__import__ = watched
+        self._recording.finish.callback(restore)
+
+    def _on_statement(self, name: str, fromlist: Sequence[str]) -> None:
+        self._add_dependency(name)
+        if name in self._recording.older_modules:
+            self._used.update(f"{name}.{item}" for item in fromlist)
+        if package_of(name) in self._patches:
+            self._check_patches(self._patches[package_of(name)])
+
+    def _add_dependency(self, name: str) -> None:
+        self._used.add(name)
+        self._shared.importers.setdefault(package_of(name), set()).add(self._recording.package)
+
+    def _check_patches(self, patches: list[str]) -> None:
+        """Refuses a module that names an attribute that the task had replaced.
+
+        The user's import follows a patch on purpose, so any of the module's functions counts. A
+        library's lazy import merely happens later, and only the module's top level counts.
+        """
+        recording = self._recording
+        for frame in calling_frames():
+            if frame.f_code.co_name == "<module>" and [module_of(frame)] == recording.stack[-1:]:
+                names = _names_in(frame.f_code, is_nested=not recording.request.is_lazy)
+                for patch in patches:
+                    if patch.rpartition(".")[2] in names:
+                        recording.refuse(f"may use {patch}, which the task replaces")
+                return
+
+    def _result(self, lazy_modules: dict[str, set[str]]) -> SharedImport:
+        """`lazy_modules` has the former attributes of the modules that cache imports in them."""
+        older = self._recording.older_modules
+        result = SharedImport()
+        result.modules = {name: one for name, one in sys.modules.items() if name not in older}
+        result.events = self._recording.events
+        result.searched = frozenset(self._searched)
+        for name, module in result.modules.items():
+            parent, _, child = name.rpartition(".")
+            self._used.add(parent)
+            if parent in older and attributes_of(sys.modules.get(parent)).get(child) is module:
+                result.bindings.append(Binding(parent, child, module))
+        for name, former in lazy_modules.items():
+            attributes = attributes_of(sys.modules.get(name))
+            for key in attributes.keys() - former:
+                if getattr(attributes[key], "__module__", None) in result.modules:
+                    result.bindings.append(Binding(name, key, attributes[key]))
+                    self._used.add(name)
+        required = set(map(self._shared.by_module.get, self._used))
+        result.requires = [one for one in self._shared.imports if one in required]
+        return result
+
+
+def _names_in(code: CodeType, *, is_nested: bool) -> set[str]:
+    names = set(code.co_names)
+    for constant in code.co_consts if is_nested else ():
+        if isinstance(constant, CodeType):
+            names |= _names_in(constant, is_nested=True)
+    return names

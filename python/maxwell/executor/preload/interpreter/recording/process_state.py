@@ -1,0 +1,181 @@
+"""Watches what an import prints, registers and changes for the whole process."""
+
+from __future__ import annotations
+
+import atexit
+import os
+import signal
+import sys
+import time
+import warnings
+from itertools import takewhile
+from typing import TYPE_CHECKING, Any, Final
+
+from ..import_hook import calling_frames
+from ..known_libraries import SHORT_THREADS
+from ..system import LIBC, open_descriptors
+from .record import Recording, library_frames, module_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+IMPORTER_FILE: Final = "<task>"
+"""The file name of the statement that stands in for the task's import."""
+_THREAD_WAIT_S: Final = 30.0
+_THREAD_EXIT_CHECKS: Final = 50
+_STREAMS: Final = {1: "stdout", 2: "stderr"}
+
+
+class ProcessWatcher:
+    """Defers an import's effects to each task, or refuses those that cannot be deferred.
+
+    The standard streams must be files, and stdin must not be empty, so that their use shows.
+    """
+
+    def __init__(self, recording: Recording) -> None:
+        self._recording = recording
+        self._state = _process_state()
+        self._search_path = list(sys.path)
+        self._filters = list(warnings.filters)
+        recording.finish.callback(self._finish)
+        recording.at_boundary.append(self._take_output)
+        recording.watch(atexit, "register", self._defer_exit_handler)
+        recording.watch(os, "register_at_fork", self._defer_fork_handlers)
+        recording.watch(warnings, "showwarning", self._defer_warning)
+
+    def _is_caller_new(self) -> bool:
+        """An older module registers once for all its users, of which a task may have others."""
+        caller = next(library_frames(), None)
+        return caller is None or module_of(caller) not in self._recording.older_modules
+
+    def _defer_exit_handler(
+        self, register: Callable[..., object], handler: object, /, *args: object, **kwargs: object
+    ) -> object:
+        if not self._is_caller_new():
+            return register(handler, *args, **kwargs)
+        self._recording.add("effect", register, handler, *args, **kwargs)
+        return handler
+
+    def _defer_fork_handlers(
+        self, register: Callable[..., object], **handlers: Callable[[], object] | None
+    ) -> None:
+        """Tells a library of the fork only once the task is set up, and has imported it."""
+        if not self._is_caller_new():
+            register(**handlers)
+            return
+        for handler in filter(None, map(handlers.get, ("before", "after_in_child"))):
+            self._recording.add("effect", handler)
+        self._recording.add("effect", register, **handlers)
+
+    def _defer_warning(
+        self,
+        _show: object,
+        message: Warning,
+        category: type[Warning],
+        path: str,
+        line: int,
+        *_: object,
+    ) -> None:
+        if path == IMPORTER_FILE:
+            self._recording.refuse("warns the code that imports it")
+        modules = (module_of(f) for f in calling_frames() if f.f_code.co_filename == path)
+        module = next(modules, path)
+        self._take_output()
+        self._recording.add("effect", warnings.warn_explicit, message, category, path, line, module)
+
+    def _take_output(self) -> None:
+        for descriptor, name in _STREAMS.items():
+            stream = getattr(sys, f"__{name}__")
+            flushed = _take_contents(descriptor)
+            stream.flush()
+            buffered = _take_contents(descriptor)
+            if flushed or buffered:
+                texts = (data.decode(stream.encoding, "replace") for data in (flushed, buffered))
+                self._recording.add("effect", _print, name, *texts)
+
+    def wait_for_threads(self) -> None:
+        threading = sys.modules.get("threading")
+        for thread in threading.enumerate() if threading else ():
+            if thread.name in SHORT_THREADS:
+                thread.join(_THREAD_WAIT_S)
+
+    def _finish(self) -> None:
+        self._take_output()
+        if has_threads():
+            self._recording.refuse("starts a thread")
+        for deed, value in _process_state().items():
+            if value != self._state[deed]:
+                self._recording.refuse(deed)
+        events = self._recording.events
+        count = len(events)
+        if sys.path != self._search_path:
+            first, last = _additions(self._search_path, sys.path)
+            self._recording.add("effect", _extend_search_path, first, last, os.getcwd())
+        if warnings.filters != self._filters:
+            self._recording.add(
+                "effect", _add_filters, *_additions(self._filters, warnings.filters)
+            )
+        events[:] = events[count:] + events[:count]  # The filters apply to the import's warnings.
+
+
+def has_threads() -> bool:
+    """Returns whether a fork would lose a thread. OpenBLAS ends its own when a process forks."""
+    if len(os.listdir("/proc/self/task")) == 1:
+        return False
+    if (pid := LIBC.fork()) == 0:
+        os._exit(0)
+    os.waitpid(pid, 0)
+    for _ in range(_THREAD_EXIT_CHECKS):  # Linux lists a joined thread a little longer.
+        if len(os.listdir("/proc/self/task")) == 1:
+            return False
+        time.sleep(0.01)
+    return True
+
+
+def _process_state() -> dict[str, object]:
+    """Returns the values that an import must not change, by the description of a change."""
+    logging = sys.modules.get("logging")
+    has_root_logger = logging and (logging.root.handlers or logging.root.level != logging.WARNING)
+    return {
+        "keeps a file or connection open": open_descriptors(),
+        "reads standard input": os.lseek(0, 0, os.SEEK_CUR),
+        "replaces a standard stream": (sys.stdin, sys.stdout, sys.stderr),
+        "configures the root logger": bool(has_root_logger),
+        "handles a signal": [*map(signal.getsignal, signal.valid_signals())],
+        "sets a timer": signal.getitimer(signal.ITIMER_REAL),
+    }
+
+
+def _take_contents(descriptor: int) -> bytes:
+    size = os.lseek(descriptor, 0, os.SEEK_CUR)
+    if not size:
+        return b""
+    os.lseek(descriptor, 0, os.SEEK_SET)
+    return os.pread(descriptor, size, 0)
+
+
+def _print(stream_name: str, flushed: str, buffered: str) -> None:
+    stream = getattr(sys, stream_name)
+    if flushed:
+        stream.write(flushed)
+        stream.flush()
+    stream.write(buffered)
+
+
+def _additions(before: Sequence[Any], after: Sequence[Any]) -> tuple[list[Any], list[Any]]:
+    """Returns the items that were put before a list's old ones, and the other new items."""
+    first = list(takewhile(lambda item: item not in before, after))
+    return first, [item for item in after[len(first) :] if item not in before]
+
+
+def _extend_search_path(first: list[str], last: list[str], shared_directory: str) -> None:
+    sys.path[:0] = [os.getcwd() if path == shared_directory else path for path in first]
+    sys.path += [os.getcwd() if path == shared_directory else path for path in last]
+
+
+def _add_filters(first: list[Any], last: list[Any]) -> None:
+    add_filter = vars(warnings)["_add_filter"]
+    for item in reversed(first):
+        add_filter(*item, append=False)
+    for item in last:
+        add_filter(*item, append=True)

@@ -1,0 +1,111 @@
+"""Ends a task as its interpreter would.
+
+A full shutdown frees every object, for which a fork has to copy nearly all shared memory. It takes
+place only if it could have a visible effect: a file is still open, or an object has a finalizer.
+"""
+
+from __future__ import annotations
+
+import atexit
+import gc
+import io
+import os
+import stat
+import sys
+from contextlib import suppress
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
+from typing import Any, Final, NoReturn
+
+from .known_libraries import QUIET_FINALIZERS
+from .libraries import package_of
+from .system import LIBC, open_descriptors
+
+_INTERRUPTED: Final = -1
+"""The `exit_code_of` a `KeyboardInterrupt`, after which the interpreter ends with SIGINT."""
+_FRAMES: Final[dict[type, str]] = {
+    AsyncGeneratorType: "ag_frame",
+    CoroutineType: "cr_frame",
+    GeneratorType: "gi_frame",
+}
+
+
+def exit_code_of(error: BaseException) -> int:
+    """Reports the exception that has ended a program, without the frame that caught it."""
+    if isinstance(error, SystemExit):
+        if error.code is None or isinstance(error.code, int):
+            return (error.code or 0) & 0xFF
+        _flush_streams()
+        print(error.code, file=sys.stderr)  # noqa: T201
+        return 1
+    _flush_streams()
+    error.__traceback__ = error.__traceback__ and error.__traceback__.tb_next
+    sys.last_type, sys.last_value, sys.last_traceback = type(error), error, error.__traceback__
+    sys.excepthook(type(error), error, error.__traceback__)
+    return _INTERRUPTED if type(error) is KeyboardInterrupt else 1
+
+
+def shut_down(code: int, *, has_shared_finalizers: bool) -> NoReturn:
+    """Waits for threads, runs the exit handlers and exits."""
+    if code == _INTERRUPTED:
+        sys.excepthook = lambda *_: None
+        raise KeyboardInterrupt
+    _flush_streams()
+    if threading := sys.modules.get("threading"):
+        threading._shutdown()
+    atexit._run_exitfuncs()  # pyright: ignore[reportPrivateUsage]
+    if has_shared_finalizers or _has_open_file() or has_finalizers() or not _flush_streams():
+        gc.unfreeze()
+        sys.exit(code)
+    LIBC.fflush(None)
+    os._exit(code)
+
+
+def _flush_streams() -> bool:
+    """Returns whether it succeeded. The interpreter's own shutdown reports a failure."""
+    try:
+        for stream in (sys.stderr, sys.stdout, sys.__stderr__, sys.__stdout__):
+            if stream is not None:
+                stream.flush()
+    except Exception:
+        return False
+    return True
+
+
+def _has_open_file() -> bool:
+    """Native objects, such as SQLite's connections, complete their files when they are freed."""
+    try:
+        return any(stat.S_ISREG(os.fstat(one).st_mode) for one in open_descriptors() - {0, 1, 2})
+    except OSError:
+        return True
+
+
+def has_finalizers() -> bool:
+    """Returns whether freeing the objects since the last `gc.freeze` could have a visible effect."""
+    objects = gc.get_objects()
+    kinds = {id(kind): kind for kind in map(type, objects)}
+    finalized = {key for key, kind in kinds.items() if _has_finalizer(kind)}
+    return any(_is_unfinished(one) for one in objects if id(type(one)) in finalized)
+
+
+def _has_finalizer(kind: type) -> bool:
+    for base in kind.__mro__:
+        if "__del__" in vars(base):
+            return package_of(base.__module__) not in QUIET_FINALIZERS
+    return False
+
+
+def _is_unfinished(value: Any) -> bool:  # noqa: ANN401
+    kind = value.__class__
+    if kind in _FRAMES:
+        frame = getattr(value, _FRAMES[kind])
+        module = frame and frame.f_globals.get("__name__", "")
+        return frame is not None and package_of(module) not in QUIET_FINALIZERS
+    if kind in (io.BytesIO, io.StringIO, io.BufferedReader, io.FileIO):  # They hold no output back.
+        return False
+    if isinstance(value, io.IOBase):
+        with suppress(ValueError):  # It has been detached.
+            return not value.closed
+        return False
+    if kind.__module__ == "subprocess":
+        return value.returncode is None
+    return True

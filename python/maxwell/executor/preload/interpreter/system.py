@@ -1,0 +1,69 @@
+"""The system calls that the standard library lacks."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import signal
+import struct
+from _socket import CMSG_SPACE, socket
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
+
+from .messages import PACKET_BYTES_MAX
+
+if TYPE_CHECKING:
+    from collections.abc import Generator
+
+LIBC: Final = ctypes.PyDLL(None)
+"""Its functions keep the interpreter's lock, so that a child starts with it."""
+_SYS_CLONE: Final = {"x86_64": 56, "aarch64": 220}[os.uname().machine]
+_CLONE_PARENT: Final = 0x8000
+_PR_SET_PDEATHSIG: Final = 1
+_PR_SET_THP_DISABLE: Final = 41
+_DESCRIPTORS: Final = struct.Struct("3i")
+
+
+def clone_sibling() -> int:
+    """Forks another child of this process's parent. Returns 0 in it, or -1 on failure.
+
+    The C library and Python do not learn of it, so it may only fork properly or execute a program.
+    """
+    arguments = (_SYS_CLONE, _CLONE_PARENT | signal.SIGCHLD, 0, 0, 0, 0)
+    return LIBC.syscall(*map(ctypes.c_long, arguments))
+
+
+def die_with_parent() -> None:
+    LIBC.prctl(*map(ctypes.c_long, (_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)))
+
+
+def disable_huge_pages() -> None:
+    LIBC.prctl(*map(ctypes.c_long, (_PR_SET_THP_DISABLE, 1, 0, 0, 0)))
+
+
+@contextmanager
+def on_cores(count: int) -> Generator[None]:
+    """Limits this process to some CPUs, starting with the current one. 0 stands for all."""
+    allowed = os.sched_getaffinity(0)
+    current = LIBC.sched_getcpu()
+    os.sched_setaffinity(0, sorted(allowed, key=lambda cpu: cpu != current)[: count or None])
+    yield
+    os.sched_setaffinity(0, allowed)
+
+
+def move_descriptor(source: int, target: int) -> None:
+    os.dup2(source, target)
+    os.close(source)
+
+
+def open_descriptors() -> set[int]:
+    names = os.listdir("/proc/self/fd")  # One of them was the directory's own.
+    return {int(name) for name in names if os.path.lexists(f"/proc/self/fd/{name}")}
+
+
+def receive_request(link: socket) -> tuple[list[bytes], tuple[int, int, int]]:
+    """Returns the strings and descriptors that the supervisor's program has sent, or exits."""
+    data, control, _, _ = link.recvmsg(PACKET_BYTES_MAX, CMSG_SPACE(_DESCRIPTORS.size))
+    if not control:
+        os._exit(0)
+    return data.split(b"\0"), _DESCRIPTORS.unpack(control[0][2])
