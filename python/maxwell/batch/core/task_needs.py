@@ -16,8 +16,10 @@ _BUSY_HALF_LIFE_S: Final = 10.0
 _SAMPLES_MAX: Final = 32
 """Only the latest tasks count, because a list's later rows or steps may differ from its first."""
 _SHORT_TASK_CPU_NS: Final = 20_000_000
-_SHORT_TASKS_PER_CORE: Final = 4
-"""Such tasks spend most of their time being started, so fewer would leave the cores idle."""
+"""Such tasks spend most of their time being started, which costs less in groups."""
+_SHORT_TASKS_PER_CORE: Final = 16
+_TIMED_SHORT_TASKS_PER_CORE: Final = 4
+"""The next rows may be long ones, whose wait for cores would count towards their time limit."""
 
 
 class TaskNeeds:
@@ -31,12 +33,12 @@ class TaskNeeds:
         self._assumed_bytes = assumed_bytes
         self._halved_s = now_s
         self._peaks_bytes = deque[int](maxlen=_SAMPLES_MAX)
-        self._cpu_times_ns = deque[int](maxlen=_SAMPLES_MAX)
+        self._short_in_row = 0
 
     def add_ended(self, peak_bytes: int, cpu_ns: int) -> None:
         self._assumed_bytes //= 2
         self._peaks_bytes.append(peak_bytes)
-        self._cpu_times_ns.append(cpu_ns)
+        self._short_in_row = self._short_in_row + 1 if cpu_ns < _SHORT_TASK_CPU_NS else 0
 
     def add_killed(self, peak_bytes: int, share_bytes: int) -> None:
         """Records a task that the host has killed while each could have had `share_bytes`.
@@ -59,11 +61,10 @@ class TaskNeeds:
         ended_bytes = _typical_peak(self._peaks_bytes)
         return max(self._assumed_bytes, ended_bytes, _typical_peak(running_peaks_bytes))
 
-    def busy_tasks_max(self, cores: int) -> int:
+    def busy_tasks_max(self, cores: int, *, has_time_limit: bool) -> int:
         """Returns how many tasks may want a core at once. One waits, so that no core falls idle."""
-        if self._cpu_times_ns and max(self._cpu_times_ns) < _SHORT_TASK_CPU_NS:
-            return _SHORT_TASKS_PER_CORE * cores
-        return cores + 1
+        per_core = _TIMED_SHORT_TASKS_PER_CORE if has_time_limit else _SHORT_TASKS_PER_CORE
+        return min(cores + 1 + self._short_in_row, per_core * cores)
 
 
 def _typical_peak(peaks_bytes: Sequence[int]) -> int:

@@ -24,6 +24,8 @@ _SURVEY_INTERVAL_S: Final = 0.09
 """Just under an epoch, which is also the shortest interval between a supervisor's samples."""
 _SURVEY_S_PER_PROCESS: Final = 0.0002
 """Lengthens the interval on a large node, which bounds the share of time that surveys take."""
+_RECOUNT_S_PER_TASK: Final = 0.0005
+"""Does the same for the checks between surveys of whether busy tasks have fallen asleep."""
 _RESERVE_DIVISOR: Final = 16
 _RESERVE_BYTES_MIN: Final = 64 << 20
 _RESERVE_BYTES_MAX: Final = 1 << 30
@@ -45,6 +47,8 @@ class _BatchLoad:
         self.task_bytes = assumed_bytes
         self.tasks: set[int] = set()
         self.busy: set[int] = set()
+        self.recount_due_s = now_s
+        self.has_time_limit: Final = config.deadline_ns is not None
         self.command_peaks_bytes: Final[dict[int, int]] = {}
         """The peaks of the commands whose judges are running."""
         self.seen_s = now_s
@@ -78,16 +82,11 @@ class MachineRoom:
         """Returns how many more of a batch's tasks can start before its own jobs wait for cores."""
         if (load := self._loads.get(batch)) is None:
             return self._cores
-        busy_max = load.needs.busy_tasks_max(self._cores)
-        busy = 0
-        for number in sorted(load.busy):
-            if not self._is_busy(number):
-                load.busy.remove(number)
-                continue
-            busy += 1
-            if busy == busy_max:
-                break
-        return busy_max - busy
+        busy_max = load.needs.busy_tasks_max(self._cores, has_time_limit=load.has_time_limit)
+        if len(load.busy) >= busy_max and self._now_s() >= load.recount_due_s:
+            load.busy = set(filter(self._is_busy, load.busy))
+            load.recount_due_s = self._now_s() + _RECOUNT_S_PER_TASK * len(load.busy)
+        return max(0, busy_max - len(load.busy))
 
     def task_count(self, batch: str) -> int:
         load = self._loads.get(batch)
