@@ -15,14 +15,14 @@ _PART: Final = re.compile(
     rf"""
       [\w./:,=+@%-]++
     | '[^']*+'
-    | " (?: [^"$`\\]++ | {_ESCAPE} | {_VARIABLE.pattern} )*+ "
+    | " (?> [^"$`\\]++ | {_ESCAPE} | {_VARIABLE.pattern} )*+ "
     | {_ESCAPE}
     | {_VARIABLE.pattern}
     """,
     re.VERBOSE,
 )
-_WORD: Final = re.compile(rf"(?:{_PART.pattern})++", re.VERBOSE)
-_COMMAND: Final = re.compile(rf"(?: {_WORD.pattern} (?:[\ \t]|(?<=[\ \t])\\\n)*+ )++", re.VERBOSE)
+_WORD: Final = re.compile(rf"(?>{_PART.pattern})++", re.VERBOSE)
+_COMMAND: Final = re.compile(rf"(?> {_WORD.pattern} (?>[\ \t]|(?<=[\ \t])\\\n)*+ )++", re.VERBOSE)
 _IN_DOUBLE_QUOTES: Final = re.compile(rf"""\\[$`"\\]|{_VARIABLE.pattern}""")
 _ASSIGNMENT: Final = re.compile(f"{_NAME}=")
 _ONE_FIELD: Final = re.compile(r"[^\s*?\[\\]+")
