@@ -14,6 +14,7 @@ from maxwell.cluster.ledger.store import Head
 from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS
 from maxwell.config.job_options import PRELOAD_SCHEMA, SCHEMA_MIN
 from maxwell.records.task_results import TaskList
+from simulation.jobs import PROVIDER_KEY
 from simulation.machine.programs import Call, Script, Sleep, Write
 from simulation.scenario import simulated
 from simulation.steps import IDLE, await_holder, drain, funded_cluster, join, retire, stored_rows
@@ -288,6 +289,16 @@ async def test_ledger_with_a_preloaded_batch_passes_over_a_node_of_0_5_0(world, 
     assert stored_rows(world)["eval-1"].schema == PRELOAD_SCHEMA
     await asyncio.sleep(1)
     assert is_readable_by_0_5_0(world, a)
+
+
+@pytest.mark.slow
+@simulated
+async def test_preloaded_job_knows_its_task_variables_on_another_node(world):
+    a, b = await funded_cluster(world, "ab")
+    batch = define(world, a, preload=True, env=PROVIDER_KEY | {"QUESTION": "{id}", "FIXED": "x"})
+    await start_long_judge(world, batch, b)
+    (entry,) = b.daemon.engine.processes
+    assert (entry.config.preload, entry.config.task_variables) == (True, ("PWD", "QUESTION"))
 
 
 @pytest.mark.slow
