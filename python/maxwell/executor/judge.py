@@ -42,7 +42,7 @@ def judge_config(job: ProcessConfig, exit_code: int) -> ProcessConfig:
         command=("/bin/sh", "-c", JOIN_OUTPUT + with_variables(job.judge, env), "judge"),
         env=tuple(env.items()),
         judge_only=(),
-        dirs=(*job.dirs, *_judge_mounts(job, _writable(job))),
+        dirs=(*job.dirs, *_judge_mounts(job, _writable(job) if job.confine else [])),
         guest_folder=job.guest_folder and str(job.folder),  # Its command names this node's copy.
     )
 
@@ -94,6 +94,8 @@ def _scan(script: str, variables: Container[str]) -> tuple[str, str]:
 
 def _in_ascii(variable: str) -> str:
     """Returns a unique name that a shell can expand."""
+    if variable.isascii():
+        return variable
     return "".join(c if c.isascii() else f"u{ord(c):06x}" for c in variable)
 
 
