@@ -18,6 +18,8 @@ KEYS = {"bench", "value", "unit", "target", "peer", "peer_value", "ok", "what"}
 TIME_UNITS = {"ns", "us", "ms", "s"}
 """Time units. Timings vary by CPU, so their targets must be relative to a baseline."""
 VIRTUAL_TIME = {"call_replay", "heat_scenarios"}
+LONGEST = {"real_agents", "schedulers"}
+"""They compile the bytecode of large SDKs, and emulate whole nodes."""
 
 
 def test_expected_benchmarks_exist() -> None:
@@ -37,7 +39,7 @@ def test_expected_benchmarks_exist() -> None:
 @pytest.mark.timeout(6 * HANG_S)  # Each benchmark has a shorter limit of its own.
 @pytest.mark.parametrize("path", BENCHES, ids=lambda path: path.stem)
 def test_bench_runs_and_prints_result_lines(path: Path) -> None:
-    timeout_s = 5 * HANG_S if path.stem == "schedulers" else HANG_S  # It emulates whole nodes.
+    timeout_s = 5 * HANG_S if path.stem in LONGEST else HANG_S
     done = subprocess.run(
         [sys.executable, str(path), "--smoke"], capture_output=True, text=True, timeout=timeout_s
     )
