@@ -42,13 +42,18 @@ pub(crate) fn anonymous_bytes(pid: Pid) -> u64 {
 /// Returns the total proportional set size (PSS) of processes, and their memory counters.
 ///
 /// The kernel walks the page tables, which takes a few milliseconds per GiB. Falls back to RSS if
-/// access is denied, as for another user's process.
-pub(crate) fn sample_processes(pids: &[Pid]) -> (u64, MemorySample) {
-    sum_rollups(pids.iter().map(|&pid| read(format!("/proc/{pid}/smaps_rollup")).ok_or(pid)))
+/// access is denied, as for another user's process. `inherited_bytes` is `Sampler`'s.
+pub(crate) fn sample_processes(pids: &[Pid], inherited_bytes: u64) -> (u64, MemorySample) {
+    let rollups = pids.iter().map(|&pid| read(format!("/proc/{pid}/smaps_rollup")).ok_or(pid));
+    sum_rollups(rollups, inherited_bytes)
 }
 
-fn sum_rollups(rollups: impl Iterator<Item = Result<String, Pid>>) -> (u64, MemorySample) {
+fn sum_rollups(
+    rollups: impl Iterator<Item = Result<String, Pid>>,
+    inherited_bytes: u64,
+) -> (u64, MemorySample) {
     let (mut total_bytes, mut largest_bytes, mut sample) = (0, 0, MemorySample::default());
+    let mut private_bytes = 0;
     for rollup in rollups {
         match rollup {
             Ok(text) => {
@@ -57,6 +62,7 @@ fn sum_rollups(rollups: impl Iterator<Item = Result<String, Pid>>) -> (u64, Memo
                 sample.held_bytes += bytes("Pss:").saturating_sub(bytes("Pss_File:"));
                 sample.huge_bytes += bytes("AnonHugePages:");
                 largest_bytes = bytes("Anonymous:").max(largest_bytes);
+                private_bytes += bytes("Private_Dirty:");
             }
             Err(pid) => {
                 total_bytes += resident_bytes(pid);
@@ -64,8 +70,11 @@ fn sum_rollups(rollups: impl Iterator<Item = Result<String, Pid>>) -> (u64, Memo
             }
         }
     }
+    // The pages of a shared process outlive the tree, so its share of them is never erased.
+    let beyond_inherited_bytes = sample.held_bytes.saturating_sub(inherited_bytes);
+    sample.held_bytes = beyond_inherited_bytes.max(private_bytes.min(sample.held_bytes));
     // A child that is forking or exiting is not read, but still lowers its parent's PSS.
-    sample.held_bytes = sample.held_bytes.max(largest_bytes);
+    sample.held_bytes = sample.held_bytes.max(largest_bytes.saturating_sub(inherited_bytes));
     (total_bytes, sample)
 }
 
@@ -90,7 +99,14 @@ mod tests {
     #[test]
     fn pages_shared_with_an_unsampled_child_are_held() {
         let parent = "Pss:   33000 kB\nPss_File:  232 kB\nAnonymous:  65536 kB\n";
-        let (pss_bytes, sample) = sum_rollups([Ok(parent.to_owned())].into_iter());
+        let (pss_bytes, sample) = sum_rollups([Ok(parent.to_owned())].into_iter(), 0);
         assert_eq!((pss_bytes, sample.held_bytes), (33_000 << 10, 64 << 20));
+    }
+
+    #[test]
+    fn pages_of_a_shared_process_are_not_held() {
+        let fork = "Pss: 37000 kB\nPrivate_Dirty: 8192 kB\nAnonymous: 66000 kB\n";
+        let (pss_bytes, sample) = sum_rollups([Ok(fork.to_owned())].into_iter(), 64 << 20);
+        assert_eq!((pss_bytes, sample.held_bytes), (37_000 << 10, 8 << 20));
     }
 }

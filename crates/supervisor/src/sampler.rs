@@ -31,6 +31,8 @@ pub(crate) struct Conditions {
 #[derive(Default)]
 pub(crate) struct Sampler {
     pub(crate) memory_bytes: u64,
+    /// The anonymous memory that the command began with, as the fork of a shared process.
+    pub(crate) inherited_bytes: u64,
     pub(crate) processes: u64,
     pub(crate) erasure: ErasureMeter,
     pub(crate) host_kills: HostKills,
@@ -153,12 +155,12 @@ impl Sampler {
 
     fn measure(&mut self, tree: &Tree, pids: &[Pid]) {
         if let Some(controller) = tree.memory() {
-            let (pss_bytes, sample) = (memory::sample_processes(pids).0, controller.sample());
+            let (pss_bytes, sample) = (memory::sample_processes(pids, 0).0, controller.sample());
             // PSS omits unmapped memfd and tmpfs pages.
             (self.memory_bytes, self.pending) = (pss_bytes.max(sample.held_bytes), Some(sample));
         } else {
             let allocations = memory::minor_faults(descendants());
-            let (pss_bytes, sample) = memory::sample_processes(pids);
+            let (pss_bytes, sample) = memory::sample_processes(pids, self.inherited_bytes);
             (self.memory_bytes, self.pending) =
                 (pss_bytes, Some(MemorySample { allocations, ..sample }));
         }
@@ -170,8 +172,8 @@ impl Sampler {
             return;
         }
         self.pending = tree.memory().map(|memory| memory.sample());
-        let largest =
-            || descendants().take(ESTIMATE_PROCESSES_MAX).map(memory::anonymous_bytes).max();
+        let own_bytes = |pid| memory::anonymous_bytes(pid).saturating_sub(self.inherited_bytes);
+        let largest = || descendants().take(ESTIMATE_PROCESSES_MAX).map(own_bytes).max();
         self.memory_bytes =
             self.pending.map(|sample| sample.held_bytes).or_else(largest).unwrap_or(0);
         (self.memory_due_ns, self.last_walk) = (now_ns + INTERVAL_NS, None);

@@ -16,7 +16,7 @@ use crate::cgroup::Cgroup;
 use crate::channel::Channel;
 use crate::erasure::Method;
 use crate::launch::{Child, Forked, Launch};
-use crate::memory::runnable_count;
+use crate::memory::{anonymous_bytes, runnable_count};
 use crate::output::Output;
 use crate::pacing::{IDLE_INTERVAL_NS, INTERVAL_NS, Pacing, VM_INTERVAL_NS};
 use crate::priority::{lower_oom_score, raise_priority};
@@ -212,6 +212,8 @@ impl Supervisor {
         let (cgroup, mask) = (self.tree.cgroup.as_ref(), self.inherited.mask);
         let launch = Launch { settings: &self.settings, cgroup, mask, runner_socket };
         let adopted = self.inherited.forked.take().and_then(|forked| launch.adopt(forked));
+        self.sampler.inherited_bytes =
+            adopted.as_ref().map_or(0, |child| anonymous_bytes(child.pid));
         let child = adopted.map_or_else(|| launch.fork(), Ok)?;
         self.main.pid = child.pid;
         self.sampler.erasure.setup_faults = child.setup_faults;
