@@ -74,7 +74,7 @@ class ForkClient:
     def start_shared(
         self, argv: Sequence[str], environ: Mapping[str, str], cwd: str, umask: int | None
     ) -> int:
-        """Requests a shared process for `--preload`, and returns its socket. Raises like `spawn`."""
+        """Requests a shared process for `--preload`, and returns its socket; see `spawn`."""
         descriptor = self._request(b"shared", cwd, ())
         SupervisorChannel(descriptor).prepare(argv, environ=environ, umask=umask)
         return descriptor

@@ -92,7 +92,8 @@ def _program(argv: Sequence[str], environ: Mapping[str, str], cwd: str) -> Pytho
         path = _find(argv[0], environ, cwd)
         if path is None:
             return "its interpreter was not found"
-    path = os.path.join(cwd, path)
+    if not os.path.isabs(path):
+        path = os.path.join(os.path.realpath(cwd), path)
     if not _head(path).startswith("\x7fELF"):
         return f"{path} is a wrapper; name the interpreter that `sys.executable` shows"
     return _read_options(os.path.normpath(path), argv, environ)

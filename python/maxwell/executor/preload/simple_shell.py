@@ -11,6 +11,8 @@ if TYPE_CHECKING:
 _NAME: Final = r"[A-Za-z_][A-Za-z0-9_]*+"
 _VARIABLE: Final = re.compile(rf"\$(?:{_NAME}|\{{{_NAME}\}})")
 _ESCAPE: Final = r"\\[^\n]"
+_SEPARATOR: Final = r"[ \t](?>[ \t]|\\\n)*+"
+# Python 3.11.2 repeats a group possessively only if the group is also atomic.
 _PART: Final = re.compile(
     rf"""
       [\w./:,=+@%-]++
@@ -22,7 +24,7 @@ _PART: Final = re.compile(
     re.VERBOSE,
 )
 _WORD: Final = re.compile(rf"(?>{_PART.pattern})++", re.VERBOSE)
-_COMMAND: Final = re.compile(rf"(?> {_WORD.pattern} (?>[\ \t]|(?<=[\ \t])\\\n)*+ )++", re.VERBOSE)
+_COMMAND: Final = re.compile(rf"(?> {_WORD.pattern} (?>{_SEPARATOR}|\Z) )++", re.VERBOSE)
 _IN_DOUBLE_QUOTES: Final = re.compile(rf"""\\[$`"\\]|{_VARIABLE.pattern}""")
 _ASSIGNMENT: Final = re.compile(f"{_NAME}=")
 _ONE_FIELD: Final = re.compile(r"[^\s*?\[\\]+")

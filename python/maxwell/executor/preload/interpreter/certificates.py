@@ -87,5 +87,5 @@ class Certificates:
         if file_version(cafile) != self._valid[cafile]:
             return False
         with self._lock:
-            vars(context).setdefault(_PENDING, []).append((cafile, capath))
+            context.__dict__.setdefault(_PENDING, []).append((cafile, capath))
         return True

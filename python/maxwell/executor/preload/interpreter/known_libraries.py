@@ -40,13 +40,19 @@ HARMLESS: Final[dict[Action, tuple[str, ...]]] = {
 SHORT_THREADS: Final = ("litellm-model-cost-map-refresh",)
 """Threads that only finish their library's import, and are worth waiting for."""
 
-QUIET_FINALIZERS: Final = frozenset(
-    {"_socket", "anthropic", "httpcore", "httpx", "langchain_openai", "litellm", "openai"}
+QUIET_FINALIZERS: Final = (
+    *("_socket", "anthropic", "asyncio.base_events", "httpcore", "httpx", "langchain_openai"),
+    *("litellm", "openai"),
 )
-"""Packages whose finalizers only close connections, as the exit of the process does anyway."""
+"""Modules whose finalizers only close connections, as the exit of the process does anyway."""
 
 NATIVE_GENERATORS: Final = {"fastuuid": ("uuid4", "uuid4_as_strings_bulk", "uuid4_bulk", "uuid7")}
 """Functions that seed their thread's generator on first use, and not again after a fork."""
+
+
+def is_among(module: str, names: tuple[str, ...]) -> bool:
+    """Returns whether a module is one of `names`, or is inside one."""
+    return any(f"{module}.".startswith(f"{name}.") for name in names)
 
 
 def _repair_inspect_ai(module: Any) -> None:  # noqa: ANN401

@@ -13,7 +13,6 @@ from functools import partial
 from importlib.machinery import PathFinder
 from typing import TYPE_CHECKING, Final
 
-
 from .import_hook import MACHINERY_FILE, calling_frames, intercept_imports
 from .libraries import attributes_of, file_of, is_library_path, is_users, package_of
 from .messages import Import
@@ -35,6 +34,9 @@ class ModuleSnapshot:
         for name, module in sys.modules.copy().items():
             if name in sys.builtin_module_names or is_library_path(file_of(module)):
                 self._attributes[name] = dict(attributes_of(module))
+
+    def clear(self) -> None:
+        self._attributes.clear()
 
     def patches(self) -> set[str]:
         """Returns the public attributes that were replaced since the last update."""

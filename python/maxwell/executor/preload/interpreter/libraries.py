@@ -23,7 +23,7 @@ _ROOTS: Final = tuple(
     )
 )
 _CHECK_TIME_DIVISOR: Final = 500
-"""Checking the libraries' files takes at most this fraction of the time."""
+"""Checking the libraries' files takes this fraction of the time, or is done once a second."""
 
 
 def is_library_path(path: str) -> bool:
@@ -103,5 +103,5 @@ class LibraryFiles:
         began_s = time.process_time()
         have_changed = any(file_version(path) != old for path, old in self._versions.items())
         cost_s = time.process_time() - began_s
-        self._next_check_s = time.monotonic() + cost_s * _CHECK_TIME_DIVISOR
+        self._next_check_s = time.monotonic() + min(cost_s * _CHECK_TIME_DIVISOR, 1.0)
         return have_changed

@@ -34,13 +34,17 @@ def main(startup_modules: frozenset[str]) -> NoReturn:
     server = Server(engine, fork_server)
     task = server.serve()
     code = interpreter.run(task, server.task_imports())
-    shutdown.shut_down(code, has_shared_finalizers=server.has_finalizers)
+    try:
+        shutdown.shut_down(code, has_shared_finalizers=server.has_finalizers)
+    finally:
+        server.snapshot.clear()  # It would keep objects alive through a full shutdown.
 
 
 class Server:
     """Answers the engine and the fork server.
 
     Attributes:
+        snapshot: the libraries' attributes after the latest import.
         has_finalizers: whether the libraries need a full shutdown.
     """
 
@@ -51,7 +55,7 @@ class Server:
         self._settings = Settings(*self._receive())
         self._left_out = set(self._settings.left_out)
         self._shared = SharedImports()
-        self._snapshot = ModuleSnapshot()
+        self.snapshot = ModuleSnapshot()
         self._files = LibraryFiles()
         self._certificates = Certificates()
         self.has_finalizers = False
@@ -93,7 +97,7 @@ class Server:
                 return task
 
     def task_imports(self) -> TaskImports:
-        return TaskImports(self._shared, self._snapshot, self._settings.report_path)
+        return TaskImports(self._shared, self.snapshot, self._settings.report_path)
 
     def _startup_obstacle(self) -> str:
         """Returns why the interpreter's own start, which was not recorded, cannot be shared."""
@@ -115,7 +119,7 @@ class Server:
                 self._shared.tried.add(request.name)
                 self._load_one(request)
         self._certificates.prepare()
-        self._snapshot.update()
+        self.snapshot.update()
         self._shared.hide_all()
         self.has_finalizers |= shutdown.has_finalizers()
         gc.freeze()

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 from .libraries import attributes_of, is_native, package_of, users_modules
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
     from types import ModuleType
 
 
@@ -37,13 +37,15 @@ class Binding(NamedTuple):
 class SharedImport:
     """The modules that one `Import` has loaded, and its events in their order."""
 
-    def __init__(self) -> None:
+    def __init__(self, package: str) -> None:
+        self.package = package
         self.modules: dict[str, ModuleType] = {}
         self.bindings: list[Binding] = []
         self.events: list[Event] = []
         self.searched: frozenset[str] = frozenset()
         """The top-level names that it looked up in `sys.path`, including missing ones."""
         self.requires: list[SharedImport] = []
+        """The earlier imports whose modules it uses, directly or not, in their order."""
         self.is_hidden = False
 
     def hide(self) -> None:
@@ -59,15 +61,17 @@ class SharedImport:
         for binding in self.bindings:
             attributes_of(sys.modules.get(binding.holder))[binding.name] = binding.value
 
-    def discard(self, packages: set[str]) -> None:
-        """Leaves packages for the task to import. Many native modules cannot be loaded twice."""
-        self.modules = {
-            name: module
-            for name, module in self.modules.items()
-            if package_of(name) not in packages or is_native(module)
-        }
+    def split_off(self, packages: set[str]) -> SharedImport:
+        """Moves all that belongs to some packages into a new import."""
+        part = SharedImport(self.package)
+        for name in [name for name in self.modules if package_of(name) in packages]:
+            part.modules[name] = self.modules.pop(name)
+        part.bindings = [one for one in self.bindings if package_of(one.holder) in packages]
         self.bindings = [one for one in self.bindings if package_of(one.holder) not in packages]
+        part.events = [event for event in self.events if event.package in packages]
         self.events = [event for event in self.events if event.package not in packages]
+        part.searched = self.searched & packages
+        return part
 
 
 class SharedImports:
@@ -76,14 +80,14 @@ class SharedImports:
     Attributes:
         imports: the imports in their order.
         by_module: the import that loaded each module.
-        importers: for each top-level package, those that import it.
+        dependencies: for each top-level package, those that it imports.
         tried: the names of all `Import` messages, including those that were left out.
     """
 
     def __init__(self) -> None:
         self.imports: list[SharedImport] = []
         self.by_module: dict[str, SharedImport] = {}
-        self.importers: dict[str, set[str]] = {}
+        self.dependencies: dict[str, set[str]] = {}
         self.tried: set[str] = set()
         self._lock = RLock()
         self._discarded: list[object] = []
@@ -109,40 +113,59 @@ class SharedImports:
         """Gives a task a shared module, unless its own import would have another result."""
         effects: list[Event] = []
         with self._lock:
-            self._reveal(self.by_module[name], on_difference, effects)
+            for part in self._parts_for(name):
+                self._discard_differences(part, on_difference)
+                part.show()
+                effects += [event for event in part.events if event.kind == "effect"]
         for effect in effects:
             effect.run()
 
-    def _reveal(
-        self, shared: SharedImport, on_difference: Callable[[str], None], effects: list[Event]
-    ) -> None:
-        if not shared.is_hidden:
-            return
-        for required in shared.requires:
-            self._reveal(required, on_difference, effects)
-        replaced = shared.modules.keys() & sys.modules.keys()
-        for name in (*users_modules(shared.searched), *replaced):
-            on_difference(f"it has its own module {name}")
-            self._discard(package_of(name))
-            shared.modules.pop(name, None)
-        while failure := _run_checks(shared.events):
-            package, difference = failure
-            on_difference(f"the import of {package} {difference}")
-            self._discard(package)
-        shared.show()
-        effects += [event for event in shared.events if event.kind == "effect"]
+    def _parts_for(self, name: str) -> Iterator[SharedImport]:
+        """Yields the hidden imports that a module needs, or the needed packages of them.
 
-    def _discard(self, package: str) -> None:
-        """Discards the hidden modules of a package, and of all packages that depend on it."""
+        A dependency that another library happened to load first does not bring that library along.
+        """
+        package, last = package_of(name), self.by_module[name]
+        for shared in (*last.requires, last):
+            if not shared.is_hidden:
+                continue
+            needed = {package} if package == shared.package else self._needed_by(package)
+            yield shared if shared.package in needed else shared.split_off(needed)
+
+    def _needed_by(self, package: str) -> set[str]:
+        """Returns a package and all that it imports, directly or not."""
         packages, unvisited = {package}, [package]
         while unvisited:
-            importers = self.importers.get(unvisited.pop(), set()) - packages
-            packages |= importers
-            unvisited += importers
-        for shared in self.imports:
-            if shared.is_hidden:
-                self._discarded.append(shared.modules)
-                shared.discard(packages)
+            found = self.dependencies.get(unvisited.pop(), set()) - packages
+            packages |= found
+            unvisited += found
+        return packages
+
+    def _discard_differences(
+        self, part: SharedImport, on_difference: Callable[[str], None]
+    ) -> None:
+        replaced = part.modules.keys() & sys.modules.keys()
+        for name in (*users_modules(part.searched), *replaced):
+            on_difference(f"it has its own module {name}")
+            self._discard(package_of(name), part)
+            part.modules.pop(name, None)
+        while failure := _run_checks(part.events):
+            package, difference = failure
+            on_difference(f"the import of {package} {difference}")
+            self._discard(package, part)
+
+    def _discard(self, package: str, part: SharedImport) -> None:
+        """Leaves a package and all that depend on it for the task to import.
+
+        Their native modules stay, because many cannot be loaded twice.
+        """
+        packages = {package, *(one for one in self.dependencies if package in self._needed_by(one))}
+        for shared in {part, *(one for one in self.imports if one.is_hidden)}:
+            discarded = shared.split_off(packages)
+            shared.modules |= {
+                name: one for name, one in discarded.modules.items() if is_native(one)
+            }
+            self._discarded.append(discarded)
 
 
 def _run_checks(events: list[Event]) -> tuple[str, object] | None:

@@ -16,8 +16,7 @@ from contextlib import suppress
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any, Final, NoReturn
 
-from .known_libraries import QUIET_FINALIZERS
-from .libraries import package_of
+from .known_libraries import QUIET_FINALIZERS, is_among
 from .system import LIBC, open_descriptors
 
 _INTERRUPTED: Final = -1
@@ -47,7 +46,7 @@ def exit_code_of(error: BaseException) -> int:
 def shut_down(code: int, *, has_shared_finalizers: bool) -> NoReturn:
     """Waits for threads, runs the exit handlers and exits."""
     if code == _INTERRUPTED:
-        sys.excepthook = lambda *_: None
+        sys.excepthook = lambda _type, _error, _traceback: None  # It has been reported.
         raise KeyboardInterrupt
     _flush_streams()
     if threading := sys.modules.get("threading"):
@@ -80,8 +79,8 @@ def _has_open_file() -> bool:
 
 
 def has_finalizers() -> bool:
-    """Returns whether freeing the objects since the last `gc.freeze` could have a visible effect."""
-    objects = gc.get_objects()
+    """Returns whether freeing the objects since the last `gc.freeze` could have an effect."""
+    objects: list[object] = gc.get_objects()
     kinds = {id(kind): kind for kind in map(type, objects)}
     finalized = {key for key, kind in kinds.items() if _has_finalizer(kind)}
     return any(_is_unfinished(one) for one in objects if id(type(one)) in finalized)
@@ -90,16 +89,21 @@ def has_finalizers() -> bool:
 def _has_finalizer(kind: type) -> bool:
     for base in kind.__mro__:
         if "__del__" in vars(base):
-            return package_of(base.__module__) not in QUIET_FINALIZERS
+            return not is_among(base.__module__, QUIET_FINALIZERS)
     return False
+
+
+def _has_started(generator: Any) -> bool:  # noqa: ANN401
+    return getattr(generator, "gi_suspended", generator.gi_frame.f_lasti >= 0)
 
 
 def _is_unfinished(value: Any) -> bool:  # noqa: ANN401
     kind = value.__class__
     if kind in _FRAMES:
         frame = getattr(value, _FRAMES[kind])
-        module = frame and frame.f_globals.get("__name__", "")
-        return frame is not None and package_of(module) not in QUIET_FINALIZERS
+        if frame is None or (kind is GeneratorType and not _has_started(value)):
+            return False
+        return not is_among(frame.f_globals.get("__name__", ""), QUIET_FINALIZERS)
     if kind in (io.BytesIO, io.StringIO, io.BufferedReader, io.FileIO):  # They hold no output back.
         return False
     if isinstance(value, io.IOBase):

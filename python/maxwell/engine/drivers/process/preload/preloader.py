@@ -35,7 +35,7 @@ IMPORT_NS_MAX: Final = 30 * NS_PER_S
 REPLY_NS_MAX: Final = 300 * NS_PER_S
 """How long the jobs wait for the shared process before they start without it."""
 FORKS_MAX: Final = 16
-"""The unanswered requests for forks. More would fill the fork server's queue and block the engine."""
+"""Unanswered requests for forks. More would fill the fork server's queue and block the engine."""
 IMPORTS_MAX: Final = 4_096
 """Real agents have about twenty imports that are not nested in another."""
 PROCESSES_MAX: Final = 5

@@ -17,7 +17,7 @@ from maxwell.engine.drivers.process.preload.preloader import (
 )
 from maxwell.engine.drivers.process.preload.profile import Profile, profile_of
 from maxwell.executor.preload.command import NOT_PYTHON, PythonCommand, python_command
-from maxwell.units import NS_PER_S
+from maxwell.units import NS_PER_S, PPM
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -70,6 +70,7 @@ class PreloadSubsystem(Subsystem):
 
     Attributes:
         cpu_ns: the CPU time of all shared processes so far.
+        power_mw: the power of a busy core, which the driver keeps equal to that of its commands.
     """
 
     def __init__(self, engine: EngineContext, forks: ForkClient, directory: Path) -> None:
@@ -80,6 +81,7 @@ class PreloadSubsystem(Subsystem):
         self._batches: dict[str, _Batch] = {}
         self._socket_numbers = count()
         self.cpu_ns = 0
+        self.power_mw = 0
 
     @property
     def poll_fd(self) -> int:
@@ -144,7 +146,7 @@ class PreloadSubsystem(Subsystem):
 
     def _charge(self, bill: SharedBill, cpu_ns: int, rent_credits: int) -> None:
         self.cpu_ns += cpu_ns
-        bill.add(self._engine.model.cpu_energy_uj(cpu_ns), rent_credits)
+        bill.add(cpu_ns * self.power_mw // PPM, rent_credits)
 
     def poll(self) -> None:
         """Handles messages, and starts the jobs that need wait no longer."""

@@ -9,9 +9,9 @@ from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
-from ..known_libraries import NATIVE_GENERATORS
+from ..known_libraries import HARMLESS, NATIVE_GENERATORS, is_among
 from ..libraries import attributes_of
-from .record import Recording, is_harmless, may_take
+from .record import Recording, is_harmless
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -76,7 +76,7 @@ class IdentityWatcher:
         for read_state, state in self._states.items():
             if read_state() == state:
                 continue
-            if not may_take(self._recording.module, "random"):
+            if not is_among(self._recording.module, HARMLESS["random"]):
                 self._recording.refuse(_DRAWS)
             self._expect_unused(read_state)
 
@@ -113,7 +113,8 @@ class IdentityWatcher:
     def _has_pid(self, value: object) -> bool:
         if type(value) is int:
             return value == self._pid
-        return issubclass(type(value), (str, os.PathLike)) and str(self._pid) in str(value)
+        is_text = type(value) is str or hasattr(type(value), "__fspath__")
+        return is_text and str(self._pid) in str(value)
 
 
 def _numpy_state(module: Any) -> object:  # noqa: ANN401

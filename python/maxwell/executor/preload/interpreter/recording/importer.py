@@ -6,6 +6,7 @@ import builtins
 import sys
 from contextlib import contextmanager, nullcontext
 from importlib.util import find_spec
+from itertools import islice
 from types import CodeType, ModuleType
 from typing import TYPE_CHECKING, Any
 
@@ -30,6 +31,7 @@ class Importer:
         self._recording = recording
         self._shared = shared
         self._left_out = left_out
+        self._module_count = len(sys.modules)
         self._used: set[str] = set()
         self._searched: set[str] = set()
         self._patches: dict[str, list[str]] = {}
@@ -90,6 +92,10 @@ class Importer:
             recording.stack.pop()
 
     def _at_boundary(self) -> None:
+        # A module may add others to `sys.modules` itself, as compiled packages do.
+        for name in [*islice(reversed(sys.modules), max(0, len(sys.modules) - self._module_count))]:
+            self._add_dependency(name)
+        self._module_count = len(sys.modules)
         for function in self._recording.at_boundary:
             function()
 
@@ -138,7 +144,7 @@ class Importer:
 
     def _add_dependency(self, name: str) -> None:
         self._used.add(name)
-        self._shared.importers.setdefault(package_of(name), set()).add(self._recording.package)
+        self._shared.dependencies.setdefault(self._recording.package, set()).add(package_of(name))
 
     def _check_patches(self, patches: list[str]) -> None:
         """Refuses a module that names an attribute that the task had replaced.
@@ -158,7 +164,7 @@ class Importer:
     def _result(self, lazy_modules: dict[str, set[str]]) -> SharedImport:
         """`lazy_modules` has the former attributes of the modules that cache imports in them."""
         older = self._recording.older_modules
-        result = SharedImport()
+        result = SharedImport(package_of(self._recording.request.name))
         result.modules = {name: one for name, one in sys.modules.items() if name not in older}
         result.events = self._recording.events
         result.searched = frozenset(self._searched)
@@ -173,7 +179,8 @@ class Importer:
                 if getattr(attributes[key], "__module__", None) in result.modules:
                     result.bindings.append(Binding(name, key, attributes[key]))
                     self._used.add(name)
-        required = set(map(self._shared.by_module.get, self._used))
+        direct = set(filter(None, map(self._shared.by_module.get, self._used)))
+        required = direct.union(*(one.requires for one in direct))
         result.requires = [one for one in self._shared.imports if one in required]
         return result
 

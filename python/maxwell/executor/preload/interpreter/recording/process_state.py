@@ -8,8 +8,9 @@ import signal
 import sys
 import time
 import warnings
+from contextlib import suppress
 from itertools import takewhile
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ..import_hook import calling_frames
 from ..known_libraries import SHORT_THREADS
@@ -34,11 +35,12 @@ class ProcessWatcher:
 
     def __init__(self, recording: Recording) -> None:
         self._recording = recording
+        self._directory = os.getcwd()
         self._state = _process_state()
         self._search_path = list(sys.path)
         self._filters = list(warnings.filters)
         recording.finish.callback(self._finish)
-        recording.at_boundary.append(self._take_output)
+        recording.at_boundary.append(self._take_effects)
         recording.watch(atexit, "register", self._defer_exit_handler)
         recording.watch(os, "register_at_fork", self._defer_fork_handlers)
         recording.watch(warnings, "showwarning", self._defer_warning)
@@ -80,10 +82,20 @@ class ProcessWatcher:
             self._recording.refuse("warns the code that imports it")
         modules = (module_of(f) for f in calling_frames() if f.f_code.co_filename == path)
         module = next(modules, path)
-        self._take_output()
+        self._take_effects()
         self._recording.add("effect", warnings.warn_explicit, message, category, path, line, module)
 
-    def _take_output(self) -> None:
+    def _take_effects(self) -> None:
+        """Records the output, search path entries and warning filters since the last call."""
+        if sys.path != self._search_path:
+            changes = _changes(self._search_path, sys.path)
+            self._recording.add("effect", _change_search_path, changes, self._directory)
+            self._search_path = list(sys.path)
+        if warnings.filters != self._filters:
+            self._recording.add(
+                "effect", _change_filters, _changes(self._filters, warnings.filters)
+            )
+            self._filters = list(warnings.filters)
         for descriptor, name in _STREAMS.items():
             stream = getattr(sys, f"__{name}__")
             flushed = _take_contents(descriptor)
@@ -100,22 +112,12 @@ class ProcessWatcher:
                 thread.join(_THREAD_WAIT_S)
 
     def _finish(self) -> None:
-        self._take_output()
+        self._take_effects()
         if has_threads():
             self._recording.refuse("starts a thread")
         for deed, value in _process_state().items():
             if value != self._state[deed]:
                 self._recording.refuse(deed)
-        events = self._recording.events
-        count = len(events)
-        if sys.path != self._search_path:
-            first, last = _additions(self._search_path, sys.path)
-            self._recording.add("effect", _extend_search_path, first, last, os.getcwd())
-        if warnings.filters != self._filters:
-            self._recording.add(
-                "effect", _add_filters, *_additions(self._filters, warnings.filters)
-            )
-        events[:] = events[count:] + events[:count]  # The filters apply to the import's warnings.
 
 
 def has_threads() -> bool:
@@ -162,20 +164,33 @@ def _print(stream_name: str, flushed: str, buffered: str) -> None:
     stream.write(buffered)
 
 
-def _additions(before: Sequence[Any], after: Sequence[Any]) -> tuple[list[Any], list[Any]]:
-    """Returns the items that were put before a list's old ones, and the other new items."""
+class _Changes(NamedTuple):
+    """The items that a list has gained before its old ones and elsewhere, and has lost."""
+
+    first: list[Any]
+    last: list[Any]
+    removed: list[Any]
+
+    def apply(self, items: list[Any]) -> None:
+        for item in self.removed:
+            with suppress(ValueError):
+                items.remove(item)
+        items[:] = [*self.first, *items, *self.last]
+
+
+def _changes(before: Sequence[Any], after: Sequence[Any]) -> _Changes:
     first = list(takewhile(lambda item: item not in before, after))
-    return first, [item for item in after[len(first) :] if item not in before]
+    last = [item for item in after[len(first) :] if item not in before]
+    return _Changes(first, last, [item for item in before if item not in after])
 
 
-def _extend_search_path(first: list[str], last: list[str], shared_directory: str) -> None:
-    sys.path[:0] = [os.getcwd() if path == shared_directory else path for path in first]
-    sys.path += [os.getcwd() if path == shared_directory else path for path in last]
+def _change_search_path(changes: _Changes, shared_directory: str) -> None:
+    def in_task(paths: list[str]) -> list[str]:
+        return [os.getcwd() if path == shared_directory else path for path in paths]
+
+    _Changes(*map(in_task, changes)).apply(sys.path)
 
 
-def _add_filters(first: list[Any], last: list[Any]) -> None:
-    add_filter = vars(warnings)["_add_filter"]
-    for item in reversed(first):
-        add_filter(*item, append=False)
-    for item in last:
-        add_filter(*item, append=True)
+def _change_filters(changes: _Changes) -> None:
+    changes.apply(vars(warnings)["filters"])
+    vars(warnings)["_filters_mutated"]()

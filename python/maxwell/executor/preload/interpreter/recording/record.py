@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, NoReturn
 
 from ..import_hook import MACHINERY_FILE, calling_frames
-from ..known_libraries import HARMLESS, Action
+from ..known_libraries import HARMLESS, Action, is_among
 from ..libraries import package_of
 from ..shared_imports import Event
 
@@ -78,7 +78,8 @@ class Recording:
         self._give_up("", self.stack)
 
     def refuse_unless_harmless(self, action: Action, deed: str) -> None:
-        if not is_harmless(action):
+        # A native module has no frame.
+        if not (is_harmless(action) or is_among(self.module, HARMLESS[action])):
             self.refuse(deed)
 
     def watch(self, owner: object, name: str, handler: Callable[..., object]) -> None:
@@ -132,7 +133,7 @@ def library_frames() -> Iterator[FrameType]:
         path = frame.f_code.co_filename
         if path.startswith(MACHINERY_FILE[:-1]):
             return
-        if not path.startswith((_OWN_DIRECTORY, "<preload>")):
+        if not path.startswith((_OWN_DIRECTORY, "<preload>")) and module_of(frame) != "contextlib":
             yield frame
 
 
@@ -142,8 +143,4 @@ def module_of(frame: FrameType) -> str:
 
 def is_harmless(action: Action) -> bool:
     """Returns whether a module that may take an action is among the callers."""
-    return any(may_take(module_of(frame), action) for frame in library_frames())
-
-
-def may_take(module: str, action: Action) -> bool:
-    return any(f"{module}.".startswith(f"{name}.") for name in HARMLESS[action])
+    return any(is_among(module_of(frame), HARMLESS[action]) for frame in library_frames())
