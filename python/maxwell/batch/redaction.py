@@ -20,7 +20,7 @@ SECRET_VALUE: Final = re.compile(
 REDACTED: Final = "***"
 _SECRET_LENGTH_MIN: Final = 7
 """Shorter keys are placeholders such as `ollama`, which are also ordinary words."""
-_SECRET_FORMS: Final = re.compile(
+SECRET_FORMS: Final = re.compile(
     r"""
       (?<=://) [^/\s]+ (?=@)                                  # the credentials of a URL
     | (?<=Bearer\ ) [\w.~+/=-]{7,}
@@ -70,7 +70,7 @@ class Redactor:
         """Returns an argument or a shell command without its secrets."""
         for secret in self._secrets:
             text = text.replace(secret, REDACTED)
-        return _without_labelled(_SECRET_FORMS.sub(REDACTED, text))
+        return _without_labelled(SECRET_FORMS.sub(REDACTED, text))
 
     def words(self, words: Iterable[str]) -> list[str]:
         """Returns a command's arguments without their secrets."""

@@ -42,6 +42,24 @@ def test_dependency_does_not_bring_the_library_that_loaded_it(project):
     assert project.shared("first", "d") == project.shared("second", "c") == [True]
 
 
+def test_usual_preamble_keeps_nothing_from_being_shared(project):
+    modules = "argparse, asyncio, concurrent.futures, importlib.metadata, logging.handlers, sqlite3"
+    project.install("lib.py", f"import {modules}, urllib.request")
+    source = f"""
+        import logging, os, pathlib, random, sys, warnings
+        sys.path.insert(0, str(pathlib.Path(__file__).parent / "src"))
+        sys.stdout.reconfigure(line_buffering=True)
+        logging.basicConfig(level=logging.INFO)
+        warnings.simplefilter("ignore")
+        os.environ["OWN_SETTING"] = sys.argv[1]
+        random.seed(0)
+        import {modules}, lib
+    """
+    project.write("agent.py", source)
+    project.run_both()
+    assert (project.shared("lib"), project.warnings) == (SHARED, [])
+
+
 REPEATED = {
     "constant variable": READ_MODE,
     "presence of a column": "import os; VALUE = 'MAXWELL_TASK_TASK' in os.environ",
@@ -83,6 +101,7 @@ LEFT_OUT = {
     "reads SERVICE_TOKEN": "import os; VALUE = os.environb[b'SERVICE_TOKEN']",
     "differs between tasks": "import os; VALUE = dict(os.environ)['MODE']",
     "reads the command line": "import sys; VALUE = sys.argv[1]",
+    "reads the script's path": "import __main__; VALUE = __main__.__file__",
     "reads standard input": "import sys; VALUE = sys.stdin.read()",
     "reads agent.py": "VALUE = open('agent.py').read()",
     "writes log": "VALUE = open('log', 'w').write('x')",
@@ -150,6 +169,61 @@ def test_only_a_later_task_prepares_an_import(project):
     assert project.run_both()[2].stdout == "slow\nx\n"
     assert project.shared("lib") == [False, True, False, True]
     assert_one_warning(project, "the import of base reads MODE")
+
+
+SETTINGS = "_mode = 0; TABLE = {}\ndef use(x):\n global _mode; _mode = x\ndef get(): return _mode"
+LOGGER = "import logging; log = logging.getLogger('lib'); log.addHandler(logging.StreamHandler())"
+IN_TASK_C = "import os, sys\nif sys.argv[1] == 'c':"
+ORDERS = {
+    "private setting": (SETTINGS, "import lib; lib.use(1); import lib.sub; print(lib.sub.VALUE)"),
+    "table": (SETTINGS, "import lib; lib.TABLE[1] = 1; import lib.sub; print(lib.sub.VALUE)"),
+    "replaced attribute": (f"{SETTINGS}\nsub = 1", "import lib; print(lib.sub); import lib.sub"),
+    "patched class": (
+        "import json; VALUE = json.JSONEncoder.default",
+        f"import json; json.JSONEncoder.default = str; {PRINT_VALUE}",
+    ),
+    "stub": (
+        "try: import optional; VALUE = 1\nexcept ImportError: VALUE = 0",
+        f"import sys; sys.modules['optional'] = sys; {PRINT_VALUE}",
+    ),
+    "listed variables": (
+        "import os; VALUE = [name for name in os.environ if name.startswith('LIB_')]",
+        f"{IN_TASK_C} os.environ['LIB_A'] = '1'\n{PRINT_VALUE}",
+    ),
+    "plugin": (
+        "from importlib.metadata import entry_points; VALUE = entry_points(group='lib').names",
+        PRINT_VALUE,
+    ),
+    "logging configuration": (
+        LOGGER,
+        "import logging.config as c; c.dictConfig({'version': 1}); import lib; lib.log.error('x')",
+    ),
+    "replaced stream": (
+        LOGGER,
+        "import sys; sys.stderr = sys.stdout; import lib; lib.log.error('x')",
+    ),
+    "logger of a second import": (
+        f"{LOGGER}; {READ_MODE}",
+        f"{IN_TASK_C} os.environ['MODE'] = '1'\nimport lib; lib.log.error('x')",
+    ),
+    "first finalizer": (
+        "import weakref; weakref.finalize(int, bool)",
+        "import sys\nif sys.argv[1] == 'a': import lib\n"
+        "import weakref; weakref.finalize(int, print)",
+    ),
+    "fork handler": ("import os; os.register_at_fork(after_in_child=os.stat)", "import lib"),
+}
+
+
+@pytest.mark.parametrize("name", ORDERS)
+def test_import_follows_what_the_task_did_before(project, name):
+    library, script = ORDERS[name]
+    project.install("lib/__init__.py", library)
+    project.install("lib/sub.py", "import lib; VALUE = lib.get(), dict(lib.TABLE)")
+    project.write("own.egg-info/PKG-INFO", "Name: own\n")
+    project.write("own.egg-info/entry_points.txt", "[lib]\nmine = own\n")
+    project.write("agent.py", script)
+    assert {result.code for result in project.run_both()} == {0}
 
 
 def test_variable_of_native_code(project):

@@ -62,6 +62,11 @@ ENDINGS = {
     "closed stream": "print('out'); sys.stdout.close()",
     "C stream": "import ctypes; ctypes.CDLL(None).puts(b'buffered')",
     "subprocess": "import subprocess; subprocess.run([sys.executable, '-c', 'print(1)'])",
+    "class in a spawned process": (
+        "import concurrent.futures as f, multiprocessing as m\nclass Answer(int): pass\n"
+        "if __name__ == '__main__':\n"
+        " print(f.ProcessPoolExecutor(1, m.get_context('spawn')).submit(Answer, 1).result())"
+    ),
     "processes": (
         "import multiprocessing as m\ndef double(x): return 2 * x\nif __name__ == '__main__':\n"
         " for way in ('fork', 'spawn'):\n"

@@ -62,7 +62,8 @@ def test_it_holds_no_key_or_column_and_ends_with_the_batch(project, daemon, node
     tasks = [f"column-{task}" for task in TASKS]
     with serving() as provider:
         env = provider.environ("openai") | {"MODE": "{task}", "SERVICE_TOKEN": "own-token"}
-        command = f"python {agent} {{task}} column-d"
+        env |= {"KEY2": "own-token", "CONFIG_LIST": '[{"api_key": "sk-own-token"}]'}
+        command = ["sh", "-c", f"ASSIGNED={{task}} python {agent} {{task}} column-d"]
         batch = project.submit(node, command, env, tasks=tasks, cwd=project.directory / "{task}")
         task = await_task(project, "column-d/column-d")
         (shared,) = shared_processes(daemon)
@@ -139,6 +140,28 @@ def test_batch_can_be_killed_while_it_imports(project, daemon, node):
     batch.kill()
     assert batch.wait().batch.score_counts["unscored"] == 3
     await_true("the shared process has ended", lambda: not shared_processes(daemon))
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+def test_waiting_tasks_survive_a_restart(tmp_path, number):
+    project = Project(tmp_path)
+    project.install("lib.py", "import os, time\nwhile not os.path.exists('go'): time.sleep(0.02)")
+    project.write("agent.py", "open('a.pid', 'w').write('1'); import lib")
+    with deploy("node", tmp_path) as deployment:
+        daemon = deployment.home
+        with maxwell.connect_sync(daemon.state) as node:
+            batch = project.submit(node, parallel=4)
+            await_task(project, "a")
+            await_true("the others wait", lambda: batch.info().batch.active == 4)
+        daemon.restart(number)
+        project.write("go", "")
+        with maxwell.connect_sync(daemon.state) as node:
+            batch = node.process(batch.name)
+            # After a crash, any job whose start was recorded may have run.
+            unscored = 1 if number == signal.SIGTERM else 4
+            assert batch.wait().batch.score_counts["unscored"] == unscored
+            batch.resume()
+            assert batch.wait().batch.succeeded == 4
 
 
 def test_upgraded_library_is_imported_again(project, node):

@@ -36,7 +36,7 @@ def exit_facts(entry: ProcessEntry, *, is_node_stopping: bool = False) -> ExitFa
         status.outcome,
         status.cause,
         status.exit_code,
-        has_run=entry.placed and not entry.waits.shortage,
+        has_run=entry.placed and not (entry.waits.shortage or entry.waits.for_libraries),
         limit_reached=entry.limit_reached,
         needs_judge=entry.judge.is_next,
         has_verdict=entry.judge.has_verdict,

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
+
+_USUAL_IMPORTS_NS: Final = 20_000_000_000
+"""Clients warn of every reason, so a shorter wait for a shared process has none."""
 
 
 class Waits(msgspec.Struct):
@@ -56,6 +59,8 @@ def waiting_reason(entry: ProcessEntry) -> str | None:
         return "waiting for the state database to record its start"
     if entry.waits.for_image and entry.exit_status is None:
         return "waiting for an image"  # Clients print each distinct reason; `why` has the step.
+    if entry.waits.for_libraries and entry.seen_ns - entry.registered_ns > _USUAL_IMPORTS_NS:
+        return "waiting for --preload to import the libraries"
     if entry.waits.for_gpus:
         return entry.waits.for_gpus
     if entry.gpu is not None and entry.gpu.is_throttled:

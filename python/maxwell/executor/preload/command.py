@@ -7,6 +7,8 @@ import os
 import re
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
+from maxwell.config.escalation import ATTEMPT
+from maxwell.config.tasks import VARIABLE_PREFIX, variable_name
 from maxwell.executor.handle import encode_text
 from maxwell.executor.judge import JOIN_OUTPUT
 from maxwell.executor.preload.interpreter.messages import Task
@@ -45,7 +47,7 @@ class PythonCommand(NamedTuple):
     """The interpreter's whole command line."""
     environ: Mapping[str, str]
     derived_variables: frozenset[str] = frozenset()
-    """The variables that a shell would have assigned from other variables."""
+    """The variables that a shell would have assigned from other variables or from columns."""
     joins_output: bool = False
     """Whether its stdout goes to its stderr, as a judge's does."""
 
@@ -75,9 +77,18 @@ def python_command(
     command = _program(simple.argv, {**environ, **simple.assigned}, cwd)
     if isinstance(command, str):
         return command
-    return command._replace(
-        derived_variables=frozenset(simple.derived), joins_output=argv[2].startswith(JOIN_OUTPUT)
-    )
+    is_judge = argv[2].startswith(JOIN_OUTPUT)
+    derived = simple.derived
+    if not is_judge:  # A command's placeholders have already been filled in.
+        derived |= {name for name, value in simple.assigned.items() if _has_column(value, environ)}
+    return command._replace(derived_variables=frozenset(derived), joins_output=is_judge)
+
+
+def _has_column(text: str, environ: Mapping[str, str]) -> bool:
+    names = {name for name in environ if name.startswith(VARIABLE_PREFIX)} - {
+        variable_name(ATTEMPT)
+    }
+    return any(environ[name] and environ[name] in text for name in names)
 
 
 def _program(argv: Sequence[str], environ: Mapping[str, str], cwd: str) -> PythonCommand | str:

@@ -12,8 +12,8 @@ if TYPE_CHECKING:
 Action = Literal["arguments", "directory", "files", "network", "process", "random", "variables"]
 
 HARMLESS: Final[dict[Action, tuple[str, ...]]] = {
-    # LiteLLM checks whether its own console script is running.
-    "arguments": ("litellm.litellm_core_utils.get_model_cost_map", "warnings"),
+    # LiteLLM checks whether its own console script is running. `inspect` searches all modules.
+    "arguments": ("inspect", "litellm.litellm_core_utils.get_model_cost_map", "warnings"),
     # These use it in passing, add it to `sys.path`, or are in `REPAIRS`.
     "directory": (
         *("inspect", "inspect_ai._eval.list", "litellm.proxy.proxy_cli"),

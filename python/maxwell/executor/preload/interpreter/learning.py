@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import operator
 import os
 import sys
 from _socket import AF_UNIX, SOCK_DGRAM, socket
@@ -19,36 +18,9 @@ from .messages import Import
 
 if TYPE_CHECKING:
     from .shared_imports import SharedImports
+    from .snapshot import ModuleSnapshot
 
 _REPORT_TIMEOUT_S: Final = 5.0
-_PER_TASK: Final = frozenset({"sys.argv", "sys.orig_argv", "sys.path", "tempfile.tempdir"})
-
-
-class ModuleSnapshot:
-    """The attributes of the library modules, from which to tell which ones a task has replaced."""
-
-    def __init__(self) -> None:
-        self._attributes: dict[str, dict[str, object]] = {}
-
-    def update(self) -> None:
-        for name, module in sys.modules.copy().items():
-            if name in sys.builtin_module_names or is_library_path(file_of(module)):
-                self._attributes[name] = dict(attributes_of(module))
-
-    def clear(self) -> None:
-        self._attributes.clear()
-
-    def patches(self) -> set[str]:
-        """Returns the public attributes that were replaced since the last update."""
-        found: set[str] = set()
-        for name, before in self._attributes.copy().items():
-            now = attributes_of(sys.modules.get(name))
-            if all(map(operator.is_, before.values(), now.values())):
-                continue
-            for key, value in before.items():
-                if now.get(key, value) is not value and not key.startswith("_"):
-                    found.add(f"{name}.{key}")
-        return found - _PER_TASK
 
 
 class TaskImports:
@@ -59,7 +31,8 @@ class TaskImports:
         self._snapshot = snapshot
         self._report_path = report_path
         self._first_variables: dict[bytes, bytes] = {}
-        self._patches: set[str] = set()
+        self._replaced: set[str] = set()
+        self._modified: set[str] = set()
         self._unfinished: dict[int, Import] = {}
         """The import that each thread has yet to report."""
 
@@ -89,15 +62,15 @@ class TaskImports:
         if name in self._shared.tried or not _is_library(name):
             return nullcontext()
         self.report("importing")
-        self._patches |= self._snapshot.patches()
+        is_lazy = is_library_path(_importing_file())
         self._unfinished[get_ident()] = Import(
             name=name,
             has_failed=False,
-            is_lazy=is_library_path(_importing_file()),
+            is_lazy=is_lazy,
             packages=[],
             variables_before=self._changed_variables(),
             variables_after=[],
-            patches=sorted(self._patches),
+            patches=self._patches(package_of(name), is_lazy=is_lazy),
         )
         return self
 
@@ -108,6 +81,7 @@ class TaskImports:
         begun = self._unfinished.pop(get_ident())
         self._shared.tried.add(begun.name)
         if error_type is not None and not issubclass(error_type, ImportError):
+            self.report("failed")
             return
         packages = [name for name in begun.packages if file_of(sys.modules.get(name))]
         finished = begun._replace(
@@ -116,11 +90,26 @@ class TaskImports:
             variables_after=self._changed_variables(),
         )
         self.report("imported", finished)
-        self._snapshot.update()
+        self._snapshot.update(with_contents=not begun.is_lazy)
+
+    def _patches(self, package: str, *, is_lazy: bool) -> list[str]:
+        """Returns the changes that may concern an import. A library in use changes itself too."""
+        self._replaced |= self._snapshot.replaced()
+        if is_lazy:
+            return sorted(filter(_is_public, self._replaced))
+        self._modified |= self._snapshot.modified()
+        changes = self._replaced | self._modified
+        if package in sys.stdlib_module_names:  # Its private attributes are only caches.
+            return sorted(filter(_is_public, changes))
+        return sorted(name for name in changes if _is_public(name) or package_of(name) == package)
 
     def _changed_variables(self) -> list[str]:
         changes = self._first_variables.items() ^ dict(os.environb).items()
         return sorted({os.fsdecode(name) for name, _ in changes})
+
+
+def _is_public(attribute: str) -> bool:
+    return not attribute.rpartition(".")[2].startswith("_")
 
 
 def _is_library(name: str) -> bool:

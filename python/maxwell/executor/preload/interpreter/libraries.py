@@ -6,7 +6,10 @@ import os
 import site
 import sys
 import time
+from contextlib import suppress
+from functools import cache
 from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec, PathFinder
+from itertools import filterfalse
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
@@ -47,7 +50,7 @@ def attributes_of(module: object) -> dict[str, Any]:
     """Returns a module's globals, without waking a module that loads itself on first use."""
     try:
         return object.__getattribute__(module, "__dict__")
-    except AttributeError:
+    except Exception:  # A proxy may raise anything.
         return {}
 
 
@@ -63,7 +66,7 @@ def is_native(module: object) -> bool:
 def users_modules(names: frozenset[str]) -> list[str]:
     """Returns those top-level names for which `sys.path` now leads to the user's code."""
     listed: set[str] = set()
-    for directory in sys.path:
+    for directory in map(str, sys.path):
         if is_library_path(directory):
             continue
         try:
@@ -74,6 +77,23 @@ def users_modules(names: frozenset[str]) -> list[str]:
             listed.update(names)
     candidates = sorted((listed & names).difference(sys.builtin_module_names))
     return [name for name in candidates if is_users(PathFinder.find_spec(name))]
+
+
+@cache
+def users_plugins(search_path: tuple[str, ...]) -> str:
+    """Returns a distribution outside the libraries that has plugins among its entry points."""
+    for directory in filterfalse(is_library_path, search_path):
+        with suppress(OSError):
+            for name in os.listdir(directory or "."):
+                if name.endswith("-info") and _has_plugins(os.path.join(directory, name)):
+                    return name
+    return ""
+
+
+def _has_plugins(distribution: str) -> bool:
+    with suppress(OSError), open(f"{distribution}/entry_points.txt", "rb") as file:
+        return any(line.startswith(b"[") and b"_scripts]" not in line for line in file)
+    return False
 
 
 def file_version(path: str) -> tuple[int, int, int] | None:

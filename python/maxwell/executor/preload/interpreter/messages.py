@@ -13,6 +13,7 @@ A task sends datagrams to `Settings.report_path`:
 
     ["importing"]                    it has begun to import a library that is not shared
     ["imported", Import]
+    ["failed"]                       that import has raised an error other than `ImportError`
     ["differs", reason]              it could not use a shared library
     ["ordinary", reason]             it executes its command instead
 """
@@ -51,7 +52,7 @@ class Import(NamedTuple):
     """The variables that the task had changed when the import began."""
     variables_after: list[str]
     patches: list[str]
-    """The attributes of library modules that the task had replaced, such as `time.sleep`."""
+    """The attributes of library modules that the task had changed, such as `time.sleep`."""
 
 
 class Task(NamedTuple):

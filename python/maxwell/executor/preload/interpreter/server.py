@@ -15,15 +15,17 @@ from typing import Any, NoReturn
 from . import shutdown, system
 from .certificates import Certificates
 from .forking import fork_task
-from .learning import ModuleSnapshot, TaskImports
+from .learning import TaskImports
 from .libraries import STANDARD_LIBRARY, LibraryFiles, file_of
 from .messages import PACKET_BYTES_MAX, Import, Settings, Task
 from .recording.identity import Arguments
 from .recording.importer import Importer
+from .recording.loggers import LogHandlers
 from .recording.outside import install_audit_hook
 from .recording.process_state import has_threads
 from .recording.record import Recording
 from .shared_imports import SharedImports
+from .snapshot import ModuleSnapshot
 from .task import FreshInterpreter
 
 
@@ -57,6 +59,7 @@ class Server:
         self._shared = SharedImports()
         self.snapshot = ModuleSnapshot()
         self._files = LibraryFiles()
+        self._log_handlers = LogHandlers()
         self._certificates = Certificates()
         self.has_finalizers = False
 
@@ -114,12 +117,14 @@ class Server:
 
     def _load(self, requests: list[Import]) -> None:
         self._shared.show_all()
+        self._log_handlers.attach()
         with system.on_cores(self._settings.cores):
             for request in requests:
                 self._shared.tried.add(request.name)
                 self._load_one(request)
         self._certificates.prepare()
-        self.snapshot.update()
+        self.snapshot.update(with_contents=True)
+        self._log_handlers.detach()
         self._shared.hide_all()
         self.has_finalizers |= shutdown.has_finalizers()
         gc.freeze()

@@ -32,6 +32,8 @@ class Binding(NamedTuple):
     holder: str
     name: str
     value: object
+    former: tuple[object, ...] = ()
+    """The value that it has replaced, if any."""
 
 
 class SharedImport:
@@ -51,7 +53,11 @@ class SharedImport:
     def hide(self) -> None:
         self.is_hidden = True
         for binding in self.bindings:
-            attributes_of(sys.modules.get(binding.holder)).pop(binding.name, None)
+            attributes = attributes_of(sys.modules.get(binding.holder))
+            if binding.former:
+                attributes[binding.name] = binding.former[0]
+            else:
+                attributes.pop(binding.name, None)
         for name in self.modules:
             sys.modules.pop(name, None)
 
@@ -145,7 +151,9 @@ class SharedImports:
         self, part: SharedImport, on_difference: Callable[[str], None]
     ) -> None:
         replaced = part.modules.keys() & sys.modules.keys()
-        for name in (*users_modules(part.searched), *replaced):
+        missing = part.searched.difference(self.by_module)
+        replaced.update(name for name in missing if sys.modules.get(name) is not None)
+        for name in sorted({*users_modules(part.searched), *replaced}):
             on_difference(f"it has its own module {name}")
             self._discard(package_of(name), part)
             part.modules.pop(name, None)

@@ -33,6 +33,9 @@ class FreshInterpreter:
     """
 
     def __init__(self, startup_modules: frozenset[str]) -> None:
+        # Each task fills in this module, because libraries such as `multiprocessing` keep it.
+        main = sys.modules["__main__"] = ModuleType("__main__")
+        vars(main).update(__loader__=BuiltinImporter, __annotations__={}, __builtins__=builtins)
         self._search_path = list(sys.path)
         self._filters = list(warnings.filters)
         own_modules = map(package_of, sys.modules.keys() - startup_modules)
@@ -65,16 +68,13 @@ class FreshInterpreter:
 
     def run(self, task: Task, imports: TaskImports) -> int:
         """Runs the task's program, and returns what `exit_code_of` makes of its end."""
-        main = ModuleType("__main__")
-        vars(main).update(__loader__=BuiltinImporter, __annotations__={}, __builtins__=builtins)
         try:
             self._set_up(task)
             for name in users_modules(self._reserved):
                 _start_ordinarily(task, imports, f"it has its own module {name}")
-            program = _load_program(task, main)
+            program = _load_program(task, sys.modules["__main__"])
         except Exception as error:  # The interpreter explains it, or can run it.
             _start_ordinarily(task, imports, f"loading its script raises {type(error).__name__}")
-        sys.modules["__main__"] = main
         imports.install()
         gc.enable()
         try:

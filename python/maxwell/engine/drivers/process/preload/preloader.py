@@ -171,6 +171,8 @@ class Preloader:
         match report:
             case ["importing"]:
                 self._extend_learning(IMPORT_NS_MAX)
+            case ["failed"]:
+                self._extend_learning(QUIET_NS)
             case ["imported", fields]:
                 self._extend_learning(QUIET_NS)
                 with suppress(msgspec.ValidationError):

@@ -7,9 +7,8 @@ import re
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from maxwell.batch.redaction import SECRET_NAME, SECRET_VALUE
+from maxwell.batch.redaction import SECRET_FORMS, SECRET_NAME, SECRET_VALUE
 from maxwell.engine.core.temp_dirs import MARK_VARIABLE
-from maxwell.gateway.shared.environment import KEY_PREFIX
 
 if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
@@ -66,7 +65,7 @@ def profile_of(entry: ProcessEntry, command: PythonCommand, cwd: str, cores: int
 def _is_private(name: str, value: str) -> bool:
     if name.startswith("MAXWELL_"):
         return name != MARK_VARIABLE
-    if KEY_PREFIX in value or SECRET_VALUE.search(value):
+    if SECRET_VALUE.search(value) or SECRET_FORMS.search(value):
         return True
     if not _is_secret_name(name):
         return False
@@ -76,4 +75,4 @@ def _is_private(name: str, value: str) -> bool:
 
 @lru_cache(maxsize=1_024)
 def _is_secret_name(name: str) -> bool:
-    return SECRET_NAME.search(name) is not None
+    return SECRET_NAME.search(name.rstrip("0123456789")) is not None

@@ -47,6 +47,9 @@ class IdentityWatcher:
         self._watch_new_generators()
         for method in _LIST_READS:
             self._watch_arguments(method)
+        main = vars(sys.modules["__main__"])
+        main["__getattr__"] = self._on_main_attribute
+        recording.finish.callback(main.pop, "__getattr__")
         recording.after_module.append(self._after_module)
         recording.at_boundary.append(self._check_generators)
 
@@ -87,6 +90,11 @@ class IdentityWatcher:
 
         setattr(Arguments, method, watched)
         self._recording.finish.callback(delattr, Arguments, method)
+
+    def _on_main_attribute(self, name: str) -> None:
+        if name == "__file__":
+            self._recording.refuse_unless_harmless("arguments", "reads the script's path")
+        raise AttributeError(name)
 
     def _on_getpid(self, getpid: Callable[[], int]) -> int:
         self._pid_readers.update(self._recording.stack[-1:])

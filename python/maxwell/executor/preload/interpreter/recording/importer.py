@@ -15,6 +15,7 @@ from ..known_libraries import REPAIRS
 from ..libraries import attributes_of, is_users, package_of
 from ..shared_imports import Binding, SharedImport, SharedImports
 from .identity import IdentityWatcher
+from .loggers import LoggerWatcher
 from .outside import OutsideWatcher
 from .process_state import IMPORTER_FILE, ProcessWatcher
 from .record import Recording, module_of
@@ -33,6 +34,8 @@ class Importer:
         self._left_out = left_out
         self._module_count = len(sys.modules)
         self._used: set[str] = set()
+        self._former: dict[str, tuple[object, ...]] = {}
+        """The attribute that each new submodule has replaced in its package."""
         self._searched: set[str] = set()
         self._patches: dict[str, list[str]] = {}
         for patch in recording.request.patches:
@@ -50,6 +53,7 @@ class Importer:
             process = ProcessWatcher(recording)
             VariableWatcher(recording)
             IdentityWatcher(recording)
+            LoggerWatcher(recording)
             OutsideWatcher(recording)
             self._watch_import_statements()
             intercept_imports(self._around)
@@ -60,6 +64,9 @@ class Importer:
 
     def _import(self) -> None:
         request = self._recording.request
+        own_patches = self._patches.get(package_of(request.name))
+        if own_patches and not request.is_lazy:
+            self._recording.refuse(f"may use {own_patches[0]}, which the task changes")
         statement = compile("__import__(name)", IMPORTER_FILE, "exec")
         importer = "library" if request.is_lazy else "__main__"  # It decides which warnings show.
         try:
@@ -81,6 +88,9 @@ class Importer:
             self._searched.add(name)
             if is_users(find_spec(name)):
                 recording.refuse(f"loads {name}, which is not an installed library")
+        parent, _, child = name.rpartition(".")
+        if child in (siblings := attributes_of(sys.modules.get(parent))):
+            self._former[name] = (siblings[child],)
         self._at_boundary()
         recording.stack.append(name)
         try:
@@ -158,7 +168,7 @@ class Importer:
                 names = _names_in(frame.f_code, is_nested=not recording.request.is_lazy)
                 for patch in patches:
                     if patch.rpartition(".")[2] in names:
-                        recording.refuse(f"may use {patch}, which the task replaces")
+                        recording.refuse(f"may use {patch}, which the task changes")
                 return
 
     def _result(self, lazy_modules: dict[str, set[str]]) -> SharedImport:
@@ -172,7 +182,7 @@ class Importer:
             parent, _, child = name.rpartition(".")
             self._used.add(parent)
             if parent in older and attributes_of(sys.modules.get(parent)).get(child) is module:
-                result.bindings.append(Binding(parent, child, module))
+                result.bindings.append(Binding(parent, child, module, self._former.get(name, ())))
         for name, former in lazy_modules.items():
             attributes = attributes_of(sys.modules.get(name))
             for key in attributes.keys() - former:

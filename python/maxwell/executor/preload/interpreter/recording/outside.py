@@ -8,7 +8,7 @@ import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from ..libraries import is_library_path
+from ..libraries import STANDARD_LIBRARY, is_library_path, users_plugins
 from .record import Recording, is_harmless, library_frames
 
 if TYPE_CHECKING:
@@ -103,6 +103,8 @@ class OutsideWatcher:
     ) -> object:
         if (name := _path_of(path)) is not None and not _is_constant(name):
             self._add_probe(name)
+        elif name == STANDARD_LIBRARY:  # `importlib.metadata` is searching `sys.path`.
+            self._recording.add("check", _check_plugins)
         return probe(path, *args, **kwargs)
 
     def _add_probe(self, path: str) -> None:
@@ -146,6 +148,11 @@ def _file_type(path: str) -> int:
 
 def _check_file(path: str, file_type: int) -> str:
     return "" if _file_type(path) == file_type else f"looks for {path}"
+
+
+def _check_plugins() -> str:
+    name = users_plugins(tuple(map(str, sys.path)))
+    return name and f"may load the plugins of {name}"
 
 
 def _check_directory(directory: str) -> str:

@@ -9,11 +9,13 @@ import sys
 import time
 import warnings
 from contextlib import suppress
+from functools import partial
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ..import_hook import calling_frames
 from ..known_libraries import SHORT_THREADS
+from ..libraries import package_of
 from ..system import LIBC, open_descriptors
 from .record import Recording, library_frames, module_of
 
@@ -45,29 +47,30 @@ class ProcessWatcher:
         recording.watch(os, "register_at_fork", self._defer_fork_handlers)
         recording.watch(warnings, "showwarning", self._defer_warning)
 
-    def _is_caller_new(self) -> bool:
-        """An older module registers once for all its users, of which a task may have others."""
-        caller = next(library_frames(), None)
-        return caller is None or module_of(caller) not in self._recording.older_modules
+    def _new_caller(self) -> str | None:
+        """Returns the package that registers a handler, or None if an earlier import loaded it.
+
+        A module like `weakref` registers once for all its users, of which a task may have others.
+        """
+        module = next(map(module_of, library_frames()), self._recording.module)
+        return None if module in self._recording.older_modules else package_of(module)
 
     def _defer_exit_handler(
         self, register: Callable[..., object], handler: object, /, *args: object, **kwargs: object
     ) -> object:
-        if not self._is_caller_new():
+        if (package := self._new_caller()) is None:
             return register(handler, *args, **kwargs)
-        self._recording.add("effect", register, handler, *args, **kwargs)
+        self._recording.add_effect(package, partial(register, handler, *args, **kwargs))
         return handler
 
     def _defer_fork_handlers(
-        self, register: Callable[..., object], **handlers: Callable[[], object] | None
+        self, register: Callable[..., object], **handlers: Callable[[], object]
     ) -> None:
         """Tells a library of the fork only once the task is set up, and has imported it."""
-        if not self._is_caller_new():
+        if (package := self._new_caller()) is None:
             register(**handlers)
-            return
-        for handler in filter(None, map(handlers.get, ("before", "after_in_child"))):
-            self._recording.add("effect", handler)
-        self._recording.add("effect", register, **handlers)
+        else:
+            self._recording.add_effect(package, partial(_announce_fork, handlers))
 
     def _defer_warning(
         self,
@@ -118,6 +121,13 @@ class ProcessWatcher:
         for deed, value in _process_state().items():
             if value != self._state[deed]:
                 self._recording.refuse(deed)
+
+
+def _announce_fork(handlers: dict[str, Callable[[], object]]) -> None:
+    for handler in filter(None, map(handlers.get, ("before", "after_in_child"))):
+        with suppress(Exception):  # `os.fork` ignores their errors too.
+            handler()
+    os.register_at_fork(**handlers)
 
 
 def has_threads() -> bool:

@@ -69,6 +69,10 @@ class Recording:
     ) -> None:
         self.events.append(Event(kind, self.package, partial(function, *args, **kwargs)))
 
+    def add_effect(self, package: str, effect: Callable[[], object]) -> None:
+        """Adds an effect that belongs to another package than the running one."""
+        self.events.append(Event("effect", package, effect))
+
     def refuse(self, deed: str) -> NoReturn:
         """Ends the import without running any more of it. `deed` follows "its import"."""
         self._give_up(f"the import of {self.module} {deed}", self.stack or [self.module])

@@ -55,6 +55,10 @@ class VariableWatcher:
                 watcher.on_read(os.fsdecode(key))
                 return _ENVIRON_TYPE.__getitem__(self, key)
 
+            def __iter__(self) -> object:
+                watcher.on_list()
+                return _ENVIRON_TYPE.__iter__(self)
+
             def __contains__(self, key: str) -> bool:
                 return watcher.on_test(os.fsdecode(key))
 
@@ -78,6 +82,11 @@ class VariableWatcher:
         key = os.fsencode(name)
         self._names_read.add(name)
         self._reads.setdefault(self._recording.package, {})[key] = _DATA.get(key)
+
+    def on_list(self) -> None:
+        if not is_harmless("variables"):
+            names = {*_DATA, *map(os.fsencode, self._recording.request.variables_after)}
+            self._recording.add("check", _check_names, names)
 
     def on_test(self, name: str) -> bool:
         key = os.fsencode(name)
@@ -169,6 +178,11 @@ def _check_variables(packed: bytes) -> str:
         if not is_same:
             return f"reads {os.fsdecode(key)}, which the task has changed"
     return ""
+
+
+def _check_names(names: set[bytes]) -> str:
+    added = _DATA.keys() - names
+    return f"may read {os.fsdecode(min(added))}, which the task has set" if added else ""
 
 
 def _set_variable(key: bytes, value: bytes | None) -> None:
