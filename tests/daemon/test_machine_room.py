@@ -66,6 +66,14 @@ def test_sandboxes_that_have_ended_count_with_their_joint_peak():
     assert machine.starts("b") == (4, 3)
 
 
+def test_memory_that_a_task_has_freed_since_its_last_sample_counts_once():
+    machine = Machine()
+    task = machine.start("b", 2 * GIB)
+    before, _ = machine.starts("b")
+    machine.end(task)
+    assert machine.room.starts_within_memory("b") == before
+
+
 def test_memory_that_another_batch_will_need_is_set_aside():
     machine = Machine()
     machine.end(machine.start("other", 6 * GIB))

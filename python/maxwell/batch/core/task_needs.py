@@ -9,7 +9,10 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 ASSUMED_BYTES: Final = 256 << 20
-"""What a command is taken to need at first: an agent with a large SDK, or a small VM."""
+"""What a task is taken to need at first: an agent with a large SDK, or a small VM."""
+ASSUMED_SMALL_BYTES: Final = 32 << 20
+"""The same for copies from `--count`, which should start together, and for a cluster's commands,
+which a node claims only once the earlier ones have run and fallen asleep."""
 _ASLEEP_HALF_LIFE_S: Final = 1.0
 _BUSY_HALF_LIFE_S: Final = 10.0
 """Tasks that all compute may still be importing their libraries, or booting."""

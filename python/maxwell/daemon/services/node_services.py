@@ -13,7 +13,7 @@ from maxwell.daemon.replication.service import LedgerService
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.services.accounts import AccountManager
 from maxwell.daemon.services.batches.attempt_logs import find_kept_attempt
-from maxwell.daemon.services.batches.machine_room import MachineRoom
+from maxwell.daemon.services.batches.machine_room import MachineReadings, MachineRoom
 from maxwell.daemon.services.batches.service import BatchServices
 from maxwell.daemon.services.boot_recovery import BootRecovery
 from maxwell.daemon.services.cluster_attempts import ClusterAttempts
@@ -51,7 +51,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config import ProcessConfig
-    from maxwell.daemon.host import DaemonHost
     from maxwell.daemon.rpc.channel import RpcChannel
     from maxwell.daemon.services.compile_queue import CompileQueue
     from maxwell.daemon.services.log_router import DaemonJournal
@@ -75,7 +74,7 @@ class NodeServices:
         persistent: PersistentState,
         metrics: MetricsCollector,
         catalog: ResourceCatalog,
-        host: DaemonHost,
+        host: MachineReadings,
     ) -> None:
         self._engine = engine
         self.metrics: Final = metrics

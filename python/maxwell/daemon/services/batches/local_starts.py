@@ -217,7 +217,7 @@ class LocalStarts:
         self._publish_job("submitted", entry)
         self._engine.placement.place(entry)
         if self._machine is not None:
-            self._machine.on_start(entry)
+            self._machine.on_start(entry, has_task_list=batch.core.template.tasks is not None)
         if entry.waits.for_image:
             batch.fetching = [*filter(_is_pending, batch.fetching), entry]
         if (status := entry.exit_status) is None:

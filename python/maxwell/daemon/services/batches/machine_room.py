@@ -9,16 +9,16 @@ A batch without a job on this machine may always start one, so every batch makes
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
-from maxwell.batch.core.task_needs import ASSUMED_BYTES, TaskNeeds
+from maxwell.batch.core.task_needs import ASSUMED_BYTES, ASSUMED_SMALL_BYTES, TaskNeeds
 from maxwell.daemon.services.batches.task_usage import peak_bytes, usage_of
 
 if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
-    from maxwell.daemon.host import DaemonHost
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
+    from maxwell.util.clock import Clock
 
 _SURVEY_INTERVAL_S: Final = 0.09
 """Just under an epoch, which is also the shortest interval between a supervisor's samples."""
@@ -38,14 +38,28 @@ _STARTING_S: Final = 0.25
 """For this long after a start, a busy task is likely to fall asleep or exit within an epoch."""
 
 
+class MachineReadings(Protocol):
+    """The part of `DaemonHost` that measures the machine."""
+
+    clock: Clock
+
+    def available_memory_bytes(self) -> int: ...
+
+    def usable_cores(self, cells: int) -> int: ...
+
+
 class _BatchLoad:
     """The tasks of one batch on this machine, by process number, which a judge inherits."""
 
-    def __init__(self, config: ProcessConfig, now_s: float) -> None:
-        assumed_bytes = min(ASSUMED_BYTES, config.memory_max_bytes) if config.command else 0
+    def __init__(
+        self, config: ProcessConfig, now_s: float, *, is_pinned_list: bool = False
+    ) -> None:
+        assumed_bytes = ASSUMED_BYTES if is_pinned_list or config.vm else ASSUMED_SMALL_BYTES
+        assumed_bytes = min(assumed_bytes, config.memory_max_bytes) if config.command else 0
         self.needs: Final = TaskNeeds(assumed_bytes, now_s)
         self.task_bytes = assumed_bytes
-        self.tasks: set[int] = set()
+        self.tasks: dict[int, int] = {}
+        """The bytes that are set aside for each task."""
         self.busy: set[int] = set()
         self.recount_due_s = now_s
         self.has_time_limit: Final = config.deadline_ns is not None
@@ -58,7 +72,7 @@ class _BatchLoad:
 class MachineRoom:
     """Follows the tasks of all batches on this node, whether it or the cluster starts them."""
 
-    def __init__(self, processes: ProcessTable, host: DaemonHost, cells: int) -> None:
+    def __init__(self, processes: ProcessTable, host: MachineReadings, cells: int) -> None:
         self._processes = processes
         self._host = host
         self._cores = host.usable_cores(cells)
@@ -106,13 +120,13 @@ class MachineRoom:
         """Discards the estimates of an earlier run or batch with this name."""
         self._loads.pop(batch, None)
 
-    def on_start(self, task: ProcessEntry) -> None:
-        """Counts a task before the next survey finds it."""
-        load = self._load_of(task)
-        load.tasks.add(task.number)
+    def on_start(self, task: ProcessEntry, *, has_task_list: bool) -> None:
+        """Counts a pinned task before the next survey finds it."""
+        load = self._load_of(task, is_pinned_list=has_task_list)
+        load.tasks[task.number] = load.task_bytes + _OVERHEAD_BYTES
         load.busy.add(task.number)
         load.started_s = self._now_s()
-        self._spare_bytes -= load.task_bytes + _OVERHEAD_BYTES
+        self._spare_bytes -= load.tasks[task.number]
 
     def on_exit(self, task: ProcessEntry) -> None:
         """Learns from the exit of a task's command or judge."""
@@ -130,15 +144,18 @@ class MachineRoom:
         elif task.slot is not None:
             earlier = task.job.earlier_usage
             load.needs.add_ended(peak, task.slot.cpu_ns + (earlier.cpu_ns if earlier else 0))
-            if task.number in load.tasks and peak <= load.task_bytes:
-                self._spare_bytes += load.task_bytes + _OVERHEAD_BYTES
-        load.tasks.discard(task.number)
+            if peak <= load.task_bytes:
+                # The last survey may already have found the rest of its memory available.
+                self._spare_bytes += load.tasks.get(task.number, 0)
+        load.tasks.pop(task.number, None)
         load.busy.discard(task.number)
 
-    def _load_of(self, task: ProcessEntry) -> _BatchLoad:
+    def _load_of(self, task: ProcessEntry, *, is_pinned_list: bool = False) -> _BatchLoad:
         name = task.config.batch_name
         if name not in self._loads:
-            self._loads[name] = _BatchLoad(task.config, self._now_s())
+            self._loads[name] = _BatchLoad(
+                task.config, self._now_s(), is_pinned_list=is_pinned_list
+            )
         self._loads[name].seen_s = self._now_s()
         return self._loads[name]
 
@@ -170,7 +187,7 @@ class MachineRoom:
     def _survey_batch(self, load: _BatchLoad, tasks: list[ProcessEntry]) -> None:
         """Updates a batch's estimate, and sets aside what its tasks have yet to allocate."""
         usages = {task.number: usage_of(self._processes, task) for task in tasks}
-        load.tasks = set(usages)
+        load.tasks.clear()
         load.busy = {number for number, usage in usages.items() if usage.is_busy}
         running = sum(task.placed for task in tasks)
         load.needs.advance(self._now_s(), running=running, busy=len(load.busy))
@@ -179,6 +196,7 @@ class MachineRoom:
             for number, usage in usages.items()
         ]
         load.task_bytes = load.needs.memory_bytes(peaks)
-        for usage in usages.values():
+        for number, usage in usages.items():
             self._usable_bytes += usage.memory_bytes
-            self._spare_bytes -= max(0, load.task_bytes - usage.memory_bytes)
+            load.tasks[number] = max(0, load.task_bytes - usage.memory_bytes)
+            self._spare_bytes -= load.tasks[number]
