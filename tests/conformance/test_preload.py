@@ -1,11 +1,17 @@
 """`--preload` forks commands and judges in every mode, each with its own key, files and bill."""
 
 import csv
+import os
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
 
 import pytest
 
 from conformance.deployment import cli
 from executor.preload.project import NOT_SHARED, SHARED, TASKS, Project
+from executor.users import NOBODY
 
 SDK = """
     import json, os, urllib.request
@@ -61,3 +67,21 @@ def test_commands_and_judges_are_forked(way, provider, shared_deployment, tmp_pa
     )
     logs = cli("logs", "forked-4", *where, cwd=project.directory)
     assert (logs.out, "checked" in logs.err) == (b"d\n", True)
+
+
+@pytest.mark.no_fork_server
+@pytest.mark.skipif(os.getuid() != 0, reason="the other tests are already unprivileged")
+def test_unprivileged_user():
+    user = {"user": NOBODY, "group": NOBODY, "extra_groups": []}
+    if subprocess.call(["test", "-x", sys.executable, "-a", "-r", __file__], **user):
+        pytest.skip("the checkout or its Python is private")
+    with tempfile.TemporaryDirectory() as root:
+        project = Project(Path(root))
+        project.install("lib.py")
+        project.write("agent.py", "import lib")
+        project.write("tasks.txt", "\n".join(TASKS))
+        subprocess.run(["chown", "-hR", str(NOBODY), root], check=True)
+        options = "--tasks=tasks.txt", "--parallel=1", "--preload"
+        argv = [sys.executable, "-m", "maxwell", "run", *options, "--", "python", "agent.py"]
+        subprocess.run(argv, cwd=project.directory, env=project.environ, check=True, **user)
+        assert project.shared("lib") == SHARED

@@ -96,3 +96,15 @@ def test_forks_have_the_ordinary_results(agent, installation, tmp_path):
         results, modules = run("forked", arguments, TASKS, "--preload")
     assert results[:COMPARED_TASKS] == expected
     assert sum(count < ordinary_modules / 20 for count in modules) >= 0.9 * TASKS, modules
+
+
+def test_litellm_is_shared_while_it_downloads_prices_and_has_its_own_uuids(project):
+    del project.environ["LITELLM_LOCAL_MODEL_COST_MAP"]
+    (project.directory / "tasks.txt").write_text("a\nb\nc\nd\n")
+    source = "import litellm, fastuuid, tqdm; open(f'{fastuuid.uuid4()}.id', 'x').close()"
+    done = project.execute(
+        *(sys.executable, "-m", "maxwell", "run", "--tasks=tasks.txt", "--parallel=1", "--preload"),
+        *("--", "python", "-c", source),
+    )
+    assert (done.returncode, done.stderr.count(": --preload")) == (0, 0), done.stderr
+    assert len(list(project.directory.glob("*.id"))) == 4

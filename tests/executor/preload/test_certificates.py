@@ -17,8 +17,12 @@ AGENT = """
     def connect(context):
         context.wrap_socket(socket.create_connection(address), server_hostname="server").close()
 
+    async def open_and_close(context):
+        _, writer = await asyncio.open_connection(*address, ssl=context, server_hostname="server")
+        writer.transport.abort()
+
     def connect_async(context):
-        asyncio.run(asyncio.open_connection(*address, ssl=context, server_hostname="server"))
+        asyncio.run(open_and_close(context))
 
     for cafile in (None, os.environ["SSL_CERT_FILE"]):
         for use in (connect, connect_async, ssl.SSLContext.cert_store_stats):

@@ -63,6 +63,7 @@ def test_usual_preamble_keeps_nothing_from_being_shared(project):
 REPEATED = {
     "constant variable": READ_MODE,
     "presence of a column": "import os; VALUE = 'MAXWELL_TASK_TASK' in os.environ",
+    "own prefix": "import os; VALUE = [v for k, v in os.environ.items() if k.startswith('MOD')]",
     "set variable": "import os; os.environ['SET'] = VALUE = 'yes'; del os.environ['MODE']",
     "common directory": "import os; VALUE = os.getcwd()",
     "missing file": "import os; VALUE = os.path.exists('settings.ini')",
@@ -99,7 +100,8 @@ LEFT_OUT = {
     "reads MAXWELL_TASK_TASK": "import os; VALUE = os.environ['MAXWELL_TASK_TASK']",
     "reads MODE": READ_MODE,
     "reads SERVICE_TOKEN": "import os; VALUE = os.environb[b'SERVICE_TOKEN']",
-    "differs between tasks": "import os; VALUE = dict(os.environ)['MODE']",
+    "keeps MODE": "import os; VALUE = dict(os.environ)['MODE']",
+    "differs between tasks": "import os; VALUE = 'b' == os.environ.copy()['MODE']",
     "reads the command line": "import sys; VALUE = sys.argv[1]",
     "reads the script's path": "import __main__; VALUE = __main__.__file__",
     "reads standard input": "import sys; VALUE = sys.stdin.read()",

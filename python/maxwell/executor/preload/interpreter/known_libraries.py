@@ -17,7 +17,7 @@ HARMLESS: Final[dict[Action, tuple[str, ...]]] = {
     # These use it in passing, add it to `sys.path`, or are in `REPAIRS`.
     "directory": (
         *("inspect", "inspect_ai._eval.list", "litellm.proxy.proxy_cli"),
-        *("multiprocessing.process", "rich", "tempfile"),
+        *("multiprocess.process", "multiprocessing.process", "rich", "tempfile"),
     ),
     # These search `sys.path`, read source lines, or probe the temporary directory.
     "files": (
@@ -27,10 +27,11 @@ HARMLESS: Final[dict[Action, tuple[str, ...]]] = {
     # LiteLLM downloads its price list.
     "network": ("litellm.litellm_core_utils.get_model_cost_map",),
     "process": ("ctypes.util", "platform"),
-    # These draw internal keys and separators, or are in `REPAIRS`.
+    # These draw internal keys, separators and examples for docstrings, or are in `REPAIRS`.
     "random": (
         *("anthropic", "langsmith", "litellm", "multiprocessing.process", "numpy.random"),
-        *("openai", "opentelemetry.context", "rich", "tempfile"),
+        *("multiprocess.process", "openai", "opentelemetry.context", "rich", "scipy.stats"),
+        *("sympy", "tempfile"),
     ),
     # These pass over all variables, to find proxies or to start one of the processes above.
     "variables": ("ctypes.util", "urllib.request"),
@@ -39,6 +40,12 @@ HARMLESS: Final[dict[Action, tuple[str, ...]]] = {
 
 SHORT_THREADS: Final = ("litellm-model-cost-map-refresh",)
 """Threads that only finish their library's import, and are worth waiting for."""
+
+OPTIONAL_THREADS: Final = ("jemalloc_bg_thd",)
+"""Native threads that their library does without after a fork."""
+
+SIGNAL_SOCKET_OWNERS: Final = ("litellm.rust_bridge",)
+"""Modules that support forks, although their Tokio runtime leaves a pair of sockets open."""
 
 QUIET_FINALIZERS: Final = (
     *("_socket", "anthropic", "asyncio.base_events", "httpcore", "httpx", "langchain_openai"),
@@ -75,6 +82,7 @@ def _repair_multiprocessing(module: Any) -> None:  # noqa: ANN401
 REPAIRS: Final[dict[str, Callable[[Any], object]]] = {
     "inspect_ai._eval.list": _repair_inspect_ai,
     "logging": _repair_logging,
+    "multiprocess.process": _repair_multiprocessing,
     "multiprocessing.process": _repair_multiprocessing,
     "numpy.random": lambda module: module.seed(),
     "rich": lambda module: setattr(module, "_IMPORT_CWD", os.getcwd()),

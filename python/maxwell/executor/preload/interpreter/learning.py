@@ -59,7 +59,9 @@ class TaskImports:
             if "." not in name:
                 outer.packages.insert(0, name)
             return nullcontext()
-        if name in self._shared.tried or not _is_library(name):
+        # An import may start a thread that imports more of the same package.
+        begun = [package_of(other.name) for other in self._unfinished.copy().values()]
+        if name in self._shared.tried or package_of(name) in begun or not _is_library(name):
             return nullcontext()
         self.report("importing")
         is_lazy = is_library_path(_importing_file())

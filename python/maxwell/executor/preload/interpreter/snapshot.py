@@ -45,6 +45,8 @@ class ModuleSnapshot:
                 is_watched = not is_standard and kind.__module__ not in ("logging", "typing")
             if is_watched:
                 self._contents[f"{name}.{key}"] = value, _contents_of(value)
+            else:
+                self._contents.pop(f"{name}.{key}", None)
 
     def clear(self) -> None:
         self._attributes.clear()

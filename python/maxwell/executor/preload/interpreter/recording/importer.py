@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import builtins
 import sys
+from _thread import get_ident
 from contextlib import contextmanager, nullcontext
 from importlib.util import find_spec
 from itertools import islice
@@ -32,6 +33,7 @@ class Importer:
         self._recording = recording
         self._shared = shared
         self._left_out = left_out
+        self._thread = get_ident()
         self._module_count = len(sys.modules)
         self._used: set[str] = set()
         self._former: dict[str, tuple[object, ...]] = {}
@@ -79,7 +81,7 @@ class Importer:
     def _around(self, name: str) -> Generator[None]:
         recording = self._recording
         self._add_dependency(name)
-        if name in sys.modules:
+        if name in sys.modules or get_ident() != self._thread:
             yield
             return
         if name in self._left_out:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import os
 import signal
+import stat
 import sys
 import time
 import warnings
@@ -14,7 +15,7 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from ..import_hook import calling_frames
-from ..known_libraries import SHORT_THREADS
+from ..known_libraries import OPTIONAL_THREADS, SHORT_THREADS, SIGNAL_SOCKET_OWNERS
 from ..libraries import package_of
 from ..system import LIBC, open_descriptors
 from .record import Recording, library_frames, module_of
@@ -38,6 +39,7 @@ class ProcessWatcher:
     def __init__(self, recording: Recording) -> None:
         self._recording = recording
         self._directory = os.getcwd()
+        self._descriptors = open_descriptors()
         self._state = _process_state()
         self._search_path = list(sys.path)
         self._filters = list(warnings.filters)
@@ -114,10 +116,19 @@ class ProcessWatcher:
             if thread.name in SHORT_THREADS:
                 thread.join(_THREAD_WAIT_S)
 
+    def _are_signal_sockets(self, descriptors: set[int]) -> bool:
+        new_modules = sys.modules.keys() - self._recording.older_modules
+        if len(descriptors) != 2 or new_modules.isdisjoint(SIGNAL_SOCKET_OWNERS):
+            return False
+        return all(stat.S_ISSOCK(os.fstat(descriptor).st_mode) for descriptor in descriptors)
+
     def _finish(self) -> None:
         self._take_effects()
         if has_threads():
             self._recording.refuse("starts a thread")
+        opened = open_descriptors() - self._descriptors
+        if opened and not self._are_signal_sockets(opened):
+            self._recording.refuse("keeps a file or connection open")
         for deed, value in _process_state().items():
             if value != self._state[deed]:
                 self._recording.refuse(deed)
@@ -132,16 +143,24 @@ def _announce_fork(handlers: dict[str, Callable[[], object]]) -> None:
 
 def has_threads() -> bool:
     """Returns whether a fork would lose a thread. OpenBLAS ends its own when a process forks."""
-    if len(os.listdir("/proc/self/task")) == 1:
+    if _thread_count() == 1:
         return False
     if (pid := LIBC.fork()) == 0:
         os._exit(0)
     os.waitpid(pid, 0)
     for _ in range(_THREAD_EXIT_CHECKS):  # Linux lists a joined thread a little longer.
-        if len(os.listdir("/proc/self/task")) == 1:
+        if _thread_count() == 1:
             return False
         time.sleep(0.01)
     return True
+
+
+def _thread_count() -> int:
+    count = 0
+    for thread in os.listdir("/proc/self/task"):
+        with suppress(OSError), open(f"/proc/self/task/{thread}/comm", "rb") as name:
+            count += os.fsdecode(name.read().strip()) not in OPTIONAL_THREADS
+    return count
 
 
 def _process_state() -> dict[str, object]:
@@ -149,7 +168,6 @@ def _process_state() -> dict[str, object]:
     logging = sys.modules.get("logging")
     has_root_logger = logging and (logging.root.handlers or logging.root.level != logging.WARNING)
     return {
-        "keeps a file or connection open": open_descriptors(),
         "reads standard input": os.lseek(0, 0, os.SEEK_CUR),
         "replaces a standard stream": (sys.stdin, sys.stdout, sys.stderr),
         "configures the root logger": bool(has_root_logger),

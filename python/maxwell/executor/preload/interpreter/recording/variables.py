@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import marshal
 import mmap
 import os
@@ -9,6 +10,7 @@ import sys
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakValueDictionary
 
 from ..libraries import file_of, is_native
 from ..shared_imports import Event
@@ -22,6 +24,10 @@ _DATA: Final[dict[bytes, bytes]] = vars(os.environ)["_data"]
 """The contents of `os.environ`. Native code does not see a change that is made here."""
 _CLIENT_SETTINGS: Final = ("_BASE", "_ENDPOINT", "_KEY", "_SECRET", "_TOKEN", "_URL")
 """Native code reads these for a request, not when it is loaded."""
+_TEXT_METHODS: Final = (
+    *("add", "bool", "contains", "eq", "float", "format", "fspath", "getattribute", "getitem"),
+    *("hash", "int", "iter", "len", "radd", "repr"),
+)
 _SET_BY_IMPORTS: Final[set[str]] = set()
 
 Reads = dict[bytes, "bytes | bool | None"]
@@ -38,6 +44,8 @@ class VariableWatcher:
         self._reads: dict[str, Reads] = {}
         """By package, the reads since the last change."""
         self._names_read: set[str] = set()
+        self._listing_modules: set[str] = set()
+        self._stand_ins = WeakValueDictionary[str, object]()
         self._mapped = _mapped_libraries()
         self._placeholders = {*map(os.fsencode, self._unknown)} - _DATA.keys()
         _DATA.update(dict.fromkeys(self._placeholders, b""))
@@ -52,7 +60,8 @@ class VariableWatcher:
 
         class Environ(_ENVIRON_TYPE):
             def __getitem__(self, key: str) -> object:
-                watcher.on_read(os.fsdecode(key))
+                if (stand_in := watcher.on_read(os.fsdecode(key))) is not None:
+                    return stand_in
                 return _ENVIRON_TYPE.__getitem__(self, key)
 
             def __iter__(self) -> object:
@@ -74,17 +83,28 @@ class VariableWatcher:
             environ.__class__ = Environ
             self._recording.finish.callback(setattr, environ, "__class__", _ENVIRON_TYPE)
 
-    def on_read(self, name: str) -> None:
+    def on_read(self, name: str) -> object:
+        """Returns a stand-in for the value, or None if the import may have the value itself."""
         if not name.lower().endswith("_proxy") and is_harmless("variables"):
-            return
+            return None
         if name in self._unknown:
-            self._refuse("reads", name)
+            if self._recording.module not in self._listing_modules:
+                self._refuse("reads", name)
+            # Most likely, it passes over all variables to find those with its own prefix.
+            stand_in = self._stand_ins.get(name)
+            if stand_in is None:
+                stand_in = self._stand_ins[name] = _untouchable(
+                    partial(self._refuse, "reads", name)
+                )
+            return stand_in
         key = os.fsencode(name)
         self._names_read.add(name)
         self._reads.setdefault(self._recording.package, {})[key] = _DATA.get(key)
+        return None
 
     def on_list(self) -> None:
         if not is_harmless("variables"):
+            self._listing_modules.add(self._recording.module)
             names = {*_DATA, *map(os.fsencode, self._recording.request.variables_after)}
             self._recording.add("check", _check_names, names)
 
@@ -147,12 +167,25 @@ class VariableWatcher:
         self._mapped = mapped
 
     def _finish(self) -> None:
+        if self._stand_ins:
+            gc.collect()
+        for name in sorted(self._stand_ins):
+            self._refuse("keeps", name)
         from_dotenv = set(self._recording.request.variables_after) - _SET_BY_IMPORTS - self._unknown
         for name in sorted(from_dotenv & self._names_read):
             self._refuse("reads", name)
         self._add_checks()
         for key in self._placeholders:
             del _DATA[key]
+
+
+def _untouchable(on_use: Callable[[], None]) -> object:
+    """Returns an object that reports any attempt to use it as text."""
+
+    def method(*_: object) -> None:
+        on_use()
+
+    return type("Untouchable", (), {f"__{name}__": method for name in _TEXT_METHODS})()
 
 
 def _mapped_libraries() -> set[str]:
