@@ -1,4 +1,4 @@
-"""An emulated Linux host with only cgroup v2, for tests that this machine cannot run.
+"""An emulated Linux host, by default with only cgroup v2, for tests that this machine cannot run.
 
 The guest has no network. `KVM_HOST` emulates AMD's virtualization extensions, so a real monitor can
 run inside. The `SCHED_EXT` types can load a BPF scheduler: one has two CPUs, and the other has one
@@ -50,6 +50,8 @@ class GuestType:
     kernel: KernelChoice
     cpu_model: str
     cpus: int = 1
+    memory_mib: int = 4_096
+    cgroup_version: int = 2
     icount_shift: int | None = 0
     """Each instruction advances the guest's clock by 2**shift ns. None selects the host's clock.
 
@@ -138,7 +140,8 @@ def boot(
     kernel, initramfs = build_boot_files(directory, guest_type.kernel)
     disk, console = directory / "root.ext4", directory / "console.log"
     has_kvm = guest_type.kernel == KVM_KERNEL
-    build_root_disk(disk, extra_paths, [] if has_kvm else [libbpf_path()])
+    libraries = [libbpf_path()] if guest_type.kernel == SCHED_EXT_KERNEL else []
+    build_root_disk(disk, extra_paths, libraries)
     clock_options, tsc_khz = _clock(guest_type)
     channel, guest_end = socket.socketpair()
     # With a thread per CPU, QEMU 7.2 can execute a stale translation of code that another CPU has
@@ -146,7 +149,7 @@ def boot(
     options = f"""
         -M microvm,acpi=on,rtc=on -bios qboot.rom
         -accel tcg,tb-size=512,thread=single {clock_options}
-        -cpu {guest_type.cpu_model} -smp {guest_type.cpus} -m 4096
+        -cpu {guest_type.cpu_model} -smp {guest_type.cpus} -m {guest_type.memory_mib}
         -rtc clock=vm -nodefaults -no-user-config -display none
         -no-reboot -nic none -global virtio-mmio.force-legacy=false
         -device virtio-blk-device,drive=root -device virtio-serial-device
@@ -154,7 +157,8 @@ def boot(
     """.split()
     options += ("-drive", f"if=none,id=root,format=raw,cache=unsafe,file={disk}")
     options += ("-kernel", str(kernel), "-initrd", str(initramfs))
-    options += ("-append", f"{_KERNEL_ARGUMENTS} tsc_early_khz={tsc_khz}", *qemu_options)
+    settings = f"tsc_early_khz={tsc_khz} cgroup_version={guest_type.cgroup_version}"
+    options += ("-append", f"{_KERNEL_ARGUMENTS} {settings}", *qemu_options)
     with channel, console.open("wb") as log:
         with guest_end:
             qemu = subprocess.Popen(

@@ -26,7 +26,15 @@ for module in /modules/*; do /busybox insmod "$module"; done
 /busybox mount -t devpts devpts /new/dev/pts
 /busybox mount -t tmpfs shm /new/dev/shm
 /busybox mount -t sysfs sys /new/sys
-/busybox mount -t cgroup2 -o nsdelegate cgroup /new/sys/fs/cgroup
+if [ "$cgroup_version" = 1 ]; then
+    /busybox mount -t tmpfs cgroups /new/sys/fs/cgroup
+    for name in memory cpuacct freezer pids; do
+        /busybox mkdir /new/sys/fs/cgroup/$name
+        /busybox mount -t cgroup -o $name $name /new/sys/fs/cgroup/$name
+    done
+else
+    /busybox mount -t cgroup2 -o nsdelegate cgroup /new/sys/fs/cgroup
+fi
 /busybox ip link set lo up
 # The shell remains as PID 1 to reap orphans.
 exec /busybox switch_root /new /bin/sh -c \

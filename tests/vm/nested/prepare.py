@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from maxwell.vm.images.apt import Apt
 from maxwell.vm.images.kernel import ensure_kernel
-from maxwell.vm.images.kernel_package import unpack_packages
+from maxwell.vm.images.kernel_package import kernel_packages, unpack_packages
 from maxwell.vm.images.staging import locked, staging_directory
 from maxwell.vm.storage import vm_directory
 
@@ -32,6 +32,8 @@ SCHED_EXT_KERNEL: Final = KernelChoice(
     ("virtio_mmio", "virtio_blk", "virtio_console", "ext4"), "trixie-backports"
 )
 """The kernels of Debian 12 and 13 are built without sched_ext."""
+CGROUP_V1_KERNEL: Final = KernelChoice(("virtio_mmio", "virtio_blk", "virtio_console"))
+"""`MAXWELL_VM_KERNEL` must name `cgroup_v1_package_path`."""
 
 
 def libbpf_path() -> Path:
@@ -53,6 +55,27 @@ def ensure_libbpf() -> None:
         next(staging.glob("tree/**/libbpf.so.1")).resolve().replace(libbpf_path())
 
 
+def cgroup_v1_package_path() -> Path:
+    return vm_directory() / "outer-guest/cgroup-v1-kernel.deb"
+
+
+def ensure_cgroup_v1_package() -> None:
+    """Downloads Linux 6.1, because Debian's later kernels lack cgroup v1's memory controller.
+
+    Its cloud variant is compressed with LZ4, which Maxwell cannot unpack.
+    """
+    path = cgroup_v1_package_path()
+    with locked("cgroup-v1-kernel"), staging_directory() as staging:
+        if path.exists():
+            return
+        apt = Apt(staging / "apt")
+        apt.update()
+        apt = apt.for_suite("bookworm")
+        (package,) = apt.download(kernel_packages(apt, "linux-image-amd64"))
+        path.parent.mkdir(exist_ok=True)
+        package.replace(path)
+
+
 def use_checkout_cache() -> None:
     """Selects the same default directory as the Makefile and tests/conftest.py."""
     os.environ.setdefault("MAXWELL_VM_DIR", str(Path(__file__).parents[3] / ".cache/maxwell-vm"))
@@ -65,6 +88,7 @@ if __name__ == "__main__":
         sys.exit(__doc__)
     if "kvm" in guests:
         ensure_kernel(print, modules=KVM_KERNEL.modules)
+        ensure_cgroup_v1_package()
     if "sched_ext" in guests:
         ensure_kernel(print, modules=SCHED_EXT_KERNEL.modules, suite=SCHED_EXT_KERNEL.suite)
         ensure_libbpf()
