@@ -50,6 +50,7 @@ SIGNAL_SOCKET_OWNERS: Final = ("litellm.rust_bridge",)
 QUIET_FINALIZERS: Final = (
     *("_socket", "anthropic", "asyncio.base_events", "httpcore", "httpx", "langchain_openai"),
     *("litellm", "openai"),
+    *("importlib._common", "importlib.resources"),  # `certifi` leaves a generator of theirs open.
 )
 """Modules whose finalizers only close connections, as the exit of the process does anyway."""
 

@@ -9,7 +9,7 @@ from contextlib import contextmanager, nullcontext
 from importlib.util import find_spec
 from itertools import islice
 from types import CodeType, ModuleType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from ..import_hook import as_machinery, calling_frames, intercept_imports
 from ..known_libraries import REPAIRS
@@ -24,6 +24,9 @@ from .variables import VariableWatcher
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Sequence
+
+_MODULES_PER_BLOCK: Final = 512
+_blank_modules: Final[list[ModuleType]] = []
 
 
 class Importer:
@@ -58,6 +61,7 @@ class Importer:
             LoggerWatcher(recording)
             OutsideWatcher(recording)
             self._watch_import_statements()
+            recording.watch(sys.modules["_frozen_importlib"], "_new_module", _adjacent_module)
             intercept_imports(self._around)
             recording.finish.callback(intercept_imports, nullcontext)
             self._import()
@@ -177,7 +181,10 @@ class Importer:
         """`lazy_modules` has the former attributes of the modules that cache imports in them."""
         older = self._recording.older_modules
         result = SharedImport(package_of(self._recording.request.name))
-        result.modules = {name: one for name, one in sys.modules.items() if name not in older}
+        # The names are copied so that they are adjacent too; see `_adjacent_module`.
+        result.modules = {
+            name.encode().decode(): one for name, one in sys.modules.items() if name not in older
+        }
         result.events = self._recording.events
         result.searched = frozenset(self._searched)
         for name, module in result.modules.items():
@@ -195,6 +202,18 @@ class Importer:
         required = direct.union(*(one.requires for one in direct))
         result.requires = [one for one in self._shared.imports if one in required]
         return result
+
+
+def _adjacent_module(_create: object, name: str) -> ModuleType:
+    """Returns a new module that lies next to others in memory.
+
+    Revealing a module changes its reference count, for which a task has to copy its page.
+    """
+    if not _blank_modules:
+        _blank_modules.extend(ModuleType("") for _ in range(_MODULES_PER_BLOCK))
+    module = _blank_modules.pop()
+    module.__name__ = name
+    return module
 
 
 def _names_in(code: CodeType, *, is_nested: bool) -> set[str]:
