@@ -81,6 +81,7 @@ def batch_services(crowd: Crowd, agents: list[Agent], store: Store) -> BatchServ
         return Stub(exit_status=None, waits=Waits())
 
     engine: Any = Stub(
+        preload=None,
         clock=Stub(
             source=Stub(wall_s=lambda: crowd.now_s, monotonic_s=lambda: crowd.now_s), elapsed_ns=0
         ),

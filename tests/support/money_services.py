@@ -37,6 +37,7 @@ class MoneyServices:
             processes=SimpleNamespace(by_account={}, current={}, new_pid=count(1).__next__),
             journal=SimpleNamespace(event=_ignore),
             clock=RunClock(SYSTEM_CLOCK),
+            preload=None,
         )
         self.store = Store(state / "node.db")
         persistent = PersistentState(self.store, SimpleNamespace(written_s=0.0))
