@@ -132,12 +132,3 @@ async def test_other_jobs_that_wait_for_cores_do_not_hold_a_batch(world):
 async def test_300_agents_that_wait_for_a_model_run_at_once(world):
     await start(world, "command", 300, Compute(0.1), Sleep(60), funds="5 J")
     await world.until(lambda: len(running(world)) == 300, timeout_s=60, interval_s=1)
-
-
-@simulated
-async def test_busy_agents_start_one_after_another_up_to_parallel(world):
-    await start(world, "command", 16, Compute(5), parallel=16, spend_max="1 USD")
-    await asyncio.sleep(1)
-    assert 3 < len(running(world)) <= 7, "three at once, and then at most four a second"
-    await asyncio.sleep(4)
-    assert len(running(world)) == 16

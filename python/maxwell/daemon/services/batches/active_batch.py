@@ -76,17 +76,6 @@ class ActiveBatch:
         """Whether it starts no task while its jobs wait for cores."""
         return self.core.config.has_default_parallel and self.core.template.tasks is not None
 
-    @property
-    def staggers_starts(self) -> bool:
-        """Whether it briefly waits for cores after each start, even under `--parallel`.
-
-        Agents that start together share the cores, and then leave them idle while all wait for
-        their model. They also end together, so that repeats with each wave.
-        """
-        config = self.core.config
-        has_agents = config.expects_model_calls or config.preload
-        return has_agents and self.core.template.tasks is not None
-
     def hold(self, hold: Hold) -> None:
         """Records that the next job waits for room at the model provider or on the machine."""
         now_s = self._clock.monotonic_s()

@@ -179,8 +179,7 @@ class LocalStarts:
         if not machine.starts_within_memory(batch.name):
             batch.hold("memory")
             return True
-        is_staggered = batch.staggers_starts and machine.has_just_started(batch.name)
-        if (batch.waits_for_cores or is_staggered) and not machine.starts_within_cores(batch.name):
+        if batch.waits_for_cores and not machine.starts_within_cores(batch.name):
             batch.hold("cores")
             self.awaits_sleep |= machine.has_just_started(batch.name)
             return True
