@@ -91,3 +91,11 @@ def test_only_a_run_of_short_tasks_starts_in_groups(cpu_times_ms, deadline_ns, s
     for cpu_ms in cpu_times_ms:
         machine.end(machine.start("b", cpu_ns=cpu_ms * 10**6, deadline_ns=deadline_ns))
     assert machine.starts("b")[1] == starts
+
+
+@pytest.mark.parametrize(("deadline_ns", "starts"), [(None, 1), (10**9, 0)])
+def test_no_task_with_a_time_limit_waits_for_a_core(deadline_ns, starts):
+    machine = Machine()
+    for _ in range(2):
+        machine.start("b", state=READY, deadline_ns=deadline_ns)
+    assert machine.starts("b")[1] == starts

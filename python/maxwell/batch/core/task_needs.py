@@ -65,9 +65,13 @@ class TaskNeeds:
         return max(self._assumed_bytes, ended_bytes, _typical_peak(running_peaks_bytes))
 
     def busy_tasks_max(self, cores: int, *, has_time_limit: bool) -> int:
-        """Returns how many tasks may want a core at once. One waits, so that no core falls idle."""
-        per_core = _TIMED_SHORT_TASKS_PER_CORE if has_time_limit else _SHORT_TASKS_PER_CORE
-        return min(cores + 1 + self._short_in_row, per_core * cores)
+        """Returns how many tasks may want a core at once.
+
+        One waits, so that no core falls idle, unless its wait would use up the tasks' time limits.
+        """
+        if has_time_limit:
+            return min(cores + self._short_in_row, _TIMED_SHORT_TASKS_PER_CORE * cores)
+        return min(cores + 1 + self._short_in_row, _SHORT_TASKS_PER_CORE * cores)
 
 
 def _typical_peak(peaks_bytes: Sequence[int]) -> int:
