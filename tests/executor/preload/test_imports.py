@@ -46,9 +46,10 @@ def test_usual_preamble_keeps_nothing_from_being_shared(project):
     modules = "argparse, asyncio, concurrent.futures, importlib.metadata, logging.handlers, sqlite3"
     project.install("lib.py", f"import {modules}, urllib.request")
     source = f"""
-        import logging, os, pathlib, random, sys, warnings
+        import io, logging, os, pathlib, random, sys, warnings
         sys.path.insert(0, str(pathlib.Path(__file__).parent / "src"))
-        sys.stdout.reconfigure(line_buffering=True)
+        sys.stdout = io.TextIOWrapper(sys.stdout.buffer, encoding="utf-8")
+        sys.stderr = sys.stdout
         logging.basicConfig(level=logging.INFO)
         warnings.simplefilter("ignore")
         os.environ["OWN_SETTING"] = sys.argv[1]
@@ -70,6 +71,7 @@ REPEATED = {
     "output": "import os, sys; print('a'); os.write(1, b'b'); VALUE = sys.stderr.write('c')",
     "warning": "import warnings; warnings.warn('old'); VALUE = 1",
     "filter": "import warnings; warnings.filterwarnings('ignore', 'noise'); VALUE = 1",
+    "basic logging": "import logging; VALUE = logging.basicConfig(format='lib: %(msg)s')",
     "search path": "import sys; sys.path.append('/plugins'); VALUE = 1",
     "kept arguments": "import sys; VALUE = sys.argv",
     "seeded generator": "import random; VALUE = random.Random(1).random()",
@@ -118,7 +120,7 @@ LEFT_OUT = {
     "draws": "import uuid; VALUE = len(uuid.uuid4().hex)",
     "keeps its process ID": "import os; NAME = f'worker-{os.getpid()}'; VALUE = 1",
     "handles a signal": "import signal; VALUE = signal.signal(signal.SIGTERM, print)",
-    "configures the root logger": "import logging; VALUE = logging.basicConfig()",
+    "configures the root logger": "import logging; VALUE = logging.root.setLevel(1)",
     "replaces a standard stream": "import sys; sys.stdout = sys.stderr; VALUE = 1",
     "warns the code": "import warnings; VALUE = warnings.warn('old', DeprecationWarning, 2)",
 }
@@ -231,9 +233,12 @@ def test_import_follows_what_the_task_did_before(project, name):
 def test_variable_of_native_code(project):
     project.borrow("numpy")
     project.install("lib.py", "import numpy; VALUE = 1")
-    project.write("agent.py", f"import os; os.environ['OMP_NUM_THREADS'] = '1'\n{PRINT_VALUE}")
+    project.install("other.py", "import contextvars, datetime")
+    preparation = "import os; os.environ['OMP_NUM_THREADS'] = '1'"
+    project.write("agent.py", f"{preparation}\n{PRINT_VALUE}; import other")
     assert {result.code for result in project.run_both()} == {0}
     assert project.shared("lib") == NOT_SHARED
+    assert project.shared("other") == SHARED
     assert_one_warning(project, "may read OMP_NUM_THREADS")
 
 

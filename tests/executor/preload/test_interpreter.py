@@ -59,6 +59,10 @@ ENDINGS = {
     "finalizer": "class Last:\n def __del__(self): print('freed')\nlast = Last()",
     "library's finalizer": "import finalized",
     "generator": "def run():\n try: yield\n finally: print('closed')\nnext(open_ := run())",
+    "lost error": (
+        "import asyncio\nloop = asyncio.new_event_loop(); kept = loop.create_future()\n"
+        "kept.set_exception(ValueError()); loop.close()"
+    ),
     "closed stream": "print('out'); sys.stdout.close()",
     "C stream": "import ctypes; ctypes.CDLL(None).puts(b'buffered')",
     "subprocess": "import subprocess; subprocess.run([sys.executable, '-c', 'print(1)'])",

@@ -17,9 +17,9 @@ from maxwell.executor.preload.simple_shell import simple_command
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-_NEEDS_SHELL: Final = "it needs a shell"
+_NEEDS_SHELL: Final = "it needs a shell; run one Python command, without pipes or redirections"
 _NOT_FOUND: Final = "its program was not found"
-_OTHER_PROGRAM: Final = "its program is not Python or a Python script"
+_OTHER_PROGRAM: Final = "its program is not Python or a Python script; run Python directly"
 NOT_PYTHON: Final = (_NEEDS_SHELL, _NOT_FOUND, _OTHER_PROGRAM)
 """The results of `python_command` for a command that may have nothing to do with Python."""
 _PYTHON: Final = re.compile(r"python[\d.]*")

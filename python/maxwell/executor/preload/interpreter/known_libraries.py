@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 import time
 from typing import TYPE_CHECKING, Any, Final, Literal
 
@@ -49,7 +50,7 @@ SIGNAL_SOCKET_OWNERS: Final = ("litellm.rust_bridge",)
 
 QUIET_FINALIZERS: Final = (
     *("_socket", "anthropic", "asyncio.base_events", "httpcore", "httpx", "langchain_openai"),
-    *("litellm", "openai"),
+    *("asyncio.selector_events", "httpcore2", "httpx2", "litellm", "openai"),
     *("importlib._common", "importlib.resources"),  # `certifi` leaves a generator of theirs open.
 )
 """Modules whose finalizers only close connections, as the exit of the process does anyway."""
@@ -61,6 +62,12 @@ NATIVE_GENERATORS: Final = {"fastuuid": ("uuid4", "uuid4_as_strings_bulk", "uuid
 def is_among(module: str, names: tuple[str, ...]) -> bool:
     """Returns whether a module is one of `names`, or is inside one."""
     return any(f"{module}.".startswith(f"{name}.") for name in names)
+
+
+def fill_caches() -> None:
+    """Looks up once what SDKs put in their headers, for which each task would run `uname`."""
+    if {"platform", "subprocess"} <= sys.modules.keys():
+        sys.modules["platform"].platform()
 
 
 def _repair_inspect_ai(module: Any) -> None:  # noqa: ANN401

@@ -15,6 +15,7 @@ from typing import Any, NoReturn
 from . import shutdown, system
 from .certificates import Certificates
 from .forking import fork_task
+from .known_libraries import fill_caches
 from .learning import TaskImports
 from .libraries import STANDARD_LIBRARY, LibraryFiles, file_of
 from .messages import PACKET_BYTES_MAX, Import, Settings, Task
@@ -123,6 +124,7 @@ class Server:
                 self._shared.tried.add(request.name)
                 self._load_one(request)
         self._certificates.prepare()
+        fill_caches()
         self.snapshot.update(with_contents=True)
         self._log_handlers.detach()
         self._shared.hide_all()

@@ -110,6 +110,8 @@ def _is_unfinished(value: Any) -> bool:  # noqa: ANN401
         with suppress(ValueError):  # It has been detached.
             return not value.closed
         return False
+    if kind.__module__ == "_asyncio":  # A future logs a lost error, and a task that it is pending.
+        return value._log_traceback or (kind.__name__ == "Task" and not value.done())
     if kind.__module__ == "subprocess":
         return value.returncode is None
     return True

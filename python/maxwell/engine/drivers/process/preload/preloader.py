@@ -248,9 +248,14 @@ class Preloader:
         )
 
     def _leave_out(self, reason: str, modules: object) -> None:
-        self._left_out.update(msgspec.convert(modules, list[str]))
+        names = msgspec.convert(modules, list[str])
+        self._left_out.update(names)
         if reason:
-            self._owner.warn(f"--preload leaves a library for each task to import: {reason}")
+            role = "judge" if self._profile.is_judge else "task"
+            self._owner.warn(
+                f"--preload leaves {names[0]} and its dependents for each {role} to import: "
+                f"{reason}"
+            )
 
     def _lose_process(self, reason_to_stop: str) -> None:
         """Ends the shared process. The next job starts another, unless too many were of no use."""

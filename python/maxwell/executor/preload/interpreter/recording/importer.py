@@ -25,6 +25,7 @@ from .variables import VariableWatcher
 if TYPE_CHECKING:
     from collections.abc import Generator, Sequence
 
+_STREAMS: Final = ("sys.stderr", "sys.stdin", "sys.stdout")
 _MODULES_PER_BLOCK: Final = 512
 _blank_modules: Final[list[ModuleType]] = []
 
@@ -163,19 +164,23 @@ class Importer:
         self._shared.dependencies.setdefault(self._recording.package, set()).add(package_of(name))
 
     def _check_patches(self, patches: list[str]) -> None:
-        """Refuses a module that names an attribute that the task had replaced.
-
-        The user's import follows a patch on purpose, so any of the module's functions counts. A
-        library's lazy import merely happens later, and only the module's top level counts.
-        """
+        """Refuses a module that names an attribute that the task had changed."""
         recording = self._recording
         for frame in calling_frames():
             if frame.f_code.co_name == "<module>" and [module_of(frame)] == recording.stack[-1:]:
-                names = _names_in(frame.f_code, is_nested=not recording.request.is_lazy)
                 for patch in patches:
-                    if patch.rpartition(".")[2] in names:
+                    if self._may_use(frame.f_code, patch):
                         recording.refuse(f"may use {patch}, which the task changes")
                 return
+
+    def _may_use(self, module: CodeType, patch: str) -> bool:
+        """Searches a module's functions too, if the patch may be meant for its import."""
+        name = patch.rpartition(".")[2]
+        if patch in _STREAMS:  # The standard library's top level names them only to run as scripts.
+            return (
+                name in module.co_names and self._recording.package not in sys.stdlib_module_names
+            )
+        return name in _names_in(module, is_nested=not self._recording.request.is_lazy)
 
     def _result(self, lazy_modules: dict[str, set[str]]) -> SharedImport:
         """`lazy_modules` has the former attributes of the modules that cache imports in them."""

@@ -25,6 +25,14 @@ class LoggerWatcher:
         self._recording = recording
         self._before = _all_settings()
         recording.finish.callback(self._finish)
+        recording.after_module.append(self._after_module)
+        if "logging" in sys.modules:
+            self._after_module("logging")
+
+    def _after_module(self, name: str) -> None:
+        if name == "logging":  # This function does nothing in a task that has called it first.
+            defer = partial(self._recording.add, "effect")
+            self._recording.watch(sys.modules[name], "basicConfig", defer)
 
     def _finish(self) -> None:
         recording = self._recording

@@ -137,7 +137,7 @@ class VariableWatcher:
     def _after_module(self, name: str) -> None:
         if name == "dotenv" and hasattr(sys.modules[name], "load_dotenv"):
             self._recording.watch(sys.modules[name], "load_dotenv", self._defer_dotenv)
-        elif is_native(sys.modules[name]):
+        elif is_native(sys.modules[name]) and name not in sys.stdlib_module_names:
             self._search_native_code(file_of(sys.modules[name]))
 
     def _defer_dotenv(self, load: Callable[..., object], *args: object, **kwargs: object) -> bool:
