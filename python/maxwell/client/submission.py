@@ -121,7 +121,7 @@ class Terms(TypedDict, total=False):
     parallel: int | None
     """The maximum number of the batch's jobs that run at once.
 
-    If omitted, up to 1,024 do, or under a dollar limit as many as the provider has room for.
+    If omitted, up to 1,024 do, as the machine and, under a dollar limit, the provider have room.
     """
     tasks: str | os.PathLike[str] | Iterable[str | Mapping[str, object]] | TaskList | None
     """Runs a batch with one job for each task: a CSV, JSON Lines or text file, dicts or strings.

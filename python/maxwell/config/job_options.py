@@ -453,8 +453,8 @@ JOB_OPTIONS: Final = (
     JobOption(
         "parallel", requires=("count", None), is_grantable=True,
         flag=Flag("--parallel", "N", BATCHES, "submit retry",
-            "Run at most N jobs of the batch at once and queue the rest.  [default: up to 1024; "
-            "under a dollar limit, as many as the provider has room for]", values="count"),
+            "Run at most N jobs of the batch at once and queue the rest.  [default: up to 1024, "
+            "as the machine and, under a dollar limit, the provider have room]", values="count"),
     ),
     JobOption(
         "total_spend_max", read=lambda table, key: table.cost_microusd(key),

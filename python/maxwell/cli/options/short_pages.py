@@ -29,6 +29,7 @@ _NEW_BATCH: Final = {
     "--vary NAME=A,B": "Compare A and B as {NAME} on every task.",
     "--escalate NAME=A,B": "Try A as {NAME}, then B on the unsolved tasks.",
     "--tasks-max N": "Run only the first N tasks, as a pilot.",
+    "--preload": "Import a Python agent's libraries only once.",
 }
 _BATCH_RUN: Final = {"--run DIR": "Run directory of `maxwell run --tasks`."}
 _NEXT_RUN: Final = {
