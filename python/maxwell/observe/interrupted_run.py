@@ -184,6 +184,7 @@ def unfinished_process(events: Path, name: str) -> ProcessRecord:
         gpu=replay.gpu,
         sandboxes=None,
         has_soft_limit=False,
+        preload_bill=None,
         discounts=(),
         **replay.counters,
         admission_credits=replay.admission_credits,
