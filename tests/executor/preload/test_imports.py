@@ -186,6 +186,16 @@ ORDERS = {
         "import json; VALUE = json.JSONEncoder.default",
         f"import json; json.JSONEncoder.default = str; {PRINT_VALUE}",
     ),
+    "import hook": (
+        "",
+        "import sys\nclass Hook:\n def find_spec(name, *_): name == 'lib' and print(name)\n"
+        "sys.meta_path.insert(0, Hook); import lib",
+    ),
+    "odd attributes": (
+        "class Odd: __dict__ = 1\nodd = Odd(); globals()[1] = []",
+        "import lib, csv",
+    ),
+    "other release of a known library": ("import torch", "import lib"),
     "stub": (
         "try: import optional; VALUE = 1\nexcept ImportError: VALUE = 0",
         f"import sys; sys.modules['optional'] = sys; {PRINT_VALUE}",
@@ -224,6 +234,7 @@ def test_import_follows_what_the_task_did_before(project, name):
     library, script = ORDERS[name]
     project.install("lib/__init__.py", library)
     project.install("lib/sub.py", "import lib; VALUE = lib.get(), dict(lib.TABLE)")
+    project.install("torch.py")
     project.write("own.egg-info/PKG-INFO", "Name: own\n")
     project.write("own.egg-info/entry_points.txt", "[lib]\nmine = own\n")
     project.write("agent.py", script)

@@ -17,6 +17,7 @@ for stream in (sys.stdin, sys.stdout, sys.stderr):
     print(stream, stream.buffer, stream.errors, stream.line_buffering, stream.seekable())
 print(sorted(os.listdir("/proc/self/fd")), signal.pthread_sigmask(signal.SIG_BLOCK, []))
 print([signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGPIPE, signal.SIGCHLD)])
+print(open("/proc/self/cmdline").read().rstrip("\\0")[:60])
 sys.stdout.flush()
 os.system("env | grep -Ev '^(MAXWELL_[^T]|MAXWELL_TASK_A|PYTHONPATH)' | sort")
 """

@@ -39,6 +39,9 @@ HARMLESS: Final[dict[Action, tuple[str, ...]]] = {
 }
 """For each action that keeps an import from being shared, the modules that may take it anyway."""
 
+HARMLESS_FINDERS: Final = ("_pytest",)
+"""Packages whose import hooks have no effect on other libraries' behaviour."""
+
 SHORT_THREADS: Final = ("litellm-model-cost-map-refresh",)
 """Threads that only finish their library's import, and are worth waiting for."""
 

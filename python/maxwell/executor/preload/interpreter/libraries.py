@@ -10,6 +10,7 @@ from contextlib import suppress
 from functools import cache
 from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec, PathFinder
 from itertools import filterfalse
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
@@ -25,6 +26,7 @@ _ROOTS: Final = tuple(
         *(entry for entry in sys.path if entry.endswith("/lib-dynload")),
     )
 )
+_NAMESPACES: Final[tuple[type, ...]] = (dict, MappingProxyType)
 _CHECK_TIME_DIVISOR: Final = 500
 """Checking the libraries' files takes this fraction of the time, or is done once a second."""
 
@@ -49,9 +51,10 @@ def package_of(name: str) -> str:
 def attributes_of(module: object) -> dict[str, Any]:
     """Returns a module's globals, without waking a module that loads itself on first use."""
     try:
-        return object.__getattribute__(module, "__dict__")
-    except Exception:  # A proxy may raise anything.
+        attributes = object.__getattribute__(module, "__dict__")
+    except Exception:  # A proxy may raise or return anything.
         return {}
+    return attributes if type(attributes) in _NAMESPACES else {}
 
 
 def file_of(module: object) -> str:

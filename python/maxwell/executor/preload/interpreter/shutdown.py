@@ -82,8 +82,11 @@ def has_finalizers() -> bool:
     """Returns whether freeing the objects since the last `gc.freeze` could have an effect."""
     objects: list[object] = gc.get_objects()
     kinds = {id(kind): kind for kind in map(type, objects)}
-    finalized = {key for key, kind in kinds.items() if _has_finalizer(kind)}
-    return any(_is_unfinished(one) for one in objects if id(type(one)) in finalized)
+    try:
+        finalized = {key for key, kind in kinds.items() if _has_finalizer(kind)}
+        return any(_is_unfinished(one) for one in objects if id(type(one)) in finalized)
+    except Exception:  # An object may be half built, or a proxy.
+        return True
 
 
 def _has_finalizer(kind: type) -> bool:

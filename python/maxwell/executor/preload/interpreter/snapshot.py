@@ -7,11 +7,13 @@ import sys
 from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from .known_libraries import HARMLESS_FINDERS, is_among
 from .libraries import attributes_of, file_of, is_library_path, package_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+IMPORT_HOOKS: Final = "sys.meta_path"
 _PER_TASK: Final = frozenset({"sys.argv", "sys.orig_argv", "sys.path", "tempfile.tempdir"})
 _ITEMS_MAX: Final = 1_000
 """Larger containers hold data instead of settings."""
@@ -24,8 +26,10 @@ class ModuleSnapshot:
     def __init__(self) -> None:
         self._attributes: dict[str, dict[str, object]] = {}
         self._contents: dict[str, tuple[object, tuple[object, ...]]] = {}
+        self._finders: list[object] = []
 
     def update(self, *, with_contents: bool) -> None:
+        self._finders = list(sys.meta_path)
         for name, module in sys.modules.copy().items():
             if name in sys.builtin_module_names or is_library_path(file_of(module)):
                 self._attributes[name] = dict(attributes_of(module))
@@ -36,7 +40,7 @@ class ModuleSnapshot:
         is_standard = package_of(name) in sys.stdlib_module_names
         for key, value in self._attributes[name].items():
             kind = type(value)
-            if kind in _WITHOUT_SETTINGS or key.startswith("__"):
+            if kind in _WITHOUT_SETTINGS or str(key).startswith("__"):
                 continue
             if issubclass(kind, type):
                 home = attributes_of(value).get("__module__")
@@ -62,6 +66,9 @@ class ModuleSnapshot:
             for key, value in before.items():
                 if now.get(key, value) is not value:
                     found.add(f"{name}.{key}")
+        for finder in sys.meta_path:
+            if finder not in self._finders and not is_among(finder.__module__, HARMLESS_FINDERS):
+                found.add(IMPORT_HOOKS)
         return found - _PER_TASK
 
     def modified(self) -> set[str]:

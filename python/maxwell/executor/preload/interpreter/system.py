@@ -21,6 +21,8 @@ _SYS_CLONE: Final = {"x86_64": 56, "aarch64": 220}[os.uname().machine]
 _CLONE_PARENT: Final = 0x8000
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_THP_DISABLE: Final = 41
+_ARGUMENT_ADDRESSES: Final = slice(45, 47)
+"""`arg_start` and `arg_end`, among the fields of `/proc/self/stat` that follow the name."""
 _DESCRIPTORS: Final = struct.Struct("3i")
 
 
@@ -49,6 +51,15 @@ def on_cores(count: int) -> Generator[None]:
     os.sched_setaffinity(0, sorted(allowed, key=lambda cpu: cpu != current)[: count or None])
     yield
     os.sched_setaffinity(0, allowed)
+
+
+def set_command_line(argv: list[bytes]) -> None:
+    """Changes what `ps` shows, as far as it fits in place of this process's own command line."""
+    with open("/proc/self/stat", "rb", buffering=0) as file:
+        fields = file.readall().rpartition(b")")[2].split()
+    start, end = map(int, fields[_ARGUMENT_ADDRESSES])
+    if (size := end - start) > 0:
+        ctypes.memmove(start, b"\0".join(argv)[: size - 1].ljust(size, b"\0"), size)
 
 
 def move_descriptor(source: int, target: int) -> None:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from .libraries import package_of, users_modules
 from .shutdown import exit_code_of
+from .system import set_command_line
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -61,6 +62,7 @@ class FreshInterpreter:
         sys.argv[:] = map(os.fsdecode, (first, *task.arguments))
         sys.argv = list(sys.argv)
         sys.orig_argv = [*map(os.fsdecode, task.argv)]
+        set_command_line(task.argv)
         sys.path[:] = dict.fromkeys([*_python_path(), *self._search_path])
         if not (sys.flags.isolated or getattr(sys.flags, "safe_path", False)):
             sys.path.insert(0, _program_directory(task))

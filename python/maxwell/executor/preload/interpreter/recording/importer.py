@@ -15,6 +15,7 @@ from ..import_hook import as_machinery, calling_frames, intercept_imports
 from ..known_libraries import REPAIRS
 from ..libraries import attributes_of, is_users, package_of
 from ..shared_imports import Binding, SharedImport, SharedImports
+from ..snapshot import IMPORT_HOOKS
 from .identity import IdentityWatcher
 from .loggers import LoggerWatcher
 from .outside import OutsideWatcher
@@ -71,6 +72,11 @@ class Importer:
 
     def _import(self) -> None:
         request = self._recording.request
+        if (
+            IMPORT_HOOKS in request.patches
+            and self._recording.package not in sys.stdlib_module_names
+        ):
+            self._recording.refuse("would miss the task's import hook")
         own_patches = self._patches.get(package_of(request.name))
         if own_patches and not request.is_lazy:
             self._recording.refuse(f"may use {own_patches[0]}, which the task changes")
@@ -123,6 +129,10 @@ class Importer:
         for function in self._recording.after_module:
             function(name)
         if name in REPAIRS:
+            try:
+                REPAIRS[name](module)
+            except Exception:
+                self._recording.refuse("has state that a fork cannot renew in this release")
             self._recording.add("effect", REPAIRS[name], module)
 
     def _watch_import_statements(self) -> None:
