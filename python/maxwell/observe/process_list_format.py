@@ -150,7 +150,6 @@ def explain_batch(batch: Process) -> str:
     if batch.batch:  # A node also keeps the adopted results of single jobs among its batches.
         advice = soft_limit_advice(batch, batch.batch.total_spend_max_microusd, is_batch=True)
         lines += [*detail_lines(batch), *advice, ending_hint(batch), cut_warning(batch)]
-    lines += [f"warning: {text}" for text in batch.warnings if text not in lines]
     return "".join(f"{line}\n" for line in lines if line)
 
 
