@@ -10,6 +10,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 ROWS: Final = (
+    ("500 short tasks with OpenAI's SDK and `--preload`", "real_agents",
+     {"real_agents.wall.thread_pool": "with a thread pool",
+      "real_agents.wall.inspect_eval": "with Inspect"}),
     ("Latency added to a model call, p50", "gateway",
      {"gateway.adds_to_call_p50": "for the direct call"}),
     ("Streaming agents with a median first byte under 250 ms", "active_agents",
