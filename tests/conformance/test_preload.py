@@ -61,7 +61,7 @@ def test_commands_and_judges_are_forked(way, provider, shared_deployment, tmp_pa
     assert project.shared("per_task") == NOT_SHARED
     assert len({(project.directory / task / "key").read_text() for task in TASKS}) == 4
 
-    assert b"per_task reads MODE" in cli("why", "forked", *where, cwd=project.directory).out
+    assert "per_task reads MODE" in cli("why", "forked", *where, cwd=project.directory).err
     report = cli("report", "forked", "--csv", *where, cwd=project.directory)
     assert [row["calls"] for row in csv.DictReader(report.out.decode().splitlines())] == list(
         "0123"

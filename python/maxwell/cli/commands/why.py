@@ -157,10 +157,12 @@ def _explain_job(job: SyncProcess, *, json: bool) -> None:
     from maxwell.api.sandbox_label import without_token
     from maxwell.cli.ui.process_notices import varied_comparison
 
-    text, status = job.why(), job.info()
-    if status.batch:  # Its explanation omits them, because a summary prints them separately.
-        text += "".join(f"warning: {one}\n" for one in status.warnings if one not in text)
-    text = with_node(text)
+    explanation, status = job.why(), job.info()
+    if status.batch and not json:
+        for warning in status.warnings:
+            if warning not in explanation:
+                print_warning(warning)
+    text = with_node(explanation)
     if status.batch and status.outcome is None:
         from maxwell.cli.ui.pause_notices import active_jobs
 
