@@ -48,12 +48,12 @@ def record_host_kill(entry: ProcessEntry) -> None:
     """Marks the task that a process or a sandbox belongs to, if any."""
     task = entry.owner or entry
     if task.is_batch_job:
-        task.lacked_memory = True
+        task.launch.lacked_memory = True
 
 
 def is_killed_outright(entry: ProcessEntry, status: ExitStatus) -> bool:
     """Returns whether the command itself was the victim, so that it is not worth a judge."""
-    if not entry.lacked_memory or entry.job.judged_exit is not None:
+    if not entry.launch.lacked_memory or entry.job.judged_exit is not None:
         return False
     return status.cause in _CONSEQUENCES and status.exit_code == _SIGKILL_CODE
 
@@ -65,11 +65,11 @@ def blamed_on_host(entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
         return status
     if command_lacked_memory(entry):
         return COMMAND_KILLED
-    return JUDGE_KILLED if entry.lacked_memory else status
+    return JUDGE_KILLED if entry.launch.lacked_memory else status
 
 
 def command_lacked_memory(entry: ProcessEntry) -> bool:
     """Returns whether the host has killed a process of a job before any judge started."""
     if entry.job.judged_exit is None:
-        return entry.lacked_memory
+        return entry.launch.lacked_memory
     return entry.job.command_lacked_memory

@@ -25,6 +25,8 @@ class Launch:
         """The Linux PID of a command's supervisor, once the command's main process exists."""
         self.launched_ns: int | None = None
         """When a command was allowed to execute, which precedes its registration with a cell."""
+        self.lacked_memory = False
+        """Whether the host has killed a process of this task; see `host_kills`."""
 
 
 class AssignedCards(msgspec.Struct):

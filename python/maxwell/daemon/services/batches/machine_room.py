@@ -137,7 +137,7 @@ class MachineRoom:
         if task.judge.is_next:
             load.command_peaks_bytes[task.number] = peak
             return
-        if task.lacked_memory or task.job.command_lacked_memory:
+        if task.launch.lacked_memory or task.job.command_lacked_memory:
             tasks = sum(len(other.tasks) for other in self._loads.values())
             load.needs.add_killed(peak, self._usable_bytes // max(1, tasks))
             self._survey_due_s = 0.0
