@@ -282,6 +282,14 @@ def test_directories_differ(project, library, shared):
     assert (project.shared("lib"), len(project.warnings)) == (shared, 1)
 
 
+def test_known_library_gets_each_tasks_directory(project):
+    project.install("lib.py", "from multiprocessing import process")
+    for task in TASKS:
+        project.write(f"{task}/agent.py", "import lib; print(lib.process.ORIGINAL_DIR)")
+    project.run_both(cwd=project.directory / "{task}")
+    assert (project.shared("lib"), project.warnings) == (SHARED, [])
+
+
 @pytest.mark.parametrize("name", ["lib", "queue", "json"])
 def test_task_has_its_own_module_of_that_name(project, name):
     project.install("lib.py")

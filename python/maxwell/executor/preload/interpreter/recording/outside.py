@@ -115,7 +115,7 @@ class OutsideWatcher:
 
     def _on_getcwd(self, getcwd: Callable[[], str | bytes]) -> str | bytes:
         directory = getcwd()
-        if is_harmless("directory"):
+        if self._recording.allows("directory"):
             return directory
         if not self._recording.settings.has_task_directory:
             self._recording.refuse("reads the working directory, which differs between tasks")

@@ -81,9 +81,12 @@ class Recording:
         """Ends an import that needs a module whose refusal has already been explained."""
         self._give_up("", self.stack)
 
+    def allows(self, action: Action) -> bool:
+        """Like `is_harmless`, but also for a native module or a repair, which has no frame."""
+        return is_harmless(action) or is_among(self.module, HARMLESS[action])
+
     def refuse_unless_harmless(self, action: Action, deed: str) -> None:
-        # A native module has no frame.
-        if not (is_harmless(action) or is_among(self.module, HARMLESS[action])):
+        if not self.allows(action):
             self.refuse(deed)
 
     def watch(self, owner: object, name: str, handler: Callable[..., object]) -> None:
