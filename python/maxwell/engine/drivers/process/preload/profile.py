@@ -8,6 +8,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.batch.redaction import SECRET_FORMS, SECRET_NAME, SECRET_VALUE
+from maxwell.config.tasks import DIRECTORY_VARIABLE
 from maxwell.engine.core.temp_dirs import MARK_VARIABLE
 
 if TYPE_CHECKING:
@@ -43,7 +44,8 @@ def profile_of(entry: ProcessEntry, command: PythonCommand, cwd: str, cores: int
         return "its output is a terminal"
     for name in sorted(filter(_READ_AT_START.fullmatch, varying)):
         return f"Python reads {name} when it starts, and it differs between tasks"
-    if "PWD" in varying and command.interpreter.startswith(os.path.join(cwd, "")):
+    has_own_directory = DIRECTORY_VARIABLE in varying
+    if has_own_directory and command.interpreter.startswith(os.path.join(cwd, "")):
         return "each task has its own interpreter"
     varying.add("PYTHONPATH")  # Each task resolves it in its own directory.
     withheld = frozenset(
@@ -56,7 +58,7 @@ def profile_of(entry: ProcessEntry, command: PythonCommand, cwd: str, cores: int
         argv=(command.interpreter, *command.options),
         variables=frozenset(item for item in command.environ.items() if item[0] not in withheld),
         withheld=withheld,
-        directory="" if "PWD" in varying else cwd,
+        directory="" if has_own_directory else cwd,
         umask=config.umask,
         cores=cores,
     )
