@@ -1,4 +1,4 @@
-"""What can keep a batch from starting a job that it could pay for, and how its status says so."""
+"""The resources that a batch's next job can wait for, besides funds, and their status texts."""
 
 from __future__ import annotations
 

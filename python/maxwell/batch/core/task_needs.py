@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 ASSUMED_BYTES: Final = 256 << 20
-"""What a task is taken to need at first: an agent with a large SDK, or a small VM."""
+"""The initial estimate of a task's memory: an agent with a large SDK, or a small VM."""
 ASSUMED_SMALL_BYTES: Final = 32 << 20
 """The same for copies from `--count`, which should start together, and for a cluster's commands,
 which a node claims only once the earlier ones have run and fallen asleep."""
@@ -26,7 +26,7 @@ _TIMED_SHORT_TASKS_PER_CORE: Final = 4
 
 
 class TaskNeeds:
-    """What a batch's tasks have needed, each with its sandboxes and its judge.
+    """The resource usage of a batch's tasks, each with its sandboxes and its judge.
 
     A task may allocate late, so the first ones prove little. The estimate is therefore at least
     `assumed_bytes`, which halves with each task that ends, and as the running ones get older.

@@ -145,7 +145,7 @@ class SyncBatches(msgspec.Struct, frozen=True, tag="sync_batches"):
     credit_waits: dict[int, str] = {}
     """Why a batch waits for credits, by batch number."""
     held: dict[int, Hold] = {}
-    """What a batch's next job waits for on this node, by batch number."""
+    """The resource that a batch's next job waits for on this node, by batch number."""
     corrections: list[Correction] = []
     used_nodes: dict[int, list[str]] = {}
     """The nodes that are up and have had jobs of the batches in `exits`, by batch number."""

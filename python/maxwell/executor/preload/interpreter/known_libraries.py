@@ -1,4 +1,4 @@
-"""What particular libraries do when they are imported, and how a fork makes up for it."""
+"""The import side effects of particular libraries, and their repair after a fork."""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ PACKET_BYTES_MAX: Final = 64 << 10
 
 
 class Settings(NamedTuple):
-    """What a shared process knows about its batch."""
+    """The settings of a batch's shared process."""
 
     report_path: str
     withheld: list[str]

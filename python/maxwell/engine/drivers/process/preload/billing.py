@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class SharedBill:
-    """What one batch owes for its shared processes on this node."""
+    """The unpaid charges for a batch's shared processes on this node."""
 
     def __init__(self, engine: EngineContext) -> None:
         self._energy = engine.energy

@@ -45,7 +45,7 @@ _PATCHING_MODULES: Final = ("eventlet", "gevent.monkey")
 
 
 class Owner(NamedTuple):
-    """What the preloaders of a batch use of the node, and report to it."""
+    """The node's services and callbacks for the preloaders of a batch."""
 
     clock: RunClock
     forks: ForkClient
