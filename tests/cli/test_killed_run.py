@@ -22,12 +22,12 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from maxwell.cli.batch_run import BatchRun
-from maxwell.cli.run_node_state import RunNodeState
 from maxwell.client.temporary_node import STOP_TIMEOUT_S
 from maxwell.errors import ConfigError
 from maxwell.records.batch_run import BatchRunFile
 from maxwell.records.run_directory import RunDirectory
+from maxwell.runs.batch_run import BatchRun
+from maxwell.runs.node_state import RunNodeState
 from support.program import (
     CODE,
     HANG_S,

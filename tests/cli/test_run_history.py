@@ -8,7 +8,7 @@ import pytest
 
 from maxwell.api.models import Submission
 from maxwell.batch.redaction import Redactor
-from maxwell.cli.run_history import describe_run
+from maxwell.runs.history import describe_run
 from maxwell.version import __version__
 from support.program import maxwell
 

@@ -7,9 +7,8 @@ from pathlib import Path
 
 from conformance.deployment import cli, spawn, terminate
 from maxwell import connect_sync
-from maxwell.cli.batch_run import BatchRun
-from maxwell.cli.ui.advised_commands import select_node
 from maxwell.records.run_directory import RunDirectory
+from maxwell.runs.batch_run import BatchRun
 from scores.transcript import note
 from scores.user import BATCH
 from support.program import HANG_S, assert_no_traceback, await_true, children_of, kill
@@ -165,7 +164,6 @@ class StandaloneMachine(Machine):
 
     def tasks(self):
         with BatchRun(RunDirectory(Path("out"))).reading() as node:
-            select_node(None)  # Otherwise, the hints of later tests would name this run.
             return list(node.process(BATCH).tasks())
 
     def export(self):

@@ -18,8 +18,9 @@ if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
     from maxwell.api.models import Process
-    from maxwell.cli.batch_run import BatchRun
+    from maxwell.cli.options.output_flags import Settings
     from maxwell.client.sync import SyncNode, SyncProcess
+    from maxwell.runs.batch_run import BatchRun
 
 node_option = click.option(
     "--node",
@@ -76,14 +77,15 @@ def connect(node: str | None) -> SyncNode:
     return connect_sync(node)
 
 
-def batch_run(run: Path, node: str | None) -> BatchRun:
+def batch_run(run: Path, node: str | None, settings: Settings | None = None) -> BatchRun:
     """Opens the batch that `--run` selects."""
-    from maxwell.cli.batch_run import BatchRun
+    from maxwell.cli.ui.run_notices import RunNotices
     from maxwell.records.run_directory import RunDirectory
+    from maxwell.runs.batch_run import BatchRun
 
     if node is not None:
         raise click.UsageError("--run and --node cannot be used together")
-    return BatchRun(RunDirectory(run))
+    return BatchRun(RunDirectory(run), observer=RunNotices(settings))
 
 
 def batch_name(run: Path | None, node: str | None) -> str:

@@ -1,51 +1,37 @@
-"""Checks and stores the settings of `maxwell run --sandboxes`, and reports the disks it keeps."""
+"""Checks the settings of `maxwell run --sandboxes`."""
 
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 import click
-import msgspec
 
 from maxwell.cli.options.job import check_values
 from maxwell.cli.options.workload_argument import HintedUsage, is_command_target, is_fleet
-from maxwell.cli.ui.console import print_warning
 from maxwell.config.job_rules import is_enabled
+from maxwell.runs.sandboxes import RunSandboxes
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
-    from pathlib import Path
-
     from maxwell.cli.options.output_flags import Settings
 
-SANDBOXES_FILE: Final = "sandboxes.json"
-"""It is in the node's sealed state, because jobs can write to the run directory."""
-_LISTED_DISKS_MAX: Final = 10
 
+def prepare_sandboxes(sandboxes: RunSandboxes, settings: Settings) -> None:
+    """Fetches the guest kernel; raises `MaxwellError` if no sandbox could start."""
+    from maxwell.cli.ui.step_progress import step_progress
+    from maxwell.executor.confine.network import NetworkPolicy
+    from maxwell.executor.confine.probe import checked_bubblewrap
+    from maxwell.vm.images.boot_files import boot_files
+    from maxwell.vm.images.tools import require_x86_64
+    from maxwell.vm.monitors.selection import select_backend
 
-class RunSandboxes(msgspec.Struct, frozen=True):
-    """The E2B endpoint of a run's private node."""
-
-    hosts: tuple[str, ...] = ()
-    """The hosts that sandboxes and builds may connect to."""
-
-    def prepare(self, settings: Settings) -> None:
-        """Fetches the guest kernel; raises `MaxwellError` if no sandbox could start."""
-        from maxwell.cli.ui.step_progress import step_progress
-        from maxwell.executor.confine.network import NetworkPolicy
-        from maxwell.executor.confine.probe import checked_bubblewrap
-        from maxwell.vm.images.boot_files import boot_files
-        from maxwell.vm.images.tools import require_x86_64
-        from maxwell.vm.monitors.selection import select_backend
-
-        require_x86_64("--sandboxes, which starts VMs,", "use an x86-64 machine")
-        if self.hosts:
-            NetworkPolicy(self.hosts, os.environ)  # Rejects the hosts of model providers.
-        checked_bubblewrap()
-        with step_progress(settings) as progress:
-            select_backend(emulate=False, progress=progress)
-            boot_files(progress)
+    require_x86_64("--sandboxes, which starts VMs,", "use an x86-64 machine")
+    if sandboxes.hosts:
+        NetworkPolicy(sandboxes.hosts, os.environ)  # Rejects the hosts of model providers.
+    checked_bubblewrap()
+    with step_progress(settings) as progress:
+        select_backend(emulate=False, progress=progress)
+        boot_files(progress)
 
 
 def take_sandbox_options(target: str, options: dict[str, Any]) -> RunSandboxes | None:
@@ -64,26 +50,3 @@ def take_sandbox_options(target: str, options: dict[str, Any]) -> RunSandboxes |
     if is_command and not is_enabled(options, "confine"):
         options["allow_hosts"] = ()
     return RunSandboxes(hosts)
-
-
-def read_sandboxes(state: Path) -> RunSandboxes | None:
-    """Returns the settings in a node's state, or None for a run without `--sandboxes`."""
-    try:
-        return msgspec.json.decode((state / SANDBOXES_FILE).read_bytes(), type=RunSandboxes)
-    except FileNotFoundError:
-        return None
-
-
-def warn_of_kept_disks(jobs: Collection[str]) -> None:
-    """Says how to get the files of those of a stopped node's jobs that are sandboxes."""
-    from maxwell.vm.kept_disks import RETENTION_DAYS, kept_disks
-
-    owners = (disk.owner for disk in kept_disks())
-    names = [owner.job for owner in owners if owner.job in jobs and not owner.directory]
-    for name in names[:_LISTED_DISKS_MAX]:
-        print_warning(
-            f"sandbox {name} ended with the run; its files are kept for {RETENTION_DAYS} days, "
-            f"and `maxwell recover {name} --to DIR` copies them out"
-        )
-    if unlisted := names[_LISTED_DISKS_MAX:]:
-        print_warning(f"`maxwell recover` lists the disks of {len(unlisted):,} more")

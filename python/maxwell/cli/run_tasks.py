@@ -12,19 +12,20 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from maxwell.api.node_address import Address
-from maxwell.cli.batch_run import BatchRun
 from maxwell.cli.commands import submit
 from maxwell.cli.daemon_connection import print_json
 from maxwell.cli.options.workload_argument import SUBMIT_ONLY, HintedUsage, TargetCommand
 from maxwell.cli.run_fleet import claim_run_directory, select_run_directory
-from maxwell.cli.run_sandboxes import take_sandbox_options
+from maxwell.cli.run_sandboxes import prepare_sandboxes, take_sandbox_options
 from maxwell.cli.ui.console import print_note, print_warning
+from maxwell.cli.ui.run_notices import RunNotices
 from maxwell.config import parse_node, process_name
 from maxwell.config.job_options import HEADINGS
 from maxwell.config.job_rules import is_enabled
 from maxwell.config.table_reader import Source
 from maxwell.errors import ConfigError
 from maxwell.records.batch_run import BatchRunFile, read_batch_run
+from maxwell.runs.batch_run import BatchRun
 from maxwell.units import parse_energy_uj
 from maxwell.vm.images.cache_limit import set_limit
 
@@ -115,14 +116,14 @@ def _run(
     name = options["name"] = options["name"] or process_name(Path(target).name)
     work = submit.build_work(target, options | {"carry": False}, Address(socket="private"))
     if sandboxes is not None:
-        sandboxes.prepare(settings)
+        prepare_sandboxes(sandboxes, settings)
     run_dir = select_run_directory(out, name)
     _claim(run_dir, settings)
     _hide_results(run_dir, work.process or {})
     if not is_single:  # As in a plain run, a single job has no saved tasks to lose.
         _warn_if_exposed(run_dir, work.process or {})
     file = BatchRunFile(name, flags, is_single=is_single, image_cache_max=image_cache_max)
-    with BatchRun(run_dir, file).running(settings, sandboxes) as node:
+    with BatchRun(run_dir, file, observer=RunNotices(settings)).running(sandboxes) as node:
         if not settings.quiet:
             print_note(f"maxwell: running {name} in {run_dir.path}")
         # With --json, stdout is reserved for the status.

@@ -101,7 +101,7 @@ def command(
         codes.append(_resume_batch(client, status, starter, may_submit=not is_shared))
         return client.process(name).info() if json else status
 
-    saved = None if run is None else batch_run(run, node)
+    saved = None if run is None else batch_run(run, node, settings)
     is_shared = saved is not None and saved.is_running()
     if saved is None or is_shared:
         reject_image_cache_max(image_cache_max)
@@ -110,7 +110,7 @@ def command(
     elif is_shared:
         connection = saved.reading()
     else:
-        connection = saved.running(settings, image_cache_max=image_cache_max)
+        connection = saved.running(image_cache_max=image_cache_max)
     with connection as client:
         resumed, code = for_each(names, resume)
     if json or not waits:

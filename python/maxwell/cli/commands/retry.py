@@ -85,7 +85,7 @@ def command(
         reject_image_cache_max(image_cache_max)
         connection = connect(node)
     else:
-        connection = batch_run(run, node).running(settings, image_cache_max=image_cache_max)
+        connection = batch_run(run, node, settings).running(image_cache_max=image_cache_max)
     with connection as client:
         code = starter.start(client, client.process(name).info())
     if json:

@@ -24,17 +24,16 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api import state_dir
-from maxwell.cli.run_history import RecordingNode
-from maxwell.cli.run_node_state import RunNodeState
-from maxwell.cli.run_sandboxes import SANDBOXES_FILE, read_sandboxes, warn_of_kept_disks
-from maxwell.cli.ui.advised_commands import select_node
-from maxwell.cli.ui.console import print_note
 from maxwell.client.saved_state import restore_state, save_state
 from maxwell.client.sync import SyncNode
 from maxwell.client.temporary_node import LocalNode, sandbox_options
 from maxwell.errors import ConfigError, NodeError
 from maxwell.records.batch_run import read_batch_run
 from maxwell.records.run_directory import HISTORY_FILE
+from maxwell.runs.history import RecordingNode
+from maxwell.runs.node_state import RunNodeState
+from maxwell.runs.observer import RunObserver
+from maxwell.runs.sandboxes import SANDBOXES_FILE, read_sandboxes, warn_of_kept_disks
 from maxwell.vm.images.cache_limit import set_limit
 
 if TYPE_CHECKING:
@@ -42,10 +41,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.api.models import Process
-    from maxwell.cli.options.output_flags import Settings
-    from maxwell.cli.run_sandboxes import RunSandboxes
     from maxwell.records.batch_run import BatchRunFile
     from maxwell.records.run_directory import RunDirectory
+    from maxwell.runs.sandboxes import RunSandboxes
 
 _NODE_OPTIONS: Final = ("--cancel-batches", "--keep-days=36500", "--keep=1024GiB")
 _POLL_INTERVAL_S: Final = 0.05
@@ -56,7 +54,14 @@ _PLOT_IMPORT_DELAY_S: Final = 1.0
 class BatchRun:
     """The run directory of a batch, or of one job with sandboxes. Pass `file` for a new run."""
 
-    def __init__(self, run_dir: RunDirectory, file: BatchRunFile | None = None) -> None:
+    def __init__(
+        self,
+        run_dir: RunDirectory,
+        file: BatchRunFile | None = None,
+        *,
+        observer: RunObserver | None = None,
+    ) -> None:
+        self._observer = observer or RunObserver()
         self._dir = run_dir
         self._real_path = run_dir.path.resolve()
         self._is_new = file is not None
@@ -82,18 +87,17 @@ class BatchRun:
     def reading(self) -> Generator[SyncNode]:
         """Yields the running node, or else an idle one with a copy of the saved state."""
         if self.is_running():
-            select_node(str(self._state.path), self._dir.path)
+            self._observer.opened(self._dir.path, self._state.path)
             with SyncNode(self._state.address) as node:
                 yield node
             return
-        select_node(None, self._dir.path)
+        self._observer.opened(self._dir.path, None)
         with LocalNode([*_NODE_OPTIONS, "--cells=1"], prepare=self._restore) as node:
             yield node
 
     @contextmanager
     def running(
         self,
-        settings: Settings,
         sandboxes: RunSandboxes | None = None,
         *,
         image_cache_max: str | None = None,
@@ -121,17 +125,16 @@ class BatchRun:
         if sandboxes is not None:
             self._write(state.path / SANDBOXES_FILE, msgspec.json.encode(sandboxes))
         state.attend()
-        settings.on_interrupt = state.leave
+        self._observer.attending(state.leave)
         self._write_file()
-        select_node(str(state.path), self._dir.path)
+        self._observer.opened(self._dir.path, state.path)
         try:
             with self._serving(state) as node:
                 yield node
         finally:
             state.leave()
             self._dir.release()
-        if not settings.quiet:
-            print_note(f"maxwell: results are in {self._dir.path}; see {self._why}")
+        self._observer.saved(f"results are in {self._dir.path}; see {self._why}")
 
     @contextmanager
     def _serving(self, state: RunNodeState) -> Generator[SyncNode]:
@@ -220,8 +223,8 @@ class BatchRun:
     def _wait_for_late_usage(self) -> None:
         """Waits until the running node has billed the replies that a crash had interrupted."""
         if pids := sorted(self._state.reading_workers):
-            print_note(
-                f"maxwell: waiting for the last model replies of {self._dir.path}, to bill the "
+            self._observer.note(
+                f"waiting for the last model replies of {self._dir.path}, to bill the "
                 f"true cost; `kill {' '.join(map(str, pids))}` bills the worst case instead"
             )
         while self._state.has_late_usage and self._state.is_in_use:
@@ -231,14 +234,14 @@ class BatchRun:
         if self._has_announced_wait or (pid := self._state.pid) is None:
             return
         self._has_announced_wait = True
-        print_note(
-            f"maxwell: waiting for the node of {self._dir.path} to bill its last model replies and "
+        self._observer.note(
+            f"waiting for the node of {self._dir.path} to bill its last model replies and "
             f"stop; `kill -INT {pid}` makes it bill the worst case instead"
         )
 
     def _announce_detachment(self) -> None:
-        print_note(
-            "maxwell: the run's node bills any replies in flight and stops in the background; "
+        self._observer.note(
+            "the run's node bills any replies in flight and stops in the background; "
             f"{self._why} waits for it, and saves the results"
         )
 
@@ -316,7 +319,7 @@ class BatchRun:
         """Moves the stopped node's state to the run directory. Safe to interrupt and repeat."""
         self._wait_for_node()
         if self._job_names:
-            warn_of_kept_disks(self._job_names)
+            warn_of_kept_disks(self._job_names, self._observer.warning)
         state = self._state.path
         with self._writing():
             if self._is_new:  # The batch was never accepted.

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from maxwell.api.models import Submission
-    from maxwell.cli.run_node_state import RunNodeState
     from maxwell.client.sync import SyncProcess
+    from maxwell.runs.node_state import RunNodeState
 
 _SCHEMA: Final = "maxwell.batch-history/1"
 _LIMITS: Final = frozenset(

@@ -1,0 +1,37 @@
+"""Prints the notices of a run's private node."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.cli.options.output_flags import Settings
+from maxwell.cli.ui.advised_commands import select_node
+from maxwell.cli.ui.console import print_note, print_warning
+from maxwell.runs.observer import RunObserver
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+
+class RunNotices(RunObserver):
+    """A command that only reads the run needs no `settings`."""
+
+    def __init__(self, settings: Settings | None = None) -> None:
+        self._settings = settings or Settings()
+
+    def note(self, text: str) -> None:
+        print_note(f"maxwell: {text}")
+
+    def warning(self, text: str) -> None:
+        print_warning(text)
+
+    def opened(self, run: Path, state: Path | None) -> None:
+        select_node(None if state is None else str(state), run)
+
+    def attending(self, leave: Callable[[], None]) -> None:
+        self._settings.on_interrupt = leave
+
+    def saved(self, text: str) -> None:
+        if not self._settings.quiet:
+            self.note(text)

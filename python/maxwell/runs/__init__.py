@@ -1,0 +1,1 @@
+"""Runs batches on private nodes, saves them in run directories, and reads them again."""

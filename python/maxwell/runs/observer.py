@@ -1,0 +1,28 @@
+"""The callbacks through which a run reports to its user. This package never prints."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+
+class RunObserver:
+    """Ignores everything. A subclass shows it in a terminal or a notebook."""
+
+    def note(self, text: str) -> None:
+        """Explains a delay, or what happens next."""
+
+    def warning(self, text: str) -> None:
+        """Reports something that the user may have to act on."""
+
+    def opened(self, run: Path, state: Path | None) -> None:
+        """Names the run that later messages are about, and its node's state while that runs."""
+
+    def attending(self, leave: Callable[[], None]) -> None:
+        """Offers the function to call as soon as the user interrupts the run."""
+
+    def saved(self, text: str) -> None:
+        """Says where the results are."""

@@ -1,0 +1,45 @@
+"""Stores the settings of `maxwell run --sandboxes`, and reports the disks that a run keeps."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection
+    from pathlib import Path
+
+SANDBOXES_FILE: Final = "sandboxes.json"
+"""It is in the node's sealed state, because jobs can write to the run directory."""
+_LISTED_DISKS_MAX: Final = 10
+
+
+class RunSandboxes(msgspec.Struct, frozen=True):
+    """The E2B endpoint of a run's private node."""
+
+    hosts: tuple[str, ...] = ()
+    """The hosts that sandboxes and builds may connect to."""
+
+
+def read_sandboxes(state: Path) -> RunSandboxes | None:
+    """Returns the settings in a node's state, or None for a run without `--sandboxes`."""
+    try:
+        return msgspec.json.decode((state / SANDBOXES_FILE).read_bytes(), type=RunSandboxes)
+    except FileNotFoundError:
+        return None
+
+
+def warn_of_kept_disks(jobs: Collection[str], warn: Callable[[str], None]) -> None:
+    """Says how to get the files of those of a stopped node's jobs that are sandboxes."""
+    from maxwell.vm.kept_disks import RETENTION_DAYS, kept_disks
+
+    owners = (disk.owner for disk in kept_disks())
+    names = [owner.job for owner in owners if owner.job in jobs and not owner.directory]
+    for name in names[:_LISTED_DISKS_MAX]:
+        warn(
+            f"sandbox {name} ended with the run; its files are kept for {RETENTION_DAYS} days, "
+            f"and `maxwell recover {name} --to DIR` copies them out"
+        )
+    if unlisted := names[_LISTED_DISKS_MAX:]:
+        warn(f"`maxwell recover` lists the disks of {len(unlisted):,} more")
