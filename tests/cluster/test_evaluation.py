@@ -119,7 +119,7 @@ def test_survivor_delivers_every_result_and_the_bill(tmp_path_factory, request, 
 
     lines = [f"{task},Solve {task} [[hold={n >= 50:d}]]\n" for n, task in enumerate(TASKS)]
     (submitter.disk / "project/tasks.csv").write_text("id,prompt\n" + "".join(lines))
-    recipe = documented("batches", "^mkdir -p swe[^`]*")
+    recipe = documented("recipes", "^mkdir -p swe[^`]*")
     submitter.run("cd project\n" + recipe.replace("--wait", "--carry --restart lost"))
 
     def delivered() -> set[str]:

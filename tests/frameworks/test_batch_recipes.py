@@ -1,4 +1,4 @@
-"""The batch guide's recipes work as written, and a task whose calls are refused has failed."""
+"""The manual's batch recipes work as written, and a task whose calls are refused has failed."""
 
 import csv
 import io
@@ -15,7 +15,9 @@ from support.provider import Behavior, serving
 
 pytestmark = pytest.mark.slow
 
-GUIDE = (REPOSITORY / "docs/guides/batches.md").read_text()
+GUIDE = "".join(
+    (REPOSITORY / f"docs/guides/{page}.md").read_text() for page in ("batches", "recipes")
+)
 FILES = dict(re.findall(r"Save this as `(.+?)`.*\n\n```\w+\n((?s:.*?))```", GUIDE))
 SCRIPTED = (sys.executable, REPOSITORY / "examples/agents/scripted_provider.py")
 

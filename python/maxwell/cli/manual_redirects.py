@@ -5,6 +5,7 @@ from typing import Final
 REDIRECTS: Final = {
     "auction": "design/economy#The auction",
     "audit-a-run": "guides/audit#Audit a run",
+    "batches": "guides/batches",
     "concepts/economy": "design/economy",
     "concepts/energy": "design/energy",
     "concepts/heat": "design/heat",
