@@ -105,7 +105,7 @@ def test_web_ui_produces_the_same_text() -> None:
     if node is None:
         pytest.skip("requires Node.js")
     exits = [process for process, _ in EXITS]
-    script = PAGE[PAGE.index("const LABELS") : PAGE.index("const $ =")] + (
+    script = PAGE[PAGE.index("const LABELS") : PAGE.index("class Chart")] + (
         f"const exits = {json.dumps([process._asdict() for process in exits])};"
         "console.log(JSON.stringify(exits.map(p => [outcomeLabel(p), shownReason(p)])));"
     )

@@ -2,21 +2,15 @@
 
 from __future__ import annotations
 
-import base64
-import hashlib
 import html
-import json
-import re
-from importlib.resources import files
 from typing import Final
 
 from starlette.responses import Response
 
 from maxwell.daemon.http.routes import HTML_TYPE
-from maxwell.observe.batch_explanation import CAUSE_WORDS
+from maxwell.observe.pages.assembly import assembled_page, content_policy, script_json
 from maxwell.observe.status_text import LABELS
 
-_SCRIPT: Final = re.compile(r'<script src="([\w.]+)"></script>')
 _LOGIN_PAGE: Final = (
     '<!doctype html><script>localStorage.setItem("maxwell-key", "{key}")</script>'
     '<meta http-equiv="refresh" content="0;url={view}"><link rel="icon" href="data:,">'
@@ -31,27 +25,14 @@ def login_response(key: str, view: str) -> Response:
 
 def page_response() -> Response:
     """Returns the web UI. It must contain no data, because browsers get it without a login."""
-    text = _SCRIPT.sub(lambda match: f"<script>\n{_read(match[1])}</script>", _read("page.html"))
-    # Insert the labels before hashing the script. Escaping `<` keeps them from closing the element.
-    text = text.replace("__CAUSE_WORDS__", json.dumps(CAUSE_WORDS))
-    text = text.replace("__LABELS__", json.dumps(LABELS).replace("<", r"\u003c"))
+    text = assembled_page("maxwell.daemon.http", "page.html")
+    text = text.replace("__LABELS__", script_json(LABELS))
     return _html_response(text, "no-cache")
 
 
 def _html_response(text: str, cache_control: str) -> Response:
     """Returns a page with a policy that allows only its own scripts and styles, by hash."""
-    policy = "; ".join(
-        (
-            "default-src 'none'",
-            "connect-src 'self'",
-            "img-src data:",
-            f"script-src {_hashes(text, 'script')}",
-            f"style-src {_hashes(text, 'style')}",
-            "base-uri 'none'",
-            "form-action 'none'",
-            "frame-ancestors 'none'",
-        )
-    )
+    policy = f"{content_policy(text)}; connect-src 'self'; frame-ancestors 'none'"
     return Response(
         text,
         headers={
@@ -61,13 +42,3 @@ def _html_response(text: str, cache_control: str) -> Response:
             "cache-control": cache_control,
         },
     )
-
-
-def _read(name: str) -> str:
-    return files("maxwell.daemon.http").joinpath(name).read_text("utf-8")
-
-
-def _hashes(text: str, element: str) -> str:
-    blocks = re.findall(rf"<{element}>(.*?)</{element}>", text, re.DOTALL)
-    digests = (hashlib.sha256(block.encode()).digest() for block in blocks)
-    return " ".join(f"'sha256-{base64.b64encode(digest).decode()}'" for digest in digests)

@@ -1,0 +1,1 @@
+"""The styles and scripts that the web UI and a batch's HTML report share."""
