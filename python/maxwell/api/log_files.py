@@ -2,7 +2,7 @@
 
 A frame is a stream byte (1 for stdout, 2 for stderr, 0 for a daemon message about lost output), a
 four-byte big-endian length, and the data. The engine writes the files, and the HTTP API sends the
-same bytes.
+same bytes. An empty stderr frame marks where a judge's output begins; see `api.task_outputs`.
 
 A log has up to two segments: `PID.log` and the older `PID.log.1`. Every segment except a process's
 first starts with a `LogPosition` header, which the HTTP API does not send.
@@ -162,6 +162,11 @@ class LogWriter:
     def has_begun(self, pid: int) -> bool:
         """Returns whether anything was logged for a running process, or failed to be."""
         return pid in self._positions
+
+    def has_stderr(self, pid: int) -> bool:
+        """Returns whether a running process's log has had a frame of stderr."""
+        position = self._positions.get(pid)
+        return position is not None and position.frames[STDERR] > 0
 
     def path(self, pid: int) -> Path:
         return log_path(self._directory, pid)

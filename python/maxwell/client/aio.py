@@ -474,12 +474,16 @@ class AsyncProcess(Handle):
         calls = [call async for call in self.calls(on_gap=ignore_warning)]
         return split_bill(calls, key, total(status.models))
 
-    async def tasks(self) -> AsyncIterator[Task]:
-        """Yields the values, outcome and usage of each of a batch's tasks, in order."""
+    async def tasks(self, *, outputs: bool = False) -> AsyncIterator[Task]:
+        """Yields the values, outcome and usage of each of a batch's tasks, in order.
+
+        Args:
+            outputs: whether to read each task's `outputs` from its log.
+        """
         from maxwell.client.task_decoder import TaskDecoder
 
         decoder = TaskDecoder()
-        async for data in self._node.chunks(requests.tasks_path(self.name)):
+        async for data in self._node.chunks(requests.tasks_path(self.name, outputs=outputs)):
             for task in decoder.feed(data):
                 yield task
 

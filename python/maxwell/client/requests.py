@@ -268,8 +268,8 @@ def calls_path(name: str, *, follow: bool) -> str:
     return process_path(name, "/calls?follow=1" if follow else "/calls")
 
 
-def tasks_path(name: str) -> str:
-    return process_path(name, "/tasks")
+def tasks_path(name: str, *, outputs: bool = False) -> str:
+    return process_path(name, "/tasks?outputs=1" if outputs else "/tasks")
 
 
 def comparison(name: str, columns: tuple[str, ...] = ()) -> ApiRequest[Comparison]:

@@ -458,12 +458,16 @@ class SyncProcess(Handle):
         calls = list(self.calls(on_gap=ignore_warning))
         return split_bill(calls, key, total(status.models))
 
-    def tasks(self) -> Iterator[Task]:
-        """Yields the values, outcome and usage of each of a batch's tasks, in order."""
+    def tasks(self, *, outputs: bool = False) -> Iterator[Task]:
+        """Yields the values, outcome and usage of each of a batch's tasks, in order.
+
+        Args:
+            outputs: whether to read each task's `outputs` from its log.
+        """
         from maxwell.client.task_decoder import TaskDecoder
 
         decoder = TaskDecoder()
-        for data in self._node.chunks(requests.tasks_path(self.name)):
+        for data in self._node.chunks(requests.tasks_path(self.name, outputs=outputs)):
             yield from decoder.feed(data)
 
     def compare(self, *columns: str) -> Comparison:

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from maxwell.observe.group_ranking import GroupTally
 from maxwell.observe.possible_scores import AttemptedRuns
-from maxwell.records.grades import TaskGrade, task_grade
+from maxwell.records.grades import TaskGrade, attempt_grade, task_grade
+from maxwell.records.task_results import deciding_attempt
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -185,18 +186,19 @@ def scored_run(result: TaskResult, steps: int) -> _Run | None:
     if result.history:
         extra_tries = result.extra_tries
         tries = [one for one in result.history if one.is_try and one not in extra_tries]
-        solution = next((one for one in tries if one.verdict == "solved"), None)
-        is_solved = solution is not None
-        if not (is_solved or _has_failed_last_step(tries, steps)):
+        if (deciding := deciding_attempt(tries)) is None:
             return None
-        number = (solution or tries[-1]).grade
+        is_solved = deciding.verdict == "solved"
+        if not (is_solved or _has_failed_last_step(deciding, steps)):
+            return None
+        grade = attempt_grade(deciding)
         last_number = tries[-1].number
         extra = [one for one in result.history if one.number > last_number or one in extra_tries]
         interrupted = [one for one in result.history if not (one.is_try or one in extra)]
     elif result.score == "unscored":
         return None
     else:  # A release before 0.4.0 ran it.
-        is_solved, number = result.score == "solved", None
+        is_solved, grade = result.score == "solved", task_grade(result)
 
     cost_microusd = result.cost_microusd - result.unconfirmed_microusd
     energy_uj = result.energy_uj - result.unconfirmed_uj
@@ -210,7 +212,7 @@ def scored_run(result: TaskResult, steps: int) -> _Run | None:
             energy_uj -= attempt.work.replaced_judge_cost.energy_uj
     return _Run(
         is_solved=is_solved,
-        grade=None if is_solved and number is None else TaskGrade(number),
+        grade=grade,
         cost_microusd=max(0, cost_microusd),
         energy_uj=max(0, energy_uj),
         has_calls=result.calls > sum(attempt.calls for attempt in left_out),
@@ -224,7 +226,7 @@ def _has_wrong_answer(result: TaskResult) -> bool:
     return any(attempt.verdict == "unsolved" for attempt in result.history)
 
 
-def _has_failed_last_step(tries: Sequence[TaskAttempt], steps: int) -> bool:
-    if not tries or any(attempt.awaits_judge for attempt in tries):
+def _has_failed_last_step(deciding: TaskAttempt, steps: int) -> bool:
+    if deciding.awaits_judge:
         return False
-    return tries[-1].verdict == "unsolved" and tries[-1].step >= steps - 1
+    return deciding.verdict == "unsolved" and deciding.step >= steps - 1

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.process_csv import csv_lines
-from maxwell.observe.task_table import input_titles
+from maxwell.observe.task_table import input_titles, unused_title
 
 if TYPE_CHECKING:
     from maxwell.records.comparison import ComparedGroup, Comparison, Estimate, PossibleRange
@@ -30,10 +30,7 @@ def comparison_csv(comparison: Comparison) -> bytes:
     all_k = sorted({k for group in comparison.groups for k in group.pass_at_k})
     header = [*input_titles(comparison.columns, _COLUMNS), *_COLUMNS]
     for column in (*_LATER_COLUMNS, *(f"pass_at_{k}" for k in all_k)):
-        title = column
-        while title in header:
-            title = f"maxwell_{title}"
-        header.append(title)
+        header.append(unused_title(column, header))
     rows = [
         (
             *group.values,

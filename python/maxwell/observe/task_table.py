@@ -6,13 +6,13 @@ from itertools import chain, islice
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
-import msgspec
-
 from maxwell.observe.call_table import label
 from maxwell.observe.number_format import bits, joules
+from maxwell.observe.output_text import inert_json, spreadsheet_text
 from maxwell.observe.process_csv import csv_lines
 from maxwell.observe.unconfirmed_format import unconfirmed_suffix
 from maxwell.records.grades import task_grade
+from maxwell.records.task_results import TaskOutputs
 from maxwell.units import format_cost
 
 if TYPE_CHECKING:
@@ -29,6 +29,7 @@ _STEP_COLUMNS: Final = ("attempts", "solved", "cost_microusd", "energy_uj")
 _SCORE_COLUMNS: Final = ("score", "extra_tries", "solved_without_extra_tries")
 _UNCONFIRMED_COLUMN: Final = "unconfirmed_uj"
 _GRADE_COLUMN: Final = "grade"
+_OUTPUT_COLUMNS: Final = ("job_output", "judge_output")
 _result_cells: Final = attrgetter(*RESULT_COLUMNS)
 _USAGE_TITLES: Final = (
     "exit", "attempts", "calls", "in", "out", "cost", "unconfirmed", "energy", "verified",
@@ -40,7 +41,8 @@ def _nodes(task: Task) -> list[str]:
     return [attempt.node for attempt in task.result.history if attempt.node]
 
 
-def _unused(title: str, prefix: str, taken: Collection[str]) -> str:
+def unused_title(title: str, taken: Collection[str], prefix: str = "maxwell_") -> str:
+    """Prefixes a column's title until it is not `taken`."""
     while title in taken:
         title = prefix + title
     return title
@@ -51,7 +53,7 @@ def input_titles(columns: Sequence[str], own: Collection[str]) -> list[str]:
     taken = {*own, *columns}
     titles: list[str] = []
     for column in columns:
-        title = _unused(column, "task_", taken) if column in own else column
+        title = unused_title(column, taken, "task_") if column in own else column
         taken.add(title)
         titles.append(title)
     return titles
@@ -62,12 +64,17 @@ def _score_cells(result: TaskResult) -> tuple[str, int, int]:
     return result.score, len(result.extra_tries), int(is_solved_at_once)
 
 
+def _output_cells(task: Task) -> tuple[str, str]:
+    outputs = task.outputs or TaskOutputs()
+    return outputs.job, outputs.judge
+
+
 class TaskTable:
     """Exports tasks whose list has `columns`, with their usage on each of `steps` steps.
 
     An input column with the name of one of the table's own gets the prefix `task_`. The last
     columns came later, so they yield instead, with the prefix `maxwell_`. Only a graded batch has
-    a `grade_floor`, and a column of grades.
+    a `grade_floor`, and a column of grades. CSV and JSON need tasks that have their `outputs`.
     """
 
     def __init__(
@@ -81,10 +88,8 @@ class TaskTable:
         own = {"index", "name", *RESULT_COLUMNS, *last}
         self._titles = input_titles(self._columns, own)
         taken = {*own, *self._titles}
-        self._score_titles = [_unused(column, "maxwell_", taken) for column in _SCORE_COLUMNS]
-        self._grade_titles = (
-            [] if grade_floor is None else [_unused(_GRADE_COLUMN, "maxwell_", taken)]
-        )
+        self._score_titles = [unused_title(column, taken) for column in _SCORE_COLUMNS]
+        self._grade_titles = [] if grade_floor is None else [unused_title(_GRADE_COLUMN, taken)]
         self.header: Final = (
             "index",
             "name",
@@ -92,8 +97,9 @@ class TaskTable:
             *RESULT_COLUMNS,
             *last,
             *self._score_titles,
-            _unused(_UNCONFIRMED_COLUMN, "maxwell_", taken),
+            unused_title(_UNCONFIRMED_COLUMN, taken),
             *self._grade_titles,
+            *(unused_title(column, taken) for column in _OUTPUT_COLUMNS),
         )
 
     def csv_header(self) -> bytes:
@@ -101,10 +107,16 @@ class TaskTable:
         return csv_lines([self.header]).encode("utf-8-sig")
 
     def csv_rows(self, tasks: Iterable[Task]) -> bytes:
-        return csv_lines(map(self._row, tasks)).encode()
+        """Shortens the outputs."""
+        rows = ((*self._row(task), *map(spreadsheet_text, _output_cells(task))) for task in tasks)
+        return csv_lines(rows).encode()
+
+    def row(self, task: Task) -> dict[str, object]:
+        """Returns a task's cells by column, with its whole outputs."""
+        return dict(zip(self.header, (*self._row(task), *_output_cells(task)), strict=True))
 
     def json_row(self, task: Task) -> bytes:
-        return msgspec.json.encode(dict(zip(self.header, self._row(task), strict=True)))
+        return inert_json(self.row(task))
 
     def text_lines(self, tasks: Iterable[Task]) -> Iterator[str]:
         """Yields a header and a line per task. Columns fit the first rows, and widen later."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
-    from maxwell.records.task_results import TaskResult
+    from maxwell.records.task_results import TaskAttempt, TaskResult
 
 
 class TaskGrade(NamedTuple):
@@ -31,13 +31,16 @@ def task_grade(result: TaskResult) -> TaskGrade | None:
     """
     if result.score == "unscored":
         return None
-    attempts = result.history
-    solution = next((one for one in attempts if one.verdict == "solved"), None)
-    if solution is not None:
-        return None if solution.grade is None else TaskGrade(solution.grade)
-    if not attempts and result.score == "solved":  # A release before 0.4.0 ran it.
+    if (attempt := result.deciding_attempt) is None:  # A release before 0.4.0 ran it.
+        return None if result.score == "solved" else TaskGrade(None)
+    return attempt_grade(attempt)
+
+
+def attempt_grade(attempt: TaskAttempt) -> TaskGrade | None:
+    """Returns the grade that an attempt gives the task that it decides."""
+    if attempt.verdict == "solved" and attempt.grade is None:
         return None
-    return TaskGrade(attempts[-1].grade if attempts else None)
+    return TaskGrade(attempt.grade)
 
 
 def lowered_floor(floor: float, result: TaskResult) -> float:

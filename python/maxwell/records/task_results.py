@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 import msgspec
 
 from maxwell.records.judging import NO_JUDGE_COST, AttemptWork, JudgeCost, Verdict
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
 
 TaskState: TypeAlias = Literal["queued", "active", "succeeded", "failed", "cancelled"]
 Score: TypeAlias = Literal["solved", "unsolved", "unscored"]
@@ -109,6 +112,15 @@ class TaskAttempt(msgspec.Struct, frozen=True, kw_only=True):
         return self.work is not None and self.work.awaits_judge and self.work.hindrance is None
 
 
+def deciding_attempt(attempts: Sequence[TaskAttempt]) -> TaskAttempt | None:
+    """Returns the first accepted attempt, or else the first that awaits its judge, or the last."""
+    for attempt in attempts:
+        if attempt.verdict == "solved":
+            return attempt
+    last = attempts[-1] if attempts else None
+    return next((attempt for attempt in attempts if attempt.awaits_judge), last)
+
+
 class TaskResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A task's latest outcome, and its usage over all restarts and retries."""
 
@@ -179,6 +191,11 @@ class TaskResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return next((attempt for attempt in self.history if attempt.verdict == "solved"), None)
 
     @property
+    def deciding_attempt(self) -> TaskAttempt | None:
+        """The attempt that gives it its score, its grade and its outputs."""
+        return deciding_attempt(self.history)
+
+    @property
     def extra_tries(self) -> list[TaskAttempt]:
         """The attempts that it would not have had with one chance on each step."""
         if len(self.history) <= 1 and not self.first_extra:
@@ -236,6 +253,17 @@ class Scores(msgspec.Struct, frozen=True, kw_only=True):
     """The sum of `AttemptWork.replaced_judge_cost` over all attempts."""
 
 
+class TaskOutputs(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The text in an attempt's log. `[maxwell: REASON]` stands wherever some is missing."""
+
+    job: str = ""
+    """The standard output of its command, which is its answer."""
+    job_errors: str = ""
+    """The standard error of its command."""
+    judge: str = ""
+    """Both streams of its latest judge."""
+
+
 class Task(msgspec.Struct, frozen=True, kw_only=True):
     """A row of a batch's table. The usage of an active task omits its current attempt."""
 
@@ -245,3 +273,5 @@ class Task(msgspec.Struct, frozen=True, kw_only=True):
     values: dict[str, str] = {}
     """Its row of the task list, by column."""
     result: TaskResult
+    outputs: TaskOutputs | None = None
+    """Those of the attempt that decides its score, if they were requested."""

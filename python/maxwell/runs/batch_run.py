@@ -309,7 +309,8 @@ class BatchRun:
         from maxwell.observe.task_table import TaskTable
 
         table = TaskTable(progress.columns, len(progress.steps), progress.grade_floor)
-        self._write(self._dir.results, table.csv_header() + table.csv_rows(batch.tasks()))
+        rows = table.csv_rows(batch.tasks(outputs=True))
+        self._write(self._dir.results, table.csv_header() + rows)
         self._write(self._dir.solved_plot, solved_svg(progress))
         if progress.vary:
             self._write(self._dir.comparison_plot, comparison_svg(batch.compare()))

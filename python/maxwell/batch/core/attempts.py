@@ -222,7 +222,8 @@ def with_attempt(result: TaskResult, attempt: TaskAttempt) -> TaskResult:
 
 def _concluded(result: TaskResult) -> TaskResult:
     """Gives a result the outcome that its history has, should the task get no further job."""
-    attempt = result.solution or result.judged_next or result.history[-1]
+    attempt = result.deciding_attempt
+    assert attempt is not None, "BUG: a task without attempts has no outcome"
     return replace(
         result,
         outcome="succeeded" if attempt.verdict == "solved" else "failed",

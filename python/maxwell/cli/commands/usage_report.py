@@ -149,6 +149,7 @@ def _print_tasks(batch: SyncProcess, *, csv: bool, json: bool) -> None:
     from maxwell.cli.ui.process_notices import shown_comparison, summary_lines
     from maxwell.observe.batch_scores import score_text
     from maxwell.observe.task_table import TaskTable
+    from maxwell.runs.exported_tasks import exported_tasks
 
     status = batch.info()
     if not (progress := status.batch):
@@ -157,7 +158,8 @@ def _print_tasks(batch: SyncProcess, *, csv: bool, json: bool) -> None:
             code="MX1009",
             hint=f"use `maxwell why {batch.name}` for a single job",
         )
-    tasks = _all_tasks(batch, progress.count)
+    tasks = exported_tasks(batch) if csv or json else batch.tasks()
+    tasks = _all_tasks(tasks, batch.name, progress.count)
     tasks = chain([next(tasks)], tasks)  # A refused request prints no header.
     table = TaskTable(progress.columns, len(progress.steps), progress.grade_floor)
     write = sys.stdout.buffer.write
@@ -178,15 +180,15 @@ def _print_tasks(batch: SyncProcess, *, csv: bool, json: bool) -> None:
             print_note(f"maxwell: {line}")
 
 
-def _all_tasks(batch: SyncProcess, count: int) -> Iterator[Task]:
+def _all_tasks(tasks: Iterator[Task], name: str, count: int) -> Iterator[Task]:
     """Yields a batch's tasks, and raises `NodeError` if fewer than `count` arrive."""
     received = 0
-    for task in batch.tasks():
+    for task in tasks:
         received += 1
         yield task
     if received < count:
         raise NodeError(
-            f"the table of {batch.name!r} broke off after {received:,} of {count:,} tasks",
+            f"the table of {name!r} broke off after {received:,} of {count:,} tasks",
             code="MX2001",
             hint="check the node with `maxwell status`, and run the command again",
         )

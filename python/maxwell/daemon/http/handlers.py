@@ -47,6 +47,7 @@ from maxwell.daemon.http.routes import CSV_TYPE, LINES_TYPE, METRICS_TYPE, ROUTE
 from maxwell.daemon.http.sandbox_submissions import as_sandbox, read_network, read_timeout
 from maxwell.daemon.http.short_names import NAME_PREFIX
 from maxwell.daemon.http.streams import LogFollowThrottle, read_feed
+from maxwell.daemon.http.task_listing import TaskListing
 from maxwell.daemon.http.task_logs import task_attempt_logs
 from maxwell.daemon.http.upload import receive_upload
 from maxwell.daemon.http.validation import (
@@ -234,27 +235,10 @@ class Handlers:
         """Streams a batch's table."""
         query = _query(request, "tasks")
         is_csv, only = query.flag("csv"), query.number("task")
-
-        async def page(after: int) -> TaskPage:
-            wanted = GetTasks(_name(request), after)
-            if only:
-                wanted = replace(wanted, after=only - 1, count_max=0 if after else 1)
-            return await self._engine.request(wanted, TaskPage)
-
-        async def lines(first: TaskPage) -> AsyncIterator[bytes]:
-            tasks, encode = first.tasks, msgspec.json.Encoder().encode_lines
-            if is_csv and tasks:
-                from maxwell.observe.task_table import TaskTable
-
-                table = TaskTable(tasks[0].values, first.steps, first.grade_floor)
-                encode = table.csv_rows
-                yield table.csv_header()
-            while tasks:
-                yield encode(tasks)
-                tasks = (await page(tasks[-1].index)).tasks
-
-        media_type = CSV_TYPE if is_csv else LINES_TYPE
-        return ClosingStreamingResponse(lines(await page(0)), media_type, lambda: None)
+        outputs = is_csv or query.flag("outputs")
+        listing = TaskListing(request, self._engine, self._logs, only=only, outputs=outputs)
+        lines = listing.lines(await listing.page(), is_csv=is_csv)
+        return ClosingStreamingResponse(lines, CSV_TYPE if is_csv else LINES_TYPE, lambda: None)
 
     async def comparison(self, request: Request) -> Response:
         from maxwell.daemon.http.comparison import read_comparison

@@ -369,6 +369,7 @@ ROUTES: Final[Sequence[Route]] = (
         JsonLines((Task,), alternative=CSV_TYPE),
         parameters=(
             Parameter("csv", "Return CSV, as `maxwell report BATCH --csv` prints it"),
+            Parameter("outputs", "Add each task's `outputs`, which are read from its log"),
             Parameter("task", "Return only the task with this index", "integer"),
         ),
         error_statuses=(400, 404),

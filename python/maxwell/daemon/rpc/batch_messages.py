@@ -222,6 +222,8 @@ class GetTasks(msgspec.Struct, frozen=True, tag="get_tasks"):
     name: str
     after: int = 0
     count_max: int = 500
+    with_logs: bool = False
+    """Whether to fill `TaskPage.logged_bytes`."""
 
 
 class TaskPage(msgspec.Struct, frozen=True, tag="task_page"):
@@ -232,6 +234,9 @@ class TaskPage(msgspec.Struct, frozen=True, tag="task_page"):
     """The length of the batch's escalation."""
     grade_floor: float | None = None
     """See `BatchProgress.grade_floor`."""
+    has_judge: bool = False
+    logged_bytes: dict[int, int] = {}
+    """By index, the output of the process whose log has a task's outputs, if this node has it."""
 
 
 class GetRetrySubmission(msgspec.Struct, frozen=True, tag="get_retry_submission"):

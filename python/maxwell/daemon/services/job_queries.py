@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.records.judging import KeptAttempt
+    from maxwell.records.task_results import Task
 
 HINT_NAMES_MAX: Final = 200
 """The number of active and of exited jobs, newest first, that a spelling suggestion considers."""
@@ -182,7 +183,23 @@ class JobQueries:
         tasks = self._batches.queries.tasks(status, request.after, request.count_max)
         if not status.batch:
             return batch_messages.TaskPage(tasks)
-        return batch_messages.TaskPage(tasks, len(status.batch.steps), status.batch.grade_floor)
+        progress = status.batch
+        logged_bytes = self._logged_bytes(tasks) if request.with_logs else {}
+        return batch_messages.TaskPage(
+            tasks, len(progress.steps), progress.grade_floor, progress.has_judge, logged_bytes
+        )
+
+    def _logged_bytes(self, tasks: list[Task]) -> dict[int, int]:
+        """A silent process has no log, so only its record can tell empty from expired output."""
+        logged_bytes: dict[int, int] = {}
+        for task in tasks:
+            pid = task.result.pids[-1] if task.result.pids else 0
+            if (attempt := task.result.deciding_attempt) is not None:
+                pid = attempt.latest_pid
+            record = self._exited.get(pid)
+            if record is not None and record.process.name == task.name:
+                logged_bytes[task.index] = record.total.stdout_bytes
+        return logged_bytes
 
     def retry_submission(self, name: str, *, is_resume: bool) -> batch_messages.RetrySubmission:
         """Returns the submission that retries or resumes a finished batch."""

@@ -11,6 +11,7 @@ from typing import IO, TYPE_CHECKING, Final
 
 from maxwell.api.call_log import CALL_LOG_BYTES_MAX, CALLS_STREAM, encode_event
 from maxwell.api.log_files import STDERR, STDOUT, LogWriter
+from maxwell.api.task_outputs import JUDGE_START, judging_notice
 from maxwell.daemon.rpc.messages import LogAppended
 from maxwell.daemon.storage.audit_log import OMITTED_EVENTS, with_short_name
 from maxwell.daemon.storage.judge_input import (
@@ -157,9 +158,12 @@ class DaemonJournal(Journal):
         if entry is None:
             return
         self.copy_kept_logs(entry)
+        contents = [data]
         if entry.judge.output is not None:
             entry.judge.output.add(data)
-        length = self.logs.write(entry.number, STDOUT if stream == "stdout" else STDERR, data)
+            if not self.logs.has_stderr(entry.number):
+                contents.insert(0, JUDGE_START)
+        length = self.logs.write(entry.number, STDOUT if stream == "stdout" else STDERR, *contents)
         if length is not None:
             self._channel.put(LogAppended(entry.number, length), can_wait=entry.is_local_batch_job)
         elif (why := self.logs.write_errors.get(entry.number)) is not None:
@@ -182,6 +186,9 @@ class DaemonJournal(Journal):
         config = entry.config
         directories = (config.folder, config.guest_folder, config.judge_folder)
         entry.judge.output = JudgeOutput(filter(None, directories), config.grade)
+        # Otherwise the mark waits for the judge's first output, so that a silent job has no log.
+        if self.logs.has_stderr(entry.number):
+            self.logs.write(entry.number, STDERR, JUDGE_START)
         return copy
 
     def _copy_stdout(self, entry: ProcessEntry, copy: IO[bytes]) -> str:
@@ -218,8 +225,8 @@ class DaemonJournal(Journal):
             self.logs.begin_with(entry.number, Path(kept.log))
             if not self.logs.has_begun(entry.number):
                 self.logs.write_errors.setdefault(entry.number, OUTPUT_GONE)
-        notice = f"maxwell: judging attempt {kept.number} again\n"
-        if (length := self.logs.write(entry.number, STDERR, notice.encode())) is not None:
+        notice = judging_notice(kept.number)
+        if (length := self.logs.write(entry.number, STDERR, notice)) is not None:
             self._channel.put(LogAppended(entry.number, length), can_wait=True)
 
     def end_output(self, t_ns: int, process: str) -> None:

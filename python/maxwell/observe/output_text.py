@@ -1,0 +1,43 @@
+"""Prepares a job's output for an export, so that it stays text wherever the file is shown."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+import msgspec
+
+from maxwell.api.task_outputs import mark
+
+CELL_LENGTH_MAX: Final = 1_000
+"""Even if every character is escaped, a cell stays below a spreadsheet's limit of 32,767."""
+_HIGH_CONTROLS: Final = r"\x7f-\x9f\u202a-\u202e\u2066-\u2069"
+"""DEL, the C1 controls and the bidirectional overrides, which JSON does not have to escape."""
+_CONTROL_IN_JSON: Final = re.compile(f"[{_HIGH_CONTROLS}]")
+_CONTROL_IN_CELL: Final = re.compile(rf"[\x00-\x08\x0b\x0c\x0e-\x1f{_HIGH_CONTROLS}]|\r(?!\n)")
+
+
+def spreadsheet_text(output: str) -> str:
+    r"""Returns an output's two ends, without its last line break and with controls spelt out.
+
+    >>> spreadsheet_text("a\x1b[2J\0\nb\n")
+    'a\\x1b[2J\\x00\nb'
+    """
+    text = output.removesuffix("\n")
+    if text != output:
+        text = text.removesuffix("\r")
+    if len(text) > CELL_LENGTH_MAX:
+        half = CELL_LENGTH_MAX // 2
+        gap = mark(f"{len(text) - CELL_LENGTH_MAX:,} characters omitted")
+        text = f"{text[:half]}{gap}{text[-half:]}"
+    return _CONTROL_IN_CELL.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
+
+
+def inert_json(value: object) -> bytes:
+    r"""Encodes a value without any character that a terminal would obey.
+
+    >>> inert_json("\x1b\x9bé").decode()
+    '"\\u001b\\u009bé"'
+    """
+    text = msgspec.json.encode(value).decode()
+    return _CONTROL_IN_JSON.sub(lambda match: f"\\u{ord(match[0]):04x}", text).encode()

@@ -1,0 +1,38 @@
+"""Reads a batch's tasks with their outputs, for an export."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.api.task_outputs import has_judge, missing_outputs
+from maxwell.errors import MaxwellError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from maxwell.client.sync import SyncProcess
+    from maxwell.records.task_results import Task
+
+_UNKNOWN_PARAMETER: Final = "MX1001"
+_OLD_NODE: Final = "the batch's node runs an earlier release; use `maxwell logs`"
+
+
+def exported_tasks(batch: SyncProcess) -> Iterator[Task]:
+    """Yields each task with its outputs, or with marks if its node cannot list them."""
+    try:
+        yield from batch.tasks(outputs=True)
+    except MaxwellError as error:
+        if error.code != _UNKNOWN_PARAMETER:
+            raise
+        yield from _with_marks(batch)
+
+
+def _with_marks(batch: SyncProcess) -> Iterator[Task]:
+    is_judged = has_judge(batch.info())
+    for task in batch.tasks():
+        if (attempt := task.result.deciding_attempt) is None:
+            yield task
+        else:
+            yield replace(task, outputs=missing_outputs(_OLD_NODE, attempt, has_judge=is_judged))
