@@ -37,7 +37,8 @@ sys.path.append(str(REPOSITORY / "tests"))
 from support.provider import Limiter
 from support.virtual_crowd import Agent, Crowd
 
-RUNS_FILE: Final = REPOSITORY.parent / "shared" / "data" / "agents" / "swe-bench-runs.json.gz"
+RUNS_FILE: Final = REPOSITORY / ".cache/replays/agents/swe-bench-runs.json.gz"
+"""Written by `tools/prepare_replays.py`."""
 USD_PER_MILLION: Final = (3.75, 0.30, 15.0)
 """For uncached input, cached input and output."""
 ANTHROPIC: Final = {"requests": 1_000, "input_tokens": 450_000, "output_tokens": 90_000}

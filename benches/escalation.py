@@ -1,8 +1,8 @@
 """Replays recorded outcomes of agents through a default node, with and without `--escalate`.
 
 Each attempt is a shell script that pays a mock a tenth of the recorded cost, in calls that state
-the same maximum. The records are from OpenHands/openhands-index-results at 3015ac6 (MIT). A file
-maps each model to its tasks, and a task is a list of `[solved, dollars]`.
+the same maximum. The records are from OpenHands/openhands-index-results at 3015ac6 (MIT).
+`tools/prepare_replays.py` converts them.
 
 The baseline is the best affordable model: of all recorded models, the most accurate one that can
 attempt every task within the budget. It is computed from the records, and needs no judge.

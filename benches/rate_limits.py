@@ -47,7 +47,8 @@ if TYPE_CHECKING:
     from argparse import Namespace
     from collections.abc import Generator
 
-RUNS_FILE: Final = REPOSITORY.parent / "shared" / "data" / "agents" / "swe-bench-runs.json.gz"
+RUNS_FILE: Final = REPOSITORY / ".cache/replays/agents/swe-bench-runs.json.gz"
+"""Written by `tools/prepare_replays.py`."""
 STEPS: Final = 10
 DEMAND: Final = 10
 """What agents with an SDK would use without a limit, as a multiple of the limit."""
