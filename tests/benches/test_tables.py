@@ -53,6 +53,30 @@ def test_table_shows_baselines_and_targets(tmp_path: Path) -> None:
     ]
 
 
+@pytest.mark.parametrize(
+    ("bench", "value", "verdict"),
+    [
+        ("command_cpu_added", 1.0, "1 %"),
+        ("command_cpu_added", 5.0, "5 %, **inconclusive**"),
+        ("command_cpu_added", 7.0, "7 %, **missed**"),
+        ("other", 5.0, "5 %, **missed**"),
+    ],
+)
+def test_overhead_below_that_of_a_no_op_is_inconclusive(
+    tmp_path: Path, bench: str, value: float, verdict: str
+) -> None:
+    result = measurement(bench, value, "%", peer="timeout", peer_value=6.0, target=2, ok=value <= 2)
+    assert render(tmp_path, MACHINE, result)[2].split(" | ")[1] == verdict
+
+
+@pytest.mark.parametrize("peer", ["0.3.0", "single node of 0.4.0"])
+def test_earlier_release_is_not_shown_but_its_bound_is(tmp_path: Path, peer: str) -> None:
+    result = measurement(
+        "call", 7.0, "ms", peer=peer, peer_value=10.0, target=6.0, target_times_peer=0.6, ok=False
+    )
+    assert render(tmp_path, MACHINE, result)[2] == "| call | 7 ms, **missed** | ≤ 6 ms |"
+
+
 def test_comparison_table_shows_baselines_in_parentheses(tmp_path: Path) -> None:
     text = render(
         tmp_path,
