@@ -7,14 +7,15 @@ from typing import Any
 
 import pytest
 
-from maxwell.cli.ui.live_warnings import LiveWarnings
+from maxwell.cli.ui.console import print_warning
 from maxwell.cli.ui.process_notices import announce, print_bill
 from maxwell.daemon.http.validation import _ignored_keys
+from maxwell.runs.live_warnings import LiveWarnings
 
 
 def test_bill_omits_a_warning_that_a_task_gave_live(capsys):
-    live = LiveWarnings()
-    live.print("eval-3", "possible loop")
+    live = LiveWarnings(print_warning)
+    live.report("eval-3", "possible loop")
     batch: Any = SimpleNamespace(name="eval", warnings=("possible loop",), fleet_warnings=())
     quiet: Any = SimpleNamespace(quiet=True)
     print_bill(quiet, batch, quiet, (), live.printed)

@@ -13,7 +13,6 @@ import pytest
 import maxwell
 from maxwell.api.node_address import Address
 from maxwell.cli.app import program, run_command_line
-from maxwell.cli.commands.submit import _command_submission
 from maxwell.client import requests
 from maxwell.client.submission import Terms, submission
 from maxwell.config import ProcessConfig, parse_fleet
@@ -28,6 +27,7 @@ from maxwell.config.job_rules import conflicts
 from maxwell.config.schema import OnBroke, Restart
 from maxwell.config.single_command import single_command
 from maxwell.errors import ConfigError
+from maxwell.runs.work import command_submission
 
 CLIENT_SIDE = {"env_files"}
 """The command line reads these files itself, and passes their variables in `env`."""
@@ -179,7 +179,7 @@ def test_invalid_value_names_its_flag():
 def test_submit_sends_a_sandboxs_provider_keys_only_through_a_socket(address, monkeypatch):
     """A loopback port can be a tunnel to another machine."""
     monkeypatch.setenv("OPENAI_API_KEY", "secret")
-    work = _command_submission(["true"], {"confine": True, "energy_max": "1 J"}, (), address)
+    work = command_submission(["true"], {"confine": True, "energy_max": "1 J"}, (), address, print)
     assert ("OPENAI_API_KEY" in work.process.get("env", {})) == bool(address.socket)
 
 

@@ -16,13 +16,13 @@ import msgspec
 from maxwell.api.log_files import STDERR, STDOUT
 from maxwell.cli.ui.batch_progress import show_batch_progress
 from maxwell.cli.ui.console import print_maxwell_error, print_note, print_warning
-from maxwell.cli.ui.pause_notices import warn_while_waiting
 from maxwell.cli.ui.process_notices import announce, print_bill
 from maxwell.cli.ui.threshold_outcome import report_exit_code
 from maxwell.cli.ui.vm_progress import show_vm_preparation
 from maxwell.config.job_rules import requests_vm
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.observe.batch_advice import cut_warning
+from maxwell.runs.pause_notices import warn_while_waiting
 from maxwell.util import fdio
 from maxwell.util.signal_wakeup import wake_on_signals
 
@@ -144,7 +144,8 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
         job = work.process or {}
         printed: set[tuple[str, str]] = set()
         if is_fleet or "command" in job or job.get("on_broke") == "pause":
-            printed = stack.enter_context(warn_while_waiting(node, names, announced)).printed
+            notices = warn_while_waiting(node, names, announced, print_warning)
+            printed = stack.enter_context(notices).printed
         output_delivered = True
         if is_single:
             if forwards_stdin:

@@ -245,9 +245,9 @@ def check_model() -> Check:
 
 def model_text(found: Calibration) -> str:
     """Formats the energy model with its source and calibration time."""
-    from maxwell.cli.run_fleet import format_timestamp
     from maxwell.engine.drivers.wasm.calibration import is_cached
     from maxwell.observe.number_format import uncertainty
+    from maxwell.util.local_time import format_timestamp
 
     cache_status = (
         "and cached" if is_cached(found) else "but not cached (the cache is not writable)"

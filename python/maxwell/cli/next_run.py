@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import os
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from maxwell.cli.commands.submit import send_work, start_work
-from maxwell.cli.options.job import check_values, files_to_mask, read_variables
+from maxwell.cli.options.job import read_variables
 from maxwell.cli.ui.console import print_note, print_warning
-from maxwell.config.job_rules import is_enabled, process_table
-from maxwell.units import format_count
+from maxwell.config.job_rules import check_values, process_table
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Process, Submission
+    from maxwell.api.models import Process
     from maxwell.batch.core.results import Command
     from maxwell.cli.options.output_flags import Settings
     from maxwell.client.sync import SyncNode
@@ -55,7 +53,11 @@ class RunStarter:
 
     def start(self, client: SyncNode, status: Process) -> int:
         """Submits a finished batch's next run, if it has one. Returns the exit code."""
-        work = self._submission(client, status)
+        from maxwell.runs.work import describe_idle, next_submission
+
+        work = next_submission(
+            client, self._command, status, self._terms, self._env_files, on_warning=print_warning
+        )
         code = 0
         if work is None:
             has_started = False
@@ -65,16 +67,17 @@ class RunStarter:
         else:
             has_started = bool(start_work(client, work, self._settings))
         if not has_started:
-            return self.follow(client, status, self._describe_idle(status))
+            note = describe_idle(self._command, status, has_new_judge=bool(self._terms["judge"]))
+            return self.follow(client, status, note)
         self.started.append(status.name)
         return code
 
     def follow(self, client: SyncNode, status: Process, note: str) -> int:
         """Explains why no run was submitted. If it waits, returns the batch's own exit code."""
         from maxwell.cli.ui.batch_progress import show_batch_progress
-        from maxwell.cli.ui.pause_notices import warn_while_waiting
         from maxwell.cli.ui.process_notices import print_bill
         from maxwell.cli.ui.threshold_outcome import has_threshold, report_exit_code
+        from maxwell.runs.pause_notices import warn_while_waiting
         from maxwell.util.signal_wakeup import wake_on_signals
 
         if not self._settings.quiet:
@@ -85,7 +88,7 @@ class RunStarter:
         if status.outcome is None:
             with (
                 wake_on_signals(),
-                warn_while_waiting(client, [status.name], {}) as live,
+                warn_while_waiting(client, [status.name], {}, print_warning) as live,
                 show_batch_progress(client, status.name, self._settings),
             ):
                 status = client.process(status.name).wait()
@@ -94,39 +97,3 @@ class RunStarter:
         if has_solved_all and not has_threshold(status, solved_min):
             return 0  # Even if it was killed as its last job ended.
         return report_exit_code(client, status, self._settings, solved_min)
-
-    def _submission(self, client: SyncNode, status: Process) -> Submission | None:
-        from maxwell.client.next_run import NextRunRequest
-
-        request = NextRunRequest(self._command, status, self._terms)
-        if not request.may_have_work():
-            return None
-        kept = client.ask(request.kept_submission())
-        work = request.submission(kept, client.address, print_warning, inherits=True)
-        process = work.process or {}
-        if client.address.socket and is_enabled(process, "confine"):
-            directory = os.path.join(work.folder, str(process.get("folder")))
-            masks = files_to_mask(self._env_files, directory)
-            work.masked_files = list(dict.fromkeys([*work.masked_files, *masks]))
-        return work
-
-    def _describe_idle(self, status: Process) -> str:
-        from maxwell.observe.batch_advice import row_noun
-        from maxwell.observe.pilot_text import pilot_option
-
-        name, batch = status.name, status.batch
-        assert batch, "BUG: not a batch"
-        nothing = f"nothing to {self._command}"
-        if batch.succeeded == batch.count:
-            text = f"every task of {name} has succeeded; {nothing}"
-        elif batch.omitted:
-            text = f"the pilot of {name} has {nothing}; `maxwell resume {name}` runs the rest"
-        else:
-            rows = format_count(batch.count, row_noun(batch))
-            text = f"{name} has {nothing}; {batch.succeeded:,} of {rows} succeeded"
-        if self._terms["judge"] or batch.has_judge:
-            text += (
-                "; to judge it again, also after editing the judge's script, run "
-                f"`maxwell resume {name}{pilot_option(batch)} --judge COMMAND`"
-            )
-        return text

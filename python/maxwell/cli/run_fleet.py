@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from datetime import datetime
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.cli.ui.console import (
@@ -16,22 +14,23 @@ from maxwell.cli.ui.console import (
     print_warning,
     stdout_console,
 )
-from maxwell.cli.ui.live_warnings import LiveWarnings
 from maxwell.cli.ui.run_progress import header, observer_for
 from maxwell.errors import MaxwellError
 from maxwell.observe.number_format import joules, watts
 from maxwell.records.output_file_writer import OutputFiles
-from maxwell.records.run_directory import RunDirectory, next_run_directory
 from maxwell.records.states import exit_code
+from maxwell.runs.directories import claim_run_directory
+from maxwell.runs.live_warnings import LiveWarnings
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from maxwell.cli.options.output_flags import Settings
     from maxwell.config import FleetConfig
     from maxwell.observe.report import Report
+    from maxwell.records.run_directory import RunDirectory
     from maxwell.records.status_snapshot import NodeView
 
-RUNS_DIRECTORY: Final = Path("runs")
-"""Default parent of run directories: `runs/NAME-1`, `runs/NAME-2` and so on."""
 
 EXIT_OK: Final = 0
 EXIT_INTERNAL: Final = 125
@@ -71,7 +70,7 @@ def run_and_show(
         from maxwell.observe.prometheus_textfile import PrometheusFile
 
         exported = PrometheusFile(metrics)
-    replaced = claim_run_directory(run_dir, settings)
+    replaced = claim_run_directory(run_dir, quiet=settings.quiet)
     title = header(name, len(config.processes), config.node.duration_ns)
     if replaced is not None and settings.progress:
         title = f"{replaced}\n{title}"
@@ -82,7 +81,7 @@ def run_and_show(
         if replaced is not None and not settings.progress:
             print_note(replaced)
 
-    live = LiveWarnings()
+    live = LiveWarnings(print_warning)
     try:
         with observer_for(settings, title) as observer:
 
@@ -106,7 +105,7 @@ def run_and_show(
                 on_measure=observer.on_measure,
                 on_start=start,
                 on_progress=observer.on_progress,
-                on_warning=live.print,
+                on_warning=live.report,
                 on_notice=None if settings.quiet else observer.on_notice,
             )
             observer.on_end(report.record)
@@ -131,34 +130,6 @@ def run_and_show(
     if notice := cut_notice(report.record.processes, is_fleet=True):
         print_warning(notice)
     return fleet_exit_code(report) if saved else EXIT_INTERNAL
-
-
-def select_run_directory(out: Path | None, name: str) -> RunDirectory:
-    """Returns `out` as the run directory, or the next unused `runs/NAME-N`."""
-    return RunDirectory(out) if out is not None else next_run_directory(RUNS_DIRECTORY, name)
-
-
-def claim_run_directory(run_dir: RunDirectory, settings: Settings) -> str | None:
-    """Creates and locks a run directory.
-
-    Returns a notice for the user if an earlier run will be replaced, or None if there is no earlier
-    run or `--quiet` is set.
-
-    Raises:
-        ConfigError: The directory is unusable.
-    """
-    earlier_ns = run_dir.earlier_run_ns()
-    run_dir.claim()
-    if earlier_ns is None or settings.quiet:
-        return None
-    return f"{run_dir.path}: replacing the run from {format_timestamp(earlier_ns)}"
-
-
-def format_timestamp(time_ns: int) -> str:
-    """Formats a timestamp as local HH:MM, adding the date unless it is today."""
-    then = datetime.fromtimestamp(time_ns / 1e9).astimezone()
-    today = then.date() == datetime.now().astimezone().date()
-    return then.strftime("%H:%M" if today else "%Y-%m-%d %H:%M")
 
 
 def power_text(config: FleetConfig, report: Report) -> str | None:

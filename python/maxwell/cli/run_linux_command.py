@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING, Final, cast
 
 import click
 
-from maxwell.cli.options.job import check_flags, files_to_mask, read_variables
+from maxwell.cli.options.job import check_flags, read_variables
 from maxwell.cli.run_terminal import explicit_line_endings, reset_screen
 from maxwell.cli.ui.console import print_note
+from maxwell.config.env_file import files_to_mask
 from maxwell.config.job_options import options_of
 from maxwell.config.job_rules import is_enabled, process_table, requests_vm
 
@@ -101,11 +102,11 @@ def _run(
         _announce_vm(options, settings)
     run_dir = replaced = None
     if options["out"] is not None:
-        from maxwell.cli.run_fleet import claim_run_directory
         from maxwell.records.run_directory import RunDirectory
+        from maxwell.runs.directories import claim_run_directory
 
         run_dir = RunDirectory(cast("Path", options["out"]))
-        replaced = claim_run_directory(run_dir, settings)
+        replaced = claim_run_directory(run_dir, quiet=settings.quiet)
     node = {key: options[key] for key in ("budget", "power", "model_power", "duration", "cells")}
     if options["erasure_tax"]:
         node["command_erasure_tax"] = True

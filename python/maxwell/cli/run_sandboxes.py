@@ -2,36 +2,13 @@
 
 from __future__ import annotations
 
-import os
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
-from maxwell.cli.options.job import check_values
 from maxwell.cli.options.workload_argument import HintedUsage, is_command_target, is_fleet
-from maxwell.config.job_rules import is_enabled
+from maxwell.config.job_rules import check_values, is_enabled
 from maxwell.runs.sandboxes import RunSandboxes
-
-if TYPE_CHECKING:
-    from maxwell.cli.options.output_flags import Settings
-
-
-def prepare_sandboxes(sandboxes: RunSandboxes, settings: Settings) -> None:
-    """Fetches the guest kernel; raises `MaxwellError` if no sandbox could start."""
-    from maxwell.cli.ui.step_progress import step_progress
-    from maxwell.executor.confine.network import NetworkPolicy
-    from maxwell.executor.confine.probe import checked_bubblewrap
-    from maxwell.vm.images.boot_files import boot_files
-    from maxwell.vm.images.tools import require_x86_64
-    from maxwell.vm.monitors.selection import select_backend
-
-    require_x86_64("--sandboxes, which starts VMs,", "use an x86-64 machine")
-    if sandboxes.hosts:
-        NetworkPolicy(sandboxes.hosts, os.environ)  # Rejects the hosts of model providers.
-    checked_bubblewrap()
-    with step_progress(settings) as progress:
-        select_backend(emulate=False, progress=progress)
-        boot_files(progress)
 
 
 def take_sandbox_options(target: str, options: dict[str, Any]) -> RunSandboxes | None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import sys
 from contextlib import nullcontext, redirect_stdout
 from copy import copy
@@ -15,38 +14,29 @@ from maxwell.api.node_address import Address
 from maxwell.cli.commands import submit
 from maxwell.cli.daemon_connection import print_json
 from maxwell.cli.options.workload_argument import SUBMIT_ONLY, HintedUsage, TargetCommand
-from maxwell.cli.run_fleet import claim_run_directory, select_run_directory
-from maxwell.cli.run_sandboxes import prepare_sandboxes, take_sandbox_options
-from maxwell.cli.ui.console import print_note, print_warning
+from maxwell.cli.run_sandboxes import take_sandbox_options
+from maxwell.cli.ui.console import print_note
 from maxwell.cli.ui.run_notices import RunNotices
-from maxwell.config import parse_node, process_name
+from maxwell.cli.ui.step_progress import step_progress
+from maxwell.config import process_name
 from maxwell.config.job_options import HEADINGS
-from maxwell.config.job_rules import is_enabled
-from maxwell.config.table_reader import Source
-from maxwell.errors import ConfigError
-from maxwell.records.batch_run import BatchRunFile, read_batch_run
+from maxwell.records.batch_run import BatchRunFile
 from maxwell.runs.batch_run import BatchRun
+from maxwell.runs.launch import NODE_FLAGS, claim_new_run, take_node_flags
 from maxwell.units import parse_energy_uj
 from maxwell.vm.images.cache_limit import set_limit
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Collection
 
     from maxwell.cli.options.output_flags import Settings
-    from maxwell.records.batch_run import NodeFlag
-    from maxwell.records.run_directory import RunDirectory
 
-_NODE_FLAGS: Final[dict[str, NodeFlag]] = {
-    "power": "--power",
-    "model_power": "--model-power",
-    "cells": "--cells",
-}
 _BATCH_ONLY: Final = {
     *("tasks", "tasks_max", "count", "parallel", "failures_max"),
     *("repeat", "shuffle", "solved_min"),
     *("total_spend_max", "vary", "escalate", "judge_only", "preload"),
 }
-_RUN_OPTIONS: Final = {"out", "sandboxes", "image_cache_max", *_NODE_FLAGS}
+_RUN_OPTIONS: Final = {"out", "sandboxes", "image_cache_max", *NODE_FLAGS}
 _BATCH_HELP: Final = (
     "Run a batch on a private node, and save it in a run directory.\n\nLimits apply to each job, "
     "except for --total-spend-max. Without --solved-min, exits with 1 unless every task succeeds."
@@ -103,11 +93,7 @@ def _run(
         raise click.UsageError("--restart always cannot be used with `maxwell run`")
     if (budget := options.pop("budget", None)) is not None:
         _apply_budget(budget, options)
-    given = {key: options[key] for key in _NODE_FLAGS if options[key]}
-    parse_node(given, source=Source("command line"), overridden=given.keys() - {"cells"})
-    flags: dict[NodeFlag, str] = {
-        flag: str(value) for key, flag in _NODE_FLAGS.items() if (value := options.pop(key))
-    }
+    flags = take_node_flags(options)
     set_limit(image_cache_max)
     sandboxes = take_sandbox_options(target, options)
     is_single = "tasks" not in options
@@ -116,14 +102,12 @@ def _run(
     name = options["name"] = options["name"] or process_name(Path(target).name)
     work = submit.build_work(target, options | {"carry": False}, Address(socket="private"))
     if sandboxes is not None:
-        prepare_sandboxes(sandboxes, settings)
-    run_dir = select_run_directory(out, name)
-    _claim(run_dir, settings)
-    _hide_results(run_dir, work.process or {})
-    if not is_single:  # As in a plain run, a single job has no saved tasks to lose.
-        _warn_if_exposed(run_dir, work.process or {})
+        with step_progress(settings) as progress:
+            sandboxes.prepare(progress)
     file = BatchRunFile(name, flags, is_single=is_single, image_cache_max=image_cache_max)
-    with BatchRun(run_dir, file, observer=RunNotices(settings)).running(sandboxes) as node:
+    notices = RunNotices(settings)
+    run_dir = claim_new_run(out, file, work, notices)
+    with BatchRun(run_dir, file, observer=notices).running(sandboxes) as node:
         if not settings.quiet:
             print_note(f"maxwell: running {name} in {run_dir.path}")
         # With --json, stdout is reserved for the status.
@@ -141,44 +125,3 @@ def _apply_budget(budget: str, options: dict[str, Any]) -> None:
     budget_uj, limit = parse_energy_uj(budget, what="--budget"), options["energy_max"]
     if limit is None or budget_uj < parse_energy_uj(limit, what="--energy-max"):
         options["energy_max"] = budget
-
-
-def _hide_results(run_dir: RunDirectory, job: dict[str, Any]) -> None:
-    """The node searches only the job's own directories, but a sandbox also shows those in /opt."""
-    if job.get("judge_only"):
-        from maxwell.executor.judge_only import RUN_ENTRIES
-
-        paths = (str(run_dir.path.resolve() / name) for name in RUN_ENTRIES)
-        job["judge_only_files"] = [*job.get("judge_only_files", ()), *paths]
-
-
-def _warn_if_exposed(run_dir: RunDirectory, job: Mapping[str, object]) -> None:
-    folder = Path(str(job.get("folder", ""))).resolve()
-    if job.get("judge_only") and run_dir.path.resolve() != folder:
-        return  # The sandbox hides it.
-    if is_enabled(job, "confine") and run_dir.path.resolve().is_relative_to(folder):
-        print_warning(
-            f"sandboxed jobs can alter {run_dir.path} and lose the results; set --workdir or --out "
-            "to keep it out of their directory"
-        )
-
-
-def _claim(run_dir: RunDirectory, settings: Settings) -> None:
-    if run_dir.batch.is_file():
-        earlier = read_batch_run(run_dir.batch)
-        if earlier.is_single:
-            raise ConfigError(
-                f"{run_dir.path} already holds a run with sandboxes",
-                code="MX1020",
-                hint="remove it, or choose another `--out`",
-            )
-        words = shlex.join([earlier.name, "--run", str(run_dir.path)])
-        raise ConfigError(
-            f"{run_dir.path} already holds a batch",
-            code="MX1020",
-            hint=f"continue it with `maxwell resume {words}`, or choose another `--out`",
-        )
-    if notice := claim_run_directory(run_dir, settings):
-        print_note(notice)
-    run_dir.clear(has_events=False)
-    run_dir.output.rmdir()

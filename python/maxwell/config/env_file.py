@@ -15,7 +15,7 @@ from maxwell.config.text_file import decode_text
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterator, Mapping, Sequence
     from pathlib import Path
 
 ENV_FILE_BYTES_MAX: Final = 1 << 20
@@ -253,3 +253,12 @@ def _resolve(
         if operator.endswith("?") and not is_set and scope is not None:
             raise ValueError(f"required variable {name[:80]} is not set")
     return value or ""
+
+
+def files_to_mask(files: Sequence[str], base: str | None = None) -> list[str]:
+    """Returns the real paths of the `--env-file` arguments that are regular files.
+
+    With `base`, they are relative to that directory, so that they also apply to a copy of it.
+    """
+    paths = [path for path in map(os.path.realpath, files) if os.path.isfile(path)]
+    return paths if base is None else [os.path.relpath(p, os.path.realpath(base)) for p in paths]

@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Literal, NamedTuple, SupportsFloat, TypeAlias, cast
 
-from maxwell.config.job_options import FLAG_NAMES, JOB_OPTIONS, OPTIONS_BY_KEY
+from maxwell.config.job_options import FLAG_NAMES, JOB_OPTIONS, OPTIONS_BY_KEY, PROCESS_KEYS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -148,3 +148,15 @@ def _spell(key: str, value: str | bool | None, syntax: Syntax) -> str:
     if syntax == "python":
         return f"{name}={value!r}"
     return f"{name} = true" if value is True else f'{name} = "{value}"'
+
+
+def check_values(process: Mapping[str, object]) -> None:
+    """Parses the values that do not depend on the node; raises `ConfigError` if one is invalid."""
+    readers = {key: read for key in process if (read := OPTIONS_BY_KEY[key].read)}
+    if readers:
+        from maxwell.config.table_reader import Source, Table
+
+        source = Source("command line", flags=FLAG_NAMES)
+        table = Table(process, source=source, path="", known=PROCESS_KEYS)
+        for key, read in readers.items():
+            read(table, key)

@@ -26,3 +26,6 @@ class RunObserver:
 
     def saved(self, text: str) -> None:
         """Says where the results are."""
+
+    def replacing(self, text: str) -> None:
+        """Says that the directory held an earlier run of another kind, which is deleted."""

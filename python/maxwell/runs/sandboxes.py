@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -20,6 +21,21 @@ class RunSandboxes(msgspec.Struct, frozen=True):
 
     hosts: tuple[str, ...] = ()
     """The hosts that sandboxes and builds may connect to."""
+
+    def prepare(self, progress: Callable[[str], None]) -> None:
+        """Fetches the guest kernel; raises `MaxwellError` if no sandbox could start."""
+        from maxwell.executor.confine.network import NetworkPolicy
+        from maxwell.executor.confine.probe import checked_bubblewrap
+        from maxwell.vm.images.boot_files import boot_files
+        from maxwell.vm.images.tools import require_x86_64
+        from maxwell.vm.monitors.selection import select_backend
+
+        require_x86_64("--sandboxes, which starts VMs,", "use an x86-64 machine")
+        if self.hosts:
+            NetworkPolicy(self.hosts, os.environ)  # Rejects the hosts of model providers.
+        checked_bubblewrap()
+        select_backend(emulate=False, progress=progress)
+        boot_files(progress)
 
 
 def read_sandboxes(state: Path) -> RunSandboxes | None:

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.run_fleet import RUNS_DIRECTORY
 from maxwell.cli.ui.console import print_data, print_error
 from maxwell.errors import ConfigError
 from maxwell.records.run_directory import latest_run_directory
+from maxwell.runs.directories import RUNS_DIRECTORY
 
 if TYPE_CHECKING:
     from maxwell.audit.result import Audit

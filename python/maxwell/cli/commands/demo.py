@@ -10,9 +10,10 @@ from pathlib import Path
 import click
 
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.run_fleet import run_and_show, select_run_directory
+from maxwell.cli.run_fleet import run_and_show
 from maxwell.cli.ui.logging_setup import start_logging
 from maxwell.errors import ConfigError
+from maxwell.runs.directories import select_run_directory
 
 
 @click.command()

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 import click
 
 from maxwell.cli.options.help_layout import OTHER_HEADING, Command, Option
-from maxwell.cli.options.job import check_flags, files_to_mask, job_flags, read_variables
+from maxwell.cli.options.job import check_flags, job_flags, read_variables
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import (
     print_data,
@@ -21,6 +21,7 @@ from maxwell.cli.ui.console import (
     printable,
     stderr_console,
 )
+from maxwell.config.env_file import files_to_mask
 from maxwell.config.job_options import ENVIRONMENT, HEADINGS, LIMITS, options_of
 
 if TYPE_CHECKING:
@@ -206,11 +207,11 @@ def command(
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     import asyncio
 
-    from maxwell.cli.run_fleet import RUNS_DIRECTORY
     from maxwell.race.api import Race
     from maxwell.race.config import race_config
     from maxwell.race.grid import parse_vary, read_commands
     from maxwell.records.run_directory import RunDirectory, next_run_directory
+    from maxwell.runs.directories import RUNS_DIRECTORY
 
     options |= {"job": _take_job_terms(options), "vary": parse_vary(vary)}
     if commands is not None:

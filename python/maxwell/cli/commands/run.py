@@ -15,7 +15,6 @@ from maxwell.cli.options.image_cache import image_cache_option
 from maxwell.cli.options.job import (
     TASKS_HELP,
     check_flags,
-    check_values,
     job_flags,
     read_variables,
     reject_with_fleet,
@@ -26,11 +25,9 @@ from maxwell.cli.options.workload_argument import TargetCommand, is_command_targ
 from maxwell.cli.run_fleet import (
     EXIT_INTERNAL,
     EXIT_PIPE,
-    claim_run_directory,
     power_text,
     run_and_show,
     save,
-    select_run_directory,
     single_exit_code,
 )
 from maxwell.cli.run_linux_command import run_command_target, run_script
@@ -47,8 +44,9 @@ from maxwell.config.job_options import (
     MODELS,
     options_of,
 )
-from maxwell.config.job_rules import is_enabled, process_table
+from maxwell.config.job_rules import check_values, is_enabled, process_table
 from maxwell.records.run_directory import RunDirectory
+from maxwell.runs.directories import claim_run_directory, select_run_directory
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -427,7 +425,7 @@ def _run_single(config: FleetConfig, out: Path | None, settings: Settings, *, js
     from maxwell.runner.fleet import run_fleet
 
     run_dir = None if out is None else RunDirectory(out)
-    replaced = None if run_dir is None else claim_run_directory(run_dir, settings)
+    replaced = None if run_dir is None else claim_run_directory(run_dir, quiet=settings.quiet)
     waiting = WaitingLine(settings)
     # With --json, stdout is reserved for the report.
     streams = GuestStreams(sys.stderr if json else sys.stdout, sys.stderr)

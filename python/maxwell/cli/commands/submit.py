@@ -14,7 +14,6 @@ from maxwell.cli.options.help_layout import Option
 from maxwell.cli.options.job import (
     TASKS_HELP,
     check_flags,
-    files_to_mask,
     job_flags,
     read_variables,
     reject_with_fleet,
@@ -28,18 +27,15 @@ from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.cli.ui.process_notices import announce
 from maxwell.cli.ui.vm_progress import show_vm_preparation
 from maxwell.config.job_options import BATCHES, ENVIRONMENT, HEADINGS
-from maxwell.config.job_rules import is_enabled, requests_vm
+from maxwell.config.job_rules import requests_vm
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from maxwell.api.models import Submission
     from maxwell.api.node_address import Address
     from maxwell.client.submission import Terms
     from maxwell.client.sync import SyncNode
     from maxwell.client.upload_selection import UploadFile
-    from maxwell.records.task_results import TaskList
 
 UPLOAD_NOTICE_BYTES: Final = 16 << 20
 """Minimum upload size that gets a progress message; it often takes over a second."""
@@ -142,6 +138,7 @@ def command(
 def build_work(target: str, options: dict[str, Any], address: Address) -> Submission:
     """Checks the command line's job options, and turns them into a submission."""
     from maxwell.client.submission import fleet_submission, submission
+    from maxwell.runs.work import command_submission, with_task_list
 
     context = click.get_current_context()
     is_command = is_command_target(context, target, options["args"])
@@ -175,19 +172,10 @@ def build_work(target: str, options: dict[str, Any], address: Address) -> Submis
     options["env"] = read_variables(options["env"], env_files)
     terms = cast("Terms", options)
     if options["tasks"] is not None:
-        from maxwell.batch.task_lists.reader import judge_only_files, read_task_list, respelled_job
-
-        words = [target, *options["args"]]
-        hidden = terms.get("judge_only", ())
-        terms["judge_only"] = (*hidden, *_split_columns(hidden, ()))  # The columns are unknown yet.
-        terms["judge_only_files"] = judge_only_files(terms)
-        tasks = read_task_list(words, terms, print_warning, assigned)
-        (target, *args), terms = respelled_job(words, terms, tasks)
-        terms.update({"tasks": tasks, "args": args})
-        terms["judge_only"] = _split_columns(hidden, tasks.columns)
+        target, terms = with_task_list(target, terms, assigned, print_warning)
     if is_command or is_script:
         words = _script_command(target, terms, address) if is_script else [target]
-        return _command_submission(words, terms, env_files, address)
+        return command_submission(words, terms, env_files, address, _print_note)
     return submission(target, terms) if is_module else fleet_submission(target)
 
 
@@ -244,14 +232,6 @@ def _read_vary(texts: tuple[str, ...]) -> dict[str, list[str]]:
     return lists
 
 
-def _split_columns(texts: Sequence[str], columns: Sequence[str]) -> tuple[str, ...]:
-    """Splits `a,b` into two names, unless a column has that name."""
-    names: list[str] = []
-    for text in texts:
-        names += [text] if text in columns else map(str.strip, text.split(","))
-    return tuple(names)
-
-
 def _check_flags(options: dict[str, Any], *, is_command: bool) -> None:
     if options.get("vary") and options["tasks"] is None:
         raise click.UsageError("--vary requires --tasks; for repetitions, add --repeat N")
@@ -284,42 +264,8 @@ def _script_command(script: str, terms: Terms, address: Address) -> list[str]:
     return [str(find_python(os.environ)), find_script(script)]
 
 
-def _command_submission(
-    words: list[str], terms: Terms, env_files: tuple[str, ...], address: Address
-) -> Submission:
-    from maxwell.client.submission import submission, with_caller_environment
-    from maxwell.config.schema import ENTRY_POINT
-
-    terms["confine"] = is_enabled(terms, "confine")
-    directory = os.fspath(terms.get("cwd") or "") or None
-    if address.socket:  # A remote node has other programs and files.
-        from maxwell.executor.program_check import check_program
-
-        is_known = not requests_vm(terms)  # A VM looks the program up in its image.
-        if (tasks := cast("TaskList | None", terms.get("tasks"))) is not None:
-            from maxwell.batch.task_lists.reader import make_base_directory
-            from maxwell.config.tasks import task_template
-
-            template = task_template(tasks.columns, terms.get("escalate"))
-            is_relative = "/" in words[0] and not os.path.isabs(words[0])
-            is_known &= not template.is_in(f"{directory}/{words[0]}" if is_relative else words[0])
-            directory = make_base_directory(tasks, terms) or None
-        if directory is not None and not os.path.isdir(directory):
-            raise ConfigError(f"--workdir: no such directory: {directory}", code="MX1015")
-        if is_known:
-            check_program(words[0], {**os.environ, **(terms.get("env") or {})}, directory)
-        if terms["confine"]:
-            terms["masked_files"] = files_to_mask(env_files, directory or ".")
-    # A loopback port can be a tunnel, so a sandbox's provider keys go only through a socket.
-    if address.socket or not terms["confine"]:
-        terms = with_caller_environment(terms, address)
-    if terms.get("image") and (*words, *terms.get("args", ())) == ENTRY_POINT:
-        words = []  # The node names the job after its image.
-    work = submission(words, terms, is_away=address.is_remote)
-    venv = os.environ.get("VIRTUAL_ENV")
-    if venv and work.carry and not (requests_vm(terms) or (work.carried and work.carried.venv)):
-        print_note(f"maxwell: {venv} is not carried, so jobs use each node's Python packages")
-    return work
+def _print_note(text: str) -> None:
+    print_note(f"maxwell: {text}")
 
 
 def _report_upload(content: UploadFile) -> None:

@@ -56,16 +56,20 @@ def command(
     Meanwhile, it shows their progress, their cost and an estimate of the time left.
     """
     from maxwell.cli.ui.batch_progress import show_batch_progress
-    from maxwell.cli.ui.pause_notices import warn_while_waiting
     from maxwell.cli.ui.process_notices import ending_lines
     from maxwell.cli.ui.threshold_outcome import has_threshold, report_exit_code
     from maxwell.client.requests import returncode
     from maxwell.observe.batch_advice import cut_warning, ending_hint
     from maxwell.observe.process_list_format import exit_status_text
+    from maxwell.runs.pause_notices import warn_while_waiting
 
     failures: list[int] = []
     threshold_codes: list[int] = []
-    with wake_on_signals(), connect(node) as client, warn_while_waiting(client, names, {}) as live:
+    with (
+        wake_on_signals(),
+        connect(node) as client,
+        warn_while_waiting(client, names, {}, print_warning) as live,
+    ):
 
         def wait(name: str) -> Process:
             if solved_min is not None:

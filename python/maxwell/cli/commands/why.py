@@ -18,7 +18,6 @@ from maxwell.cli.daemon_connection import (
     print_json,
 )
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.run_fleet import RUNS_DIRECTORY, format_timestamp
 from maxwell.cli.ui.advised_commands import with_node
 from maxwell.cli.ui.console import print_data, print_note, print_warning, printable, stdout_console
 from maxwell.errors import ConfigError, MaxwellError, NodeError, choices_hint
@@ -26,6 +25,8 @@ from maxwell.observe.status_text import outcome_label, wait_notices
 from maxwell.records.model_bill import total
 from maxwell.records.run_directory import RunDirectory, latest_run_directory
 from maxwell.records.segments import find_records
+from maxwell.runs.directories import RUNS_DIRECTORY
+from maxwell.util.local_time import format_timestamp
 
 if TYPE_CHECKING:
     from maxwell.api.models import Process
@@ -165,7 +166,7 @@ def _explain_job(job: SyncProcess, *, json: bool) -> None:
                 print_warning(warning)
     text = with_node(explanation)
     if status.batch and status.outcome is None:
-        from maxwell.cli.ui.pause_notices import active_jobs
+        from maxwell.runs.pause_notices import active_jobs
 
         # The jobs may be on any node of a cluster.
         client = job._node  # pyright: ignore[reportPrivateUsage]

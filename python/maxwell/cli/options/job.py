@@ -11,8 +11,8 @@ import click
 from maxwell.cli.options.env_vars import parse_variables
 from maxwell.cli.options.help_layout import Option
 from maxwell.cli.options.workload_argument import TargetArgument
-from maxwell.config.job_options import BATCHES, FLAG_NAMES, OPTIONS_BY_KEY, PROCESS_KEYS, options_of
-from maxwell.config.job_rules import conflicts, process_table
+from maxwell.config.job_options import BATCHES, FLAG_NAMES, options_of
+from maxwell.config.job_rules import check_values, conflicts, process_table
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -151,18 +151,6 @@ def _is_usage_error(conflict: Conflict) -> bool:
     return is_unconfined or conflict.key in {"confine", "folder", "urgency"}
 
 
-def check_values(process: Mapping[str, object]) -> None:
-    """Parses the values that do not depend on the node; raises `ConfigError` if one is invalid."""
-    readers = {key: read for key in process if (read := OPTIONS_BY_KEY[key].read)}
-    if readers:
-        from maxwell.config.table_reader import Source, Table
-
-        source = Source("command line", flags=FLAG_NAMES)
-        table = Table(process, source=source, path="", known=PROCESS_KEYS)
-        for key, read in readers.items():
-            read(table, key)
-
-
 def given_flags(context: click.Context, names: Collection[str]) -> list[str]:
     """Returns the flags of those of the parameters `names` that the user has set."""
     flags: list[str] = []
@@ -208,12 +196,3 @@ def read_variables(texts: Sequence[str], files: Sequence[str]) -> dict[str, str]
             )
         variables[name] = os.environ[name]
     return variables | parse_variables(text for text in texts if "=" in text)
-
-
-def files_to_mask(files: Sequence[str], base: str | None = None) -> list[str]:
-    """Returns the real paths of the `--env-file` arguments that are regular files.
-
-    With `base`, they are relative to that directory, so that they also apply to a copy of it.
-    """
-    paths = [path for path in map(os.path.realpath, files) if os.path.isfile(path)]
-    return paths if base is None else [os.path.relpath(p, os.path.realpath(base)) for p in paths]

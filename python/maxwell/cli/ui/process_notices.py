@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.cli.ui.vm_progress import vm_line
 from maxwell.client import requests
-from maxwell.config.account_names import join_account
 from maxwell.errors import MaxwellError
 from maxwell.executor.job_listeners import published_text
-from maxwell.observe.unconfirmed_format import unconfirmed_suffix
-from maxwell.units import format_cost, format_daily_cost
+from maxwell.runs.summary import bill_lines
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
@@ -63,7 +60,7 @@ def announce(
 
 def ending_lines(node: SyncNode, process: Process, settings: Settings) -> list[str]:
     """Returns an exited job's or batch's outcome, bill and comparison, without its warnings."""
-    lines = _bill_lines(node, process, settings)
+    lines = bill_lines(node, process, settings.verbose)
     return lines + summary_lines(shown_comparison(node.process(process.name), process))
 
 
@@ -85,46 +82,6 @@ def summary_lines(comparison: Comparison | None) -> list[str]:
     from maxwell.observe.comparison_format import SUMMARY_GROUPS_MAX, comparison_lines
 
     return comparison_lines(comparison, SUMMARY_GROUPS_MAX)
-
-
-def _bill_lines(node: SyncNode, process: Process, settings: Settings) -> list[str]:
-    from maxwell.observe.batch_advice import cut_warning, ending_hint, is_clean_pilot
-    from maxwell.observe.batch_explanation import step_lines
-    from maxwell.observe.batch_scores import judge_error_text
-    from maxwell.observe.process_list_format import short_bill
-    from maxwell.observe.status_text import shown_lines
-
-    is_pilot_done = is_clean_pilot(process.batch) if process.batch else False
-    if process.batch and (process.models or is_pilot_done) and not settings.verbose:
-        lines = short_bill(process) + step_lines(process.batch) + _daily_lines(node, process)
-        if hint := ending_hint(process):
-            is_expected = process.exit_code == 0 or is_pilot_done
-            lines.append(hint if is_expected else f"warning: {hint}")
-        return lines
-    try:
-        lines = node.ask(requests.bill(process.name)).splitlines()
-    except MaxwellError:  # The node has stopped or is unreachable.
-        return short_bill(process)
-    printed_apart = {cut_warning(process)}
-    if process.batch:
-        printed_apart.add(judge_error_text(process.batch))
-    lines = [line for line in shown_lines(lines, settings.verbose) if line not in printed_apart]
-    return lines + _daily_lines(node, process)
-
-
-def _daily_lines(node: SyncNode, process: Process) -> list[str]:
-    """Names the account's daily limit, for a job that called models without a limit of its own."""
-    if process.models and process.spend_max_microusd is None:
-        with suppress(MaxwellError):
-            return [
-                f"account {account.name!r} has spent {format_cost(account.spent_today_microusd)} "
-                f"of {format_daily_cost(account.daily_spend_max_microusd)}"
-                + unconfirmed_suffix(account.unconfirmed_today_microusd)
-                for account in node.accounts()
-                if process.account in (account.name, join_account(account.name, account.node or ""))
-                and account.daily_spend_max_microusd is not None
-            ]
-    return []
 
 
 def print_bill(

@@ -35,3 +35,7 @@ class RunNotices(RunObserver):
     def saved(self, text: str) -> None:
         if not self._settings.quiet:
             self.note(text)
+
+    def replacing(self, text: str) -> None:
+        if not self._settings.quiet:
+            print_note(text)

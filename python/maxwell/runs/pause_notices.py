@@ -6,15 +6,14 @@ import threading
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
-from maxwell.cli.ui.console import print_warning
-from maxwell.cli.ui.live_warnings import LiveWarnings
 from maxwell.client import requests
 from maxwell.client.sync import SyncNode
 from maxwell.errors import MaxwellError
 from maxwell.observe.status_text import wait_notices
+from maxwell.runs.live_warnings import LiveWarnings
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Generator, Mapping, Sequence
+    from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 
     from maxwell.api.models import Process
 
@@ -24,15 +23,18 @@ POLL_INTERVAL_MAX_S: Final = 5.0
 
 @contextmanager
 def warn_while_waiting(
-    node: SyncNode, names: Sequence[str], announced: Mapping[str, Collection[str]]
+    node: SyncNode,
+    names: Sequence[str],
+    announced: Mapping[str, Collection[str]],
+    warn: Callable[[str], None],
 ) -> Generator[LiveWarnings]:
     """Polls the named jobs and batches in a background thread, and warns once per pause.
 
-    Also prints each reason for which they wait, and the warnings of running jobs, except those that
-    `announced` has for their names.
+    Also reports each reason for which they wait, and the warnings of running jobs, except those
+    that `announced` has for their names.
     """
     done, printing = threading.Event(), threading.Lock()
-    live = LiveWarnings()
+    live = LiveWarnings(warn)
 
     def poll() -> None:
         interval_s = POLL_INTERVAL_S
@@ -55,15 +57,16 @@ def warn_while_waiting(
                     with printing:
                         if stalled - reported and not done.is_set():
                             name = min(stalled - reported)[0]
-                            _warn(next(job for job in jobs if job.name == name), len(stalled))
+                            job = next(job for job in jobs if job.name == name)
+                            warn(_pause_text(job, len(stalled)))
                         for reason, notice in wait_notices(() if done.is_set() else jobs).items():
                             if reason not in waits:
                                 waits.add(reason)
-                                print_warning(notice)
+                                warn(notice)
                         for job in () if done.is_set() else jobs:
                             known = (*announced.get(job.name, ()), *job.fleet_warnings)
                             for text in (text for text in job.warnings if text not in known):
-                                live.print(job.name, text)
+                                live.report(job.name, text)
                     previous, reported = current, stalled
 
     threading.Thread(target=poll, daemon=True).start()
@@ -88,12 +91,11 @@ def active_jobs(node: SyncNode, names: Sequence[str]) -> list[Process]:
     ]
 
 
-def _warn(job: Process, paused_count: int) -> None:
+def _pause_text(job: Process, paused_count: int) -> str:
     from maxwell.observe.limit_advice import fund_command
 
     name, command = job.name, fund_command(job.name, job.pause_reserve_credits)
     total = f" ({paused_count:,} jobs are paused)" if paused_count > 1 else ""
     if job.paused_by_user:
-        print_warning(f"{name} is paused; resume it with `maxwell resume {name}`{total}")
-        return
-    print_warning(f"{name} ran out of credits and is paused; resume it with `{command}`{total}")
+        return f"{name} is paused; resume it with `maxwell resume {name}`{total}"
+    return f"{name} ran out of credits and is paused; resume it with `{command}`{total}"

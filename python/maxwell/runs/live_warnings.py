@@ -1,24 +1,26 @@
-"""Prints the warnings of jobs that are still running."""
+"""Reports the warnings of jobs that are still running."""
 
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from maxwell.cli.ui.console import print_warning
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 WARNINGS_MAX: Final = 20
 
 
 class LiveWarnings:
-    """Prints each warning once, up to a limit. The final report has all of them."""
+    """Reports each warning once, up to a limit. The final report has all of them."""
 
-    def __init__(self) -> None:
+    def __init__(self, warn: Callable[[str], None]) -> None:
+        self._warn = warn
         self._seen: set[tuple[str, str]] = set()
         self.printed: Final[set[tuple[str, str]]] = set()
         """Each warning that was shown, under its job's name and under its batch's."""
 
-    def print(self, name: str, text: str) -> None:
+    def report(self, name: str, text: str) -> None:
         from maxwell.config.batches import split_member_name
 
         key = split_member_name(name)[0] or name, text  # A batch's jobs give the same warnings.
@@ -27,7 +29,7 @@ class LiveWarnings:
         self._seen.add(key)
         with suppress(OSError):  # A closed terminal must not end the jobs.
             if len(self._seen) > WARNINGS_MAX:
-                print_warning("further warnings are shown when the jobs have exited")
+                self._warn("further warnings are shown when the jobs have exited")
             else:
                 self.printed.update({(name, text), key})
-                print_warning(f"{name}: {text}")
+                self._warn(f"{name}: {text}")
