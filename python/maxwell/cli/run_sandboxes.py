@@ -7,7 +7,6 @@ from typing import Any
 import click
 
 from maxwell.cli.options.workload_argument import HintedUsage, is_command_target, is_fleet
-from maxwell.config.job_rules import check_values, is_enabled
 from maxwell.runs.sandboxes import RunSandboxes
 
 
@@ -22,8 +21,4 @@ def take_sandbox_options(target: str, options: dict[str, Any]) -> RunSandboxes |
             f"--sandboxes cannot be used with {kind}",
             "put a command after `--`; a fleet's commands get sandboxes from `maxwell up --e2b`",
         )
-    hosts: tuple[str, ...] = options["allow_hosts"]
-    check_values({"allow_hosts": list(hosts)})
-    if is_command and not is_enabled(options, "confine"):
-        options["allow_hosts"] = ()
-    return RunSandboxes(hosts)
+    return RunSandboxes.take(options, is_command=is_command)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
+
+from maxwell.config.job_rules import check_values, is_enabled
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -21,6 +23,15 @@ class RunSandboxes(msgspec.Struct, frozen=True):
 
     hosts: tuple[str, ...] = ()
     """The hosts that sandboxes and builds may connect to."""
+
+    @classmethod
+    def take(cls, options: dict[str, Any], *, is_command: bool) -> RunSandboxes:
+        """Removes the hosts from a job's options. A confined job also keeps them."""
+        hosts: tuple[str, ...] = options.get("allow_hosts", ())
+        check_values({"allow_hosts": list(hosts)})
+        if is_command and not is_enabled(options, "confine"):
+            options["allow_hosts"] = ()
+        return cls(hosts)
 
     def prepare(self, progress: Callable[[str], None]) -> None:
         """Fetches the guest kernel; raises `MaxwellError` if no sandbox could start."""

@@ -47,6 +47,30 @@ def _split_columns(texts: Sequence[str], columns: Sequence[str]) -> tuple[str, .
     return tuple(names)
 
 
+def split_inputs(texts: Sequence[str]) -> tuple[str | None, dict[str, str]]:
+    """Parses the `--input` options.
+
+    Returns the file to use as stdin, if any, and a map from each path inside the job to the local
+    file that provides it.
+    """
+    files: dict[str, str] = {}
+    streams: list[str] = []
+    for text in texts:
+        file, colon, guest = text.rpartition(":")
+        if colon and guest.startswith("/"):
+            if guest in files:
+                raise ConfigError(f"--input: duplicate guest path {guest}", code="MX1019")
+            files[guest] = file
+        else:
+            streams.append(text if text.startswith("cache:") else os.path.abspath(text))
+    if len(streams) > 1:
+        raise ConfigError(
+            "--input: only one file can be standard input; pass other files as FILE:/guest/path",
+            code="MX1019",
+        )
+    return (streams[0] if streams else None), files
+
+
 def command_submission(
     words: list[str],
     terms: Terms,

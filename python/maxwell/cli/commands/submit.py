@@ -138,7 +138,7 @@ def command(
 def build_work(target: str, options: dict[str, Any], address: Address) -> Submission:
     """Checks the command line's job options, and turns them into a submission."""
     from maxwell.client.submission import fleet_submission, submission
-    from maxwell.runs.work import command_submission, with_task_list
+    from maxwell.runs.work import command_submission, split_inputs, with_task_list
 
     context = click.get_current_context()
     is_command = is_command_target(context, target, options["args"])
@@ -167,7 +167,7 @@ def build_work(target: str, options: dict[str, Any], address: Address) -> Submis
         )
     options["vary"] = _read_vary(options["vary"]) if options.get("vary") else None
     env_files = options.pop("env_files")
-    options["stdin"], options["files"] = _read_inputs(options["stdin"])
+    options["stdin"], options["files"] = split_inputs(options["stdin"])
     assigned = [text.partition("=")[0] for text in options["env"] if "=" in text]
     options["env"] = read_variables(options["env"], env_files)
     terms = cast("Terms", options)
@@ -272,26 +272,3 @@ def _report_upload(content: UploadFile) -> None:
     """Prints a progress message for a large upload."""
     if content.size >= UPLOAD_NOTICE_BYTES:
         print_note(f"maxwell: sending {content.path}, {content.size >> 20:,} MiB")
-
-
-def _read_inputs(texts: tuple[str, ...]) -> tuple[str | None, dict[str, str]]:
-    """Parses the `--input` options.
-
-    Returns the file to use as stdin, if any, and a map from each path inside the job to the local
-    file that provides it.
-    """
-    files: dict[str, str] = {}
-    streams: list[str] = []
-    for text in texts:
-        file, colon, guest = text.rpartition(":")
-        if colon and guest.startswith("/"):
-            if guest in files:
-                raise click.UsageError(f"--input: duplicate guest path {guest}")
-            files[guest] = file
-        else:
-            streams.append(text if text.startswith("cache:") else os.path.abspath(text))
-    if len(streams) > 1:
-        raise click.UsageError(
-            "--input: only one file can be standard input; pass other files as FILE:/guest/path"
-        )
-    return (streams[0] if streams else None), files
