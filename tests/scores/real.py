@@ -7,8 +7,7 @@ from pathlib import Path
 
 from conformance.deployment import cli, spawn, terminate
 from maxwell import connect_sync
-from maxwell.records.run_directory import RunDirectory
-from maxwell.runs.batch_run import BatchRun
+from maxwell.runs.reading import read_run
 from scores.transcript import note
 from scores.user import BATCH
 from support.program import HANG_S, assert_no_traceback, await_true, children_of, kill
@@ -158,12 +157,12 @@ class StandaloneMachine(Machine):
     def delete(self, paths):
         """Also follows the hint that makes Maxwell trust the changed run directory."""
         super().delete(paths)
-        refusal = self._cli("why", BATCH, *self.selector)[1]
+        refusal = self._cli("resume", BATCH, *self.selector)[1]
         (seal,) = shlex.split(re.search("`touch (.*)`", refusal)[1])
         Path(seal).touch()
 
     def tasks(self):
-        with BatchRun(RunDirectory(Path("out"))).reading() as node:
+        with read_run(Path("out")) as node:
             return list(node.process(BATCH).tasks())
 
     def export(self):

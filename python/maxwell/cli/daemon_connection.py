@@ -14,6 +14,7 @@ from maxwell.errors import MaxwellError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from contextlib import AbstractContextManager
 
     from click.shell_completion import CompletionItem
 
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     from maxwell.cli.options.output_flags import Settings
     from maxwell.client.sync import SyncNode, SyncProcess
     from maxwell.runs.batch_run import BatchRun
+    from maxwell.runs.views import NodeView
 
 node_option = click.option(
     "--node",
@@ -78,21 +80,38 @@ def connect(node: str | None) -> SyncNode:
 
 
 def batch_run(run: Path, node: str | None, settings: Settings | None = None) -> BatchRun:
-    """Opens the batch that `--run` selects."""
+    """Opens the batch that `--run` selects, in order to continue it."""
     from maxwell.cli.ui.run_notices import RunNotices
     from maxwell.records.run_directory import RunDirectory
     from maxwell.runs.batch_run import BatchRun
 
-    if node is not None:
-        raise click.UsageError("--run and --node cannot be used together")
+    _reject_node(node)
     return BatchRun(RunDirectory(run), observer=RunNotices(settings))
+
+
+def reading_run(run: Path, node: str | None) -> AbstractContextManager[NodeView]:
+    """Opens the run that `--run` selects, in order to read it."""
+    from maxwell.cli.ui.run_notices import RunNotices
+    from maxwell.runs.reading import read_run
+
+    _reject_node(node)
+    return read_run(run, RunNotices())
 
 
 def batch_name(run: Path | None, node: str | None) -> str:
     """Returns the default for an omitted name, which only `--run` provides."""
+    from maxwell.records.batch_run import read_batch_run
+    from maxwell.records.run_directory import RunDirectory
+
     if run is None:
         raise click.UsageError("missing argument: give a name, or --run DIR")
-    return batch_run(run, node).name
+    _reject_node(node)
+    return read_batch_run(RunDirectory(run).batch).name
+
+
+def _reject_node(node: str | None) -> None:
+    if node is not None:
+        raise click.UsageError("--run and --node cannot be used together")
 
 
 def print_json(data: object) -> None:

@@ -10,22 +10,23 @@ from maxwell.config.tasks import ID_COLUMN, TaskTemplate
 from maxwell.errors import NodeError, choices_hint
 
 if TYPE_CHECKING:
-    from maxwell.client.sync import SyncNode, SyncProcess
+    from maxwell.runs.views import NodeView, ProcessView
 
 
-def job_or_task(client: SyncNode, batch: str, name: str) -> SyncProcess:
+def job_or_task(client: NodeView, batch: str, name: str) -> ProcessView:
     """Returns the job with this name or, if there is none, that of the batch's task with this ID.
 
     Raises:
         NodeError: MX2002 if several tasks, or several variants of one, have the ID.
     """
+    job = client.process(name)
     try:
-        client.process(name).info()
+        job.info()
     except NodeError as error:
         if error.code != "MX2002":
             raise
     else:
-        return client.process(name)
+        return job
     row_ids = _matching_rows(client.process(batch), name)
     if len(row_ids) > 1:
         is_distinct = len(set(row_ids.values())) == len(row_ids)
@@ -37,7 +38,7 @@ def job_or_task(client: SyncNode, batch: str, name: str) -> SyncProcess:
     return client.process(next(iter(row_ids), name))
 
 
-def _matching_rows(batch: SyncProcess, wanted: str) -> dict[str, str]:
+def _matching_rows(batch: ProcessView, wanted: str) -> dict[str, str]:
     """Maps the job of each row with this ID to the ID with the row's varied values."""
     if not (progress := batch.info().batch):
         return {}
@@ -46,10 +47,13 @@ def _matching_rows(batch: SyncProcess, wanted: str) -> dict[str, str]:
         template = replace(template, other_id=progress.id_column)
     if (position := template.id_position) is None:
         return {}
+    id_column = template.id_column
     row_ids: dict[str, str] = {}
     for task in batch.tasks():
+        if task.values.get(id_column, "") not in wanted:
+            continue  # A shortcut for large batches: every form of an ID includes that value.
         row = [task.values.get(column, "") for column in template.columns]
         (row_id,) = template.row_ids([row])
-        if wanted in (row_id, row[position], f"{template.id_column}={row[position]}"):
+        if wanted in (row_id, row[position], f"{id_column}={row[position]}"):
             row_ids[task.name] = row_id
     return row_ids

@@ -319,6 +319,11 @@ class AsyncProcess(Handle):
         super().__init__(name)
         self._node = node
 
+    @property
+    def node(self) -> AsyncNode:
+        """The client through which this handle works."""
+        return self._node
+
     async def info(self) -> Process:
         """Returns the process's status."""
         return await self._node.ask(requests.process(self.name))
@@ -486,6 +491,17 @@ class AsyncProcess(Handle):
         async for data in self._node.chunks(requests.tasks_path(self.name, outputs=outputs)):
             for task in decoder.feed(data):
                 yield task
+
+    async def task(self, index: int) -> Task | None:
+        """Returns one of a batch's tasks, counting from 1, or None if it has no such task."""
+        from maxwell.client.task_decoder import TaskDecoder
+
+        if index < 1:
+            return None
+        decoder = TaskDecoder()
+        chunks = self._node.chunks(f"{requests.tasks_path(self.name)}?task={index}")
+        tasks = [task async for data in chunks for task in decoder.feed(data)]
+        return next((task for task in tasks if task.index == index), None)
 
     async def compare(self, *columns: str) -> Comparison:
         """Compares a batch's score and cost by `columns`, which default to its varied names."""

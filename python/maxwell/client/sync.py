@@ -308,6 +308,11 @@ class SyncProcess(Handle):
         super().__init__(name)
         self._node = node
 
+    @property
+    def node(self) -> SyncNode:
+        """The client through which this handle works."""
+        return self._node
+
     def info(self) -> Process:
         """Returns the process's status."""
         return self._node.ask(requests.process(self.name))
@@ -469,6 +474,17 @@ class SyncProcess(Handle):
         decoder = TaskDecoder()
         for data in self._node.chunks(requests.tasks_path(self.name, outputs=outputs)):
             yield from decoder.feed(data)
+
+    def task(self, index: int) -> Task | None:
+        """Returns one of a batch's tasks, counting from 1, or None if it has no such task."""
+        from maxwell.client.task_decoder import TaskDecoder
+
+        if index < 1:
+            return None
+        decoder = TaskDecoder()
+        chunks = self._node.chunks(f"{requests.tasks_path(self.name)}?task={index}")
+        tasks = [task for data in chunks for task in decoder.feed(data)]
+        return next((task for task in tasks if task.index == index), None)
 
     def compare(self, *columns: str) -> Comparison:
         """Compares a batch's score and cost by `columns`, which default to its varied names."""

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Literal
+import errno
+import os
+from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import msgspec
 
-from maxwell.errors import ConfigError
+from maxwell.records.run_files import RunFiles
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 NodeFlag = Literal["--power", "--model-power", "--cells"]
+_BYTES_MAX: Final = 1 << 20
 
 
 class BatchRunFile(msgspec.Struct, frozen=True, tag_field="schema", tag="maxwell.batch/1"):
@@ -28,11 +31,10 @@ class BatchRunFile(msgspec.Struct, frozen=True, tag_field="schema", tag="maxwell
 
 def read_batch_run(path: Path) -> BatchRunFile:
     """Reads the file, or raises `ConfigError`."""
-    try:
-        return msgspec.json.decode(path.read_bytes(), type=BatchRunFile)
-    except (OSError, ValueError, msgspec.MsgspecError) as error:
-        raise ConfigError(
-            f"failed to read {path}: {error.strerror if isinstance(error, OSError) else error}",
-            code="MX1002",
-            hint="pass the directory that `maxwell run --tasks` printed",
-        ) from error
+    with RunFiles(path.parent) as files:
+        if (data := files.read(path.name, _BYTES_MAX)) is None:
+            raise files.error(path.name, os.strerror(errno.ENOENT))
+        try:
+            return msgspec.json.decode(data, type=BatchRunFile)
+        except (ValueError, RecursionError, msgspec.MsgspecError) as error:
+            raise files.error(path.name, error) from error

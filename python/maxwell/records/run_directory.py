@@ -12,8 +12,8 @@ A run directory contains:
 A race writes `race.json`, `race.svg`, `trials.csv`, `curves.csv`, `journal.jsonl` and `output`. A
 local race adds its node's `records`, then `records-2` and so on each time it is resumed.
 
-A batch writes `batch.json`, `history.json`, `results.csv`, `solved.svg` and its private node's
-state, `node`. A varied batch adds `comparison.svg`.
+A batch writes `batch.json`, `history.json`, `results.csv`, `solved.svg`, its results as data in
+`saved`, and its private node's state, `node`. A varied batch adds `comparison.svg`.
 """
 
 from __future__ import annotations
@@ -45,6 +45,10 @@ CURVES_FILE: Final = "curves.csv"
 BATCH_FILE: Final = "batch.json"
 HISTORY_FILE: Final = "history.json"
 NODE_DIR: Final = "node"
+SAVED_DIR: Final = "saved"
+STATUS_FILE: Final = f"{SAVED_DIR}/status.json"
+TASKS_FILE: Final = f"{SAVED_DIR}/tasks.jsonl"
+JOBS_FILE: Final = f"{SAVED_DIR}/jobs.jsonl"
 RECORDS_DIR: Final = "records"
 RACE_RECORDS: Final = re.compile(rf"{RECORDS_DIR}(?:-([1-9][0-9]*))?")
 

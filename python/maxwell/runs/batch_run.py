@@ -33,6 +33,7 @@ from maxwell.records.run_directory import HISTORY_FILE
 from maxwell.runs.history import RecordingNode
 from maxwell.runs.node_state import RunNodeState
 from maxwell.runs.observer import RunObserver
+from maxwell.runs.result_writer import write_results
 from maxwell.runs.sandboxes import SANDBOXES_FILE, read_sandboxes, warn_of_kept_disks
 from maxwell.vm.images.cache_limit import set_limit
 
@@ -80,20 +81,14 @@ class BatchRun:
             elif self._state.is_attended and self._state.pid:
                 return True
             else:
+                self._require_state()  # Another user's command may hold the lock for days.
                 self._wait_for_other_command()
         return False
 
-    @contextmanager
-    def reading(self) -> Generator[SyncNode]:
-        """Yields the running node, or else an idle one with a copy of the saved state."""
-        if self.is_running():
-            self._observer.opened(self._dir.path, self._state.path)
-            with SyncNode(self._state.address) as node:
-                yield node
-            return
-        self._observer.opened(self._dir.path, None)
-        with LocalNode([*_NODE_OPTIONS, "--cells=1"], prepare=self._restore) as node:
-            yield node
+    def connect(self) -> SyncNode:
+        """Returns a client of the node of a run that `is_running`."""
+        self._observer.opened(self._dir.path, self._state.path)
+        return SyncNode(self._state.address)
 
     @contextmanager
     def running(
@@ -171,7 +166,7 @@ class BatchRun:
             if may_be_active:
                 self._announce_detachment()
             elif is_exported:
-                self._save()
+                self._save(has_results=True)
             else:
                 self._settle(awaits_replies=False)
 
@@ -245,16 +240,21 @@ class BatchRun:
             f"{self._why} waits for it, and saves the results"
         )
 
+    def _require_state(self) -> None:
+        """Raises `ConfigError` if the run is unsaved, and this user does not have its state."""
+        if self._state.path.is_dir() or read_batch_run(self._dir.batch) != self._file:
+            return
+        raise ConfigError(
+            f"the run in {self._dir.path} was not saved, and {self._state.path} does not exist",
+            code="MX1002",
+            hint="open it once on the machine, and as the user, that ran it",
+        )
+
     def _recover(self) -> None:
         self._file = read_batch_run(self._dir.batch)
         if not self._file.node_id:
             return
-        if not self._state.path.is_dir():
-            raise ConfigError(
-                f"the run in {self._dir.path} was not saved, and {self._state.path} does not exist",
-                code="MX1002",
-                hint="open it once on the machine, and as the user, that ran it",
-            )
+        self._require_state()
         self._settle(awaits_replies=True)
         if self._is_new:
             raise ConfigError(
@@ -269,17 +269,18 @@ class BatchRun:
         Unless it `awaits_replies`, it leaves the saving to a later command if any are in flight.
         """
         self._wait_for_node()
-        has_jobs = False
+        has_jobs = has_results = False
         if (self._state.path / state_dir.DATABASE_FILE).exists():
             with self._node() as node:
                 if awaits_replies or not self._state.reading_workers:
                     self._wait_for_late_usage()
-                has_jobs = self._export(node) or bool(node.processes(ended=True))
+                has_results = self._export(node)
+                has_jobs = has_results or bool(node.processes(ended=True))
             if self._state.has_late_usage and not awaits_replies:
                 self._announce_detachment()
                 return
         self._is_new = not (has_jobs or self._dir.node.exists())
-        self._save()
+        self._save(has_results=has_results)
 
     def _status(self, node: SyncNode) -> Process | None:
         """Returns None if the node has not accepted the batch."""
@@ -316,7 +317,7 @@ class BatchRun:
             self._write(self._dir.comparison_plot, comparison_svg(batch.compare()))
         return True
 
-    def _save(self) -> None:
+    def _save(self, *, has_results: bool) -> None:
         """Moves the stopped node's state to the run directory. Safe to interrupt and repeat."""
         self._wait_for_node()
         if self._job_names:
@@ -331,6 +332,8 @@ class BatchRun:
                 if (state / HISTORY_FILE).exists():  # A job may have altered the copy.
                     self._write(self._dir.history, (state / HISTORY_FILE).read_bytes())
                 save_state(state, self._dir.node)
+                if has_results:
+                    write_results(state, self.name, self._dir.path)
                 self._file = replace(self._file, node_id="")
                 self._write_file()
         shutil.rmtree(state, ignore_errors=True)

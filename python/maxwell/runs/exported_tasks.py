@@ -12,14 +12,14 @@ from maxwell.errors import MaxwellError
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from maxwell.client.sync import SyncProcess
     from maxwell.records.task_results import Task
+    from maxwell.runs.views import ProcessView
 
 _UNKNOWN_PARAMETER: Final = "MX1001"
 _OLD_NODE: Final = "the batch's node runs an earlier release; use `maxwell logs`"
 
 
-def exported_tasks(batch: SyncProcess) -> Iterator[Task]:
+def exported_tasks(batch: ProcessView) -> Iterator[Task]:
     """Yields each task with its outputs, or with marks if its node cannot list them."""
     try:
         yield from batch.tasks(outputs=True)
@@ -29,7 +29,7 @@ def exported_tasks(batch: SyncProcess) -> Iterator[Task]:
         yield from _with_marks(batch)
 
 
-def _with_marks(batch: SyncProcess) -> Iterator[Task]:
+def _with_marks(batch: ProcessView) -> Iterator[Task]:
     is_judged = has_judge(batch.info())
     for task in batch.tasks():
         if (attempt := task.result.deciding_attempt) is None:

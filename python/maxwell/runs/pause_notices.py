@@ -6,7 +6,6 @@ import threading
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
-from maxwell.client import requests
 from maxwell.client.sync import SyncNode
 from maxwell.errors import MaxwellError
 from maxwell.observe.status_text import wait_notices
@@ -16,6 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 
     from maxwell.api.models import Process
+    from maxwell.runs.views import NodeView
 
 POLL_INTERVAL_S: Final = 1.0
 POLL_INTERVAL_MAX_S: Final = 5.0
@@ -77,11 +77,11 @@ def warn_while_waiting(
             done.set()
 
 
-def active_jobs(node: SyncNode, names: Sequence[str]) -> list[Process]:
+def active_jobs(node: NodeView, names: Sequence[str]) -> list[Process]:
     """Returns those of the named jobs and batches that are active, with the batches' jobs."""
     from maxwell.config.batches import split_member_name
 
-    if len(names) == 1 and not (job := node.ask(requests.process(names[0]))).batch:
+    if len(names) == 1 and not (job := node.process(names[0]).info()).batch:
         return [job] if job.outcome is None else []
     wanted = set(names)
     return [

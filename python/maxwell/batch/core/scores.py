@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
+
+from msgspec.structs import replace
 
 from maxwell.records.grades import lowered_floor
 from maxwell.records.old_scores import obstacle_of_old_reason
@@ -11,6 +13,7 @@ from maxwell.records.task_results import Scores, TaskGroup
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from maxwell.api.models import BatchProgress
     from maxwell.batch.core.cursor import BatchCursor
     from maxwell.batch.core.results import TaskResults
     from maxwell.records.task_results import TaskResult
@@ -21,18 +24,35 @@ _NAME_LENGTH_MAX: Final = 64
 _CAUSES_MAX: Final = 20
 
 
+class TaskNames(Protocol):
+    """The part of `TaskResults` that scores need."""
+
+    def name(self, index: int) -> str: ...
+
+
 def recounted(results: TaskResults, cursor: BatchCursor) -> Scores:
     """Returns a batch's scores, by reading all of its results."""
     stored = results.all().items()
     return scores_of(results, ((index, cursor.current(index, result)) for index, result in stored))
 
 
-def scores_of(results: TaskResults, tasks: Iterable[tuple[int, TaskResult]]) -> Scores:
-    """Returns the scores of some tasks. `results` provides only their names."""
+def scores_of(results: TaskNames, tasks: Iterable[tuple[int, TaskResult]]) -> Scores:
+    """Returns the scores of some tasks."""
     tally = _Tally(Scores(), results)
     for index, result in tasks:
         tally.count(index, result, 1)
     return tally.scores()
+
+
+def with_scores(progress: BatchProgress, scores: Scores) -> BatchProgress:
+    """Returns a batch's progress with its scores, and the counts that follow from them."""
+    counts = {
+        "solved": progress.succeeded,
+        "unsolved": scores.unsolved.count,
+        "unscored": progress.failed - scores.unsolved.count + progress.cancelled,
+        "solved_without_extra_tries": progress.succeeded - scores.solved_by_extra_tries,
+    }
+    return replace(progress, scores=scores, score_counts=counts)
 
 
 def changed(
@@ -48,7 +68,7 @@ def changed(
 class _GroupTally:
     """A `TaskGroup` that can change."""
 
-    def __init__(self, group: TaskGroup, results: TaskResults) -> None:
+    def __init__(self, group: TaskGroup, results: TaskNames) -> None:
         self._results = results
         self._count = group.count
         self._names = dict(group.names)
@@ -72,7 +92,7 @@ class _GroupTally:
 class _Tally:
     """`Scores` that can change."""
 
-    def __init__(self, scores: Scores, results: TaskResults) -> None:
+    def __init__(self, scores: Scores, results: TaskNames) -> None:
         self._unsolved = _GroupTally(scores.unsolved, results)
         self._unscored = _GroupTally(scores.unscored, results)
         self._not_judged_again = _GroupTally(scores.not_judged_again, results)

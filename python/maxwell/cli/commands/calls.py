@@ -18,7 +18,7 @@ from maxwell.cli.commands.why import (
 from maxwell.cli.daemon_connection import node_option
 from maxwell.cli.options.help_layout import Command
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.ui.console import print_note, print_warning
+from maxwell.cli.ui.console import print_note, print_warning, printable
 from maxwell.errors import ConfigError
 from maxwell.observe.call_table import STREAM_WIDTHS, CallTable, group_lines
 from maxwell.records.bill_groups import BillGroup, split_bill
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
     from pathlib import Path
 
-    from maxwell.client.sync import SyncProcess
+    from maxwell.runs.views import ProcessView
 
 
 @click.command(cls=Command)
@@ -109,13 +109,13 @@ def command(
 
         sys.stdout.buffer.writelines(struct_csv(BillGroup if by else ModelCall, items))
     elif by:
-        _print(group_lines(by, groups), flush=False)
+        _print(map(printable, group_lines(by, groups)), flush=False)
     elif not _print_calls(calls, job, follow=follow) and not settings.quiet:
         print_note(f"no model calls are recorded for {process}")
     return 0
 
 
-def _print_calls(calls: Iterable[ModelCall], job: SyncProcess | None, *, follow: bool) -> bool:
+def _print_calls(calls: Iterable[ModelCall], job: ProcessView | None, *, follow: bool) -> bool:
     """Prints the table of calls; returns False if there was nothing to print."""
     has_jobs = job is not None and bool(job.info().batch)
     if follow:
@@ -127,7 +127,7 @@ def _print_calls(calls: Iterable[ModelCall], job: SyncProcess | None, *, follow:
         table = CallTable(has_jobs=has_jobs, has_conversations=has_several)
         rows = [table.cells(call) for call in calls]
         table.fit(rows)
-        _print(map(table.line, [table.titles, *rows]), flush=False)
+        _print((printable(table.line(row)) for row in [table.titles, *rows]), flush=False)
     return bool(calls)
 
 

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 import click
 
 from maxwell.cli.daemon_connection import (
-    batch_run,
     batch_run_option,
     connect,
     for_each,
@@ -15,12 +14,17 @@ from maxwell.cli.daemon_connection import (
     names_argument,
     node_option,
     print_names,
+    reading_run,
 )
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_note
+from maxwell.errors import NodeError
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+    from maxwell.api.models import Process
+    from maxwell.runs.views import ProcessView
 
 
 @click.command()
@@ -42,10 +46,26 @@ def command(
 
     A batch starts no more tasks, and ends once the running ones have finished.
     """
-    with connect(node) if run is None else batch_run(run, node).reading() as client:
-        paused, code = for_each(names, lambda name: client.process(name).pause())
+    with connect(node) if run is None else reading_run(run, node) as client:
+        paused, code = for_each(names, lambda name: _pause(client.process(name)))
     print_names(paused, json=json)
     for status in paused:
         if status.batch and status.outcome is None and not settings.quiet:
             print_note(f"maxwell: {status.name} ends once its running tasks have finished")
     return code
+
+
+def _pause(process: ProcessView) -> Process:
+    from maxwell.client.sync import SyncProcess
+
+    if isinstance(process, SyncProcess):
+        return process.pause()
+    status = process.info()  # Nothing runs in a saved run.
+    if status.batch and status.paused_by_user:
+        return status
+    name = process.name
+    raise NodeError(
+        f"batch {name!r} has finished" if status.batch else f"process {name!r} has exited",
+        code="MX2002",
+        hint=f"run `maxwell why {name}` for details",
+    )

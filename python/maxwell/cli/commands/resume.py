@@ -108,7 +108,7 @@ def command(
     if saved is None:
         connection = connect(node)
     elif is_shared:
-        connection = saved.reading()
+        connection = saved.connect()
     else:
         connection = saved.running(image_cache_max=image_cache_max)
     with connection as client:

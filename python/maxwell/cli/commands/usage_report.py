@@ -11,18 +11,19 @@ import click
 from click.core import ParameterSource
 
 from maxwell.cli.daemon_connection import (
-    batch_run,
+    batch_name,
     batch_run_option,
     complete_node_process,
     connect,
     json_option,
     node_option,
     print_json,
+    reading_run,
 )
 from maxwell.cli.options.dates import parse_days
 from maxwell.cli.options.help_layout import Command
 from maxwell.cli.options.output_flags import common_options
-from maxwell.cli.ui.console import print_note, terminal_width
+from maxwell.cli.ui.console import print_note, printable, terminal_width
 from maxwell.errors import ConfigError, NodeError
 
 if TYPE_CHECKING:
@@ -30,9 +31,9 @@ if TYPE_CHECKING:
     from datetime import date
 
     from maxwell.api.daily_usage import AccountDay
-    from maxwell.client.sync import SyncProcess
     from maxwell.records.comparison import Comparison
     from maxwell.records.task_results import Task
+    from maxwell.runs.views import ProcessView
 
 
 @click.command(cls=Command)
@@ -94,15 +95,14 @@ def command(
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     if csv and json:
         raise click.UsageError("--csv and --json are mutually exclusive")
-    saved = None if run is None else batch_run(run, node)
-    if saved is not None:
-        batch = batch or saved.name
+    if run is not None:
+        batch = batch or batch_name(run, node)
     if batch is not None:
         source = click.get_current_context().get_parameter_source
         for option in ("since", "until", "local"):
             if source(option) is not ParameterSource.DEFAULT:
                 raise click.UsageError(f"--{option} does not apply to a batch")
-        with connect(node) if saved is None else saved.reading() as client:
+        with connect(node) if run is None else reading_run(run, node) as client:
             if by:
                 _print_comparison(client.process(batch).compare(*by), csv=csv, json=json)
             else:
@@ -140,10 +140,10 @@ def _print_comparison(comparison: Comparison, *, csv: bool, json: bool) -> None:
     elif csv:
         sys.stdout.buffer.write(comparison_csv(comparison))
     else:
-        sys.stdout.writelines(f"{line}\n" for line in comparison_lines(comparison))
+        sys.stdout.writelines(f"{printable(line)}\n" for line in comparison_lines(comparison))
 
 
-def _print_tasks(batch: SyncProcess, *, csv: bool, json: bool) -> None:
+def _print_tasks(batch: ProcessView, *, csv: bool, json: bool) -> None:
     from itertools import chain
 
     from maxwell.cli.ui.process_notices import shown_comparison, summary_lines
@@ -172,7 +172,7 @@ def _print_tasks(batch: SyncProcess, *, csv: bool, json: bool) -> None:
             write((b",\n" if place else b"[\n") + table.json_row(task))
         write(b"\n]\n")
     else:
-        sys.stdout.writelines(f"{line}\n" for line in table.text_lines(tasks))
+        sys.stdout.writelines(f"{printable(line)}\n" for line in table.text_lines(tasks))
         if score := score_text(progress):
             sys.stdout.flush()
             print_note(f"maxwell: score: {score}")

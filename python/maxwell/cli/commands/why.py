@@ -11,11 +11,12 @@ import click
 from click.shell_completion import CompletionItem
 
 from maxwell.cli.daemon_connection import (
-    batch_run,
+    batch_name,
     complete_node_process,
     connect,
     node_option,
     print_json,
+    reading_run,
 )
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.advised_commands import with_node
@@ -30,9 +31,9 @@ from maxwell.util.local_time import format_timestamp
 
 if TYPE_CHECKING:
     from maxwell.api.models import Process
-    from maxwell.client.sync import SyncProcess
     from maxwell.observe.dollar_breakdown import DollarBreakdown
     from maxwell.records.task_results import TaskResult
+    from maxwell.runs.views import ProcessView
 
 SPLIT_TASKS_MAX: Final = 200
 """The call logs of a larger batch take too long to read; `maxwell calls --by` splits its bill."""
@@ -155,7 +156,7 @@ def command(
     return 0
 
 
-def _explain_job(job: SyncProcess, *, json: bool) -> None:
+def _explain_job(job: ProcessView, *, json: bool) -> None:
     from maxwell.api.sandbox_label import without_token
     from maxwell.cli.ui.process_notices import shown_comparison, summary_lines
 
@@ -169,8 +170,7 @@ def _explain_job(job: SyncProcess, *, json: bool) -> None:
         from maxwell.runs.pause_notices import active_jobs
 
         # The jobs may be on any node of a cluster.
-        client = job._node  # pyright: ignore[reportPrivateUsage]
-        jobs = [one for one in active_jobs(client, [job.name]) if not one.call_wait]
+        jobs = [one for one in active_jobs(job.node, [job.name]) if not one.call_wait]
         notices = wait_notices(jobs).items()
         text += "".join(f"{notice}\n" for reason, notice in notices if reason not in text)
     if not status.batch:
@@ -192,7 +192,7 @@ def _explain_job(job: SyncProcess, *, json: bool) -> None:
         sections = batch_sections if status.batch else breakdown_sections
         for title, body in sections(dollars, stdout_console().width - 2).items():
             lines += ["", title, *(f"  {line}" for line in body)]
-    click.echo("\n".join(map(str.rstrip, lines)))
+    click.echo(printable("\n".join(map(str.rstrip, lines))))
     if status.batch and status.reason:  # A stop can leave errors that only its warnings show.
         for warning in status.warnings:
             if warning not in text:
@@ -205,7 +205,7 @@ def _grade_text(status: Process) -> str:
     return f"\nits grade is {status.judging.grade:g}\n"
 
 
-def _with_verdicts(text: str, job: SyncProcess, status: Process) -> str:
+def _with_verdicts(text: str, job: ProcessView, status: Process) -> str:
     from maxwell.observe.attempt_verdicts import verdict_lines, with_limit_verdict
 
     result = _task_result(job, status)
@@ -214,28 +214,24 @@ def _with_verdicts(text: str, job: SyncProcess, status: Process) -> str:
     return "\n".join([with_limit_verdict(text, status, result), *lines, ""])
 
 
-def _task_result(job: SyncProcess, status: Process) -> TaskResult | None:
+def _task_result(job: ProcessView, status: Process) -> TaskResult | None:
     """Asks the job's batch, if it has one, because another node may have run the job."""
-    from maxwell.client import requests
-    from maxwell.client.task_decoder import TaskDecoder
     from maxwell.config.batches import split_member_name
 
     batch, index = split_member_name(job.name)
     if not batch:
         return None
-    client = job._node  # pyright: ignore[reportPrivateUsage]
     try:
-        data = b"".join(client.chunks(f"{requests.tasks_path(batch)}?task={index}"))
+        task = job.node.process(batch).task(index)
     except MaxwellError:  # A single job can have such a name too.
         return None
-    for task in TaskDecoder().feed(data):
-        is_own = status.pid in task.result.pids or task.result.outcome == "active"
-        if task.index == index and is_own:
-            return task.result
-    return None
+    if task is None:
+        return None
+    is_own = status.pid in task.result.pids or task.result.outcome == "active"
+    return task.result if is_own else None
 
 
-def _dollars_of_job(job: SyncProcess, status: Process) -> DollarBreakdown | None:
+def _dollars_of_job(job: ProcessView, status: Process) -> DollarBreakdown | None:
     from maxwell.observe.dollar_breakdown import break_down
 
     try:
@@ -276,7 +272,7 @@ def only_name(run: Path | None) -> str:
 
 def process_of_node(
     name: str, run: Path | None, node: str | None, settings: Settings
-) -> SyncProcess | None:
+) -> ProcessView | None:
     """Looks up a process on the daemon or in the run of a batch; None for any other run."""
     process = _process_of_daemon(name, run, node, settings)
     if process is not None:
@@ -286,13 +282,14 @@ def process_of_node(
         return None
     from maxwell.cli.task_lookup import job_or_task
 
-    saved = batch_run(chosen_run(run, settings).path, node)
-    return job_or_task(click.get_current_context().with_resource(saved.reading()), saved.name, name)
+    path = chosen_run(run, settings).path
+    client = click.get_current_context().with_resource(reading_run(path, node))
+    return job_or_task(client, batch_name(path, node), name)
 
 
 def _process_of_daemon(
     name: str, run: Path | None, node: str | None, settings: Settings
-) -> SyncProcess | None:
+) -> ProcessView | None:
     """Looks up process `name` on the daemon; returns None if a saved run should be used instead.
 
     Without `--run` or `--node`, searches both the daemon and the latest run. If both have the

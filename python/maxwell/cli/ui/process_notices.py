@@ -16,8 +16,9 @@ if TYPE_CHECKING:
 
     from maxwell.api.models import Process, Submission
     from maxwell.cli.options.output_flags import Settings
-    from maxwell.client.sync import SyncNode, SyncProcess
+    from maxwell.client.sync import SyncNode
     from maxwell.records.comparison import Comparison
+    from maxwell.runs.views import ProcessView
 
 
 def announce(
@@ -64,7 +65,7 @@ def ending_lines(node: SyncNode, process: Process, settings: Settings) -> list[s
     return lines + summary_lines(shown_comparison(node.process(process.name), process))
 
 
-def shown_comparison(batch: SyncProcess, status: Process) -> Comparison | None:
+def shown_comparison(batch: ProcessView, status: Process) -> Comparison | None:
     """Compares a batch that has variants, repetitions or grades. Warns if the node cannot."""
     if not (status.batch and (status.batch.vary or status.batch.is_graded)):
         return None

@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.batch.core.batch import Batch
-from maxwell.batch.core.scores import recounted
+from maxwell.batch.core.scores import recounted, with_scores
 from maxwell.batch.quotas import (
     BATCHES_MAX,
     RETAINED_BYTES_MAX,
     evicted_batches,
     unreplicated_batches,
 )
-from maxwell.daemon.services.batches.status import batch_status, with_scores
+from maxwell.daemon.services.batches.status import batch_status
 from maxwell.daemon.storage.task_store import StoredResults
 from maxwell.grants.token import grant_of
 from maxwell.records.model_bill import total

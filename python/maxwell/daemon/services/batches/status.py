@@ -10,6 +10,7 @@ from maxwell.api.abridged_text import TEXT_BYTES_MAX
 from maxwell.api.models import BatchProgress, Process
 from maxwell.batch.core.judge_checks import TASKS_MIN
 from maxwell.batch.core.node_tallies import avoided_nodes
+from maxwell.batch.core.scores import with_scores
 from maxwell.daemon.storage.process_status_views import command_line
 from maxwell.observe.batch_scores import judge_error_text
 from maxwell.records.preload_bill import PreloadBill
@@ -18,7 +19,6 @@ from maxwell.records.uncounted_calls import no_calls_warning
 if TYPE_CHECKING:
     from maxwell.batch.core.cursor import BatchCursor
     from maxwell.batch.core.template import BatchTemplate
-    from maxwell.records.task_results import Scores
 
 
 def batch_status(
@@ -148,16 +148,6 @@ def _progress(template: BatchTemplate, cursor: BatchCursor, *, has_finished: boo
         attempt_cost_microusd=_attempt_cost_microusd(cursor),
     )
     return progress if cursor.scores is None else with_scores(progress, cursor.scores)
-
-
-def with_scores(progress: BatchProgress, scores: Scores) -> BatchProgress:
-    counts = {
-        "solved": progress.succeeded,
-        "unsolved": scores.unsolved.count,
-        "unscored": progress.failed - scores.unsolved.count + progress.cancelled,
-        "solved_without_extra_tries": progress.succeeded - scores.solved_by_extra_tries,
-    }
-    return replace(progress, scores=scores, score_counts=counts)
 
 
 def _attempt_cost_microusd(cursor: BatchCursor) -> int:

@@ -1,0 +1,110 @@
+"""Queries the SQLite file of a stopped node, which anyone may have crafted."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sqlite3
+from contextlib import ExitStack, closing
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Any, Final
+
+from maxwell.runs.results import RECORD_BYTES_MAX
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from maxwell.records.run_files import RunFiles
+
+_COPY_BYTES_MAX: Final = 4 << 30
+"""Several times the database of the largest batch."""
+_STEPS_PER_ROW_MAX: Final = 100_000
+"""Instructions of SQLite. Every query follows an index, and needs a few dozen for each row."""
+
+
+class UntrustedDatabase:
+    """A read-only connection that evaluates no function or view, and bounds each query.
+
+    SQLite must not see the file's neighbours: it would write to them, and a crafted journal can
+    make it delete any file.
+
+    Raises:
+        ConfigError: MX1002 if the file is missing or damaged.
+    """
+
+    def __init__(self, files: RunFiles, name: str) -> None:
+        self._files = files
+        self.name: Final = name
+        self._rows_read = 0
+        self._rows_at_last_check = -1
+        with ExitStack() as stack:
+            try:
+                self._connection = stack.enter_context(closing(self._connect(stack)))
+                self._restrict()
+            except (OSError, ValueError, sqlite3.Error) as error:
+                raise files.error(name, error) from error
+            self._resources = stack.pop_all()
+
+    def close(self) -> None:
+        self._resources.close()
+
+    def rows(self, query: str, *values: int | str) -> Iterator[tuple[Any, ...]]:
+        """Yields the rows of a query. The caller must bound their number."""
+        try:
+            for row in self._connection.execute(query, values):
+                self._rows_read += 1
+                yield row
+        except (ValueError, MemoryError, sqlite3.Error) as error:
+            raise self._files.error(self.name, error) from error
+        self._rows_read += 1
+
+    def row(self, query: str, *values: int | str) -> tuple[Any, ...] | None:
+        """Returns the first row of a query, if it has one."""
+        return next(self.rows(query, *values), None)
+
+    def _connect(self, stack: ExitStack) -> sqlite3.Connection:
+        self._files.require(self.name).close()
+        log_name = f"{self.name}-wal"
+        if (log := self._files.open(log_name, _COPY_BYTES_MAX)) is not None:
+            with log:
+                if os.fstat(log.fileno()).st_size:  # The node was killed while it stopped.
+                    return self._connect_to_copy(stack, log_name)
+        uri = (self._files.path / self.name).absolute().as_uri()
+        return sqlite3.connect(f"{uri}?mode=ro&immutable=1", uri=True)
+
+    def _connect_to_copy(self, stack: ExitStack, log_name: str) -> sqlite3.Connection:
+        folder = Path(stack.enter_context(TemporaryDirectory(prefix="maxwell-run-")))
+        for name, copy in ((self.name, folder / "db"), (log_name, folder / "db-wal")):
+            with self._files.require(name, _COPY_BYTES_MAX) as source, copy.open("xb") as target:
+                shutil.copyfileobj(source, target)
+        return sqlite3.connect(folder / "db")
+
+    def _restrict(self) -> None:
+        connection = self._connection
+        connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, RECORD_BYTES_MAX)
+        connection.set_progress_handler(self._is_stuck, _STEPS_PER_ROW_MAX)
+        for setting in ("trusted_schema = OFF", "cell_size_check = ON", "temp_store = MEMORY"):
+            connection.execute(f"PRAGMA {setting}")
+        for (text,) in connection.execute("SELECT sql FROM sqlite_schema WHERE sql NOT NULL"):
+            if not _is_plain_definition(text):
+                raise ValueError("it is not the database of a node")
+        connection.set_authorizer(_authorize)
+
+    def _is_stuck(self) -> bool:
+        """Returns whether the instructions since the last call have produced no row."""
+        is_stuck = self._rows_read == self._rows_at_last_check
+        self._rows_at_last_check = self._rows_read
+        return is_stuck
+
+
+def _is_plain_definition(text: object) -> bool:
+    """Rejects views, triggers, virtual tables and computed columns, all of which hold code."""
+    if not isinstance(text, str) or not text.startswith(("CREATE TABLE ", "CREATE INDEX ")):
+        return False
+    return text.count("(") == 1
+
+
+def _authorize(action: int, *_: str | None) -> int:
+    is_read = action in (sqlite3.SQLITE_SELECT, sqlite3.SQLITE_READ, sqlite3.SQLITE_PRAGMA)
+    return sqlite3.SQLITE_OK if is_read else sqlite3.SQLITE_DENY
