@@ -54,16 +54,21 @@ _USER_FLAGS: Final = ("-u", "--user")
 _CAMEL_CASE: Final = re.compile(r"(?<=[a-z])(?=[A-Z])")
 
 
+def secret_variables(variables: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
+    """Returns the variables whose name or value marks them as a secret."""
+    return [
+        (name, value)
+        for name, value in variables
+        if len(value) >= _SECRET_LENGTH_MIN and not _REFERENCE.fullmatch(value)
+        if SECRET_NAME.search(name) or SECRET_VALUE.search(value)
+    ]
+
+
 class Redactor:
     """Hides the values of secret variables, and text whose form or label marks it as a secret."""
 
     def __init__(self, variables: Iterable[tuple[str, str]]) -> None:
-        secrets = {
-            value
-            for name, value in variables
-            if len(value) >= _SECRET_LENGTH_MIN and not _REFERENCE.fullmatch(value)
-            if SECRET_NAME.search(name) or SECRET_VALUE.search(value)
-        }
+        secrets = {value for _, value in secret_variables(variables)}
         self._secrets = sorted(secrets, key=len, reverse=True)
 
     def text(self, text: str) -> str:
