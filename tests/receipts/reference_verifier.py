@@ -247,6 +247,40 @@ def verify_run_directory(folder: Path, key: bytes | None = None) -> None:
     require(s[19] == (sha(events.read_bytes()) if events.exists() else None), "events")
 
 
+def verify_score(folder: Path, key: bytes) -> tuple[int, int, int]:
+    """Verifies a batch's signed score; returns its solved, unsolved and unscored tasks."""
+    signed, *entries = items((folder / "score.cbor").read_bytes())
+    s = statement(signed, key, 5)
+    require(s[2] == key and s[6] == len(entries), "key, count")
+    require(s[7] == root([sha(b"\0", encode(entry)) for entry in entries]), "root")
+    names = "history.json results.csv solved.svg comparison.svg saved node/logs node/records"
+    paths = [p for name in names.split() for p in (folder / name, *(folder / name).rglob("*"))]
+    require(not any(path.is_symlink() for path in paths), "link")
+    found = [
+        [str(path.relative_to(folder)), path.stat().st_size, sha(path.read_bytes())]
+        for path in paths
+        if path.is_file() and not path.name.startswith(".")
+    ]
+    require(sorted(found) == entries, "files")
+    require(json.loads((folder / "batch.json").read_bytes())["name"] == s[3], "name")
+    lines = (folder / "saved/tasks.jsonl").read_bytes().splitlines()
+    scores = [task_score(json.loads(line)["result"]) for line in lines]
+    solved, unsolved = scores.count("solved"), scores.count("unsolved")
+    require((s[8][0], s[8][3], s[8][4]) == (len(scores), solved, unsolved), "counts")
+    return solved, unsolved, len(scores) - solved - unsolved
+
+
+def task_score(result: Any) -> str:
+    attempts = result.get("history", [])
+    verdicts = [attempt["verdict"] for attempt in attempts]
+    if result["outcome"] == "succeeded":
+        require(not verdicts or "solved" in verdicts, "no accepted attempt")
+        return "solved"
+    awaits_judge = any((attempt.get("work") or {}).get("awaits_judge") for attempt in attempts)
+    is_open = result["outcome"] != "failed" or result.get("has_step_left") or awaits_judge
+    return "unsolved" if verdicts[-1:] == ["unsolved"] and not is_open else "unscored"
+
+
 def verify_standalone(data: bytes, key: bytes | None = None) -> Any:
     """Verifies and returns a standalone receipt."""
     value = decode(data)

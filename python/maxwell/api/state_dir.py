@@ -42,12 +42,13 @@ RESERVE_FILE: Final = "node.reserve"
 OWNERS_FILE: Final = "object-owners.db"
 E2B_ENV_FILE: Final = "e2b.env"
 CORE_POWER_FILE: Final = "core-power.json"
+SCORE_MARK_FILE: Final = "has-score"
 _KNOWN_ENTRIES: Final = {
     *(SOCKET_FILE, CONNECTION_FILE, f"{CONNECTION_FILE}.new", LOCK_FILE, LOGS_DIR, RECORDS_DIR),
     *(DATABASE_FILE, f"{DATABASE_FILE}-wal", f"{DATABASE_FILE}-shm", FENCE_FILE),
     *("token", "tls.crt", "tls.key", "uploads", "cluster.key", "cluster.lives", "jobs"),
     *("uploads.pins", "uploads.grants", "uploads.swept", "cluster.drained", CORE_POWER_FILE),
-    *(REDO_FILE, RESERVE_FILE, LATE_USAGE_DIR),
+    *(REDO_FILE, RESERVE_FILE, LATE_USAGE_DIR, SCORE_MARK_FILE),
 }
 SOCKET_PATH_BYTES_MAX: Final = 107
 """Linux's limit on the length of a Unix socket path."""
@@ -157,6 +158,11 @@ class StateDirectory:
     def records(self) -> Path:
         """Directory of audit events and receipts."""
         return self.path / RECORDS_DIR
+
+    @property
+    def has_score(self) -> bool:
+        """Whether the node belongs to a run that is saved with a signed score."""
+        return (self.path / SCORE_MARK_FILE).exists()
 
     @property
     def logs(self) -> Path:

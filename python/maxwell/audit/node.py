@@ -59,6 +59,7 @@ class AuditState(msgspec.Struct):
     grants: GrantAuditor = msgspec.field(default_factory=GrantAuditor)
     supply: SupplyAuditor = msgspec.field(default_factory=SupplyAuditor)
     has_checkpoint: bool = False
+    has_score: bool = False
 
 
 def segment_files(directory: Path) -> list[Path]:
@@ -71,7 +72,7 @@ def segment_files(directory: Path) -> list[Path]:
 
 def audit_records(
     directory: Path, audit: Audit, *, key: bytes | None, since: Checkpoint | None = None
-) -> None:
+) -> bool:
     """Verifies a node's records and adds the passed checks to `audit`.
 
     Args:
@@ -79,6 +80,9 @@ def audit_records(
         audit: receives the results.
         key: the expected public key; None trusts the key in the records.
         since: a checkpoint from an earlier audit. History up to it must be unchanged.
+
+    Returns:
+        Whether the node belongs to a run that is saved with a signed score.
 
     Raises:
         BadReceipt: on the first violation.
@@ -96,6 +100,7 @@ def audit_records(
         raise BadReceipt(f"{directory.name}: no signed records found", code="MX1610")
     _add_receipt_checks(audit, state)
     _add_final_checks(audit, state)
+    return state.has_score
 
 
 def _check_checkpoint(state: AuditState, since: Checkpoint) -> None:
@@ -183,6 +188,7 @@ def _add_segment(state: AuditState, read: SegmentResult) -> None:
     state.lines += read.lines
     state.t_ns = read.t_ns or state.t_ns
     state.has_checkpoint |= read.has_checkpoint
+    state.has_score |= read.has_score
     if read.violation is not None:
         code, message = read.violation
         raise BadReceipt(message, code=code)

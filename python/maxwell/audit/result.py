@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from maxwell.audit.score_tally import Tally
+
 
 class Check(msgspec.Struct, frozen=True):
     """An audit check that passed."""
@@ -18,6 +20,28 @@ class Violation(msgspec.Struct, frozen=True):
 
     code: str
     message: str
+
+
+class SignedScore(msgspec.Struct, frozen=True, kw_only=True):
+    """A batch's score, as recomputed from its signed attempts."""
+
+    name: str
+    started_at: str | None
+    """None if a release without `history.json` started it."""
+    signed_at: str
+    version: str
+    """The version of Maxwell that signed it."""
+    tasks_sha256: str
+    commands: list[tuple[str, ...]]
+    judges: list[str]
+    """Like the commands, they are redacted, and the latest is last."""
+    replaced_judges: int
+    resumes: int
+    retries: int
+    billed_microusd: int
+    """The batch's bill, which can exceed the sum of its tasks."""
+    total: Tally
+    variants: list[Tally]
 
 
 class Audit(msgspec.Struct, kw_only=True):
@@ -35,6 +59,12 @@ class Audit(msgspec.Struct, kw_only=True):
     violation: Violation | None = None
     warnings: list[str] = []
     """Limit overruns found in the verified records."""
+    score: SignedScore | None = None
+    """Set if a batch has a signed score, and passed the audit."""
+    unchecked: list[str] = []
+    """The paths in a batch's run directory that no signature covers."""
+    notes: list[str] = []
+    """Prose on what the audit does not show."""
 
     @property
     def holds(self) -> bool:

@@ -18,6 +18,7 @@ from maxwell.audit.overruns import overrun_warnings, overruns_in
 from maxwell.audit.report_cross_check import ReceiptIndex, check_report
 from maxwell.audit.result import Audit, Check, Violation
 from maxwell.audit.verify_run_events import check_events
+from maxwell.audit.verify_score import audit_batch, is_batch_directory, missing_score
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.receipts.cose import check_sign1, read_sign1
 from maxwell.receipts.fields import CREDITS
@@ -52,14 +53,27 @@ def audit_folder(path: Path, *, key: bytes | None = None, since: Checkpoint | No
     directory = RunDirectory(path)
     audit = Audit(folder=str(path), pinned=key is not None)
     records = find_records(path)
+    if is_batch_directory(path):
+        try:
+            audit_batch(path, audit, key=key, since=since)
+        except BadReceipt as error:
+            audit.violation = Violation(error.code, error.message)
+        return audit
     if records is not None:
         try:
-            audit_records(records, audit, key=key, since=since)
+            if audit_records(records, audit, key=key, since=since):
+                _note_unchecked_score(directory, audit)
             if directory.race.is_file():
                 _audit_resumed_runs(directory, audit, key)
         except BadReceipt as error:
             audit.violation = Violation(error.code, error.message)
         return audit
+    if directory.batch.exists():
+        raise ConfigError(
+            f"no receipts found: the run in {path} has not been saved",
+            code="MX1002",
+            hint="wait for it to end; if it was killed, `maxwell why --run` saves it",
+        )
     if since is not None:
         raise ConfigError(
             f"checkpoints require a node's records, but {path} is a run directory",
@@ -76,6 +90,13 @@ def audit_folder(path: Path, *, key: bytes | None = None, since: Checkpoint | No
     except BadReceipt as error:
         audit.violation = Violation(error.code, error.message)
     return audit
+
+
+def _note_unchecked_score(directory: RunDirectory, audit: Audit) -> None:
+    """Handles the records of a run with a signed score that are not in their place."""
+    if directory.batch.exists() or directory.results.exists():
+        raise missing_score()
+    audit.notes.append("these are only a run's records; audit its directory to check the score")
 
 
 def _audit_resumed_runs(directory: RunDirectory, audit: Audit, key: bytes | None) -> None:

@@ -107,6 +107,8 @@ class SegmentResult(msgspec.Struct):
     """Whether the daemon was killed while writing this segment."""
     has_checkpoint: bool = False
     """Whether the segment contains the auditor's checkpoint."""
+    has_score: bool = False
+    """See `Opening.has_score`."""
     grants: dict[str, GrantUsage] = {}
     held: dict[str, int] = {}
     """Credits drawn by processes still running at the end of the segment, by grant."""
@@ -243,6 +245,7 @@ class SegmentVerifier(Verifier):
                 code="MX1608",
             )
         result.opening, result.key = segment, state.opening.public_key
+        result.has_score = state.opening.has_score
         result.has_checkpoint = state.last == self._checkpoint_hash
         result.begin = SegmentBoundary(_heads(state), segment.ended, dict(segment.sums))
         result.end = SegmentBoundary(result.begin.heads, segment.ended, dict(segment.sums))

@@ -47,11 +47,16 @@ def save_state(state: Path, saved: Path) -> None:
 def restore_state(saved: Path, state: Path) -> None:
     """Fills an empty directory with a sealed state, or removes it and raises `ConfigError`."""
     try:
-        _copy(saved, state)
-        if (seal := _seal(state)).exists():  # The original can still change.
-            return
-        text = f"{saved} has changed since it was saved, or is from another user or machine"
-        hint = f"opening it can run commands; if you trust it, run `touch {shlex.quote(str(seal))}`"
+        if state_dir.DATABASE_FILE not in os.listdir(saved):
+            text = f"{saved} has no database, so it cannot continue; a shared copy can only be read"
+            hint = "pass the directory from which `maxwell report --share` made the copy"
+        else:
+            _copy(saved, state)
+            if (seal := _seal(state)).exists():  # The original can still change.
+                return
+            text = f"{saved} has changed since it was saved, or is from another user or machine"
+            trust = f"touch {shlex.quote(str(seal))}"
+            hint = f"opening it can run commands; if you trust it, run `{trust}`"
     except OSError as error:
         text, hint = f"no readable batch is saved in {saved}: {error.strerror or error}", None
     shutil.rmtree(state, ignore_errors=True)

@@ -85,7 +85,9 @@ def open_and_recover(
     power_failures = PowerFailureDetector(state.path, host.clock.boot_id())
     stack.callback(power_failures.close)
     usage = UsageTracker(store, retention_days=usage_days, clock=persistent.clock)
-    audit_log = AuditLog(store, state.records, keep=retention, clock=persistent.clock)
+    audit_log = AuditLog(
+        store, state.records, keep=retention, clock=persistent.clock, has_score=state.has_score
+    )
     replay_calls(persistent, audit_log, state.logs)
     recovered = recover(persistent, meters, state.path)
     usage.grants = persistent.grants.load()

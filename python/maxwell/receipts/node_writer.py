@@ -109,6 +109,7 @@ class NodeReceiptWriter:
         engine: the name and version of the guest runtime.
         price_table: the version of the operator's price table.
         version: the Maxwell version.
+        has_score: whether the node belongs to a run that is saved with a signed score.
     """
 
     def __init__(
@@ -121,8 +122,10 @@ class NodeReceiptWriter:
         engine: str,
         price_table: int,
         version: str,
+        has_score: bool = False,
     ) -> None:
         self._signer = signer
+        self._has_score = has_score
         self.position: Final = position
         self._rows = rows
         self._versions = (engine, price_table, version)
@@ -175,6 +178,7 @@ class NodeReceiptWriter:
                 sums=position.sums,
                 gap=gap,
             ),
+            has_score=self._has_score,
         )
         statement = self._signer.sign(opening.encoded())
         position.public_key = self._signer.public_key

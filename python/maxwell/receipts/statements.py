@@ -35,7 +35,8 @@ if TYPE_CHECKING:
 OPENING: Final = 1
 BATCH: Final = 2
 SUMMARY: Final = 3
-_KINDS: Final = {OPENING: "opening", BATCH: "batch", SUMMARY: "summary"}
+SCORE: Final = 5
+_KINDS: Final = {OPENING: "opening", BATCH: "batch", SUMMARY: "summary", SCORE: "score"}
 
 CREDIT_KEYS: Final = LEDGER_TOTAL_KEYS
 """The CBOR keys of a summary's credit totals. `income` is basic income paid from the commons."""
@@ -68,6 +69,8 @@ class Opening(msgspec.Struct, frozen=True, kw_only=True):
     """Random bytes that make the run ID unique; zeros in deterministic mode."""
     segment: SegmentHeader | None = None
     """The segment header; set only by a daemon."""
+    has_score: bool = False
+    """Whether the node belongs to a run that is saved with a signed score."""
 
     def encoded(self) -> bytes:
         """Returns the CBOR payload to sign."""
@@ -86,6 +89,8 @@ class Opening(msgspec.Struct, frozen=True, kw_only=True):
         }
         if self.segment is not None:
             fields[11] = self.segment.to_map()
+        if self.has_score:
+            fields[12] = True
         return encode(fields)
 
 
@@ -196,7 +201,7 @@ def read_opening(payload: bytes, *, what: str) -> Opening:
     Raises:
         BadReceipt: MX1602 or MX1603.
     """
-    fields = _fields(payload, OPENING, what)
+    fields = statement_fields(payload, OPENING, what)
     return Opening(
         public_key=byte_string(fields, 2, what=what, size=KEY_BYTES),
         seed=unsigned(fields, 3, what=what),
@@ -208,6 +213,7 @@ def read_opening(payload: bytes, *, what: str) -> Opening:
         epoch_ns=unsigned(fields, 9, what=what),
         nonce=byte_string(fields, 10, what=what, size=NONCE_BYTES),
         segment=read_segment_header(fields[11], what=what) if 11 in fields else None,
+        has_score=fields.get(12) is True,
     )
 
 
@@ -217,7 +223,7 @@ def read_batch(payload: bytes, *, what: str) -> Batch:
     Raises:
         BadReceipt: MX1602 or MX1603.
     """
-    fields = _fields(payload, BATCH, what)
+    fields = statement_fields(payload, BATCH, what)
     return Batch(
         run_id=byte_string(fields, 2, what=what, size=HASH_BYTES),
         number=unsigned(fields, 3, what=what),
@@ -235,7 +241,7 @@ def read_summary(payload: bytes, *, what: str) -> Summary:
     Raises:
         BadReceipt: MX1602 or MX1603.
     """
-    fields = _fields(payload, SUMMARY, what)
+    fields = statement_fields(payload, SUMMARY, what)
     events = fields.get(19)
     return Summary(
         run_id=byte_string(fields, 2, what=what, size=HASH_BYTES),
@@ -261,7 +267,8 @@ def read_summary(payload: bytes, *, what: str) -> Summary:
     )
 
 
-def _fields(payload: bytes, kind: int, what: str) -> dict[int, Value]:
+def statement_fields(payload: bytes, kind: int, what: str) -> dict[int, Value]:
+    """Decodes a statement's payload, or raises `BadReceipt` if it has another version or kind."""
     fields = decode(payload, what=what)
     if not isinstance(fields, dict):
         raise BadReceipt(f"{what}: invalid statement: expected a map", code="MX1602")

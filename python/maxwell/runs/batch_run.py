@@ -11,6 +11,7 @@ in the same way for the gateway to read those replies.
 
 from __future__ import annotations
 
+import hashlib
 import os
 import secrets
 import shlex
@@ -24,6 +25,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api import state_dir
+from maxwell.audit.signed_files import SCORE_FILE
 from maxwell.client.saved_state import restore_state, save_state
 from maxwell.client.sync import SyncNode
 from maxwell.client.temporary_node import LocalNode, sandbox_options
@@ -35,6 +37,7 @@ from maxwell.runs.node_state import RunNodeState
 from maxwell.runs.observer import RunObserver
 from maxwell.runs.result_writer import write_results
 from maxwell.runs.sandboxes import SANDBOXES_FILE, read_sandboxes, warn_of_kept_disks
+from maxwell.runs.signing import announce_score, signed_score
 from maxwell.vm.images.cache_limit import set_limit
 
 if TYPE_CHECKING:
@@ -70,6 +73,8 @@ class BatchRun:
         self._has_announced_wait = False
         self._job_names: set[str] = set()
         """The node's jobs, if it serves sandboxes."""
+        self._digests: dict[str, str] = {}
+        """The SHA-256 of each result file that this process has written, by its relative path."""
         self.name: Final = self._file.name
 
     def is_running(self) -> bool:
@@ -190,6 +195,7 @@ class BatchRun:
         flags = [f"{flag}={value}" for flag, value in self._file.node_flags.items()]
         if (sandboxes := read_sandboxes(self._state.path)) is not None:
             flags += sandbox_options(sandboxes.hosts)
+        announce_score(self._state.path)
         return LocalNode([*_NODE_OPTIONS, *flags], state=self._state.path)
 
     def _restore(self, state: Path) -> None:
@@ -311,10 +317,10 @@ class BatchRun:
 
         table = TaskTable(progress.columns, len(progress.steps), progress.grade_floor)
         rows = table.csv_rows(batch.tasks(outputs=True))
-        self._write(self._dir.results, table.csv_header() + rows)
-        self._write(self._dir.solved_plot, solved_svg(progress))
+        self._write_result(self._dir.results, table.csv_header() + rows)
+        self._write_result(self._dir.solved_plot, solved_svg(progress))
         if progress.vary:
-            self._write(self._dir.comparison_plot, comparison_svg(batch.compare()))
+            self._write_result(self._dir.comparison_plot, comparison_svg(batch.compare()))
         return True
 
     def _save(self, *, has_results: bool) -> None:
@@ -330,13 +336,20 @@ class BatchRun:
                 self._dir.remove_unused()
             else:
                 if (state / HISTORY_FILE).exists():  # A job may have altered the copy.
-                    self._write(self._dir.history, (state / HISTORY_FILE).read_bytes())
+                    self._write_result(self._dir.history, (state / HISTORY_FILE).read_bytes())
                 save_state(state, self._dir.node)
                 if has_results:
-                    write_results(state, self.name, self._dir.path)
+                    self._digests |= write_results(state, self.name, self._dir.path)
+                if (score := signed_score(state, self._dir.path, self._digests)) is not None:
+                    self._write(self._dir.path / SCORE_FILE, score)
                 self._file = replace(self._file, node_id="")
                 self._write_file()
         shutil.rmtree(state, ignore_errors=True)
+
+    def _write_result(self, path: Path, data: bytes) -> None:
+        """Writes a file that the signed score covers."""
+        self._write(path, data)
+        self._digests[path.name] = hashlib.sha256(data).hexdigest()
 
     def _write_history(self, data: bytes) -> None:
         self._write(self._state.path / HISTORY_FILE, data)

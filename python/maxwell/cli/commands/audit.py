@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.ui.console import print_data, print_error
+from maxwell.cli.ui.console import print_data, print_error, printable
 from maxwell.errors import ConfigError
 from maxwell.records.run_directory import latest_run_directory
 from maxwell.runs.directories import RUNS_DIRECTORY
@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
 EXIT_VIOLATION: Final = 1
 SCHEMA: Final = "maxwell.audit/1"
+_UNCHECKED_NAMES_MAX: Final = 20
 
 
 @click.command()
@@ -53,6 +54,9 @@ def command(
     Checks signatures, hash chains, totals, credit conservation, the report and the event log, using
     only the files in DIR. DIR defaults to the newest run in ./runs. A node can be audited while it
     is running.
+
+    For a batch, also checks its results, answers and transcripts, and prints the score that it
+    recomputes from the signed attempts.
 
     If a check fails, prints the first violation and exits with code 1. Without --key, the audit
     trusts the public key stored in DIR.
@@ -100,24 +104,54 @@ def _write(path: Path, audit: Audit) -> None:
 
 
 def _show(audit: Audit, settings: Settings) -> None:
-    from rich.table import Table
-    from rich.text import Text
-
     if not settings.quiet:
-        table = Table.grid(padding=(0, 2, 0, 0))
-        table.add_column(style="bold", no_wrap=True)
-        table.add_column(no_wrap=True)
-        table.add_column(overflow="fold")
-        for check in audit.checks:
-            # The JSON output keeps the released name, `books`.
-            label = "ledger" if check.name == "books" else check.name
-            table.add_row(label, Text("ok", "green"), Text(check.detail))
-        for warning in audit.warnings:
-            table.add_row("limits", Text("exceeded", "yellow"), Text(warning))
-        print_data(table)
+        _show_checks(audit)
+        _show_findings(audit)
     if audit.violation is not None:
         print_error(
             f"audit of {audit.folder} failed: {audit.violation.message}",
             f"run `maxwell explain {audit.violation.code}` for possible causes",
             code=audit.violation.code,
         )
+
+
+def _show_checks(audit: Audit) -> None:
+    from rich.table import Table
+    from rich.text import Text
+
+    table = Table.grid(padding=(0, 2, 0, 0))
+    table.add_column(style="bold", no_wrap=True)
+    table.add_column(no_wrap=True)
+    table.add_column(overflow="fold")
+    for check in audit.checks:
+        # The JSON output keeps the released name, `books`.
+        label = "ledger" if check.name == "books" else check.name
+        table.add_row(label, Text("ok", "green"), Text(printable(check.detail)))
+    for warning in audit.warnings:
+        table.add_row("limits", Text("exceeded", "yellow"), Text(printable(warning)))
+    print_data(table)
+
+
+def _show_findings(audit: Audit) -> None:
+    """Prints a batch's score, and what the audit does not show."""
+    from rich.table import Table
+    from rich.text import Text
+
+    from maxwell.observe.call_table import escaped
+    from maxwell.observe.signed_score_format import score_rows
+
+    rows = list(score_rows(audit.score)) if audit.score else []
+    if audit.unchecked:
+        names = ", ".join(map(escaped, audit.unchecked[:_UNCHECKED_NAMES_MAX]))
+        more = len(audit.unchecked) - _UNCHECKED_NAMES_MAX
+        rows.append(("not checked", f"{names} and {more:,} more" if more > 0 else names))
+    rows += [("note", note) for note in audit.notes]
+    if not rows:
+        return
+    table = Table.grid(padding=(0, 2, 0, 0))
+    table.add_column(style="bold", no_wrap=True)
+    table.add_column(overflow="fold")
+    table.add_row()
+    for label, text in rows:
+        table.add_row(label, Text(text))
+    print_data(table)

@@ -56,6 +56,12 @@ if TYPE_CHECKING:
 )
 @click.option("--csv", is_flag=True, help="Print as CSV, with exact values.")
 @click.option(
+    "--share",
+    type=click.Path(path_type=Path),
+    metavar="DIR",
+    help="Write a copy of a saved run that others can read and audit, without its environment.",
+)
+@click.option(
     "--local",
     is_flag=True,
     help="In a cluster, show only this node, including the jobs that it ran for other nodes.",
@@ -71,6 +77,7 @@ def command(
     until: str,
     by: tuple[str, ...],
     csv: bool,
+    share: Path | None,
     local: bool,
     json: bool,
     run: Path | None,
@@ -95,6 +102,15 @@ def command(
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     if csv and json:
         raise click.UsageError("--csv and --json are mutually exclusive")
+    if share is not None:
+        from maxwell.cli.shared_copy import write_shared_copy
+
+        source = click.get_current_context().get_parameter_source
+        for option in ("since", "until", "by", "csv", "local", "json"):
+            if source(option) is not ParameterSource.DEFAULT:
+                raise click.UsageError(f"--share and --{option} cannot be used together")
+        write_shared_copy(run, node, batch, share)
+        return 0
     if run is not None:
         batch = batch or batch_name(run, node)
     if batch is not None:

@@ -96,6 +96,7 @@ class AuditLog(Accounting):
         backlog_bytes: maximum backlog while segment files are unwritable.
         files: overrides the files in `directory`, for tests.
         executor: runs blocking disk I/O.
+        has_score: whether the node belongs to a run that is saved with a signed score.
 
     Raises:
         ConfigError: MX1601 if the signing key is unavailable.
@@ -113,6 +114,7 @@ class AuditLog(Accounting):
         backlog_bytes: int = BACKLOG_BYTES_MAX,
         files: SegmentFiles | None = None,
         executor: Executor | None = None,
+        has_score: bool = False,
     ) -> None:
         self._on_warning: Callable[[str], None] | None = None
         self._pending_warnings: list[str] = []
@@ -139,6 +141,7 @@ class AuditLog(Accounting):
             engine=ENGINE_VERSION,
             price_table=PRICE_TABLE_VERSION,
             version=__version__,
+            has_score=has_score,
         )
         self._digest = sha256()
         self._batch = LogChunk(segment=0, events_at=0, receipts_at=0)

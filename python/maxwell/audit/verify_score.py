@@ -1,0 +1,202 @@
+"""Implements `maxwell audit` for a batch's run directory: its records, files and signed score."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from itertools import groupby
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import msgspec
+
+from maxwell.audit.node import audit_records
+from maxwell.audit.result import Check, SignedScore
+from maxwell.audit.score_tally import tally_tasks
+from maxwell.audit.signed_files import (
+    COVERED_PATHS,
+    RECORDS_PATH,
+    SCORE_FILE,
+    ChangedFile,
+    check_files,
+    other_paths,
+    read_score_file,
+)
+from maxwell.errors import BadReceipt, ConfigError
+from maxwell.receipts.key import format_public_key
+from maxwell.records.batch_run import BatchRunFile
+from maxwell.records.run_directory import BATCH_FILE, HISTORY_FILE, TASKS_FILE
+from maxwell.records.run_files import RunFiles
+from maxwell.records.segments import list_segments
+from maxwell.records.task_results import Task
+from maxwell.units import NS_PER_S
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+    from pathlib import Path
+
+    from maxwell.audit.result import Audit
+    from maxwell.receipts.checkpoint import Checkpoint
+    from maxwell.receipts.score_statement import BatchTotals, ScoreStatement
+
+LIMIT_NOTE: Final = (
+    "this shows what the key's owner signed; it proves neither an honest operator nor a right judge"
+)
+UNSIGNED_NOTE: Final = (
+    "the score is unsigned, as in any run of a release up to 0.5.0, so results, answers and judges "
+    "were not checked"
+)
+_RECORD_BYTES_MAX: Final = 16 << 20
+"""The limit of a saved run's reader, for a file's only record and for each line."""
+_READ_ERRORS: Final = (ConfigError, OSError, ValueError, RecursionError, msgspec.MsgspecError)
+_T = TypeVar("_T")
+
+
+class _Run(msgspec.Struct, frozen=True):
+    """The part of an entry of `history.json` that an audit shows."""
+
+    action: str
+    started_at: str
+    command: tuple[str, ...] = ()
+    judge: str | None = None
+
+
+class _History(msgspec.Struct, frozen=True):
+    runs: list[_Run] = []
+
+
+def is_batch_directory(path: Path) -> bool:
+    """Returns whether a directory has the saved state of a batch, or its signed score."""
+    return bool(list_segments(path / RECORDS_PATH)) or (path / SCORE_FILE).exists()
+
+
+def audit_batch(path: Path, audit: Audit, *, key: bytes | None, since: Checkpoint | None) -> None:
+    """Verifies a batch's run directory and adds the results to `audit`.
+
+    Raises:
+        BadReceipt: on the first violation.
+    """
+    if not list_segments(path / RECORDS_PATH):
+        raise ChangedFile(RECORDS_PATH, "is missing")
+    has_score = audit_records(path / RECORDS_PATH, audit, key=key, since=since)
+    with RunFiles(path) as files:
+        if (statement := read_score_file(files)) is not None:
+            _audit_score(files, statement, audit)
+        elif has_score:
+            raise missing_score()
+        else:
+            audit.unchecked = other_paths(path, [RECORDS_PATH])
+            audit.notes.append(UNSIGNED_NOTE)
+
+
+def _audit_score(files: RunFiles, statement: ScoreStatement, audit: Audit) -> None:
+    if (signer := format_public_key(statement.public_key)) != audit.key:
+        raise BadReceipt(f"{SCORE_FILE} was signed with {signer}, not {audit.key}", code="MX1605")
+    check_signed_run(files, statement)
+    audit.checks.append(
+        Check("files", f"{len(statement.files):,} results, logs and records match {SCORE_FILE}")
+    )
+    if statement.totals is not None:
+        audit.score = _recomputed(files, statement, statement.totals)
+    audit.unchecked = other_paths(files.path, [SCORE_FILE, *COVERED_PATHS])
+    audit.notes.append(LIMIT_NOTE)
+
+
+def missing_score() -> BadReceipt:
+    return ChangedFile(SCORE_FILE, "is missing, but the receipts show that the score was signed")
+
+
+def check_signed_run(files: RunFiles, statement: ScoreStatement) -> None:
+    """Raises `BadReceipt` unless a run directory has the name and the files that were signed."""
+    marker = _decoded(files, BATCH_FILE, BatchRunFile)
+    try:
+        _check_origin(files, statement)
+        check_files(files, statement.files, COVERED_PATHS)
+    except ChangedFile as error:
+        message = error.message + _owner_text(files, error.path)
+        if marker.node_id:
+            message += f"; {BATCH_FILE} says that the run is active, or has yet to be saved"
+        raise BadReceipt(message, code=error.code) from error
+    if marker.name != statement.name:
+        raise ChangedFile(BATCH_FILE, f"names {marker.name!r}, but {statement.name!r} was signed")
+    if marker.is_single != (statement.totals is None):
+        raise ChangedFile(BATCH_FILE, "describes another kind of run than was signed")
+
+
+def _check_origin(files: RunFiles, statement: ScoreStatement) -> None:
+    """Blames the statement for a difference in the records, which have their own signatures."""
+    records = [file for file in statement.files if file.path.startswith(f"{RECORDS_PATH}/")]
+    try:
+        check_files(files, records, [RECORDS_PATH])
+    except ChangedFile as error:
+        raise BadReceipt(
+            f"{SCORE_FILE} belongs to another run or another save, or the records are altered: "
+            f"{error.message}",
+            code="MX1609",
+        ) from error
+
+
+def _owner_text(files: RunFiles, path: str) -> str:
+    """Names the task to which a log belongs, if there is one."""
+    number = path.rpartition("/")[2].partition(".")[0]
+    try:
+        for task in _tasks(files) if number.isdecimal() else ():
+            if number in map(str, task.result.pids):
+                return f" (a log of {task.name!r})"
+    except BadReceipt:
+        return ""
+    return ""
+
+
+def _recomputed(files: RunFiles, statement: ScoreStatement, totals: BatchTotals) -> SignedScore:
+    whole, variants = tally_tasks(_tasks(files), totals.varied)
+    for name, signed, counted in (
+        ("tasks", totals.tasks, whole.tasks),
+        ("solved tasks", totals.solved, whole.solved),
+        ("unsolved tasks", totals.unsolved, whole.unsolved),
+    ):
+        if signed != counted:
+            raise BadReceipt(
+                f"{SCORE_FILE} counts {signed:,} {name}, but {TASKS_FILE} has {counted:,}",
+                code="MX1612",
+            )
+    runs: list[_Run] = []
+    if any(file.path == HISTORY_FILE for file in statement.files):  # Release 0.4.0 kept none.
+        runs = _decoded(files, HISTORY_FILE, _History).runs
+    judges = _changes(run.judge for run in runs if run.judge is not None)
+    signed_at = datetime.fromtimestamp(statement.signed_unix_ns // NS_PER_S, UTC)
+    return SignedScore(
+        name=statement.name,
+        started_at=runs[0].started_at if runs and runs[0].action == "run" else None,
+        signed_at=signed_at.isoformat(timespec="seconds"),
+        version=statement.maxwell,
+        tasks_sha256=totals.tasks_digest.hex(),
+        commands=_changes(run.command for run in runs),
+        judges=judges,
+        replaced_judges=max(0, len(judges) - 1),
+        resumes=sum(run.action == "resume" for run in runs),
+        retries=sum(run.action == "retry" for run in runs),
+        billed_microusd=totals.billed_microusd,
+        total=whole,
+        variants=variants,
+    )
+
+
+def _changes(values: Iterable[_T]) -> list[_T]:
+    return [value for value, _ in groupby(values)]
+
+
+def _tasks(files: RunFiles) -> Iterator[Task]:
+    decoder = msgspec.json.Decoder(Task)
+    try:
+        with files.require(TASKS_FILE) as file:
+            while line := file.readline(_RECORD_BYTES_MAX):
+                yield decoder.decode(line)
+    except _READ_ERRORS as error:
+        raise ChangedFile(TASKS_FILE, f"cannot be checked: {error}") from error
+
+
+def _decoded(files: RunFiles, name: str, kind: type[_T]) -> _T:
+    try:
+        with files.require(name, _RECORD_BYTES_MAX) as file:
+            return msgspec.json.decode(file.read(), type=kind)
+    except _READ_ERRORS as error:
+        raise ChangedFile(name, f"cannot be checked: {error}") from error

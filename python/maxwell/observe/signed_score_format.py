@@ -1,0 +1,69 @@
+"""Describes the score that `maxwell audit` has recomputed."""
+
+from __future__ import annotations
+
+import shlex
+from typing import TYPE_CHECKING
+
+from maxwell.observe.call_table import escaped
+from maxwell.units import format_cost, format_count, format_energy
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from maxwell.audit.result import SignedScore
+    from maxwell.audit.score_tally import Tally
+
+
+def score_rows(score: SignedScore) -> Iterator[tuple[str, str]]:
+    """Yields labelled lines, in which the run's own text is escaped."""
+    total = score.total
+    yield "score", f"{escaped(score.name)}: {_score_text(total)}"
+    for variant in score.variants:
+        values = " ".join(f"{name}={value}" for name, value in variant.values.items())
+        yield "", f"{escaped(values)}: {_score_text(variant)}; {_cost_text(variant)}"
+    cost = _cost_text(total)
+    if score.billed_microusd != total.cost_microusd:
+        cost += f"; the batch's whole bill is {format_cost(score.billed_microusd)}"
+    yield "cost", cost
+    started = f"started {score.started_at}, " if score.started_at else ""
+    yield "time", escaped(f"{started}signed {score.signed_at} by Maxwell {score.version}")
+    yield "tasks", f"{total.tasks:,}, with SHA-256 {score.tasks_sha256}"
+    if total.unscored:
+        names = escaped(", ".join(total.unscored_names))
+        more = total.unscored - len(total.unscored_names)
+        yield "unscored", f"{names} and {more:,} more" if more else names
+    yield "attempts", _attempts_text(score)
+    for command in score.commands:
+        yield "command", escaped(shlex.join(command))
+    for judge in score.judges[:-1]:
+        yield "judge", f"replaced: {escaped(judge)}"
+    yield "judge", escaped(score.judges[-1]) if score.judges else "none recorded"
+
+
+def _score_text(tally: Tally) -> str:
+    text = f"{tally.solved:,} solved, {tally.unsolved:,} unsolved, {tally.unscored:,} unscored"
+    if tally.extra_tries:
+        text += f"; {tally.solved_without_extra_tries:,} solved without extra tries"
+    if tally.mean_grade is not None:
+        text += f"; mean grade {tally.mean_grade:.4g}"
+    return text
+
+
+def _cost_text(tally: Tally) -> str:
+    cost = format_cost(tally.cost_microusd)
+    if tally.unconfirmed_microusd:
+        cost += f" ({format_cost(tally.unconfirmed_microusd)} unconfirmed)"
+    return f"{cost}, {format_energy(tally.energy_uj)}"
+
+
+def _attempts_text(score: SignedScore) -> str:
+    total = score.total
+    counts = (
+        format_count(total.extra_tries, "extra try", "extra tries"),
+        format_count(score.resumes, "resume"),
+        format_count(score.retries, "retry", "retries"),
+        format_count(score.replaced_judges, "replaced judge"),
+        format_count(total.replaced_verdicts, "replaced verdict"),
+    )
+    return f"{total.attempts:,}, with {', '.join(counts)}"
