@@ -106,9 +106,10 @@ class PythonClient:
 
     def rows(self):
         floor = self._batch.info().batch.grade_floor
-        return [self._row(task.result, floor) for task in self._batch.tasks()]
+        return [self._row(task, floor) for task in self._batch.tasks(outputs=True)]
 
-    def _row(self, result, grade_floor):
+    def _row(self, task, grade_floor):
+        result = task.result
         grade = None if grade_floor is None else task_grade(result)
         is_first_try = result.score == "solved" and not result.is_solved_by_extra_try
         return {
@@ -117,6 +118,8 @@ class PythonClient:
             "extra_tries": str(len(result.extra_tries)),
             "solved_without_extra_tries": str(int(is_first_try)),
             "grade": "" if grade is None else str(grade.value(grade_floor)),
+            "job_output": task.outputs.job.strip(),
+            "judge_output": task.outputs.judge.strip(),
         }
 
     def output(self, index):

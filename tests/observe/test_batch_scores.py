@@ -69,8 +69,8 @@ def test_wrong_answers_are_a_result_and_extra_tries_are_counted_apart():
     row = exported(batch, 1, score="mine", maxwell_score="too")
     assert (row["score"], row["maxwell_score"]) == ("mine", "too")
     last = {"maxwell_maxwell_score": "solved", "extra_tries": 1, "solved_without_extra_tries": 0}
-    last["unconfirmed_uj"] = 0
-    assert list(row.items())[-4:] == list(last.items())
+    last |= {"unconfirmed_uj": 0, "job_output": "", "judge_output": ""}
+    assert list(row.items())[-6:] == list(last.items())
 
 
 @pytest.mark.parametrize(

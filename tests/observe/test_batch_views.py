@@ -146,14 +146,8 @@ def test_input_columns_keep_their_values_and_stay_text():
 
 
 def test_table_that_breaks_off_is_an_error():
-    class Truncated:
-        name = "eval"
-
-        def tasks(self):
-            yield TASK
-
     with pytest.raises(NodeError, match="after 1 of 2 tasks"):
-        list(_all_tasks(Truncated(), 2))
+        list(_all_tasks(iter([TASK]), "eval", 2))
 
 
 @pytest.mark.parametrize(("spent_microusd", "raises_total"), [(10**5, False), (6 * 10**6, True)])

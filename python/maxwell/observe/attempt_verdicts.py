@@ -44,8 +44,11 @@ def verdict_lines(result: TaskResult) -> list[str]:
     return []
 
 
-def _verdict_text(judged: TaskAttempt | Judgement) -> str:
+def verdict_label(judged: TaskAttempt | Judgement) -> str:
     verdict = "unscored" if judged.verdict == "interrupted" else judged.verdict
-    if judged.grade is not None:
-        verdict += f" with grade {judged.grade:g}"
+    return verdict if judged.grade is None else f"{verdict} with grade {judged.grade:g}"
+
+
+def _verdict_text(judged: TaskAttempt | Judgement) -> str:
+    verdict = verdict_label(judged)
     return f"{verdict} ({escaped(judged.reason)})" if judged.reason else verdict

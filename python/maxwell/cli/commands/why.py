@@ -32,7 +32,6 @@ from maxwell.util.local_time import format_timestamp
 if TYPE_CHECKING:
     from maxwell.api.models import Process
     from maxwell.observe.dollar_breakdown import DollarBreakdown
-    from maxwell.records.task_results import TaskResult
     from maxwell.runs.views import ProcessView
 
 SPLIT_TASKS_MAX: Final = 200
@@ -95,8 +94,8 @@ def command(
 
     For a batch, shows its score, failures by cause, dollars and joules per successful task, the
     time lost to each limit, and the command that continues it, and compares the values of --vary.
-    For one of its jobs, also shows the verdict on each attempt, and those that a new judge
-    replaced.
+    For one of its tasks, shows the input, the answer, the judge's reason and the cost, and with -v
+    also everything above, and the reason for each verdict.
 
     With --run, PROCESS defaults to the run's only batch or job, and can be a task's ID.
     """
@@ -104,7 +103,7 @@ def command(
         process = only_name(run)
     daemon_process = process_of_node(process, run, node, settings)
     if daemon_process is not None:
-        _explain_job(daemon_process, json=json)
+        _explain_job(daemon_process, json=json, is_verbose=settings.verbose > 0)
         return 0
     from maxwell.observe.dollar_breakdown import break_down
     from maxwell.observe.exit_explanation import (
@@ -156,8 +155,9 @@ def command(
     return 0
 
 
-def _explain_job(job: ProcessView, *, json: bool) -> None:
+def _explain_job(job: ProcessView, *, json: bool, is_verbose: bool) -> None:
     from maxwell.api.sandbox_label import without_token
+    from maxwell.cli.task_explanation import own_task, task_facts, task_summary, with_verdicts
     from maxwell.cli.ui.process_notices import shown_comparison, summary_lines
 
     explanation, status = job.why(), job.info()
@@ -174,7 +174,15 @@ def _explain_job(job: ProcessView, *, json: bool) -> None:
         notices = wait_notices(jobs).items()
         text += "".join(f"{notice}\n" for reason, notice in notices if reason not in text)
     if not status.batch:
-        text = _with_verdicts(text, job, status)
+        task = own_task(job, status)
+        text = with_verdicts(text, status, task)
+        if task is not None and not json and (facts := task_facts(job, status, task)):
+            width = stdout_console().width
+            summary = task_summary(facts, text, width=width, is_verbose=is_verbose)
+            click.echo(printable("\n".join(summary)))
+            if not is_verbose:
+                return
+            click.echo()
     is_large = status.batch and status.batch.count > SPLIT_TASKS_MAX
     dollars = _dollars_of_job(job, status) if status.models and not is_large else None
     comparison = shown_comparison(job, status)
@@ -197,38 +205,6 @@ def _explain_job(job: ProcessView, *, json: bool) -> None:
         for warning in status.warnings:
             if warning not in text:
                 print_warning(warning)
-
-
-def _grade_text(status: Process) -> str:
-    if not status.judging or status.judging.grade is None:
-        return ""
-    return f"\nits grade is {status.judging.grade:g}\n"
-
-
-def _with_verdicts(text: str, job: ProcessView, status: Process) -> str:
-    from maxwell.observe.attempt_verdicts import verdict_lines, with_limit_verdict
-
-    result = _task_result(job, status)
-    if result is None or not (lines := verdict_lines(result)):
-        return text + _grade_text(status)
-    return "\n".join([with_limit_verdict(text, status, result), *lines, ""])
-
-
-def _task_result(job: ProcessView, status: Process) -> TaskResult | None:
-    """Asks the job's batch, if it has one, because another node may have run the job."""
-    from maxwell.config.batches import split_member_name
-
-    batch, index = split_member_name(job.name)
-    if not batch:
-        return None
-    try:
-        task = job.node.process(batch).task(index)
-    except MaxwellError:  # A single job can have such a name too.
-        return None
-    if task is None:
-        return None
-    is_own = status.pid in task.result.pids or task.result.outcome == "active"
-    return task.result if is_own else None
 
 
 def _dollars_of_job(job: ProcessView, status: Process) -> DollarBreakdown | None:

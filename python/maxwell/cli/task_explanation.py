@@ -1,0 +1,85 @@
+"""Explains a batch's job as a task, for `maxwell why`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.api.task_outputs import has_judge, missing_outputs, split_log
+from maxwell.cli.ui.advised_commands import with_node
+from maxwell.config.batches import split_member_name
+from maxwell.errors import MaxwellError
+from maxwell.observe.attempt_verdicts import verdict_lines, with_limit_verdict
+from maxwell.observe.task_summary import TaskFacts, summary_lines
+from maxwell.records.judging import AttemptWork
+from maxwell.records.task_results import TaskAttempt
+
+if TYPE_CHECKING:
+    from maxwell.api.models import Process
+    from maxwell.records.task_results import Task
+    from maxwell.runs.views import ProcessView
+
+
+def own_task(job: ProcessView, status: Process) -> Task | None:
+    """Asks the job's batch, if it has one, because another node may have run the job."""
+    batch, index = split_member_name(job.name)
+    if not batch:
+        return None
+    try:
+        task = job.node.process(batch).task(index)
+    except MaxwellError:  # A single job can have such a name too.
+        return None
+    if task is None:
+        return None
+    is_own = status.pid in task.result.pids or task.result.outcome == "active"
+    return task if is_own else None
+
+
+def with_verdicts(text: str, status: Process, task: Task | None) -> str:
+    """Adds the verdict on each attempt, or the job's grade, to the node's explanation."""
+    if task is not None and (lines := verdict_lines(task.result)):
+        return "\n".join([with_limit_verdict(text, status, task.result), *lines, ""])
+    if not status.judging or status.judging.grade is None:
+        return text
+    return f"{text}\nits grade is {status.judging.grade:g}\n"
+
+
+def task_facts(job: ProcessView, status: Process, task: Task) -> TaskFacts | None:
+    """Returns None for a mere copy of a job, which has neither an input nor a judge."""
+    batch = job.node.process(split_member_name(job.name)[0]).info()
+    is_judged = has_judge(batch)
+    if not (task.values or is_judged):
+        return None
+    attempt = _shown_attempt(status, task)
+    if attempt is None:
+        return None
+    try:
+        frames = job.output(follow=False, attempt=attempt.number if status.outcome else 0)
+        outputs = split_log(frames, attempt, has_judge=is_judged)
+    except MaxwellError as error:
+        outputs = missing_outputs(error.message, attempt, has_judge=is_judged)
+    return TaskFacts(batch, status, task, attempt, outputs)
+
+
+def _shown_attempt(status: Process, task: Task) -> TaskAttempt | None:
+    result = task.result
+    if status.outcome is not None:
+        return result.deciding_attempt
+    work = AttemptWork(command=status.judging.command) if status.judging else None
+    running = TaskAttempt(number=result.next_attempt, verdict="interrupted", work=work)
+    return result.judged_next or running
+
+
+def task_summary(facts: TaskFacts, explanation: str, *, width: int, is_verbose: bool) -> list[str]:
+    """Returns the summary, and the commands that show more. `explanation` is the node's."""
+    state = explanation.partition("\n\n")[0]
+    lines = summary_lines(facts, state=state, width=width)
+    name, result = facts.job.name, facts.task.result
+    is_latest = facts.job.outcome is None or facts.attempt == result.history[-1]
+    option = "" if is_latest else f" --attempt {facts.attempt.number}"
+    advice = f"for more, see `maxwell logs {name}{option}`"
+    if not is_verbose:
+        advice += f" or `maxwell why {name} -v`"
+    lines += ["", with_node(advice)]
+    if result.score == "unscored" and facts.batch.outcome is not None:
+        lines.append(with_node(f"to continue, run `maxwell resume {facts.batch.name}`"))
+    return lines
