@@ -259,7 +259,7 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
     can_run_again: bool = True
     """False if the node did not keep its submission, as for a batch from a fleet file."""
     is_graded: bool = False
-    """Whether it has `--grade`, so that its scored tasks have grades."""
+    """Whether its scored tasks have grades, from `--grade` or from a judge function."""
 
     @property
     def grade_floor(self) -> float | None:

@@ -34,12 +34,13 @@ _OWN_DIRECTORY: Final = "give the job a directory of its own with --workdir"
 def judge_config(job: ProcessConfig, exit_code: int) -> ProcessConfig:
     """Returns what a driver launches as a job's judge. Its stdout joins its stderr."""
     env = dict(job.env) | {EXIT_CODE_VARIABLE: str(exit_code)}
-    env |= {_in_ascii(k): value for k, value in env.items() if k.startswith(VARIABLE_PREFIX)}
+    env |= {ascii_variable(k): v for k, v in env.items() if k.startswith(VARIABLE_PREFIX)}
     return replace(
         job,
         command=("/bin/sh", "-c", JOIN_OUTPUT + with_variables(job.judge, env), "judge"),
         env=tuple(env.items()),
         judge_only=(),
+        judge_only_files=(),
         dirs=(*job.dirs, *_judge_mounts(job, _writable(job) if job.confine else [])),
         guest_folder=job.guest_folder and str(job.folder),  # Its command names this node's copy.
     )
@@ -76,7 +77,7 @@ def _scan(script: str, variables: Container[str]) -> tuple[str, str]:
             return token
         if found[1] and (name := variable_name(found[1])) in variables:
             quote = closer if closer in {"'", '"'} else ""
-            return f'{quote}"${{{_in_ascii(name)}}}"{quote}'
+            return f'{quote}"${{{ascii_variable(name)}}}"{quote}'
         if token == closer:
             closers.pop()
         elif closer in {"'", "\n"}:
@@ -90,7 +91,7 @@ def _scan(script: str, variables: Container[str]) -> tuple[str, str]:
     return _TOKEN.sub(convert, script), closers[-1]
 
 
-def _in_ascii(variable: str) -> str:
+def ascii_variable(variable: str) -> str:
     """Returns a unique name that a shell can expand."""
     if variable.isascii():
         return variable

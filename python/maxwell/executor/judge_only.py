@@ -48,9 +48,14 @@ def without_judge_columns(job: ProcessConfig) -> ProcessConfig:
     return replace(job, env=tuple(pair for pair in job.env if pair[0] not in hidden))
 
 
+def hides_files(job: ProcessConfig) -> bool:
+    """Returns whether a job has columns or files that only its judge may read."""
+    return bool(job.judge_only or job.judge_only_files)
+
+
 def with_earlier_runs(job: ProcessConfig, *, has_task_directories: bool) -> ProcessConfig:
     """Adds the records in a job's directories to its hidden files. Lists every directory."""
-    if not (job.judge_only and job.confine):
+    if not (hides_files(job) and job.confine):
         return job
     roots = _visible_roots(replace(job, folder=None) if has_task_directories else job)
     found = (str(path) for root in roots for path in _find_records(root, is_bounded=False))
@@ -63,7 +68,7 @@ def hidden_paths(job: ProcessConfig) -> tuple[str, ...]:
 
     This blocks the event loop, so its search for runs since `with_earlier_runs` is bounded.
     """
-    if not job.judge_only:
+    if not hides_files(job):
         return ()
     paths = {_reachable_part(_real(name)) for name in job.judge_only_files}
     for root in _visible_roots(job):

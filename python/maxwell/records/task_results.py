@@ -251,6 +251,8 @@ class Scores(msgspec.Struct, frozen=True, kw_only=True):
     """The grade of a task that was rejected without one: 0, or the lowest grade if that is less."""
     replaced_judge_cost: JudgeCost = NO_JUDGE_COST
     """The sum of `AttemptWork.replaced_judge_cost` over all attempts."""
+    has_grades: bool = False
+    """Whether any attempt has a grade."""
 
 
 class TaskOutputs(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

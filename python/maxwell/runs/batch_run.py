@@ -32,6 +32,7 @@ from maxwell.client.temporary_node import LocalNode, sandbox_options
 from maxwell.errors import ConfigError, NodeError
 from maxwell.records.batch_run import read_batch_run
 from maxwell.records.run_directory import HISTORY_FILE
+from maxwell.runs.functions.store import release_functions
 from maxwell.runs.history import RecordingNode
 from maxwell.runs.node_state import RunNodeState
 from maxwell.runs.observer import RunObserver
@@ -344,6 +345,7 @@ class BatchRun:
                     self._write(self._dir.path / SCORE_FILE, score)
                 self._file = replace(self._file, node_id="")
                 self._write_file()
+        release_functions(state)
         shutil.rmtree(state, ignore_errors=True)
 
     def _write_result(self, path: Path, data: bytes) -> None:

@@ -17,6 +17,7 @@ from maxwell.client.sync import SyncNode
 from maxwell.config.job_options import JOB_OPTIONS, LIMITS
 from maxwell.errors import MaxwellError
 from maxwell.records.run_directory import HISTORY_FILE
+from maxwell.runs.functions.store import RunFunctions, functions_of
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
@@ -41,9 +42,11 @@ class RecordingNode(SyncNode):
         super().__init__(state.address)
         self._original = state.path / HISTORY_FILE
         self._store = store
+        self.functions = RunFunctions(state.path, self)
 
     def send(self, work: Submission) -> list[SyncProcess]:
         """Records a run before its first job can start, and takes that back if none will."""
+        work = self.functions.attach(work)
         earlier: list[object] = []
         if self._original.exists():  # Release 0.4.0 kept no history.
             earlier = json.loads(self._original.read_bytes())["runs"]
@@ -82,7 +85,7 @@ def describe_run(work: Submission) -> dict[str, object]:
         command = [options.pop("module", ""), *options.pop("args", ())]
     judge = options.pop("judge", None)
     steps = options.pop("escalate", None)
-    return {
+    entry: dict[str, object] = {
         "action": _action(work),
         "started_at": datetime.now(UTC).isoformat(timespec="seconds"),
         "version": __version__,
@@ -92,6 +95,12 @@ def describe_run(work: Submission) -> dict[str, object]:
         "limits": {key: value for key, value in options.items() if key in _LIMITS},
         "options": {key: value for key, value in options.items() if key not in _LIMITS},
     }
+    if functions := functions_of(work.process or {}):
+        entry["functions"] = {
+            role: {"name": function.name, "sha256": function.sha256}
+            for role, function in functions.items()
+        }
+    return entry
 
 
 def describe_tasks(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> dict[str, object]:

@@ -49,7 +49,7 @@ def claim_new_run(
 
 def _hide_results(run_dir: RunDirectory, job: dict[str, Any]) -> None:
     """The node searches only the job's own directories, but a sandbox also shows those in /opt."""
-    if job.get("judge_only"):
+    if job.get("judge_only") or job.get("judge_only_files"):
         from maxwell.executor.judge_only import RUN_ENTRIES
 
         paths = (str(run_dir.path.resolve() / name) for name in RUN_ENTRIES)
@@ -60,7 +60,7 @@ def _warn_if_exposed(
     run_dir: RunDirectory, job: Mapping[str, object], observer: RunObserver
 ) -> None:
     folder = Path(str(job.get("folder", ""))).resolve()
-    if job.get("judge_only") and run_dir.path.resolve() != folder:
+    if job.get("judge_only_files") and run_dir.path.resolve() != folder:
         return  # The sandbox hides it.
     if is_enabled(job, "confine") and run_dir.path.resolve().is_relative_to(folder):
         observer.warning(

@@ -52,7 +52,8 @@ def with_scores(progress: BatchProgress, scores: Scores) -> BatchProgress:
         "unscored": progress.failed - scores.unsolved.count + progress.cancelled,
         "solved_without_extra_tries": progress.succeeded - scores.solved_by_extra_tries,
     }
-    return replace(progress, scores=scores, score_counts=counts)
+    is_graded = progress.is_graded or scores.has_grades
+    return replace(progress, scores=scores, score_counts=counts, is_graded=is_graded)
 
 
 def changed(
@@ -99,6 +100,7 @@ class _Tally:
         self._extra_tries = scores.extra_tries
         self._solved_by_extra_tries = scores.solved_by_extra_tries
         self._grade_floor = scores.grade_floor
+        self._has_grades = scores.has_grades
         self._replaced_judge_cost = scores.replaced_judge_cost
 
     def count(self, index: int, result: TaskResult, sign: int) -> None:
@@ -117,6 +119,7 @@ class _Tally:
                 self._replaced_judge_cost = self._replaced_judge_cost.plus(replaced, sign)
         if sign > 0:  # Only a new run withdraws grades, and it counts all tasks again.
             self._grade_floor = lowered_floor(self._grade_floor, result)
+            self._has_grades |= any(one.grade is not None for one in result.history)
 
     def scores(self) -> Scores:
         return Scores(
@@ -126,6 +129,7 @@ class _Tally:
             extra_tries=self._extra_tries,
             solved_by_extra_tries=self._solved_by_extra_tries,
             grade_floor=self._grade_floor,
+            has_grades=self._has_grades,
             replaced_judge_cost=self._replaced_judge_cost,
         )
 

@@ -15,7 +15,7 @@ from pathlib import PurePath
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
-from maxwell.batch.task_lists.rows import TEXT_COLUMN, Row, size_error, task_error
+from maxwell.batch.task_lists.rows import TEXT_COLUMN, JsonText, Row, size_error, task_error
 from maxwell.config.batches import BATCH_COUNT_MAX
 
 if TYPE_CHECKING:
@@ -108,13 +108,13 @@ def _polars_cells(column: Any) -> Iterator[object]:
 def cell_text(value: object) -> str:
     """Returns a missing value as empty text, as a CSV file has it."""
     if value is None or (isinstance(value, float) and math.isnan(value)):
-        return ""
+        return JsonText()
     if isinstance(value, str):
         return str.__str__(value)
     if not isinstance(value, bool) and isinstance(value, Real):
-        return str(value)
+        return JsonText(value)
     text = json.dumps(value, ensure_ascii=False, default=_plain)
-    return json.loads(text) if text.startswith('"') else text
+    return json.loads(text) if text.startswith('"') else JsonText(text)
 
 
 def _plain(value: Any) -> object:

@@ -6,7 +6,13 @@ import json
 import re
 from typing import TYPE_CHECKING, Final
 
-from maxwell.batch.task_lists.rows import LINE_LENGTH_MAX, TEXT_COLUMN, check_length, task_error
+from maxwell.batch.task_lists.rows import (
+    LINE_LENGTH_MAX,
+    TEXT_COLUMN,
+    JsonText,
+    check_length,
+    task_error,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -76,7 +82,7 @@ def read_object(place: str, text: str) -> dict[str, str]:
             raise task_error(place, f"duplicate key {key[:80]!r}")
         start = _find(_VALUE, text, end)
         value, end = _DECODER.raw_decode(text, start)
-        values[key] = value if isinstance(value, str) else text[start:end]
+        values[key] = value if isinstance(value, str) else JsonText(text[start:end])
     return values
 
 

@@ -30,6 +30,7 @@ from maxwell.batch.task_lists.placeholders import (
 )
 from maxwell.batch.task_lists.rows import (
     TEXT_COLUMN,
+    JsonText,
     Reading,
     Row,
     object_rows,
@@ -77,6 +78,8 @@ class TaskTerms(TypedDict, total=False):
 
 
 _TOTAL_LABEL: Final = re.compile(r"(?i)\s*((grand |sub)?totals?|sum|average)\s*:?\s*")
+_ROW_ENCODER: Final = msgspec.json.Encoder(enc_hook=str.__str__)
+"""Also accepts `JsonText`."""
 _Terms = TypeVar("_Terms", bound=TaskTerms)
 
 
@@ -102,27 +105,16 @@ def read_task_list(
             MX1009 if the variants of `vary` would share a directory.
     """
     source = terms.get("tasks")
-    env = terms.get("env") or {}
-    assert source is not None
     if isinstance(source, TaskList) and source.variables is not None:
         variables = source.variables
     elif variables is None:
-        variables = (name for name, value in env.items() if os.environ.get(name) != value)
+        variables = _given_variables(terms)
     names = list(variables)
-    directory = os.fspath(terms.get("cwd") or "")
     judge = terms.get("judge") or ""
     provided = [*task_template([], terms.get("escalate")).provided]
     vary = with_repeat(read_vary(terms.get("vary"), provided), terms.get("repeat"))
     reading = _reading(job_text(words, terms, names), judge, [*provided, *vary], on_warning)
-    if isinstance(source, TaskList):
-        tasks = source
-    elif isinstance(source, str | os.PathLike):
-        path = os.fspath(source)
-        tasks = _collect(read_rows(path, reading), file_name(path), directory)
-    elif is_frame(source):
-        tasks = _collect(frame_rows(source, reading), "tasks", directory)
-    else:
-        tasks = _collect(_python_rows(source, reading), "tasks", directory)
+    tasks = _source_list(terms, reading)
     if not tasks.vary:
         hidden = terms.get("judge_only") or ()
         hidden = [hidden] if isinstance(hidden, str) else hidden
@@ -138,6 +130,43 @@ def read_task_list(
         _warn_about_values(original, reading)
     _check_job(words, terms, tasks, on_warning)
     return tasks
+
+
+def read_source(
+    words: Sequence[str],
+    terms: TaskTerms,
+    on_warning: Callable[[str], None],
+    on_row: Callable[[Sequence[str]], None],
+) -> TaskList:
+    """Reads only the rows of `tasks`, for a later `read_task_list`.
+
+    `on_row` gets the values of each row, in which those that were not strings are `JsonText`.
+    """
+    text = job_text(words, terms, _given_variables(terms))
+    provided = [*task_template([], terms.get("escalate")).provided]
+    provided += read_vary(terms.get("vary"), provided)
+    reading = _reading(text, terms.get("judge") or "", provided, on_warning)
+    return _source_list(terms, reading, on_row)
+
+
+def _given_variables(terms: TaskTerms) -> list[str]:
+    env = terms.get("env") or {}
+    return [name for name, value in env.items() if os.environ.get(name) != value]
+
+
+def _source_list(
+    terms: TaskTerms, reading: Reading, on_row: Callable[[Sequence[str]], None] | None = None
+) -> TaskList:
+    source = terms.get("tasks")
+    assert source is not None
+    if isinstance(source, TaskList):
+        return source
+    directory = os.fspath(terms.get("cwd") or "")
+    if isinstance(source, str | os.PathLike):
+        path = os.fspath(source)
+        return _collect(read_rows(path, reading), file_name(path), directory, on_row)
+    rows = frame_rows(source, reading) if is_frame(source) else _python_rows(source, reading)
+    return _collect(rows, "tasks", directory, on_row)
 
 
 def job_text(words: Sequence[str], terms: TaskTerms, variables: Iterable[str]) -> str:
@@ -264,7 +293,9 @@ def make_base_directory(tasks: TaskList, terms: TaskTerms) -> str:
     return base
 
 
-def _collect(rows: Iterator[Row], name: str, directory: str) -> TaskList:
+def _collect(
+    rows: Iterator[Row], name: str, directory: str, on_row: Callable[[Sequence[str]], None] | None
+) -> TaskList:
     """Checks each row as it is read, so that a list past a limit is not read to its end."""
     header = next(rows, None)
     first = next(rows, None)
@@ -285,12 +316,14 @@ def _collect(rows: Iterator[Row], name: str, directory: str) -> TaskList:
         if problem := row_problem(template, values):
             raise task_error(place, problem)
         try:
-            encoded.append(msgspec.json.encode(values))
+            encoded.append(_ROW_ENCODER.encode(values))
         except UnicodeEncodeError as error:
             raise task_error(place, "a value is not valid Unicode") from error
         size_bytes += len(encoded[-1]) + 1
         if len(encoded) > BATCH_COUNT_MAX or size_bytes > LIST_BYTES_MAX:
             raise size_error(place)
+        if on_row is not None:
+            on_row(values)
     decoder = msgspec.json.Decoder(list[str])
     tasks = [decoder.decode(row) for row in encoded]
     for values in tasks:
@@ -352,4 +385,4 @@ def _python_values(place: str, item: object) -> dict[str, str]:
 def _text(value: object) -> str:
     if isinstance(value, str | os.PathLike):
         return str.__str__(os.fspath(cast("str | os.PathLike[str]", value)))
-    return json.dumps(value, ensure_ascii=False)
+    return JsonText(json.dumps(value, ensure_ascii=False))

@@ -16,6 +16,12 @@ LINE_LENGTH_MAX: Final = 8 * ROW_BYTES_MAX
 """Leaves room for the escapes of the largest row."""
 
 
+class JsonText(str):
+    """The JSON of a value that is not a string; empty for a missing value."""
+
+    __slots__ = ()
+
+
 class Row(NamedTuple):
     """The names of the columns, or the values of a task."""
 

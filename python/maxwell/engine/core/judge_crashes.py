@@ -24,10 +24,18 @@ _CRASHES: Final = tuple(
     )
 )
 """Each pattern's group fills its words."""
+_FUNCTION_ERROR: Final = re.compile(r"^maxwell: the function raised (\w{1,80}): ", re.MULTILINE)
+"""Follows the traceback of a Python function, whose every exception is counted."""
 _TEST_REPORT: Final = re.compile(r" in \d+\.\d+s\b|^FAIL\s", re.MULTILINE)
 """How pytest, unittest, Cargo and Go end a report, which may quote the errors that they caught."""
 _FAULTS: Final = {132: "SIGILL", 135: "SIGBUS", 136: "SIGFPE", 139: "SIGSEGV"}
 """A shell's codes for these signals. SIGABRT is missing, because a failed assertion raises it."""
+
+
+def function_error(output: str) -> str:
+    """Returns the type of the exception that a job's function has raised; empty without one."""
+    names = _FUNCTION_ERROR.findall(output)
+    return names[-1] if names else ""
 
 
 def crash_of(output: str, exit_code: int) -> str:
@@ -38,6 +46,8 @@ def crash_of(output: str, exit_code: int) -> str:
     """  # noqa: D301 - the example needs a non-raw string
     if exit_code in _FAULTS:
         return _FAULTS[exit_code]
+    if name := function_error(output):
+        return name
     for pattern, words in _CRASHES:
         if not (matches := list(pattern.finditer(output))):
             continue

@@ -11,6 +11,7 @@ from maxwell.engine.core.exit_facts import job_facts
 from maxwell.engine.core.host_kills import blamed_on_host, is_killed_outright
 from maxwell.records.exit_policy import ExitFacts, after_exit
 from maxwell.records.exit_status import ExitStatus
+from maxwell.records.function_command import requires_grade
 from maxwell.records.judging import Judging
 
 if TYPE_CHECKING:
@@ -128,7 +129,7 @@ def _apply_verdict(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) 
         entry.limit_reached = True
     entry.judge.grade = _read_grade(entry)
     if rules.has_accepted(judge):
-        entry.judge.lacks_grade = bool(entry.config.grade) and entry.judge.grade is None
+        entry.judge.lacks_grade = requires_grade(entry.config.grade) and entry.judge.grade is None
         if not entry.judge.lacks_grade:
             entry.earnings.results += 1
     if entry.judge.lacks_grade:

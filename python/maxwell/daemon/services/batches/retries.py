@@ -20,6 +20,7 @@ from maxwell.daemon.storage.task_store import StoredResults
 from maxwell.errors import ConfigError, GrantError, NodeError
 from maxwell.executor.judge import check_judge
 from maxwell.observe.batch_advice import continue_command, total_option
+from maxwell.records.function_command import requires_grade
 from maxwell.units import format_count
 
 if TYPE_CHECKING:
@@ -198,7 +199,7 @@ def _check_settings(
 
 
 def _check_stays_ungraded(config: ProcessConfig, ended: BatchProgress) -> None:
-    if config.grade and not ended.is_graded:
+    if requires_grade(config.grade) and not ended.is_graded:
         raise ConfigError(
             "grade: a retry would leave the tasks that it does not repeat without grades",
             code="MX1009",

@@ -13,6 +13,7 @@ from maxwell.batch.core.node_tallies import avoided_nodes
 from maxwell.batch.core.scores import with_scores
 from maxwell.daemon.storage.process_status_views import command_line
 from maxwell.observe.batch_scores import judge_error_text
+from maxwell.records.function_command import requires_grade
 from maxwell.records.preload_bill import PreloadBill
 from maxwell.records.uncounted_calls import no_calls_warning
 
@@ -143,7 +144,7 @@ def _progress(template: BatchTemplate, cursor: BatchCursor, *, has_finished: boo
         omitted=cursor.omitted,
         judge_error=_judge_error(cursor, has_finished=has_finished),
         has_judge=bool(config.judge),
-        is_graded=bool(config.grade),
+        is_graded=requires_grade(config.grade),
         is_judge_suspect=cursor.is_judge_suspect,
         attempt_cost_microusd=_attempt_cost_microusd(cursor),
     )

@@ -1,0 +1,104 @@
+"""Builds the files with which a job calls one function."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import inspect
+import json
+import os
+import re
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from maxwell.errors import ConfigError
+from maxwell.records.function_command import RUNNER_FILE
+from maxwell.runs.functions import runner
+from maxwell.runs.functions.own_modules import is_library_path
+from maxwell.runs.functions.pickling import pickled
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from maxwell.runs.functions.columns import Column
+
+_NAME_LENGTH_MAX: Final = 100
+
+
+class Role(NamedTuple):
+    """How a job uses a function."""
+
+    columns: list[Column]
+    is_judge: bool = False
+    judges_function: bool = False
+    """Whether it is a judge whose answers come from a function, and not from a command."""
+    is_confined: bool = False
+
+
+class Package(NamedTuple):
+    """A function's files by their names, and the digest of all of them."""
+
+    name: str
+    sha256: str
+    files: dict[str, bytes]
+
+
+def package_of(function: Callable[..., object], role: Role, environ: Mapping[str, str]) -> Package:
+    """Returns a function's package, or raises `ConfigError` (MX1006) if no job could call it."""
+    name = function_name(function)
+    subject = f"{'judge' if role.is_judge else 'command'}: the function {name}"
+    _check_signature(function, subject, ("row", "answer") if role.is_judge else ("row",))
+    data, modules = pickled(function, subject, environ)
+    path = [os.path.abspath(entry) for entry in map(str, sys.path)]
+    # A confined job could plant a module in the user's directory for its judge to import.
+    reads_own_files = not (role.is_judge and role.is_confined)
+    settings = {
+        "python": "{}.{}".format(*sys.version_info),
+        "is_judge": role.is_judge,
+        "judges_function": role.judges_function,
+        "columns": msgspec.to_builtins(role.columns),
+        "path": [entry for entry in path if reads_own_files or is_library_path(entry)],
+        "reads_own_files": reads_own_files,
+        "modules": {name: msgspec.structs.asdict(module) for name, module in modules.items()},
+    }
+    files = {
+        RUNNER_FILE: Path(runner.__file__).read_bytes(),
+        runner.SETTINGS_FILE: json.dumps(settings).encode(),
+        runner.PICKLE_FILE: data,
+    }
+    digests = b"".join(hashlib.sha256(content).digest() for content in files.values())
+    return Package(name, hashlib.sha256(digests).hexdigest(), files)
+
+
+def function_name(function: object) -> str:
+    """Returns a name without characters that mean something in a command, such as braces.
+
+    >>> function_name(functools.partial(json.dumps)), function_name(lambda: 0)
+    ('dumps', 'lambda')
+    """
+    while isinstance(function, functools.partial):
+        function = function.func
+    name = str(getattr(function, "__name__", function.__class__.__name__))
+    return re.sub(r"\W", "", name)[:_NAME_LENGTH_MAX] or "function"
+
+
+def _check_signature(
+    function: Callable[..., object], subject: str, parameters: tuple[str, ...]
+) -> None:
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise ConfigError(f"{subject} must return its result, not yield it", code="MX1006")
+    try:
+        signature = inspect.signature(function, follow_wrapped=False)
+    except (TypeError, ValueError):  # Native functions need not have one.
+        return
+    try:
+        signature.bind(*parameters)
+    except TypeError as error:
+        raise ConfigError(
+            f"{subject} cannot be called with the {' and the '.join(parameters)}: {error}",
+            code="MX1006",
+            hint=f"give it the parameters ({', '.join(parameters)}); the row is a dict",
+        ) from None

@@ -1,0 +1,151 @@
+"""Turns the functions among a batch's options into a command, a judge and their packages."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import sys
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+
+from maxwell.batch.task_lists.reader import judge_only_files, read_source
+from maxwell.config import process_name
+from maxwell.config.job_rules import is_enabled
+from maxwell.errors import ConfigError
+from maxwell.records.function_command import OPTIONAL_GRADE, RUNNER_FILE, function_of
+from maxwell.runs.functions.columns import (
+    Column,
+    JsonCells,
+    command_columns,
+    escalated_names,
+    judge_columns,
+    listed_vary,
+    row_columns,
+)
+from maxwell.runs.functions.package import Package, Role, package_of
+from maxwell.runs.functions.store import store_directory
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from maxwell.batch.task_lists.reader import TaskTerms
+
+_OTHER_MACHINE: Final = ("vm", "image", "emulate", "carry")
+"""The options with which a job lacks this interpreter and its libraries."""
+
+
+class PreparedJob(NamedTuple):
+    """A job without functions among its options, and what `RunFunctions.keep` stores for it."""
+
+    command: Any
+    terms: dict[str, Any]
+    packages: Sequence[Package] = ()
+    columns: Sequence[Column] = ()
+
+
+def prepare(
+    command: object, terms: Mapping[str, Any], on_warning: Callable[[str], None]
+) -> PreparedJob:
+    """Replaces a callable command and judge. Reads the tasks if there is one, and writes nothing.
+
+    Raises:
+        ConfigError: MX1006 if a function cannot run in a job, MX1009 if an option rules it out.
+    """
+    terms = dict(terms)
+    judge = terms.get("judge")
+    if not (callable(command) or callable(judge)):
+        return PreparedJob(command, terms)
+    _check_options(terms, has_function_command=callable(command))
+    columns = _read_columns(command, terms, on_warning)
+    is_confined = is_enabled(terms, "confine")
+    packages: list[Package] = []
+    if callable(command):
+        hidden = terms.get("judge_only") or ()
+        hidden = [hidden] if isinstance(hidden, str) else hidden
+        hidden = [*hidden, *(name.strip() for text in hidden for name in text.split(","))]
+        role = Role(command_columns(columns, hidden), is_confined=is_confined)
+        packages.append(package_of(command, role, _environment(terms)))
+        command = _use_as_command(packages[0], terms)
+    if callable(judge):
+        job = terms | {"command": command}
+        package, judge_terms = prepare_judge(judge, terms, job, columns)
+        packages.append(package)
+        terms |= judge_terms
+        if is_confined:  # The new run then counts as hidden from its jobs.
+            hidden_files = terms.get("judge_only_files") or ()
+            terms["judge_only_files"] = [*hidden_files, str(store_directory() / package.sha256)]
+    if terms.get("preload") is None:
+        terms["preload"] = not is_confined
+    return PreparedJob(command, terms, packages, columns)
+
+
+def prepare_judge(
+    judge: Callable[..., object],
+    terms: Mapping[str, Any],
+    job: Mapping[str, Any],
+    columns: Sequence[Column],
+) -> tuple[Package, dict[str, str]]:
+    """Returns the package of a judge for a `job`, and the options that replace it in `terms`."""
+    _check_options(job, has_function_command=False)
+    if terms.get("grade") is not None:
+        hint = "return a pair from the judge, such as `(True, 0.8)`"
+        raise ConfigError("grade: cannot be used with a judge function", code="MX1009", hint=hint)
+    role = Role(
+        judge_columns(columns),
+        is_judge=True,
+        judges_function=function_of(_words(job.get("command"))) is not None,
+        is_confined=is_enabled(job, "confine"),
+    )
+    package = package_of(judge, role, _environment(terms))
+    return package, {"judge": shlex.join(_command_line(package)), "grade": OPTIONAL_GRADE}
+
+
+def _check_options(terms: Mapping[str, Any], *, has_function_command: bool) -> None:
+    for option in filter(terms.get, _OTHER_MACHINE):
+        raise ConfigError(
+            f"{option}: cannot be used with a function, which needs this Python and its libraries",
+            code="MX1009",
+            hint="pass confine=True for a sandbox, or pass commands instead of functions",
+        )
+    if has_function_command and terms.get("args"):
+        hint = "bind further arguments with `functools.partial`"
+        raise ConfigError("args: cannot be used with a function", code="MX1009", hint=hint)
+
+
+def _read_columns(
+    command: object, terms: dict[str, Any], on_warning: Callable[[str], None]
+) -> list[Column]:
+    """Also replaces the `tasks` and `vary` of `terms`, which may be readable only once."""
+    if terms.get("tasks") is None:
+        return []
+    terms["vary"] = listed_vary(terms.get("vary"))
+    judge = None if callable(terms.get("judge")) else terms.get("judge")
+    task_terms = cast("TaskTerms", terms | {"judge": judge})
+    cells = JsonCells()
+    words = [*_words(command), *_words(terms.get("args"))]
+    tasks = read_source(words, task_terms, on_warning, cells.add_row)
+    terms |= {"tasks": tasks, "judge_only_files": judge_only_files(task_terms)}
+    return row_columns(tasks, cells, terms)
+
+
+def _use_as_command(package: Package, terms: dict[str, Any]) -> list[str]:
+    """Returns a function's command, and adds the options that it needs to `terms`."""
+    terms["name"] = terms.get("name") or process_name(package.name)
+    if is_enabled(terms, "confine"):
+        terms["dirs"] = [*(terms.get("dirs") or ()), f"{store_directory() / package.sha256}:ro"]
+    # The placeholders show that the job uses these values, which it reads from its variables.
+    names = [*(terms.get("vary") or ()), *escalated_names(terms.get("escalate"))]
+    return [*_command_line(package), *(f"{{{name}}}" for name in names)]
+
+
+def _command_line(package: Package) -> list[str]:
+    return [sys.executable, str(store_directory() / package.sha256 / RUNNER_FILE), package.name]
+
+
+def _words(command: object) -> list[str]:
+    if not isinstance(command, list | tuple):
+        return []
+    return [str(word) for word in cast("Sequence[object]", command)]
+
+
+def _environment(terms: Mapping[str, Any]) -> dict[str, str]:
+    return {**os.environ, **(terms.get("env") or {})}
