@@ -39,7 +39,7 @@ from maxwell.runs.observer import RunObserver
 from maxwell.runs.result_writer import write_results
 from maxwell.runs.sandboxes import SANDBOXES_FILE, read_sandboxes, warn_of_kept_disks
 from maxwell.runs.signing import announce_score, signed_score
-from maxwell.vm.images.cache_limit import set_limit
+from maxwell.units import parse_bytes
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -102,7 +102,7 @@ class BatchRun:
         sandboxes: RunSandboxes | None = None,
         *,
         image_cache_max: str | None = None,
-    ) -> Generator[SyncNode]:
+    ) -> Generator[RecordingNode]:
         """Yields a node on which to submit and await the batch, and then saves the run.
 
         A run keeps its `sandboxes` and `image_cache_max` if they are omitted later.
@@ -115,7 +115,8 @@ class BatchRun:
             self._require_batch()
         if image_cache_max is None:
             image_cache_max = self._file.image_cache_max
-        set_limit(image_cache_max)
+        if image_cache_max is not None:
+            parse_bytes(image_cache_max, what="--image-cache-max")
         self._file = replace(
             self._file, node_id=secrets.token_hex(6), image_cache_max=image_cache_max
         )
@@ -138,7 +139,7 @@ class BatchRun:
         self._observer.saved(f"results are in {self._dir.path}; see {self._why}")
 
     @contextmanager
-    def _serving(self, state: RunNodeState) -> Generator[SyncNode]:
+    def _serving(self, state: RunNodeState) -> Generator[RecordingNode]:
         """Runs the node. Afterwards, saves the run unless its batch is still active."""
         private = self._node()
         may_be_active = False
@@ -194,6 +195,8 @@ class BatchRun:
 
     def _node(self) -> LocalNode:
         flags = [f"{flag}={value}" for flag, value in self._file.node_flags.items()]
+        if self._file.image_cache_max is not None:
+            flags.append(f"--image-cache-max={self._file.image_cache_max}")
         if (sandboxes := read_sandboxes(self._state.path)) is not None:
             flags += sandbox_options(sandboxes.hosts)
         announce_score(self._state.path)
