@@ -1,0 +1,52 @@
+"""The batch guide's path works as typed, with OpenAI's SDK and the examples' mock."""
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from cli.conftest import REPOSITORY
+from cli.shell import DOCS, blocks, user_environment
+from support.program import HANG_S
+
+pytestmark = [pytest.mark.slow, pytest.mark.native]
+
+PAGE = "guides/batches.md"
+MOCK = (sys.executable, "examples/agents/scripted_provider.py")
+
+
+def test_guide_runs_judges_compares_and_escalates(tmp_path):
+    guide = (DOCS / PAGE).read_text()
+    for name, text in re.findall(r"Save this as `(.+?)`.*\n\n```\w+\n((?s:.*?))```", guide):
+        (tmp_path / name).write_text(text)
+    (tmp_path / "examples").symlink_to(REPOSITORY / "examples")
+    environment = user_environment(Path(sys.executable).parent, tmp_path)
+    del environment["MAXWELL_NODE"]
+
+    def follow(words, exit_code):
+        block = next(block for block in blocks(PAGE, "sh") if words in block)
+        done = subprocess.run(
+            [*MOCK, "bash", "-ec", block],
+            cwd=tmp_path,
+            env=environment,
+            capture_output=True,
+            text=True,
+            timeout=HANG_S,
+            check=False,
+        )
+        assert done.returncode == exit_code, done.stderr
+        return done.stdout + done.stderr
+
+    score = "2 solved, 1 unsolved (c), 0 unscored"
+    summary = follow("--name numbers", 1)
+    assert score in summary
+    assert "--preload used" in summary
+    assert score in follow("maxwell why --run", 0)
+    assert "c,What is 9 plus 4?" in (tmp_path / "results.csv").read_text()
+    assert "on 3 model calls" in follow("--run my-run --judge", 1), "no answer is paid for again"
+    follow("--run my-run --total-spend-max", 1)
+    assert re.search(r"gpt-4.1-nano +8/12", follow("--vary model=", 1))
+    assert "gpt-4.1-mini" in follow("--by model", 0)
+    assert "12 succeeded" in follow("--escalate model=", 0)
