@@ -117,7 +117,7 @@ def test_broken_judge_is_shown_once_while_waiting_and_then_replaced(
     assert log.read_text().count("misspelt") == 1
     (resume,) = advised(log.read_text().replace("COMMAND", "true"))
     assert shell(*resume, "--wait").code == 0
-    assert "replaced verdict: unsolved (its judge" in daemon.request("why", f"{name}-1")
+    assert "replaced verdict: unsolved (its judge" in daemon.request("why", f"{name}-1", "-v")
 
 
 def test_batch_of_a_fleet_file_gets_no_advice_that_would_be_refused(daemon, submit, tmp_path):

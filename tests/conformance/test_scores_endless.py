@@ -31,9 +31,9 @@ def test_comparison_counts_it_and_a_new_judge_can_accept_it(tmp_path):
         "wrong_answer",
         True,
     )
-    why = cli("why", row["name"], "--run=out", cwd=tmp_path).out.decode()
-    assert why.startswith(f"{row['name']}: unsolved\n  {reason}")
-    assert f"unsolved ({reason}" in why
+    why = cli("why", row["name"], "-v", "--run=out", cwd=tmp_path).out.decode()
+    assert why.startswith(f"{row['name']}: unsolved ({reason}")
+    assert f"{row['name']}: unsolved\n  {reason}" in why
     assert "crashed" not in why
     assert "no verdict" not in why
 

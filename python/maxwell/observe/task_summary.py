@@ -112,7 +112,11 @@ def _record_rows(facts: TaskFacts) -> Iterator[_Row]:
     is_plain = result.history == (facts.attempt,) and not (progress.steps or is_judged_again)
     if attempts and not is_plain:
         yield "attempts", Excerpt(_SEPARATOR.join(attempts), 2)
-    errors = [f"{bill.model}: {bill.last_error}" for bill in facts.job.models if bill.last_error]
+    errors = [
+        f"{bill.model}: {bill.last_error}"
+        for bill in facts.job.models
+        if bill.last_error and bill.last_error not in result.reason
+    ]
     if warnings := [*errors, *facts.job.warnings]:
         yield "warning", Excerpt("\n".join(warnings), 3)
     yield "cost", Excerpt(_cost_text(result, facts.job), 2)
