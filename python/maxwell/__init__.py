@@ -50,6 +50,8 @@ if TYPE_CHECKING:
     from maxwell.runner.command.api import CompletedCommand, run, run_async
     from maxwell.runner.fleet import run_fleet
     from maxwell.runner.fleet_api import Hypervisor, Process
+    from maxwell.runs.api.entry_points import open_run, run_batch
+    from maxwell.runs.api.result import BatchResult, BatchScore
 
 _LAZY_EXPORTS: Final = {
     "maxwell.runner.command.api": ("CompletedCommand", "run", "run_async"),
@@ -83,12 +85,16 @@ _LAZY_EXPORTS: Final = {
     "maxwell.client.process_limit": ("spend_limit",),
     "maxwell.client.sync": ("connect_sync",),
     "maxwell.client.temporary_node": ("local_node",),
+    "maxwell.runs.api.entry_points": ("open_run", "run_batch"),
+    "maxwell.runs.api.result": ("BatchResult", "BatchScore"),
 }
 __getattr__, __dir__ = lazy_names(__name__, _LAZY_EXPORTS, also=("__version__",))
 
 __all__ = [
     "AuctionError",
     "BadReceipt",
+    "BatchResult",
+    "BatchScore",
     "CellRecord",
     "CompletedCommand",
     "ConfigError",
@@ -119,8 +125,10 @@ __all__ = [
     "connect_sync",
     "load_fleet",
     "local_node",
+    "open_run",
     "run",
     "run_async",
+    "run_batch",
     "run_fleet",
     "run_race",
     "run_race_async",

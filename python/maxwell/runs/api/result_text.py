@@ -1,0 +1,50 @@
+"""Formats a batch's result for a Python prompt and for a notebook."""
+
+from __future__ import annotations
+
+import html
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from maxwell.observe.batch_advice import ending_hint
+from maxwell.observe.batch_explanation import progress_line
+from maxwell.observe.call_table import escaped
+from maxwell.observe.comparison_format import SUMMARY_GROUPS_MAX, comparison_lines
+from maxwell.observe.process_list_format import short_bill
+from maxwell.records.comparison import Comparison
+from maxwell.runs.advice import completed_advice
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from maxwell.api.models import Process
+
+
+class ShownComparison(Comparison, frozen=True, kw_only=True):
+    """A comparison that prints as the table of `maxwell report --by`."""
+
+    @classmethod
+    def of(cls, comparison: Comparison) -> ShownComparison:
+        return cls(**msgspec.structs.asdict(comparison))
+
+    def __str__(self) -> str:
+        return "\n".join(comparison_lines(self))
+
+    def _repr_html_(self) -> str:
+        return preformatted(str(self))
+
+
+def result_text(path: Path, status: Process, comparison: Comparison | None) -> str:
+    """Returns the outcome, score, bill and comparison, without control characters."""
+    lines = short_bill(status) if status.outcome else [progress_line(status)]
+    if status.outcome and (hint := ending_hint(status)):
+        lines.append(completed_advice(hint, (), ["--run", str(path)]))
+    if comparison is not None:
+        lines += comparison_lines(comparison, SUMMARY_GROUPS_MAX)
+    return "\n".join(map(escaped, [*lines, f"results are in {path}"]))
+
+
+def preformatted(text: str) -> str:
+    """Returns HTML in which markup stays text. The classes keep MathJax from reading formulas."""
+    return f'<pre class="tex2jax_ignore mathjax_ignore">{html.escape(text)}</pre>'
