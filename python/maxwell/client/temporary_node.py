@@ -1,4 +1,4 @@
-"""A temporary node for tests and notebooks: `maxwell.local_node()`.
+"""A temporary node for tests: `maxwell.local_node()`.
 
 Runs `maxwell up` with a temporary state directory, in a child that exits when its parent dies.
 """
@@ -237,6 +237,8 @@ def local_node(
 
         with maxwell.local_node() as node:
             print(node.submit("agent.wasm", funds="5 J").wait().outcome)
+
+    It keeps no results afterwards. For a batch, use `maxwell.run_batch`, which saves them.
 
     Args:
         power: the power cap, such as `12 W`.
