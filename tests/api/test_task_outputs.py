@@ -60,6 +60,11 @@ def test_job_without_a_judge_keeps_all_of_its_errors():
     assert outputs == TaskOutputs(job="42\n", job_errors=AGAIN[1].decode())
 
 
+def test_rejection_by_release_0_4_0_has_its_judges_output():
+    attempt = TaskAttempt(number=1, verdict="unsolved", reason="its judge rejected it")
+    assert split_log([ANSWER, NO], attempt, has_judge=False).judge.endswith("]\nno\n")
+
+
 def test_any_frames_keep_the_whole_answer():
     generator = random.Random(1)
     for _ in range(500):

@@ -46,10 +46,17 @@ def has_judge(batch: Process) -> bool:
     return bool(batch.batch and batch.batch.has_judge)
 
 
+def was_judged(attempt: TaskAttempt, *, has_judge: bool) -> bool:
+    """Returns whether an attempt reached its judge. Up to 0.4.0, only a rejection recorded that."""
+    if attempt.work is None:
+        return not attempt.cause and "its judge" in attempt.reason
+    return has_judge
+
+
 def missing_outputs(reason: str, attempt: TaskAttempt, *, has_judge: bool) -> TaskOutputs:
     """Returns the outputs of an attempt whose log cannot be read."""
-    was_judged = has_judge and attempt.work is not None
-    return TaskOutputs(job=mark(reason), judge=mark(reason) if was_judged else "")
+    judge = mark(reason) if was_judged(attempt, has_judge=has_judge) else ""
+    return TaskOutputs(job=mark(reason), judge=judge)
 
 
 def read_outputs(
@@ -80,7 +87,7 @@ def split_log(
     if is_incomplete:
         log.append((NOTE, _INCOMPLETE.encode()))
     command, judge = log, []
-    if has_judge and attempt.work is not None:
+    if was_judged(attempt, has_judge=has_judge):
         command, judge = _separate(log)
     return TaskOutputs(
         job=_text(command, STDOUT), job_errors=_text(command, STDERR), judge=_text(judge, STDERR)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from maxwell.api.task_outputs import has_judge, was_judged
 from maxwell.observe.attempt_verdicts import verdict_label
 from maxwell.observe.batch_scores import progress_of
 from maxwell.observe.number_format import joules
@@ -94,9 +95,10 @@ def _output_rows(facts: TaskFacts) -> Iterator[_Row]:
     is_clean = work is not None and work.command.cause == "exited" and not work.command.exit_code
     if outputs.job_errors.strip() and not (is_clean and outputs.job.strip()):
         yield "stderr", Excerpt(outputs.job_errors, 4, prefers_end=True)
-    if progress_of(facts.batch).has_judge:
-        text = "(has not run)" if work is None else _or_no_output(outputs.judge)
-        yield "judge", Excerpt(text, 5, prefers_end=True)
+    if was_judged(facts.attempt, has_judge=has_judge(facts.batch)):
+        yield "judge", Excerpt(_or_no_output(outputs.judge), 5, prefers_end=True)
+    elif has_judge(facts.batch):
+        yield "judge", Excerpt("(has not run)", 1)
 
 
 def _or_no_output(text: str) -> str:
