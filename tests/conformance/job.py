@@ -25,6 +25,7 @@ OPTIONS = (
     "conversation_spend_max",
     "soft_limit",
     "discount",
+    "transcripts",
     "on_spend_max",
     "fallback_price",
     "model_wait_max",
@@ -76,6 +77,7 @@ class Job:
     conversation_spend_max: str | None = None
     soft_limit: bool = False
     discount: str | None = None
+    transcripts: bool = False
     on_spend_max: str | None = None
     fallback_price: str | None = None
     model_wait_max: str | None = None

@@ -50,6 +50,11 @@ class FrameDecoder:
     def __init__(self) -> None:
         self._buffer = bytearray()
 
+    @property
+    def pending_bytes(self) -> int:
+        """The size of the frame that has begun, after `feed` has yielded the complete ones."""
+        return len(self._buffer)
+
     def feed(self, data: bytes) -> Iterator[tuple[int, bytes]]:
         """Yields `(stream, content)` for each frame that `data` completes."""
         self._buffer += data
@@ -168,6 +173,11 @@ class LogWriter:
         position = self._positions.get(pid)
         return position is not None and position.frames[STDERR] > 0
 
+    def size(self, pid: int) -> int:
+        """Returns the total bytes logged so far for a running process."""
+        position = self._positions.get(pid)
+        return 0 if position is None else position.size
+
     def path(self, pid: int) -> Path:
         return log_path(self._directory, pid)
 
@@ -185,7 +195,7 @@ class LogWriter:
             length = self._lengths.get(pid, 0)
             if not length:
                 encoded = position.header() + encoded
-            self._append(path, length, encoded)
+            self._append(path, length, encoded, is_note=stream == NOTE)
         except OSError as error:
             # A full disk or a deleted directory must not stop the process.
             self.write_errors[pid] = f"failed to write process output to the log: {error.strerror}"
@@ -220,12 +230,13 @@ class LogWriter:
             self._lengths[pid] = 0
 
     @staticmethod
-    def _append(path: str, length: int, encoded: bytes) -> None:
+    def _append(path: str, length: int, encoded: bytes, *, is_note: bool) -> None:
         """Appends all bytes or none, because a partial frame would corrupt later frames."""
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC
+        flags |= os.O_NOFOLLOW | os.O_NONBLOCK  # A job may be able to write to a run's directory.
         descriptor = os.open(path, flags, 0o600)
         try:
-            _check_headroom(descriptor, len(encoded))
+            _check_headroom(descriptor, len(encoded), is_note=is_note)
             if os.write(descriptor, encoded) < len(encoded):
                 os.ftruncate(descriptor, length)
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -268,11 +279,16 @@ class LogWriter:
         return path + _ROTATED_SUFFIX, path
 
 
-def _check_headroom(descriptor: int, size: int) -> None:
-    """Raises `OSError` (ENOSPC) if a write would take the space kept for the state database."""
+def _check_headroom(descriptor: int, size: int, *, is_note: bool = False) -> None:
+    """Raises `OSError` (ENOSPC) if a write would take the space kept for the state database.
+
+    Notes, which say that the disk is full, may take half of it.
+    """
     disk = os.fstatvfs(descriptor)
     # Count reserved blocks as free: in the node image, the daemon can use them.
     headroom = min(HEADROOM_BYTES_MAX, disk.f_blocks * disk.f_frsize // HEADROOM_DIVISOR)
+    if is_note:
+        headroom //= 2
     if headroom and disk.f_bfree * disk.f_frsize - size < headroom:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 

@@ -373,6 +373,8 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     """Whether the dollar limits, including a batch's total, only stop new model calls."""
     discounts: tuple[str, ...] = ()
     """The values of `--discount`."""
+    has_transcripts: bool = False
+    """Whether it has `--transcripts`."""
     energy_max_uj: int | None = None
     default_budget_uj: int | None = None
     """The budget derived from the process's limits, if it was submitted without funds."""

@@ -71,6 +71,7 @@ if TYPE_CHECKING:
     from maxwell.records.comparison import Comparison
     from maxwell.records.task_results import Task
     from maxwell.records.threshold import Threshold
+    from maxwell.records.transcript import Exchange
 
 T = TypeVar("T")
 
@@ -466,6 +467,21 @@ class AsyncProcess(Handle):
         async for data in self._node.chunks(requests.calls_path(self.name, follow=follow)):
             for call in decoder.feed(data):
                 yield call
+
+    async def transcript(
+        self, *, on_gap: Callable[[str], object] = warnings.warn
+    ) -> AsyncIterator[Exchange]:
+        """Yields each request to a model with its reply, if the job or batch has `transcripts`.
+
+        Args:
+            on_gap: receives a message wherever some were not recorded or are no longer retained.
+        """
+        from maxwell.client.call_decoder import ExchangeDecoder
+
+        decoder = ExchangeDecoder(on_gap)
+        async for data in self._node.chunks(requests.process_path(self.name, "/transcript")):
+            for exchange in decoder.feed(data):
+                yield exchange
 
     async def bill_by(self, key: str = "conversation") -> list[BillGroup]:
         """Splits the bill by conversation or by a label, such as `user`, costliest first.

@@ -45,6 +45,8 @@ class RetryTerms(TypedDict, total=False):
     failures_max: int | None
     preload: bool | None
     """False starts each job the ordinary way again."""
+    transcripts: bool | None
+    """False keeps no further transcripts."""
     env: Mapping[str, str] | None
     """Variables to add or replace. If omitted, keys come from the caller's environment."""
 
@@ -100,7 +102,7 @@ def retry_submission(
             from here.
     """
     process = (kept.process or {}) | process_table({**terms, "env": None})
-    for switch in ("soft_limit", "preload"):
+    for switch in ("soft_limit", "preload", "transcripts"):
         if terms.get(switch) is False:
             process.pop(switch, None)
     if terms.get("judge") and not address.is_remote:

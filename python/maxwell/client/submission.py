@@ -102,6 +102,8 @@ class Terms(TypedDict, total=False):
     """Whether the dollar limits only stop new model calls, which are then sent unchanged."""
     discount: str | Sequence[str]
     """`cache` adds prompt cache markers, and `flex` uses the provider's cheaper, slower tier."""
+    transcripts: bool
+    """Whether to keep the requests and replies of model calls, for the handle's `transcript`."""
     fallback_price: str | None
     """The price of a million input and output tokens of unpriced models, such as `15USD,75USD`."""
     model_wait_max: str | Literal[0] | None
@@ -329,7 +331,7 @@ def with_caller_environment(terms: Terms, address: Address) -> Terms:
     """Adds the caller's variables that a command needs to those in `env`.
 
     An unconfined command on this machine gets all of them. A confined one gets the model providers'
-    settings if it has a limit, a discount or a model server; the sandbox sees only substitutes.
+    settings if it has a limit or another option for model calls; the sandbox sees only substitutes.
     """
     terms = _with_virtual_environment(terms, address)
     variables = terms.get("env") or {}
@@ -338,8 +340,8 @@ def with_caller_environment(terms: Terms, address: Address) -> Terms:
     environ = {**os.environ, **variables}
     if not is_enabled(terms, "confine"):
         return {**terms, "env": environ}
-    options = ("spend_max", "total_spend_max", "energy_max", "model_servers", "discount")
-    if not any(terms.get(key) for key in options):
+    limits = ("spend_max", "total_spend_max", "energy_max")
+    if not any(terms.get(key) for key in (*limits, "model_servers", "discount", "transcripts")):
         return terms
     from maxwell.gateway.shared.environment import with_providers
 

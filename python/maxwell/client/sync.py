@@ -66,6 +66,7 @@ if TYPE_CHECKING:
     from maxwell.records.comparison import Comparison
     from maxwell.records.task_results import Task
     from maxwell.records.threshold import Threshold
+    from maxwell.records.transcript import Exchange
 
 T = TypeVar("T")
 
@@ -449,6 +450,18 @@ class SyncProcess(Handle):
 
         decoder = CallDecoder(on_gap)
         for data in self._node.chunks(requests.calls_path(self.name, follow=follow)):
+            yield from decoder.feed(data)
+
+    def transcript(self, *, on_gap: Callable[[str], object] = warnings.warn) -> Iterator[Exchange]:
+        """Yields each request to a model with its reply, if the job or batch has `transcripts`.
+
+        Args:
+            on_gap: receives a message wherever some were not recorded or are no longer retained.
+        """
+        from maxwell.client.call_decoder import ExchangeDecoder
+
+        decoder = ExchangeDecoder(on_gap)
+        for data in self._node.chunks(requests.process_path(self.name, "/transcript")):
             yield from decoder.feed(data)
 
     def bill_by(self, key: str = "conversation") -> list[BillGroup]:

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 SCHEMA_MIN: Final = 7
 """The row schema of release 0.4.0, which every running node of a cluster must support."""
 PRELOAD_SCHEMA: Final = 9
-"""The first row schema whose nodes support `preload` and `grade`."""
+"""The first row schema whose nodes support `preload`, `grade` and `transcripts`."""
 RESTARTS: Final = ("never", "lost", "on-failure", "always")
 ON_BROKE: Final = ("kill", "pause")
 ON_LOOP: Final = ("warn", "refuse", "pause", "stop", "ignore")
@@ -388,6 +388,13 @@ JOB_OPTIONS: Final = (
         flag=Flag("--discount", "cache|flex", MODELS, "run submit race retry",
             "Pay less for the same model calls. `cache` adds prompt cache markers to "
             "conversations, and `flex` uses the provider's slower tier.", repeats=True),
+    ),
+    JobOption(
+        "transcripts", schema=PRELOAD_SCHEMA, read=_switch, field="has_transcripts",
+        workload="command", is_grantable=True,
+        flag=Flag("--transcripts", None, MODELS, "run submit retry",
+            "Keep the requests and replies of model calls, up to 64 MiB for each attempt, for "
+            "`maxwell calls --transcript`.", negation="--no-transcripts"),
     ),
     JobOption(
         "model_wait_max", read=_duration_or_zero, field="model_wait_max_ns",

@@ -203,6 +203,7 @@ class Engine(ABC):
             deterministic=self.clock.is_virtual,
             fleet=[entry.name for entry in self.processes.known.values()],
         )
+        self.journal.open_awaited_transcripts()
         for text in self._config_warnings:
             self.warn(text)
         for entry in self.processes.known.values():

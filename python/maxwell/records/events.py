@@ -31,6 +31,7 @@ EVENTS: Final = frozenset(
         "run_started",
         "admitted",
         "priced",
+        "transcript_opened",
         "spawned",
         "published",
         "started",

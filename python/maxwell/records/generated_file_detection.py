@@ -56,6 +56,10 @@ _COSE_PREFIX: Final = b"\xd2\x84\x4d\xa2\x01\x27\x04\x48"
 _SVG_MARKER: Final = b"<dc:title>Maxwell</dc:title>"
 _TABLES: Final = (b"| leeches per scientist | kind | against |", b"| seed | guest | outcome |")
 _FINDING: Final = re.compile(rb"\|  \|[^\n]+\|\n\| --- \|.+^Limits:$", re.DOTALL | re.MULTILINE)
+_TRANSCRIPTS_DIR: Final = "transcripts"
+_TRANSCRIPT_NAME: Final = re.compile(r"[0-9]+\.log")
+_TRANSCRIPT_START: Final = re.compile(rb"\x01.{4}\x94|\x00.{4}the transcript|\Z", re.DOTALL)
+"""A frame with a record or a note, or nothing."""
 _TEMP_FILE: Final = re.compile(
     r"\.maxwell-[0-9]+-[0-9a-f]{8}|\.(report\.json|summary\.cbor)\.[0-9]+|\.prices\.svg\.partial"
 )
@@ -106,6 +110,9 @@ def run_files(directory: Path) -> list[Path]:
         try:
             if RACE_RECORDS.fullmatch(entry.name) and (directory / RACE_FILE).exists():
                 found += _race_records(entry)
+                continue
+            if entry.name == _TRANSCRIPTS_DIR and (directory / EVENTS_FILE).exists():
+                found += _transcripts(entry)
                 continue
             fleet = _check_run_file(entry)
         except _UnrecognizedFile as why:
@@ -221,6 +228,22 @@ def _race_records(records: Path) -> list[Path]:
     if not records.is_dir() or any(path.is_symlink() for path in paths) or set(paths[:-1]) - known:
         raise _UnrecognizedFile("not the records of a race")
     return paths
+
+
+def _transcripts(directory: Path) -> list[Path]:
+    """Lists a run's transcripts, and then their directory.
+
+    Raises:
+        _UnrecognizedFile: it contains anything else.
+    """
+    if directory.is_symlink() or not directory.is_dir():
+        raise _UnrecognizedFile("not a directory created by a run")
+    paths = sorted(directory.iterdir())
+    for path in paths:
+        is_log = _TRANSCRIPT_NAME.fullmatch(path.name) and _is_regular(path)
+        if not (is_log and _TRANSCRIPT_START.match(_head(path))):
+            raise _UnrecognizedFile(f"{path.name!r} is not a transcript")
+    return [*paths, directory]
 
 
 def _is_regular(path: Path) -> bool:

@@ -124,4 +124,5 @@ class KeptAttempt(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     log_bytes: int = 0
     """The size of its output on both streams, if known. A log with less is damaged."""
     call_log: str = ""
+    transcript: str = ""
     """The path of the log of its model calls, which need not exist."""

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from maxwell.records.comparison import Comparison
     from maxwell.records.task_results import Task
     from maxwell.records.threshold import Threshold
+    from maxwell.records.transcript import Exchange
     from maxwell.runs.results import SavedJob
     from maxwell.runs.saved_run import SavedRun
 
@@ -105,6 +106,20 @@ class SavedProcess:
         for item in items:
             if isinstance(item, CallGap):
                 on_gap(f"some model calls may be missing: {item.reason}")
+            else:
+                yield item
+
+    def transcript(self, *, on_gap: Callable[[str], object] = warnings.warn) -> Iterator[Exchange]:
+        from maxwell.records.call_list import CallGap
+        from maxwell.runs.saved_transcripts import batch_transcript, job_transcript
+
+        if (status := self.info()).batch:
+            items = batch_transcript(self.node, self.tasks())
+        else:
+            items = job_transcript(self.node, status)
+        for item in items:
+            if isinstance(item, CallGap):
+                on_gap(item.reason)
             else:
                 yield item
 

@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from maxwell.records.comparison import Comparison
     from maxwell.records.task_results import Task
     from maxwell.records.threshold import Threshold
+    from maxwell.records.transcript import Exchange
 
 
 class NodeView(Protocol):
@@ -55,3 +56,5 @@ class ProcessView(Protocol):
     def calls(
         self, *, follow: bool = False, on_gap: Callable[[str], object] = ...
     ) -> Iterator[ModelCall]: ...
+
+    def transcript(self, *, on_gap: Callable[[str], object] = ...) -> Iterator[Exchange]: ...

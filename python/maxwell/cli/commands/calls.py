@@ -49,6 +49,12 @@ if TYPE_CHECKING:
     help="Split the bill by `model`, `conversation` or a label, such as `user` or "
     "`metadata.sample`.",
 )
+@click.option(
+    "--transcript",
+    is_flag=True,
+    help="Print the turns and tool calls that --transcripts has kept. With --json, print each "
+    "request and reply in the provider's format.",
+)
 @click.option("--json", is_flag=True, help="Print one JSON object per call or group.")
 @click.option("--csv", is_flag=True, help="Print as CSV, with exact values.")
 @run_option
@@ -61,6 +67,7 @@ def command(
     process: str | None,
     follow: bool,
     by: str | None,
+    transcript: bool,
     json: bool,
     csv: bool,
     run: Path | None,
@@ -72,7 +79,7 @@ def command(
     tokens, its cost, how long it waited for funds or a rate limit (delay), its duration, and the
     information that its request added to the conversation (novelty). The notes include any changes
     that Maxwell made to the request. Calls are listed in the order in which they ended. Prompts,
-    replies and tool arguments are not stored.
+    replies and tool arguments are stored only for a job that has --transcripts.
 
     For a batch, lists the calls of each task in turn, with its job's name, across retries.
 
@@ -87,6 +94,13 @@ def command(
         raise click.UsageError("--csv and --json are mutually exclusive")
     if follow and (csv or by):
         raise click.UsageError("--follow cannot be used with --by or --csv")
+    if transcript:
+        if follow or csv or by:
+            raise click.UsageError("--transcript cannot be used with --follow, --by or --csv")
+        from maxwell.cli.transcript_output import print_transcript
+
+        print_transcript(process, run, node, settings, as_json=json)
+        return 0
     if follow:
         click.get_current_context().with_resource(wake_on_signals())
     if (job := process_of_node(process, run, node, settings)) is not None:

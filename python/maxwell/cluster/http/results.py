@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from starlette.routing import Route
 
-from maxwell.api.call_log import CALLS_STREAM
 from maxwell.api.log_files import NOTE, STDERR, STDOUT, FrameDecoder
 from maxwell.api.log_reader import LogFormat
 from maxwell.api.models import TAR_TYPE
@@ -83,7 +82,7 @@ class ResultReader:
         if "archive" in query:
             return self._archive(result, query["archive"])
         log = LogQuery(query)
-        return self._log(result, log.format, CALLS_STREAM if log.is_calls else "", log.start)
+        return self._log(result, log.format, log.kind, log.start)
 
     async def _log(
         self, result: Result, form: LogFormat, kind: str = "", start: int = 0

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.api.call_log import CALLS_STREAM
+from maxwell.api.transcript_log import TRANSCRIPTS_STREAM
 from maxwell.batch.core.attempts import WORK_GONE
 from maxwell.cluster.core.job_status import encode_exit_record, exit_record_of, process_of
 from maxwell.cluster.jobs.peer_files import MISSING, UNREACHABLE
@@ -78,6 +79,7 @@ class JudgeInputs:
             self._judged.attempt,
             log=await self._write_log(own, "", logs / "output.log"),
             call_log=await self._write_log(own, CALLS_STREAM, logs / "calls.log"),
+            transcript=await self._write_log(own, TRANSCRIPTS_STREAM, logs / "transcript.log"),
         )
 
     async def archive(self) -> str:

@@ -16,6 +16,7 @@ from maxwell.api.abridged_text import BRIEF_BYTES_MAX
 from maxwell.api.call_log import CALLS_STREAM
 from maxwell.api.log_files import log_path
 from maxwell.api.state_dir import LOGS_DIR
+from maxwell.api.transcript_log import TRANSCRIPTS_STREAM
 from maxwell.cluster.core.job_status import encode_exit_record, listed_row
 from maxwell.cluster.jobs.error_boundary import as_job_error, log
 from maxwell.cluster.jobs.peer_files import UNREACHABLE, ReplicationRequest, Result, ResultKey
@@ -80,7 +81,8 @@ class KeptResults:
         One without files does not wait for space, because logs never hold up a job on a full disk.
         """
         member, result, nodes = self._member, None, list[str]()
-        paths = {kind: log_path(self._logs / kind, process.pid) for kind in ("", CALLS_STREAM)}
+        kinds = ("", CALLS_STREAM, TRANSCRIPTS_STREAM)
+        paths = {kind: log_path(self._logs / kind, process.pid) for kind in kinds}
         paths = {kind: path for kind, path in paths.items() if path.exists()}
         if not (paths or archive or process.judging):  # A later judge needs its `JobRow.sent`.
             return EMPTY_RESULT, []

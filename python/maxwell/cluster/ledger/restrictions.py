@@ -4,8 +4,9 @@ A node of 0.4.0 could run a finished attempt again, go past a pilot, show a job 
 forget its variants or take a soft limit for a hard one. So a ledger with such a batch is
 *restricted* to the nodes that support `JUDGING_SCHEMA`.
 
-A node of 0.5.0 cannot read the jobs of a batch with `preload` or `grade`, whose ledger needs
-`PRELOAD_SCHEMA`. So does a batch with `repeat`, `shuffle` or `solved_min`, which it would misread.
+A node of 0.5.0 cannot read the jobs of a batch with `preload`, `grade` or `transcripts`, whose
+ledger needs `PRELOAD_SCHEMA`. So does a batch with `repeat`, `shuffle` or `solved_min`, which it
+would misread.
 """
 
 from __future__ import annotations
@@ -51,7 +52,8 @@ def _matching_keys(
 def _needs_schema9(key: str, value: bytes) -> bool:
     if key.startswith("batches/"):
         template = _decode_template(value)
-        has_new_option = bool(template.config.preload or template.config.grade)
+        config = template.config
+        has_new_option = bool(config.preload or config.grade or config.has_transcripts)
         is_repeated = template.tasks is not None and REPETITION in template.tasks.vary
         return template.is_portable and (has_new_option or is_repeated)
     if key.startswith("cursors/"):

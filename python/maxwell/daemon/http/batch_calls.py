@@ -1,4 +1,4 @@
-"""Lists the model calls of all tasks of a batch.
+"""Lists the model calls, or their requests and replies, of all tasks of a batch.
 
 Every read goes through the route that a client's own request would reach, so that grants and the
 routing in a cluster apply to it.
@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from maxwell.api.call_log import CALLS_STREAM, CallLogDecoder
 from maxwell.api.models import API, Process
+from maxwell.api.transcript_log import TRANSCRIPTS_STREAM, TranscriptDecoder
 from maxwell.client.task_decoder import TaskDecoder
 from maxwell.config.batches import member_name
 from maxwell.config.job_names import unqualified_name
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     from starlette.requests import Request
 
     from maxwell.records.task_results import Task, TaskResult
+    from maxwell.records.transcript import Exchange
 
 FOLLOW_INTERVAL_S: Final = 1.0
 FOLLOW_TASKS_PER_S: Final = 5_000
@@ -74,12 +76,51 @@ class BatchCalls:
                 if items:
                     yield _encoder.encode_lines(items)
             if received < count:
-                gap = CallGap(f"only {received:,} of the batch's {count:,} tasks could be read")
-                yield _encoder.encode_lines([gap])
+                yield _encoder.encode_lines([_unread_tasks(received, count)])
             if received < count or not is_running:
                 return
             # A large batch is read less often, so that a follower cannot keep the node busy.
             await asyncio.sleep(max(FOLLOW_INTERVAL_S, count / FOLLOW_TASKS_PER_S))
+
+    async def transcript_lines(self, batch: Process) -> AsyncGenerator[bytes]:
+        """Yields a JSON line for each request and its reply, task by task."""
+        assert batch.batch, "BUG: not a batch"
+        has_refusals = any(model.refused for model in batch.models)
+        received = 0
+        async for task in self._tasks(must_read=False):
+            received += 1
+            async for item in self._exchanges(task, has_refusals=has_refusals):
+                yield _encoder.encode_lines([item])
+                await asyncio.sleep(0)
+        if received < batch.batch.count:
+            yield _encoder.encode_lines([_unread_tasks(received, batch.batch.count)])
+
+    async def _exchanges(
+        self, task: Task, *, has_refusals: bool
+    ) -> AsyncGenerator[Exchange | CallGap]:
+        job = unqualified_name(member_name(self._name, task.index))
+        logs, gaps = await self._logs(task, has_refusals=has_refusals)
+        for gap in gaps:
+            yield gap
+        listed: set[str] = set()
+        for owner, query in logs:
+            async for item in self._decode_transcript(owner, query):
+                if isinstance(item, CallGap):
+                    yield CallGap(f"{job}: {item.reason}")
+                elif item.id not in listed:
+                    listed.add(item.id)
+                    yield replace(item, job=job)
+
+    async def _decode_transcript(self, name: str, query: str) -> AsyncGenerator[Exchange | CallGap]:
+        decoder = TranscriptDecoder()
+        try:
+            async for part in self._get(name, "/logs", f"stream={TRANSCRIPTS_STREAM}&{query}"):
+                for item in decoder.feed(part):
+                    yield item
+        except MaxwellError as error:
+            yield CallGap(error.message)
+        for gap in decoder.finish():
+            yield gap
 
     async def _tasks(self, *, must_read: bool) -> AsyncGenerator[Task]:
         """Yields the tasks that can be read; the caller counts them.
@@ -98,26 +139,14 @@ class BatchCalls:
     async def _calls(
         self, task: Task, *, has_refusals: bool
     ) -> AsyncGenerator[ModelCall | CallGap]:
-        """Yields a task's calls from before the latest retry, then those of its latest job.
-
-        If the batch `has_refusals`, even a task whose result counts no call may have some to list.
-        """
-        result, name = task.result, member_name(self._name, task.index)
-        job, is_active = unqualified_name(name), result.outcome == "active"
-        if not (result.attempts or is_active):
-            return
-        earlier, status = result.pids, await self.status(name)
-        counted = 0  # The attempts of the latest job that the result includes.
-        if status is not None and _ends_with(result, status):
-            earlier, counted = earlier[: -len(status.attempts.pids) - 1], status.restarts + 1
-        elif not is_active:
-            status = None  # Another job may have taken the name.
-        if len(earlier) + counted < result.attempts:
-            yield CallGap(f"{job}: some of its earlier attempts are not available")
-        logs = list(self._earlier_logs(task, earlier)) if result.calls or has_refusals else []
+        """Yields a task's calls from before the latest retry, then those of its latest job."""
+        job = unqualified_name(member_name(self._name, task.index))
+        logs, gaps = await self._logs(task, has_refusals=has_refusals)
+        for gap in gaps:
+            yield gap
         # The log of a job that ran only a judge begins with that of its attempt.
         listed: set[ModelCall] = set()
-        for owner, query in logs + ([] if status is None else [(name, "all=1")]):
+        for owner, query in logs:
             in_earlier_logs = frozenset(listed)
             async for item in self._decode(owner, f"stream={CALLS_STREAM}&{query}"):
                 if isinstance(item, CallGap):
@@ -125,6 +154,29 @@ class BatchCalls:
                 elif item not in in_earlier_logs:
                     listed.add(item)
                     yield replace(item, job=job)
+
+    async def _logs(
+        self, task: Task, *, has_refusals: bool
+    ) -> tuple[list[tuple[str, str]], list[CallGap]]:
+        """Returns the owner and the query of each of a task's logs, and a gap if some are gone.
+
+        If the batch `has_refusals`, even a task whose result counts no call may have some to list.
+        """
+        result, name = task.result, member_name(self._name, task.index)
+        job, is_active = unqualified_name(name), result.outcome == "active"
+        if not (result.attempts or is_active):
+            return [], []
+        earlier, status = result.pids, await self.status(name)
+        counted = 0  # The attempts of the latest job that the result includes.
+        if status is not None and _ends_with(result, status):
+            earlier, counted = earlier[: -len(status.attempts.pids) - 1], status.restarts + 1
+        elif not is_active:
+            status = None  # Another job may have taken the name.
+        gaps: list[CallGap] = []
+        if len(earlier) + counted < result.attempts:
+            gaps.append(CallGap(f"{job}: some of its earlier attempts are not available"))
+        logs = list(self._earlier_logs(task, earlier)) if result.calls or has_refusals else []
+        return logs + ([] if status is None else [(name, "all=1")]), gaps
 
     def _earlier_logs(self, task: Task, pids: Sequence[int]) -> Iterator[tuple[str, str]]:
         """Yields the owner and the query of each process's log.
@@ -157,6 +209,10 @@ class BatchCalls:
 
     def _get(self, name: str, resource: str = "", query: str = "") -> AsyncGenerator[bytes]:
         return internal_get(self._request.scope, f"{API}/processes/{name}{resource}", query)
+
+
+def _unread_tasks(received: int, count: int) -> CallGap:
+    return CallGap(f"only {received:,} of the batch's {count:,} tasks could be read")
 
 
 def _ends_with(result: TaskResult, job: Process) -> bool:

@@ -12,7 +12,6 @@ from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 
 from maxwell.api import models as api
-from maxwell.api.call_log import CALLS_STREAM
 from maxwell.api.daily_usage import read_daily_usage
 from maxwell.api.log_files import log_path
 from maxwell.api.metrics_snapshot import MetricsSnapshot
@@ -36,7 +35,7 @@ from maxwell.daemon.http.grant_auth import (
 )
 from maxwell.daemon.http.job_access import JobAccess
 from maxwell.daemon.http.job_archive import ArchiveService
-from maxwell.daemon.http.job_calls import calls_response
+from maxwell.daemon.http.job_calls import calls_response, transcript_response
 from maxwell.daemon.http.job_exec import ExecService
 from maxwell.daemon.http.job_files import FileService
 from maxwell.daemon.http.job_logs import LocalLogs, LogQuery, stream_logs
@@ -231,6 +230,10 @@ class Handlers:
     async def calls(self, request: Request) -> Response:
         return await calls_response(request, self.logs)
 
+    async def transcript(self, request: Request) -> Response:
+        _query(request, "transcript")  # Rejects unknown parameters.
+        return await transcript_response(request, self.logs)
+
     async def tasks(self, request: Request) -> Response:
         """Streams a batch's table."""
         query = _query(request, "tasks")
@@ -276,7 +279,7 @@ class Handlers:
         listing = await self._engine.request(messages.GetProcess(batch), messages.ProcessList)
         status = self._for_client(listing.processes[0])
         name, found = member_name(status.name, query.task), None
-        directory = self._logs / CALLS_STREAM if query.is_calls else self._logs
+        directory = self._logs / query.kind
         if not status.node and log_path(directory, query.pid).exists():
             wanted_task = GetTasks(batch, query.task - 1, count_max=1)
             page = await self._engine.request(wanted_task, TaskPage)

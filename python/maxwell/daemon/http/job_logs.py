@@ -10,6 +10,7 @@ from maxwell.api.call_log import CALLS_STREAM
 from maxwell.api.log_files import log_path
 from maxwell.api.log_reader import LogFormat
 from maxwell.api.models import LOGS_TYPE
+from maxwell.api.transcript_log import TRANSCRIPTS_STREAM
 from maxwell.daemon.http.query import Query
 from maxwell.daemon.http.routes import ROUTES, TEXT_TYPE
 from maxwell.daemon.http.streams import STREAMS, read_log
@@ -59,7 +60,9 @@ class LogQuery:
     def __init__(self, parameters: Mapping[str, str]) -> None:
         query = Query(_ROUTE, parameters)
         self.format = LogFormat(STREAMS.get(query.string("stream") or ""), query.flag("text"))
-        self.is_calls = query.string("stream") == CALLS_STREAM
+        stream = query.string("stream") or ""
+        self.kind = stream if stream in (CALLS_STREAM, TRANSCRIPTS_STREAM) else ""
+        """The log's directory within that of the output logs; empty for the output itself."""
         self.media_type = TEXT_TYPE if self.format.as_text else LOGS_TYPE
         self.start, self.follow = query.number("from"), query.flag("follow")
         self.previous, self.all = query.flag("previous"), query.flag("all")
@@ -114,8 +117,8 @@ async def stream_logs(
 
 
 def _attempt_note(query: LogQuery, number: int, *, is_first: bool) -> bytes:
-    """Returns the message that precedes an attempt. A call log has messages only about gaps."""
-    if not query.is_calls:
+    """Returns the message that precedes an attempt. Other logs than output note only gaps."""
+    if not query.kind:
         return b"" if is_first else query.format.note(f"restarted: attempt {number}")
     if is_first and query.all and number > 1:
         return query.format.note(f"attempts before attempt {number} are not retained")
@@ -134,7 +137,7 @@ class LocalLogs:
         throttle: LogFollowThrottle,
     ) -> None:
         self._engine, self._watch = engine, watch
-        self._directory = directory / CALLS_STREAM if query.is_calls else directory
+        self._directory = directory / query.kind
         self._query, self._throttle = query, throttle
 
     def earlier(self) -> list[Attempt]:

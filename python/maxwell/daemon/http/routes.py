@@ -13,6 +13,7 @@ from maxwell.records.call_list import CallGap, ModelCall
 from maxwell.records.comparison import Comparison
 from maxwell.records.task_results import Task
 from maxwell.records.threshold import Threshold
+from maxwell.records.transcript import Exchange
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -345,9 +346,9 @@ ROUTES: Final[Sequence[Route]] = (
             Parameter("text", "Return plain text instead of frames"),
             Parameter(
                 "stream",
-                "Return only this output stream; nodes use `calls` to read each other's call logs",
+                "Return only this output stream; nodes read each other's `calls` and `transcripts`",
                 "string",
-                ("stdout", "stderr", "calls"),
+                ("stdout", "stderr", "calls", "transcripts"),
             ),
         ),
         error_statuses=(400, 404),
@@ -359,6 +360,14 @@ ROUTES: Final[Sequence[Route]] = (
         "List the model calls of a job's retained attempts, in the order in which they ended",
         JsonLines((ModelCall, CallGap)),
         parameters=(Parameter("follow", "Stream calls, across restarts, until the job exits"),),
+        error_statuses=(400, 404),
+    ),
+    Route(
+        "transcript",
+        "GET",
+        f"{_PROCESS_PATH}/transcript",
+        "List the requests and replies of a job's retained attempts, if it has `transcripts`",
+        JsonLines((Exchange, CallGap)),
         error_statuses=(400, 404),
     ),
     Route(

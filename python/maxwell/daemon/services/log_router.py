@@ -12,6 +12,7 @@ from typing import IO, TYPE_CHECKING, Final
 from maxwell.api.call_log import CALL_LOG_BYTES_MAX, CALLS_STREAM, encode_event
 from maxwell.api.log_files import STDERR, STDOUT, LogWriter
 from maxwell.api.task_outputs import JUDGE_START, judging_notice
+from maxwell.api.transcript_log import TRANSCRIPTS_STREAM
 from maxwell.daemon.rpc.messages import LogAppended
 from maxwell.daemon.storage.audit_log import OMITTED_EVENTS, with_short_name
 from maxwell.daemon.storage.judge_input import (
@@ -23,6 +24,7 @@ from maxwell.daemon.storage.judge_input import (
 )
 from maxwell.engine.core.journal import Journal
 from maxwell.engine.core.judge_output import JudgeOutput
+from maxwell.engine.core.transcript_writer import TranscriptWriter
 from maxwell.records.segments import RetentionPolicy
 
 if TYPE_CHECKING:
@@ -34,7 +36,9 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.state import PersistentState
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
+    from maxwell.engine.core.transcript_writer import Outcome
     from maxwell.records.call_event import CallEvent
+    from maxwell.records.transcript_format import Entry
 
 _LOG: Final = logging.getLogger("maxwell")
 
@@ -52,6 +56,7 @@ class DaemonJournal(Journal):
 
     Attributes:
         calls: the logs of the processes' model calls.
+        transcript_logs: their requests and replies, if they have `transcripts`.
         vm_progress: the latest step of a VM's preparation.
     """
 
@@ -70,6 +75,8 @@ class DaemonJournal(Journal):
         self._directory = directory
         self.logs = LogWriter(directory)
         self.calls = LogWriter(directory / CALLS_STREAM, bytes_max=CALL_LOG_BYTES_MAX)
+        self.transcripts = TranscriptWriter(directory / TRANSCRIPTS_STREAM)
+        self.transcript_logs = self.transcripts.logs
         self.receipts = self._audit_log = records
         self.vm_progress = ""
         self.on_progress = self._log_progress
@@ -121,6 +128,13 @@ class DaemonJournal(Journal):
                 self._warn_of_gap(0, entry, "call log", self.calls.write_errors[number])
             elif number in ended:
                 self._channel.put(LogAppended(number, length), can_wait=True)
+
+    def open_transcript(self, t_ns: int, process: ProcessEntry) -> None:
+        """Does nothing, because a node's directory is always there."""
+
+    def transcript(self, process: ProcessEntry, entry: Entry | None) -> Outcome:
+        self.copy_kept_logs(process)
+        return super().transcript(process, entry)
 
     def audit_late_step(self, event: CallEvent, refunded_credits: int = 0) -> None:
         """Writes a step of an earlier boot's call to the audit log."""
@@ -221,6 +235,8 @@ class DaemonJournal(Journal):
             return
         if kept.call_log:
             self.calls.begin_with(entry.number, Path(kept.call_log))
+        if kept.transcript:
+            self.transcript_logs.begin_with(entry.number, Path(kept.transcript))
         if kept.log:
             self.logs.begin_with(entry.number, Path(kept.log))
             if not self.logs.has_begun(entry.number):
@@ -238,6 +254,7 @@ class DaemonJournal(Journal):
             self.copy_kept_logs(entry)
             self.logs.forget(entry.number)
             self.calls.forget(entry.number)
+            self.transcript_logs.forget(entry.number)
 
     def warn(self, t_ns: int, text: str) -> None:
         """Logs a warning unless it duplicates a recent one."""

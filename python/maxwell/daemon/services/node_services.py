@@ -85,7 +85,7 @@ class NodeServices:
         self.storage: Final = StorageStatus(engine, persistent, state)
         self.responder: Final = Responder(channel, self.storage)
         self.exited: Final = ExitHistory(
-            persistent, (journal.logs, journal.calls), journal.retention
+            persistent, (journal.logs, journal.calls, journal.transcript_logs), journal.retention
         )
         engine.start_gate.is_enabled = True
         kill = partial(kill_without_restart, engine, persistent)
@@ -163,6 +163,7 @@ class NodeServices:
             checkpoints=state / CHECKPOINTS_DIR,
             logs=journal.logs,
             call_logs=journal.calls,
+            transcripts=journal.transcript_logs,
             sandboxes=self.sandboxes,
             keeper=self.keeper,
             exited_names=self.exited,

@@ -119,6 +119,7 @@ class SubmissionManager:
         checkpoints: the directory of VM checkpoints.
         logs: the processes' logs.
         call_logs: the logs of their model calls.
+        transcripts: their requests and replies.
         sandboxes: applies the sandboxes' timeouts.
         keeper: gives sandboxes their disks.
         exited_names: names of exited processes.
@@ -141,6 +142,7 @@ class SubmissionManager:
         checkpoints: Path,
         logs: LogWriter,
         call_logs: LogWriter,
+        transcripts: LogWriter,
         sandboxes: Sandboxes,
         keeper: SandboxKeeper,
         exited_names: Container[str],
@@ -159,6 +161,7 @@ class SubmissionManager:
         self._checkpoints = checkpoints
         self._logs = logs
         self._call_logs = call_logs
+        self._transcripts = transcripts
         self._sandboxes = sandboxes
         self._keeper = keeper
         self._exited_names = exited_names
@@ -537,8 +540,8 @@ class SubmissionManager:
         row = self._recovered.pop(previous_number)
         if row.continuation is not None:
             apply_continuation(entry, self._checkpoints)
-            self._logs.continue_log(previous_number, entry.number)
-            self._call_logs.continue_log(previous_number, entry.number)
+            for logs in (self._logs, self._call_logs, self._transcripts):
+                logs.continue_log(previous_number, entry.number)
         restore_totals(entry, self._call_logs)
         del self._persistent.processes[previous_number]
         pid = self._previous_pids.get(previous_number)

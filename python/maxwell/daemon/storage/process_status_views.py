@@ -127,6 +127,7 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
         spend_max_microusd=config.spend_max_microusd,
         has_soft_limit=config.has_soft_limit,
         discounts=config.discounts,
+        has_transcripts=config.has_transcripts,
         energy_max_uj=config.energy_max_uj,
         default_budget_uj=config.funding.budget_uj,
         paused=view.paused,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 from codecs import getincrementaldecoder
+from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
 from msgspec.structs import asdict
@@ -14,14 +15,16 @@ from maxwell.records.events import HIGH_VOLUME_EVENTS, EventLog
 if TYPE_CHECKING:
     from codecs import IncrementalDecoder
     from collections.abc import Callable
-    from pathlib import Path
 
     from maxwell.energy import EnergySplit, NodeReading
     from maxwell.engine.core.prepared_workload import Compiling
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.receipt_hooks import Accounting
+    from maxwell.engine.core.transcript_writer import Outcome, TranscriptWriter
     from maxwell.records.call_event import CallEvent
     from maxwell.records.ledger_types import Credits
     from maxwell.records.status_snapshot import NodeView
+    from maxwell.records.transcript_format import Entry
 
 
 OUTPUT_BYTES_MAX: Final = 16 << 20
@@ -45,6 +48,7 @@ class Journal:
 
     Attributes:
         receipts: the receipt writer, if the journal's owner has set one.
+        transcripts: writes the transcripts, once a process needs one.
         warnings: warnings for the run report.
         on_progress: called, on any thread, with each step of a VM's slow preparation.
         on_notice: called with a line that the user needs, such as a published port's address.
@@ -63,6 +67,9 @@ class Journal:
         self.run_directory = out
         self._log: EventLog | None = None
         self.receipts: Accounting | None = None
+        self.transcripts: TranscriptWriter | None = None
+        self._transcripts_fd: int | None = None
+        self._awaiting_transcripts: list[ProcessEntry] = []
         self.warnings: list[str] = []
         self.on_progress: Callable[[str], None] = lambda _: None
         self.on_notice: Callable[[str], None] = lambda _: None
@@ -104,6 +111,40 @@ class Journal:
         self.event("model_call", t_ns, **event.fields())
         if event.step.step == "reserved":
             self.flush()  # The events must include the call even if this process is killed.
+
+    def open_transcript(self, t_ns: int, process: ProcessEntry) -> None:
+        """Prepares the transcript of a process that is about to start.
+
+        Raises:
+            ConfigError: the run has no directory for it.
+        """
+        from maxwell.engine.core.transcript_writer import TranscriptWriter, open_directory
+
+        if self.run_directory is not None and self._log is None:
+            self._awaiting_transcripts.append(process)  # `start` has yet to clear the directory.
+            return
+        if self.transcripts is None:
+            self._transcripts_fd = open_directory(self.run_directory)
+            # The path stays the same directory, even if a job replaces it with a link.
+            self.transcripts = TranscriptWriter(Path(f"/proc/self/fd/{self._transcripts_fd}"))
+        if not self.transcripts.logs.has_begun(process.number):
+            self.transcripts.logs.delete(process.number)  # An earlier run's.
+            self.event("transcript_opened", t_ns, process=process.name, pid=process.number)
+            self.flush()
+
+    def open_awaited_transcripts(self) -> None:
+        """Completes `open_transcript` for the processes that were prepared before `start`."""
+        while self._awaiting_transcripts:
+            self.open_transcript(0, self._awaiting_transcripts.pop(0))
+
+    def transcript(self, process: ProcessEntry, entry: Entry | None) -> Outcome:
+        """Appends a record to a process's transcript. None marks calls that have left none."""
+        if self.transcripts is None:  # The run has ended.
+            return "full"
+        if entry is None:
+            self.transcripts.mark_gap(process, "the gateway was stopped during a call")
+            return "written"
+        return self.transcripts.write(process, entry)
 
     def flush(self) -> None:
         """Flushes buffered events so that they survive if the run is killed."""
@@ -214,6 +255,9 @@ class Journal:
 
     def close(self) -> None:
         """Flushes and closes the output files, and warns about any lost events or receipts."""
+        if self._transcripts_fd is not None:
+            os.close(self._transcripts_fd)
+            self._transcripts_fd = self.transcripts = None
         if self._log is None:
             return
         self._log.close()

@@ -42,6 +42,7 @@ from maxwell.gateway.shared.billing_ipc import (
     OwnerKeys,
     Refused,
     Reserve,
+    RestartTranscript,
     ServedTransformer,
     Settle,
     Setup,
@@ -50,6 +51,7 @@ from maxwell.gateway.shared.billing_ipc import (
     TariffEntry,
     ToGateway,
     ToOwner,
+    TranscriptPart,
     Withdraw,
     write,
 )
@@ -169,6 +171,7 @@ class Gateway:
         self._is_cancelled = False
         self._is_draining = False
         self._unanswered = UnansweredCall()
+        self._transcript_parts: list[bytes] = []
         self.calls: Final = CallAdmission(self._purses, self._owner, process.clock)
         self._delayed_replies: list[Granted] = []
         """The replies to send once their reservations and extensions are durably stored."""
@@ -295,6 +298,10 @@ class Gateway:
             self.owner_keys = keys
             self._send(OwnerKeys(keys))
 
+    def restart_transcript(self) -> None:
+        """Makes further records independent of the earlier ones, or ends them; see `PurseOwner`."""
+        self._send(RestartTranscript(self._owner.wants_transcript()))
+
     def setup(self) -> Setup | None:
         """Returns the message that announces the job to a new worker; None if the job is over."""
         if self._close_by is not None or self.failure is not None:
@@ -303,6 +310,7 @@ class Gateway:
         return msgspec.structs.replace(
             self._setup,
             owner_keys=self.owner_keys,
+            has_transcript=self._owner.wants_transcript(),
             sub_budgets=accounts,
             conversations=self.conversations.states.values(),
             last_conversation=self.conversations.last_number,
@@ -439,6 +447,8 @@ class Gateway:
         """Charges the calls that the worker will never settle at least their reservation."""
         self.flex_waits.clear()
         self._drop_waiting()
+        if self.calls.in_flight:
+            self._owner.on_transcript(None)
         for call in list(self.calls.in_flight.values()):
             used = unconfirmed_cost(call, self.process.clock.monotonic_ns())
             record = msgspec.structs.replace(
@@ -506,7 +516,13 @@ class Gateway:
             case Settle():
                 self.conversations.save(message.conversation)
                 self._settle(self.calls.in_flight[message.id], message.call, message.answer)
+            case TranscriptPart(data=data, is_last=is_last):
+                self._transcript_parts.append(data)
+                if is_last:
+                    parts, self._transcript_parts = self._transcript_parts, []
+                    self._owner.on_transcript(b"".join(parts))
             case None:
+                self._transcript_parts.clear()
                 self._charge_unfinished("the gateway's worker process exited during the call")
             case Closed(unsent=unsent):
                 for number in self.calls.in_flight.keys() & unsent:

@@ -180,6 +180,8 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
     refuses_loops: bool = False
     discounts: tuple[str, ...] = ()
     """The values of `--discount`: `cache` and `flex`."""
+    has_transcript: bool = False
+    """Whether to record the job's requests and replies; see `RestartTranscript`."""
     urgency_millis: int = 500
     """The job's urgency when it started, from 0 to 1000."""
     object_owner: ObjectOwner | None = None
@@ -198,6 +200,12 @@ class OwnerKeys(msgspec.Struct, tag="owner_keys"):
     """Replaces the keys of a sandbox's job, which stand for the sandbox's on its Unix socket."""
 
     keys: tuple[str, ...]
+
+
+class RestartTranscript(msgspec.Struct, tag="restart_transcript"):
+    """Says that the job's records so far are lost or in another file, and whether to send more."""
+
+    is_on: bool
 
 
 class Elsewhere(msgspec.Struct, tag="elsewhere"):
@@ -388,6 +396,13 @@ class Refused(msgspec.Struct, tag="refused"):
     conversation: ConversationState | None = None
 
 
+class TranscriptPart(msgspec.Struct, tag="transcript_part"):
+    """Carries an encoded `transcript_format.Record`, or a part of a large one. Has no reply."""
+
+    data: bytes
+    is_last: bool
+
+
 class Split(msgspec.Struct, tag="split"):
     """Requests a sub-budget: a share of the run's budget with a separate API key."""
 
@@ -426,7 +441,9 @@ class Load(msgspec.Struct, tag="load", frozen=True):
     longest_wait_ms: int = 0
 
 
-Instruction: TypeAlias = Setup | OwnerKeys | Close | Elsewhere | Retire | Handover
+Instruction: TypeAlias = (
+    Setup | OwnerKeys | RestartTranscript | Close | Elsewhere | Retire | Handover
+)
 ToGateway: TypeAlias = Instruction | Granted
 ToOwner: TypeAlias = (
     Reserve
@@ -437,6 +454,7 @@ ToOwner: TypeAlias = (
     | Silent
     | FlexWait
     | Refused
+    | TranscriptPart
     | Split
     | Join
     | Closed

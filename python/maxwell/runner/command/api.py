@@ -62,6 +62,7 @@ def run(
     soft_limit: bool = False,
     on_loop: Literal["warn", "refuse", "stop", "ignore"] | None = None,
     discount: str | Sequence[str] = (),
+    transcripts: bool = False,
     urgency: float | None = None,
     fallback_price: str | None = None,
     model_wait_max: str | Literal[0] | None = None,
@@ -119,6 +120,7 @@ def run(
         on_loop: what to do when model calls repeat without new information; `"warn"` by default.
         discount: `"cache"` to add prompt cache markers to conversations, `"flex"` to use the
             provider's cheaper and slower tier, or both.
+        transcripts: whether to keep the requests and replies of model calls; requires `out`.
         urgency: from 0 to 1; 0.5 by default. A higher one waits less for a flex tier.
         fallback_price: the price of a million input and output tokens of a model that has no known
             price, such as `"15USD,75USD"`.

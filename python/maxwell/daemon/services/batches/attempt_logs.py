@@ -33,6 +33,8 @@ def find_kept_attempt(
         if record is None and attempt.node:
             continue  # A process that is running here may have the same number.
         kept = replace(kept_attempt(attempt), pid=pid, call_log=str(journal.calls.path(pid)))
+        if journal.transcript_logs.disk_bytes(pid):
+            kept = replace(kept, transcript=str(journal.transcript_logs.path(pid)))
         log_bytes = 0 if record is None else record.total.stdout_bytes
         if journal.logs.disk_bytes(pid):
             return replace(kept, log=str(journal.logs.path(pid)), log_bytes=log_bytes)

@@ -65,6 +65,7 @@ def batch_status(
         spend_max_microusd=config.own_spend_max_microusd,
         has_soft_limit=config.has_soft_limit,
         discounts=config.discounts,
+        has_transcripts=config.has_transcripts,
         bits_q32=cursor.bits_q32,
         results=cursor.succeeded if config.judge or template.tasks else 0,
         power_mw=0,

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 
+from maxwell.config.job_names import unqualified_name
 from maxwell.engine.core.spending_limits import has_daily_limit, may_soften
 from maxwell.engine.drivers.model_calls.bids import CallBids
 from maxwell.engine.drivers.model_calls.conversation_bills import ConversationBills
@@ -180,6 +181,7 @@ class ModelCalls(PurseOwner):
         self._largest_call_microusd = 0
         self._is_expected = config.expects_model_calls or runs_models
         self._is_closed = False
+        self._is_transcript_full = False
 
     def _payer_limits(self) -> PayerLimits:
         config = (self._entry.owner or self._entry).config
@@ -251,6 +253,8 @@ class ModelCalls(PurseOwner):
             return  # A judge continues its job.
         self._job_number, self._has_stale_queues = number, True
         self.gateway.set_owner_keys(())
+        self._is_transcript_full = False
+        self.gateway.restart_transcript()
         self.dollars.limits.reserve(-self.dollars.reserved)
         self.dollars.limits = self._payer_limits()
         self.dollars.limits.reserve(self.dollars.reserved)
@@ -301,6 +305,25 @@ class ModelCalls(PurseOwner):
         """Returns whether `energy_max` or a grant limits the energy of calls."""
         job = self._entry.owner or self._entry
         return self._has_energy_grant or job.config.energy_max_uj is not None
+
+    def wants_transcript(self) -> bool:
+        """Returns whether the job has `transcripts`, and room for more."""
+        job = self._entry.owner or self._entry
+        return job.config.has_transcripts and not self._is_transcript_full
+
+    def on_transcript(self, record: bytes | None) -> None:
+        """Appends a record to the transcript of the job whose bill has the call."""
+        if not self.wants_transcript():
+            return
+        from maxwell.records.transcript_format import Entry
+
+        job = self._entry.owner or self._entry
+        sandbox = unqualified_name(self._entry.name) if self._entry.owner else ""
+        is_judge = job.job.judged_exit is not None
+        entry = None if record is None else Entry(job.number, is_judge, sandbox, record)
+        if (outcome := self._context.journal.transcript(job, entry)) != "written":
+            self._is_transcript_full = outcome == "full"
+            self.gateway.restart_transcript()
 
     def requires_bounds(self) -> bool:
         """Returns whether a daily limit applies, or a soft job's sandbox has passed to another."""
@@ -677,6 +700,8 @@ def open_calls(
         ConfigError: the command has a limit that could not be enforced. MX1050 for a missing or
             invalid key, MX1001 to MX1006 for the tariff file, MX1062 for a model server.
     """
+    if entry.config.has_transcripts:
+        context.journal.open_transcript(context.now_ns, entry)
     config, calls = entry.config, ModelCalls(context, entry, runs_models=bool(transformers))
     try:
         variables = calls.gateway.start(

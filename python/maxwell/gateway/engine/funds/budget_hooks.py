@@ -35,6 +35,13 @@ class PurseOwner:
         """Returns whether models need an energy estimate even when a dollar limit is set."""
         return False
 
+    def wants_transcript(self) -> bool:
+        """Returns whether the job's requests and replies are recorded."""
+        return False
+
+    def on_transcript(self, record: bytes | None) -> None:
+        """Takes an encoded record of the transcript. None stands for calls that left none."""
+
     def requires_bounds(self) -> bool:
         """Returns whether a hard dollar limit now applies to a job that started without one."""
         return False

@@ -133,6 +133,10 @@ class Call:
         self._objects = objects
         self._budget_client = budget_client
         self._is_probe = probe_terms is not None
+        self._recording = None if self._is_probe else request.recording
+        self._reader: StreamReader | None = None
+        self._is_read = False
+        """Whether the current attempt's reply, which is not a stream, has arrived whole."""
         self._idempotency_key = request.headers.get(IDEMPOTENCY_KEY, "")
         self._first_changes: tuple[RequestChange, ...] | None = None
         self._is_settled = False
@@ -186,6 +190,8 @@ class Call:
         if conversation is not None:
             self._conversation, self._record = conversation, conversation.annotate(self._record)
         parsed, upstream, record = self._parsed, self._upstream, self._record
+        if self._recording is not None:
+            self._recording.call = record
         region = upstream.check_client(self._request)
         discounts: list[CallDiscount] = []
         if conversation is not None and (key := marker_key(self._api, parsed, upstream)):
@@ -214,6 +220,8 @@ class Call:
         except Refusal as refusal:
             if not self._waiting.is_open:
                 raise
+            if self._recording is not None:
+                await self._recording.on_refusal(refusal)
             error = upstream.redactor.body(refusal.body(self._protocol), is_error=True)
             return await self._waiting.fail(refusal.status, error)
 
@@ -344,6 +352,9 @@ class Call:
                 self._upstream, self._parsed
             )
             self._demand.on_sent()
+            if self._recording is not None:
+                self._recording.on_sent(data)
+                self._reader, self._is_read = None, False
             with self._timeout():
                 reply = await self._upstream.send(
                     self._request,
@@ -370,8 +381,28 @@ class Call:
                         return await self._relay_audio(reply)
                 self._is_sent = reply.status < 300 or self._estimate.is_billed_status(reply.status)
                 body = await self._read(reply)
+                if self._recording is not None:
+                    self._is_read = True
+                    self._recording.on_body(body, may_be_stream=self._may_be_stream(reply))
                 if not await self._body.adjust(reply.status, reply.headers, body):
                     return await self._respond(reply, body)
+                self._record_attempt(self._record, is_withheld=True)
+
+    def _may_be_stream(self, reply: Response) -> bool:
+        return reply.status == 200 and (self._parsed.is_stream or "stream" in self._path.lower())
+
+    def _record_attempt(self, record: CallRecord, *, is_withheld: bool) -> None:
+        """Adds the attempt to the job's transcript, if it has one."""
+        if self._recording is None:
+            return
+        is_whole = self._is_read
+        if self._reader is not None:
+            is_whole = self._reader.state.finished or self._reader.state.complete
+        if self._api.returns_audio and record.status == 200 and self._reader is None:
+            is_whole, record = True, replace(record, error="audio is not kept")
+        self._recording.finish(
+            record, self._reserved.number, is_cut_off=not is_whole, is_withheld=is_withheld
+        )
 
     def _own_headers(self) -> dict[str, str]:
         """Returns the headers that replace the program's in this attempt."""
@@ -493,7 +524,10 @@ class Call:
             redactor,
             may_send_usage=self._upstream.may_send_usage,
             finds_objects=bool(self._objects),
+            recorded=self._recording and self._recording.on_stream(),
         )
+        if self._recording is not None:
+            self._reader = reader
         canceller = None
         if can_cancel(self._upstream, self._parsed):
             canceller = StreamCanceller(self._request, reply, reader)
@@ -747,6 +781,9 @@ class Call:
         answer, self._answer = self._answer, None
         state = None if self._conversation is None else self._conversation.state
         duration_ns = time.monotonic_ns() - self._started_ns
+        # The engine waits for the settlement before it ends the job, so the record comes first.
+        is_withheld = record.is_deferred or record.is_discarded or self._falls_back
+        self._record_attempt(record, is_withheld=is_withheld)
         self._budget_client.settle(
             self._reserved.number, replace(record, duration_ns=duration_ns), answer, state
         )

@@ -25,15 +25,18 @@ def template_of(event: bytes, forwarded: bytes, text_bytes: int) -> EventTemplat
     """
     if len(event) > _EVENT_BYTES_MAX:
         return None
-    literals, gaps = _split(event)
-    replacements, forwarded_gaps = (literals, gaps) if forwarded == event else _split(forwarded)
+    literals, gaps = split_event(event)
+    replacements, forwarded_gaps = literals, gaps
+    if forwarded != event:
+        replacements, forwarded_gaps = split_event(forwarded)
     if gaps != forwarded_gaps:
         return None
     template = EventTemplate(literals, replacements, gaps)
     return template if template.match_run(event)[:2] == (len(event), text_bytes) else None
 
 
-def _split(event: bytes) -> tuple[list[bytes], str]:
+def split_event(event: bytes) -> tuple[list[bytes], str]:
+    """Returns an event's literals, and the kinds of the gaps between them."""
     literals, gaps, start = list[bytes](), "", 0
     for match in _GAP.finditer(event):
         kind = match.lastgroup or ""

@@ -15,6 +15,7 @@ from maxwell.gateway.worker.parsing.offload import is_large, offload, offload_if
 from maxwell.gateway.worker.parsing.stream_parser import (
     TooLong,
     UsageTracker,
+    event_data,
     splitter_for,
     unlabelled_events,
 )
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.worker.pricing.output_estimate import OutputEstimate
     from maxwell.gateway.worker.protocols.base import ApiAdapter
     from maxwell.gateway.worker.providers.key_redaction import KeyRedactor
+    from maxwell.gateway.worker.transcripts.streamed_reply import StreamedReply
 
 _EVENTS_PER_TURN: Final = 256
 """Stream events to process before other calls get a turn."""
@@ -79,6 +81,9 @@ class StreamReader:
     """Follows a streamed response, and turns its chunks into the bytes for the client.
 
     An event that differs from the one before only in its text is counted, but not decoded.
+
+    Args:
+        recorded: gets the events for the job's transcript.
     """
 
     def __init__(
@@ -91,8 +96,10 @@ class StreamReader:
         *,
         may_send_usage: bool = False,
         finds_objects: bool = False,
+        recorded: StreamedReply | None = None,
     ) -> None:
         self._api = api
+        self._recorded = recorded
         self._parsed = parsed
         self._events = splitter_for(content_type)
         self._output = output
@@ -121,6 +128,8 @@ class StreamReader:
 
     def add_undecoded(self, events: bytes) -> None:
         """Takes in forwarded events that matched the template."""
+        if self._recorded is not None:
+            self._recorded.add_similar(self._template_event, events)
         self._undecoded += events
         if len(self._undecoded) > _UNDECODED_BYTES_MAX:
             self._digest_undecoded()
@@ -172,12 +181,15 @@ class StreamReader:
                 return forwarded
         self._digest_undecoded()
         self._template, tools = None, tracker.state.reply.tools
+        data = None
+        if self._recorded is not None:
+            self._recorded.add(data := event_data(event), len(event))
         if is_large(event):
             forwarded, tracker.state = await offload(
-                lambda: (tracker.process_event(event), _condense(api, parsed, tracker.state))
+                lambda: (tracker.process_event(event, data), _condense(api, parsed, tracker.state))
             )
         else:
-            forwarded = tracker.process_event(event)
+            forwarded = tracker.process_event(event, data)
         state = tracker.state
         text_bytes = 0 if state.failed else self._output.add(event)
         redacted = self._redactor.body(forwarded, is_error=state.failed)

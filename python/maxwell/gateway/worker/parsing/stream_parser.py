@@ -156,9 +156,14 @@ class UsageTracker:
         self._may_send_usage = may_send_usage
         self.state = StreamState(created={} if finds_objects else None)
 
-    def process_event(self, event: bytes) -> bytes:
-        """Processes an event and returns the bytes to forward, which may be empty."""
-        data = event_data(event)
+    def process_event(self, event: bytes, data: Json | None = None) -> bytes:
+        """Processes an event and returns the bytes to forward, which may be empty.
+
+        Args:
+            data: its `event_data`, if the caller has decoded that.
+        """
+        if data is None:
+            data = event_data(event)
         if not data:
             if b"[DONE]" in event[:16]:
                 self.state.finished = self.state.complete = True

@@ -64,6 +64,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.worker.serving.job_limits import BufferPool
     from maxwell.gateway.worker.serving.request_parser import Request
     from maxwell.gateway.worker.serving.turns import Turns
+    from maxwell.gateway.worker.transcripts.recorder import Recorder
 
 _REASON_LENGTH_MAX: Final = 500
 
@@ -114,6 +115,18 @@ class JobServer:
         self.owner_keys = setup.owner_keys
         self.key_prefix = job_prefix(setup.key)
         self.connections = ConnectionGroup(shared.descriptors)
+        self._channel, self._number = channel, number
+        self._recorder: Recorder | None = None
+        self.restart_transcript(is_on=setup.has_transcript)
+
+    def restart_transcript(self, *, is_on: bool) -> None:
+        """Starts, restarts or ends the recording of requests and replies."""
+        if self._recorder is not None:
+            self._recorder.restart(is_on=is_on)
+        elif is_on:
+            from maxwell.gateway.worker.transcripts.recorder import Recorder
+
+            self._recorder = Recorder(self._channel, self._number, self._setup.providers.values())
 
     def accepts(self, key: str) -> bool:
         """Returns whether a key is the job's, or that of one of its sub-budgets."""
@@ -167,6 +180,7 @@ class JobServer:
         if self._transformers is not None:
             self._transformers.close()
         self._pool.close()
+        self.restart_transcript(is_on=False)
         self._budget_client.close()
 
     @cached_property
@@ -217,10 +231,18 @@ class JobServer:
                 await objects.record_free(response.body)
             return response
         data = b""
+        recording = request.recording = self._recorder and self._recorder.begin(route)
         try:
             data = await read_request(request)
-            return await self._call(request, route, data, account)
+            if recording is not None:
+                recording.request = data
+            response = await self._call(request, route, data, account)
+            if recording is not None:
+                await recording.on_answer(response.status, response.body)
+            return response
         except Refusal as refusal:
+            if recording is not None:
+                await recording.on_refusal(refusal)
             # Budget denials and provider failures are already recorded.
             if not (refusal.is_recorded or refusal.kind == "purse" or refusal.may_retry):
                 await self._record_rejection(request, route, data, refusal)

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     import asyncio
 
     from maxwell.gateway.worker.serving.client_connection import Connection
+    from maxwell.gateway.worker.transcripts.recorder import Recording
 
 HTTP_1_1: Final = (1, 1)
 _VERSIONS: Final = {"1.0": (1, 0), "1.1": HTTP_1_1}
@@ -35,7 +36,10 @@ class Request:
         unread: the pieces of the body that `Connection.read` has yet to return.
         is_complete: whether the whole body has arrived.
         expects_continue: whether the client may be waiting for permission to send the body.
+        recording: set if the request goes into its job's transcript.
     """
+
+    recording: Recording | None = None
 
     def __init__(
         self, writer: Connection, parser: HttpRequestParser, target: str, headers: CIMultiDict[str]

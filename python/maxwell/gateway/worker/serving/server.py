@@ -23,6 +23,7 @@ from maxwell.gateway.shared.billing_ipc import (
     Handover,
     Load,
     OwnerKeys,
+    RestartTranscript,
     Retire,
     Setup,
 )
@@ -140,6 +141,9 @@ class Server:
             case OwnerKeys(keys=keys):
                 if (job := self._jobs.get(number)) is not None:
                     job.owner_keys = keys
+            case RestartTranscript(is_on=is_on):
+                if (job := self._jobs.get(number)) is not None:
+                    job.restart_transcript(is_on=is_on)
             case Elsewhere(prefix=prefix):
                 self._announce(number, prefix)
             case Close(reads_replies=reads_replies):

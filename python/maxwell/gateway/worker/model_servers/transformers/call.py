@@ -17,6 +17,7 @@ from maxwell.gateway.worker.model_servers.transformers.worker_protocol import (
     TextDelta,
 )
 from maxwell.gateway.worker.parsing.model_request import ModelRequest
+from maxwell.gateway.worker.parsing.stream_parser import event_data
 from maxwell.gateway.worker.serving.client_response import ClientResponse, json_response
 from maxwell.gateway.worker.serving.client_stream import ClientStream
 
@@ -108,18 +109,28 @@ class TransformerCall(MeteredCall):
         response = ClientResponse(headers=_STREAM_HEADERS)
         client = self._client = ClientStream(self._request, response)
         await client.open()
-        await client.write(chat.delta_event({"role": "assistant", "content": ""}))
+        recorded = self._recording and self._recording.on_stream()
+
+        async def write(event: bytes) -> None:
+            if recorded is not None:
+                recorded.add(event_data(event), len(event))
+            await client.write(event)
+
+        await write(chat.delta_event({"role": "assistant", "content": ""}))
         try:
             while isinstance(reply, TextDelta):
                 if reply.text:
-                    await client.write(chat.delta_event({"content": reply.text}))
+                    await write(chat.delta_event({"content": reply.text}))
                 reply = await self._receive()
         except Refusal as refusal:
-            return await client.fail(refusal.stream_event(self._protocol))
+            await write(refusal.stream_event(self._protocol))
+            return await client.fail(b"")
         assert isinstance(reply, Finished), "BUG: unexpected reply to a chat job"
-        await client.write(chat.delta_event({}, reply))
+        await write(chat.delta_event({}, reply))
         if self._validated.streams_usage:
-            await client.write(chat.usage_event(self._usage()))
+            await write(chat.usage_event(self._usage()))
+        if self._recording is not None:  # The client may exit as soon as the stream ends.
+            await self._recording.on_answer(response.status, b"")
         await client.write(responses.END_OF_STREAM)
         await client.close()
         return response

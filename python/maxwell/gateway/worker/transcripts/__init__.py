@@ -1,0 +1,1 @@
+"""Records requests and replies, for `--transcripts`."""

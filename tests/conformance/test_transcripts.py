@@ -1,0 +1,111 @@
+"""`--transcripts` keeps requests and replies in every mode, and `calls --transcript` shows them."""
+
+import json
+import sys
+
+import pytest
+
+import maxwell
+from conformance import steps
+from conformance.deployment import cli, output_of
+from conformance.job import Job
+from conformance.test_calls import calls, source
+from maxwell.errors import ConfigError
+from support.provider import ANSWER, KEYS
+
+AGENT = """
+import json, os, sys, urllib.request
+
+body = {"model": "gpt-4o", "messages": [{"role": "user", "content": " ".join(sys.argv[1:])}]}
+urllib.request.urlopen(urllib.request.Request(
+    os.environ["OPENAI_BASE_URL"] + "/chat/completions",
+    json.dumps(body).encode(),
+    {"authorization": "Bearer " + os.environ["OPENAI_API_KEY"]},
+)).read()
+print("done")
+"""
+COMMAND = (sys.executable, "-IS", "agent.py")
+
+
+def test_transcript_equals_what_the_provider_saw(mode, provider):
+    hostile = "What is \x1b[2J\x9b two plus two?"
+    calls_made = [
+        steps.chat(hostile, max_tokens=200),
+        steps.message(stream=True),
+        steps.response(stream=True, max_output_tokens=200),
+    ]
+    refused = steps.ignore_refusal(steps.chat("word " * 100_000))
+    run = mode.run(Job([*calls_made, refused], spend_max="0.05USD", transcripts=True)).run
+
+    *served, last = listed = calls(mode, run, "--transcript")
+    sent = [one.body for one in provider.requests if not one.path.endswith("okens")]
+    assert [one["request"] for one in served] == sent
+    assert served[0]["reply"]["choices"][0]["message"]["content"] == ANSWER
+    assert served[1]["reply"]["content"][0]["text"] == ANSWER
+    assert served[2]["reply"]["output"][0]["content"][0]["text"] == ANSWER
+    assert [one["number"] for one in served] == [one["number"] for one in calls(mode, run)[:3]]
+    assert (last["refused"], last["status"]) == (True, 402)
+    assert not any(key in json.dumps(listed) for key in (*KEYS.values(), "sk-maxwell"))
+
+    text = output_of("calls", run.name, "--transcript", *source(mode, run))
+    question = "user:\n  What is \\x1b[2J\\x9b two plus two?"
+    assert text.startswith(f"{question}\n\nassistant (gpt-4o):\n  {ANSWER}\n")
+    assert "note: Maxwell refused the call" in text
+
+
+def test_job_without_the_option_keeps_nothing(mode, tmp_path):
+    run = mode.run(Job([steps.chat()])).run
+    done = cli("calls", run.name, "--transcript", *source(mode, run))
+    assert (done.code, done.out) == (2, b"")
+    assert "run it with --transcripts" in done.err
+    assert not list(tmp_path.rglob("transcripts/*"))
+
+
+@pytest.mark.parametrize("way", ["standalone", "node", "cluster"])
+def test_batch_keeps_each_attempt_and_judge_once(way, shared_deployment, provider, tmp_path):
+    (tmp_path / "tasks.csv").write_text("id\na\nb\n")
+    (tmp_path / "agent.py").write_text(AGENT)
+    keys = provider.environ("openai")
+    start, where, waiting = ("run", "--out=out"), ("--run", "out"), ()
+    if way != "standalone":
+        where = ("--node", shared_deployment(way).home.state)
+        waiting = ("--wait", *(f"--env={name}" for name in keys))
+        start = ("submit", *where, *waiting, *(["--carry"] if way == "cluster" else []))
+    judge = f"--judge={' '.join(COMMAND)}"
+    flags = ("--name=kept", "--tasks=tasks.csv", "--transcripts", f"{judge} first")
+    cli(*start, *flags, "--", *COMMAND, "{id}", cwd=tmp_path, environ=keys)
+    done = cli("resume", "kept", *where, *waiting, f"{judge} second", cwd=tmp_path, environ=keys)
+    assert done.code == 0, done.err
+
+    def asked(name):
+        lines = output_of("calls", name, "--transcript", "--json", *where, cwd=tmp_path)
+        listed = map(json.loads, lines.splitlines())
+        return [(one["request"]["messages"][0]["content"], one["is_judge"]) for one in listed]
+
+    judged = [("first", True), ("second", True)]
+    assert asked("kept-2") == [("b", False), *judged]
+    assert asked("kept") == [("a", False), *judged, ("b", False), *judged]
+    assert "── kept-2, judge ──" in output_of("calls", "kept", "--transcript", *where, cwd=tmp_path)
+
+
+def test_python_reads_a_nodes_transcript(shared_deployment, provider, tmp_path):
+    (tmp_path / "agent.py").write_text(AGENT)
+    with maxwell.connect_sync(shared_deployment("node").home.state) as node:
+        argv = [*COMMAND[:2], str(tmp_path / "agent.py"), "hello"]
+        job = node.submit(argv, env=provider.environ("openai"), transcripts=True)
+        job.wait()
+        (exchange,) = job.transcript()
+    assert exchange.request == provider.requests[0].body
+
+
+def test_run_directory_is_required_and_can_be_used_again(provider, tmp_path):
+    (tmp_path / "agent.py").write_text(AGENT)
+    keys = provider.environ("openai")
+    with pytest.raises(ConfigError, match="transcripts"):
+        maxwell.run(COMMAND, transcripts=True, env=keys, cwd=tmp_path)
+    for word in ("first", "second"):
+        flags = ("--out=out", "--name=agent", "--transcripts")
+        output_of("run", *flags, "--", *COMMAND, word, cwd=tmp_path, environ=keys)
+    text = output_of("calls", "--run=out", "--transcript", cwd=tmp_path)
+    assert ("first" in text, "second" in text) == (False, True)
+    assert (tmp_path / "out/transcripts").stat().st_mode & 0o077 == 0
