@@ -50,3 +50,22 @@ def test_guide_runs_judges_compares_and_escalates(tmp_path):
     assert re.search(r"gpt-4.1-nano +8/12", follow("--vary model=", 1))
     assert "gpt-4.1-mini" in follow("--by model", 0)
     assert "12 succeeded" in follow("--escalate model=", 0)
+
+
+def test_python_section_runs_as_a_script(tmp_path):
+    (tmp_path / "examples").symlink_to(REPOSITORY / "examples")
+    section = (DOCS / PAGE).read_text().partition("## From Python")[2].partition("\n## ")[0]
+    first, second = re.findall(r"```python\n(.*?)```", section, re.DOTALL)
+    for code in (first, f"import maxwell\n{second}"):
+        (tmp_path / "cell.py").write_text(f"{code}print(run.score.solved, len(run.rows()))\n")
+        done = subprocess.run(
+            [*MOCK, sys.executable, "cell.py"],
+            cwd=tmp_path,
+            env=user_environment(Path(sys.executable).parent, tmp_path),
+            capture_output=True,
+            text=True,
+            timeout=HANG_S,
+            check=False,
+        )
+        assert done.stdout == "19 24\n", done.stderr
+        assert "on 24 model calls" in done.stderr

@@ -79,8 +79,13 @@ def test_run_is_read_and_continued_as_by_the_command_line(tmp_path, capfd, monke
     assert len((tmp_path / "started").read_text().split()) == 4
     assert run.threshold("100%").exit_code == 0
 
-    copy = shutil.copytree(run.path, tmp_path / "copy")
-    assert maxwell.open_run(copy).rows() == run.rows()
+    assert cli("report", "--run", str(run.path), "--share", "copy").returncode == 0
+    copy = maxwell.open_run("copy")
+    assert copy.rows() == run.rows()
+    with pytest.raises(maxwell.ConfigError) as raised:
+        copy.resume()
+    assert "continues it" not in str(raised.value.__notes__)
+    assert not list(Path(os.environ["XDG_STATE_HOME"]).glob("*/maxwell-run-*"))
 
 
 def test_pilot_is_resumed_grown_and_retried(capsys):

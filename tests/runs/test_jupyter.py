@@ -110,6 +110,7 @@ def test_next_kernel_pays_for_no_finished_attempt(tmp_path, end):
         provider = stack.enter_context(serving())
         notebook = Notebook(stack, tmp_path, provider)
         notebook.start(COMPARE, until=lambda: len(provider.invoice.lines) == 6)
+        notebook.client.stop_channels()  # The next client has the same identity.
         end(notebook.manager)
         notebook.connect()
         provider.release.set()

@@ -41,7 +41,7 @@ def test_every_flag_is_a_keyword_and_the_reverse(operation, command):
     [
         ({"timeout": timedelta(minutes=2)}, {"deadline": "120000 ms"}),
         ({"workdir": Path("a/{id}")}, {"cwd": "a/{id}"}),
-        ({"judge_only": "answer"}, {"judge_only": ("answer",)}),
+        ({"judge_only": "answer, why"}, {"judge_only": ("answer", "why")}),
         ({"escalate": {"model": ["a", "b"]}}, {"escalate": "model=a,b"}),
         ({"env": {"SEED": 1}}, {"env": {"SEED": "1"}}),
         ({"parallel": np.int64(3), "repeat": None}, {"parallel": 3}),

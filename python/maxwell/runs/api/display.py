@@ -116,8 +116,17 @@ class RunDisplay(RunObserver):
         self._lock = threading.RLock()
         self._node_options: list[str] = []
         self._run_options: list[str] = []
-        self.leave: Callable[[], None] = lambda: None
+        self._leave: Callable[[], None] | None = None
+
+    @property
+    def has_started(self) -> bool:
+        """Whether this call got as far as starting the run's node."""
+        return self._leave is not None
+
+    def leave(self) -> None:
         """Tells other processes that the run's node is about to stop."""
+        if self._leave is not None:
+            self._leave()
 
     def note(self, text: str) -> None:
         if not self._is_quiet:
@@ -131,7 +140,7 @@ class RunDisplay(RunObserver):
         self._run_options = ["--run", str(run)]
 
     def attending(self, leave: Callable[[], None]) -> None:
-        self.leave = leave
+        self._leave = leave
 
     def saved(self, text: str) -> None:
         self.note(text)

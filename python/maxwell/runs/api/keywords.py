@@ -99,6 +99,13 @@ def _texts(name: str, value: object) -> tuple[str, ...]:
     return tuple(_text(name, item) for item in cast("Iterable[object]", value))
 
 
+def _columns(name: str, value: object) -> tuple[str, ...]:
+    """A string is split at commas, as the flag is. A list can name a column that has one."""
+    if isinstance(value, str):
+        return tuple(map(str.strip, value.split(",")))
+    return _texts(name, value)
+
+
 def _variables(name: str, value: object) -> dict[str, str]:
     if not isinstance(value, Mapping):
         raise _wrong_type(name, "a dict", value)
@@ -160,6 +167,7 @@ _SPECIAL: Final[dict[str, _Reader]] = {
     "escalate": _steps,
     "image": _image,
     "judge": _judge,
+    "judge_only": _columns,
 }
 _BY_TYPE: Final[dict[object, _Reader]] = {
     "count": _count,

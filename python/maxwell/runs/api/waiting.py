@@ -48,7 +48,7 @@ def holding(run_dir: RunDirectory, display: RunDisplay) -> Generator[None]:
     try:
         yield
     except BaseException as error:
-        if run_dir.batch.exists():
+        if display.has_started and run_dir.batch.exists():
             path = str(run_dir.path.absolute())
             text = f"the run is kept in {path}; maxwell.open_run({path!r}).resume() continues it"
             error.add_note(text)
