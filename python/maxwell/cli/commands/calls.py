@@ -18,7 +18,7 @@ from maxwell.cli.commands.why import (
 from maxwell.cli.daemon_connection import node_option
 from maxwell.cli.options.help_layout import Command
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.ui.console import print_note, print_warning, printable
+from maxwell.cli.ui.console import print_note, print_warning, printable, write_csv
 from maxwell.errors import ConfigError
 from maxwell.observe.call_table import STREAM_WIDTHS, CallTable, group_lines
 from maxwell.records.bill_groups import BillGroup, split_bill
@@ -121,7 +121,8 @@ def command(
     elif csv:
         from maxwell.observe.process_csv import struct_csv
 
-        sys.stdout.buffer.writelines(struct_csv(BillGroup if by else ModelCall, items))
+        for row in struct_csv(BillGroup if by else ModelCall, items):
+            write_csv(row)
     elif by:
         _print(map(printable, group_lines(by, groups)), flush=False)
     elif not _print_calls(calls, job, follow=follow) and not settings.quiet:

@@ -88,6 +88,14 @@ def printable(text: str) -> str:
     )
 
 
+def write_csv(data: bytes) -> None:
+    """Writes whole rows to stdout. They are exact, unless a terminal would act on them."""
+    if sys.stdout.isatty():
+        text = data.decode("utf-8-sig", "replace").replace("\r\n", "\n")
+        data = printable(text).encode()
+    sys.stdout.buffer.write(data)
+
+
 def terminal_width(stream: TextIO) -> int | None:
     """Returns COLUMNS if set, else the terminal width, or None for a file or pipe."""
     if os.environ.get("COLUMNS", "").isdecimal():
