@@ -524,7 +524,7 @@ JOB_OPTIONS: Final = (
     ),
     JobOption(
         "judge_only_files", schema=8, read=_absolute_paths, workload="command",
-        requires=("judge_only", None),
+        requires=("judge", None),
     ),
     JobOption(
         "restart", is_grantable=True,

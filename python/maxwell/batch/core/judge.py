@@ -33,6 +33,7 @@ BATCH_CRASH_WARNING: Final = (
     f"{CRASH_WARNING}, and if the judge is at fault, `maxwell resume` with --judge scores the kept "
     "answers again"
 )
+RAISED: Final = "its function raised"
 _REQUEST_ERRORS: Final = (400, 413, 422)
 """The statuses for which the caller is to blame, as when it fills the model's context."""
 
@@ -84,6 +85,11 @@ def crashed_status(rejected: ExitStatus, crash: str) -> ExitStatus:
     """Names the crash with which a judge has rejected an answer. The verdict stays."""
     reason = f"its judge crashed with {crash} (exit code {rejected.exit_code})"
     return ExitStatus(rejected.outcome, rejected.cause, reason, rejected.exit_code)
+
+
+def raised_status(failed: ExitStatus, error: str) -> ExitStatus:
+    """Names the exception with which a job's function has failed."""
+    return ExitStatus(failed.outcome, failed.cause, f"{RAISED} {error}", failed.exit_code)
 
 
 def ungraded_status() -> ExitStatus:

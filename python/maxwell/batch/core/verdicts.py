@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from maxwell.batch.core.judge import provider_error
+from maxwell.batch.core.judge import RAISED, provider_error
 from maxwell.batch.core.obstacles import obstacle_of
 from maxwell.records.exit_policy import is_declined
 from maxwell.records.judging import Judgement
@@ -106,7 +106,8 @@ def failure_of(template: BatchTemplate, exited: Process) -> Failure | None:
         return Failure(cause, f"a reply was shortened to fit in {limit}")
     if is_success:
         return None
-    reason = own.reason if own.cause == "wrong_answer" else f"exit code {exited.exit_code}"
+    is_explained = own.cause == "wrong_answer" or own.reason.startswith(RAISED)
+    reason = own.reason if is_explained else f"exit code {exited.exit_code}"
     if declines_score(template.config, exited):
         reason = f"not scored: {reason}"
     error = unrecovered_error(exited.models)

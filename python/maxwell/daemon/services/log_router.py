@@ -24,6 +24,7 @@ from maxwell.daemon.storage.judge_input import (
 )
 from maxwell.engine.core.journal import Journal
 from maxwell.engine.core.judge_output import JudgeOutput
+from maxwell.engine.core.judged_exits import watch_output
 from maxwell.engine.core.transcript_writer import TranscriptWriter
 from maxwell.records.segments import RetentionPolicy
 
@@ -173,8 +174,7 @@ class DaemonJournal(Journal):
             return
         self.copy_kept_logs(entry)
         contents = [data]
-        if entry.judge.output is not None:
-            entry.judge.output.add(data)
+        watch_output(entry, stream, data)
             if not self.logs.has_stderr(entry.number):
                 contents.insert(0, JUDGE_START)
         length = self.logs.write(entry.number, STDOUT if stream == "stdout" else STDERR, *contents)

@@ -11,7 +11,7 @@ from maxwell.engine.core.exit_facts import job_facts
 from maxwell.engine.core.host_kills import blamed_on_host, is_killed_outright
 from maxwell.records.exit_policy import ExitFacts, after_exit
 from maxwell.records.exit_status import ExitStatus
-from maxwell.records.function_command import requires_grade
+from maxwell.records.function_command import function_of, requires_grade
 from maxwell.records.judging import Judging
 
 if TYPE_CHECKING:
@@ -45,8 +45,21 @@ class JudgeState:
         self.reached_limit = ""
         """See `Judging.reached_limit`."""
         self.crash = ""
+        self.function_error = ""
+        """The type of the exception that the job's own command has raised, if it is a function."""
         self.is_work_void = False
         """Whether the command lacked memory and was not accepted, so that it must run again."""
+
+
+def watch_output(entry: ProcessEntry, stream: str, data: bytes) -> None:
+    """Reads what the verdict and its reason need from a process's output."""
+    if entry.judge.output is not None:
+        entry.judge.output.add(data)
+    elif stream == "stderr" and function_of(entry.config.command):
+        from maxwell.engine.core.judge_crashes import function_error
+
+        if name := function_error(data.decode(errors="replace")):
+            entry.judge.function_error = name
 
 
 def is_judged_next(entry: ProcessEntry, status: ExitStatus) -> bool:
@@ -61,6 +74,8 @@ def apply_judge(entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | 
 
     `stopping` is `Engine.stopping`.
     """
+    if entry.judge.function_error and (status.cause, status.exit_code) == ("exited", 1):
+        status = rules.raised_status(status, entry.judge.function_error)
     if entry.config.judge:
         status = _judged_status(entry, status, stopping)
     if entry.judge.is_next:

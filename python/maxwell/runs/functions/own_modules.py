@@ -12,7 +12,7 @@ import sys
 import tokenize
 from functools import lru_cache
 from importlib.machinery import ModuleSpec, PathFinder
-from importlib.util import find_spec, resolve_name
+from importlib.util import find_spec, resolve_name, spec_from_file_location
 from pathlib import Path
 from types import CodeType
 from typing import TYPE_CHECKING, Final
@@ -92,7 +92,7 @@ def _own_spec(name: str, parent: ModuleSpec | None) -> ModuleSpec | None:
         return None
     try:
         if name in sys.modules:
-            spec = sys.modules[name].__spec__
+            spec = sys.modules[name].__spec__ or _made_up_spec(name)
         elif parent is None:
             spec = find_spec(name)
         else:
@@ -105,6 +105,14 @@ def _own_spec(name: str, parent: ModuleSpec | None) -> ModuleSpec | None:
     if spec.origin and not spec.has_location:  # It is built in or frozen.
         return None
     return None if any(map(is_library_path, filter(None, [spec.origin, *directories]))) else spec
+
+
+def _made_up_spec(name: str) -> ModuleSpec | None:
+    """Describes a module that a program has built itself, as pytest does for a test's parents."""
+    if isinstance(path := vars(sys.modules[name]).get("__file__"), str):
+        return spec_from_file_location(name, path)
+    is_parent = any(other.startswith(f"{name}.") for other in list(sys.modules))
+    return ModuleSpec(name, None, is_package=True) if is_parent else None
 
 
 def _saved(spec: ModuleSpec) -> SavedModule | None:

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import functools
 import io
+import marshal
 import operator
 import os
 import re
 import sys
 from contextlib import suppress
-from types import FunctionType, ModuleType
+from types import CodeType, FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import cloudpickle
@@ -40,6 +41,8 @@ _CLIENT_CLASS: Final = re.compile(
 )
 _KEY_LENGTH_MIN: Final = 7
 """Shorter keys are placeholders such as `ollama`, which are also ordinary words."""
+_MARSHAL_VERSION: Final = 2
+"""The output of later versions depends on reference counts, and so would the digest."""
 _CACHED_FUNCTION: Final[type] = type(functools.cache(len))
 _CLIENT_HINT: Final = (
     "create the client inside the function, without `api_key` or `base_url`; it then gets the "
@@ -75,6 +78,9 @@ class _Pickler(cloudpickle.Pickler):
             return getattr, (os, "environ")
         if isinstance(obj, _CACHED_FUNCTION) and not _is_importable(obj):
             return _cached_function(obj)
+        if isinstance(obj, CodeType) and os.path.isfile(obj.co_filename):
+            # cloudpickle may drop the file's name, from which a traceback gets its lines.
+            return marshal.loads, (marshal.dumps(obj, _MARSHAL_VERSION),)
         base: Any = super()
         reduced = base.reducer_override(obj)
         if isinstance(obj, ModuleType):

@@ -17,12 +17,14 @@ from maxwell.engine.drivers.process.preload.preloader import (
 )
 from maxwell.engine.drivers.process.preload.profile import Profile, profile_of
 from maxwell.executor.preload.command import NOT_PYTHON, PythonCommand, python_command
+from maxwell.records.function_command import function_of
 from maxwell.units import NS_PER_S, PPM
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
+    from maxwell.config import ProcessConfig
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.drivers.process.launch_setup import LaunchSpec
@@ -100,7 +102,7 @@ class PreloadSubsystem(Subsystem):
 
         def start_ordinarily(reason: str) -> None:
             is_judge = entry.job.judged_exit is not None
-            if not is_judge or "python" in entry.config.judge or reason not in NOT_PYTHON:
+            if reason not in NOT_PYTHON or _is_meant_to_fork(entry.config, is_judge=is_judge):
                 batch.warn(ordinary_start_warning(reason, is_judge=is_judge))
             start(launch)
 
@@ -190,3 +192,8 @@ class PreloadSubsystem(Subsystem):
             batch.pids.clear()
             self.end_batch(name)
         self._selector.close()
+
+
+def _is_meant_to_fork(config: ProcessConfig, *, is_judge: bool) -> bool:
+    """A batch may be preloaded only for its command, or only for its judge function."""
+    return "python" in config.judge if is_judge else function_of(config.judge) is None
