@@ -175,8 +175,8 @@ class DaemonJournal(Journal):
         self.copy_kept_logs(entry)
         contents = [data]
         watch_output(entry, stream, data)
-            if not self.logs.has_stderr(entry.number):
-                contents.insert(0, JUDGE_START)
+        if entry.judge.output is not None and not self.logs.has_stderr(entry.number):
+            contents.insert(0, JUDGE_START)
         length = self.logs.write(entry.number, STDOUT if stream == "stdout" else STDERR, *contents)
         if length is not None:
             self._channel.put(LogAppended(entry.number, length), can_wait=entry.is_local_batch_job)
