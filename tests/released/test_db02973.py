@@ -33,3 +33,16 @@ def test_batch_resumes_without_repeating_an_attempt(user, provider_url, options,
     with (home / "batch/results.csv").open(encoding="utf-8-sig", newline="") as file:
         assert [row["score"] for row in csv.DictReader(file)] == scores.split()
     assert sorted((home / "ran").read_text().split()) == runs.split()
+    total = user.json("audit", "batch")["score"]["total"]
+    assert total["solved"] == scores.split().count("solved")
+
+
+@pytest.mark.slow
+def test_score_is_unsigned_in_the_run_and_in_its_shared_copy(user):
+    user.run("report", "--run=batch", "--share=copy")
+    for name in ("batch", "copy"):
+        audit = user.json("audit", name)
+        assert (audit["ok"], audit["score"]) == (True, None)
+        assert "results.csv" in audit["unchecked"]
+        assert "the score is unsigned" in user.run("audit", name)
+    assert "2 solved" in user.run("why", "eval", "--run=copy")

@@ -17,6 +17,7 @@ from maxwell.audit.signed_files import (
     SCORE_FILE,
     ChangedFile,
     check_files,
+    files_below,
     other_paths,
     read_score_file,
 )
@@ -50,6 +51,10 @@ _READ_ERRORS: Final = (ConfigError, OSError, ValueError, RecursionError, msgspec
 _T = TypeVar("_T")
 
 
+class _Options(msgspec.Struct, frozen=True):
+    has_new_judge: bool = False
+
+
 class _Run(msgspec.Struct, frozen=True):
     """The part of an entry of `history.json` that an audit shows."""
 
@@ -57,6 +62,7 @@ class _Run(msgspec.Struct, frozen=True):
     started_at: str
     command: tuple[str, ...] = ()
     judge: str | None = None
+    options: _Options = _Options()
 
 
 class _History(msgspec.Struct, frozen=True):
@@ -74,7 +80,7 @@ def audit_batch(path: Path, audit: Audit, *, key: bytes | None, since: Checkpoin
     Raises:
         BadReceipt: on the first violation.
     """
-    if not list_segments(path / RECORDS_PATH):
+    if not list(files_below(path, [RECORDS_PATH])):  # This also refuses links and special files.
         raise ChangedFile(RECORDS_PATH, "is missing")
     has_score = audit_records(path / RECORDS_PATH, audit, key=key, since=since)
     with RunFiles(path) as files:
@@ -117,8 +123,6 @@ def check_signed_run(files: RunFiles, statement: ScoreStatement) -> None:
         raise BadReceipt(message, code=error.code) from error
     if marker.name != statement.name:
         raise ChangedFile(BATCH_FILE, f"names {marker.name!r}, but {statement.name!r} was signed")
-    if marker.is_single != (statement.totals is None):
-        raise ChangedFile(BATCH_FILE, "describes another kind of run than was signed")
 
 
 def _check_origin(files: RunFiles, statement: ScoreStatement) -> None:
@@ -161,7 +165,7 @@ def _recomputed(files: RunFiles, statement: ScoreStatement, totals: BatchTotals)
     runs: list[_Run] = []
     if any(file.path == HISTORY_FILE for file in statement.files):  # Release 0.4.0 kept none.
         runs = _decoded(files, HISTORY_FILE, _History).runs
-    judges = _changes(run.judge for run in runs if run.judge is not None)
+    judges = _judges(runs)
     signed_at = datetime.fromtimestamp(statement.signed_unix_ns // NS_PER_S, UTC)
     return SignedScore(
         name=statement.name,
@@ -169,7 +173,7 @@ def _recomputed(files: RunFiles, statement: ScoreStatement, totals: BatchTotals)
         signed_at=signed_at.isoformat(timespec="seconds"),
         version=statement.maxwell,
         tasks_sha256=totals.tasks_digest.hex(),
-        commands=_changes(run.command for run in runs),
+        commands=[command for command, _ in groupby(run.command for run in runs)],
         judges=judges,
         replaced_judges=max(0, len(judges) - 1),
         resumes=sum(run.action == "resume" for run in runs),
@@ -180,8 +184,13 @@ def _recomputed(files: RunFiles, statement: ScoreStatement, totals: BatchTotals)
     )
 
 
-def _changes(values: Iterable[_T]) -> list[_T]:
-    return [value for value, _ in groupby(values)]
+def _judges(runs: Iterable[_Run]) -> list[str]:
+    """Lists a repeated `--judge` again, because the program that it names may have changed."""
+    judges: list[str] = []
+    for run in runs:
+        if run.judge is not None and (run.options.has_new_judge or judges[-1:] != [run.judge]):
+            judges.append(run.judge)
+    return judges
 
 
 def _tasks(files: RunFiles) -> Iterator[Task]:

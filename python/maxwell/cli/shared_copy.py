@@ -35,8 +35,8 @@ def write_shared_copy(run: Path | None, node: str | None, name: str | None, targ
         copy = share_run(saved, target)
     if copy.disclosure:
         print_warning(f"the copy contains {copy.disclosure}")
-    for variable, path in copy.leaks.items():
-        print_warning(f"{target / path} contains the value of {variable}; do not publish the copy")
+    for secret, path in copy.leaks.items():
+        print_warning(f"{target / path} contains {secret}; do not publish the copy")
     if copy.is_signed:
         audit = shlex.join(["maxwell", "audit", str(target), "--key", str(copy.audit.key)])
         print_note(f"maxwell: wrote {target}; others can verify its score with `{audit}`")

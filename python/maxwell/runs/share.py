@@ -17,7 +17,7 @@ import msgspec
 
 from maxwell.audit.run import audit_folder
 from maxwell.audit.signed_files import COVERED_PATHS, SCORE_FILE, files_below
-from maxwell.batch.redaction import REDACTED, Redactor
+from maxwell.batch.redaction import Redactor, secret_variables
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.records.batch_run import BatchRunFile
 from maxwell.records.run_directory import BATCH_FILE, HISTORY_FILE, NODE_DIR, SAVED_DIR
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
+    from maxwell.api.models import BatchProgress
     from maxwell.audit.result import Audit
     from maxwell.runs.saved_run import SavedRun
 
@@ -45,7 +46,7 @@ class SharedCopy(NamedTuple):
     disclosure: str
     """See `disclosure_text`."""
     leaks: dict[str, str]
-    """For each secret variable of this process whose value a job printed, a file that has it."""
+    """For each known secret that the copy has, its description and the first such file."""
 
 
 def share_run(run: SavedRun, target: Path) -> SharedCopy:
@@ -56,6 +57,7 @@ def share_run(run: SavedRun, target: Path) -> SharedCopy:
         BadReceipt: the run has been changed since it was signed.
     """
     _require_unused(run.files.path, target)
+    progress = run.status.process.batch or None
     real_target = target.resolve()
     partial = real_target.with_name(f".maxwell-{secrets.token_hex(8)}")
     try:
@@ -71,10 +73,8 @@ def share_run(run: SavedRun, target: Path) -> SharedCopy:
         copy = SharedCopy(
             audit=audit,
             is_signed=(partial / SCORE_FILE).exists(),
-            disclosure=disclosure_text(
-                run.files.read(HISTORY_FILE, RECORD_BYTES_MAX), run.status.process.batch or None
-            ),
-            leaks=_find_leaks(partial, os.environ),
+            disclosure=_disclosure(run, progress),
+            leaks=_find_leaks(partial, _known_secrets(progress)),
         )
         partial.replace(real_target)
     except OSError as error:
@@ -113,13 +113,32 @@ def _copy_files(run: SavedRun, target: Path) -> None:
         (target / name).write_bytes(content)
 
 
-def _find_leaks(directory: Path, variables: Mapping[str, str]) -> dict[str, str]:
-    """Looks for the values of secret variables, which a signed file cannot do without."""
-    values = {
-        name: os.fsencode(value)
-        for name, value in variables.items()
-        if Redactor([(name, value)]).text(value) == REDACTED != value
-    }
+def _disclosure(run: SavedRun, progress: BatchProgress | None) -> str:
+    history = run.files.read(HISTORY_FILE, RECORD_BYTES_MAX)
+    text = disclosure_text(history, progress)
+    if history is None and not text:  # Release 0.4.0 did not record whether it had a judge.
+        return "the output of its judge, if it had one"
+    return text
+
+
+def _known_secrets(progress: BatchProgress | None) -> dict[str, bytes]:
+    """Returns this process's secret variables, and the batch's values that its history hides."""
+    known = {f"the value of {name}": value for name, value in secret_variables(os.environ.items())}
+    if progress is not None:
+        redactor = Redactor(os.environ.items())
+        options = {
+            "--vary": [value for values in progress.vary.values() for value in values],
+            "--escalate": [step.value for step in progress.steps],
+        }
+        for option, values in options.items():
+            for value in values:
+                if redactor.text(value) != value:
+                    known[f"a value of {option} that looks like a secret"] = value
+    return {description: os.fsencode(value) for description, value in known.items()}
+
+
+def _find_leaks(directory: Path, values: Mapping[str, bytes]) -> dict[str, str]:
+    """Looks for secrets in results and output, which cannot be redacted once they are signed."""
     overlap = max(map(len, values.values()), default=0)
     leaks: dict[str, str] = {}
     for path in sorted(files_below(directory, COVERED_PATHS)) if values else ():
