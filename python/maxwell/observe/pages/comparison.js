@@ -43,12 +43,11 @@ function rangeCell(range, format, unit = "") {
 
 const shareCell = share => make("td", "number", share === undefined || share === null ? "–" : `${percentage(share)} %`);
 
-// Returns the title and the cell of each figure that only some comparisons have.
+// Returns the title and the cell of each figure that only some comparisons have. They come last, because they may not fit.
 function optionalColumns(groups) {
   const repetitions = groups.map(group => Math.max(0, ...Object.keys(group.pass_at_k ?? {})));
   const shownK = [...new Set([...SHOWN_K, ...repetitions])].sort((a, b) => a - b);
   const columns = [
-    ["Mean grade", group => group.grade, grade => estimateCell(grade, gradeNumber, "")],
     ["Possible share", group => group.possible_share, range => rangeCell(range, percentage, " %")],
     ["Possible grade", group => group.possible_grade, range => rangeCell(range, gradeNumber)],
     ...shownK.slice(1).map(k => [`Possible pass@${k}`, group => group.possible_pass_at_k?.[k], range => rangeCell(range, percentage, " %")]),
@@ -68,31 +67,33 @@ function differenceCell(group, hasBest) {
   return estimateCell(group.difference, signedPoints, "points");
 }
 
-function groupRow(group, optional, hasBest) {
+function groupRow(group, optional, { hasBest, hasGrades }) {
   const amountCell = (amount, format) => make("td", "number", amount === null ? "–" : format(Number(amount)));
   const row = make("tr");
   row.append(
     ...group.values.map(valueCell),
     estimateCell(group.share, percentage, "%"),
     intervalCell(group.share),
-    ...optional.map(column => column.cell(group)),
+    ...hasGrades ? [estimateCell(group.grade, gradeNumber, "")] : [],
     amountCell(group.cost_per_solved_microusd, money),
     amountCell(group.energy_per_solved_uj, energy),
     differenceCell(group, hasBest),
     make("td", "time", group.is_within_noise ? "within noise" : ""),
+    ...optional.map(column => column.cell(group)),
   );
   return row;
 }
 
-function groupTitles(columns, optional) {
-  const titles = [...optional.map(column => column.title), "Cost per solved", "Energy per solved", "Paired difference"];
+function groupTitles(columns, optional, { hasGrades }) {
+  const titles = [...hasGrades ? ["Mean grade"] : [], "Cost per solved", "Energy per solved", "Paired difference"];
   const row = make("tr");
   row.append(
     ...columns.map(column => make("th", "name", column)),
-    make("th", "number", "Solved (95 % interval)"),
+    make("th", "number", "Solved (95\u00a0%\u00a0interval)"),
     make("th", "interval more", "0 to 100 %"),
     ...titles.map(title => make("th", "number", title)),
     make("td"),
+    ...optional.map(column => make("th", "number", column.title)),
   );
   return row;
 }
@@ -109,8 +110,9 @@ class ComparisonTable {
     if (content === this.painted) return;
     this.painted = content;
     $("groups").hidden = !shown.length;
-    const optional = optionalColumns(shown), hasBest = columns.length > 0 && !comparison?.is_best_unknown;
-    $("groups").replaceChildren(groupTitles(columns, optional), ...shown.map(group => groupRow(group, optional, hasBest)));
+    const optional = optionalColumns(shown);
+    const layout = { hasBest: columns.length > 0 && !comparison?.is_best_unknown, hasGrades: shown.some(group => group.grade) };
+    $("groups").replaceChildren(groupTitles(columns, optional, layout), ...shown.map(group => groupRow(group, optional, layout)));
     $("comparison-notes").replaceChildren(...notes.map(note => make("li", "", note)));
   }
 }
