@@ -30,9 +30,11 @@ _STYLES: Final = tuple((shape, colour) for shape in "osD" for colour in COLOURS)
 _NOTE_CHARS_MAX: Final = 110
 _LOG_RATIO_MIN: Final = 100
 """Costs that differ by this factor get a logarithmic axis, which then has at least two ticks."""
-_CHAR_WIDTH: Final = 0.012
-"""The size of the text beside a point, as a fraction of the axes."""
-_LINE_HEIGHT: Final = 0.035
+_TICK_GAP_IN: Final = 0.65
+"""Leaves room for a label such as 0.00025."""
+_CHAR_WIDTH_IN: Final = 0.0744
+"""The size of the text beside a point."""
+_LINE_HEIGHT_IN: Final = 0.14
 
 
 class _Point(msgspec.Struct, frozen=True):
@@ -44,7 +46,7 @@ class _Point(msgspec.Struct, frozen=True):
 
 
 class _Cluster(msgspec.Struct, frozen=True):
-    """Points that are too close for a label each. The position is a fraction of the axes."""
+    """Points that are too close for a label each. The position is in inches."""
 
     x: float
     y: float
@@ -59,12 +61,13 @@ class _Cluster(msgspec.Struct, frozen=True):
 
     def covers(self, x: float, y: float) -> bool:
         """Returns whether a point to its right would touch its label."""
-        return abs(y - self.y) < _LINE_HEIGHT and x - self.x < (len(self.text) + 1) * _CHAR_WIDTH
+        width_in = (len(self.text) + 1) * _CHAR_WIDTH_IN
+        return abs(y - self.y) < _LINE_HEIGHT_IN and x - self.x < width_in
 
 
-def comparison_svg(comparison: Comparison) -> bytes:
+def comparison_svg(comparison: Comparison, *, size_in: tuple[float, float] = (8.0, 5.2)) -> bytes:
     """Renders a point for each value, numbered by rank. Without dollars, the cost is energy."""
-    return render_svg(lambda axes: _draw(axes, comparison), has_outside_text=True)
+    return render_svg(lambda axes: _draw(axes, comparison), size_in=size_in, has_outside_text=True)
 
 
 def _draw(axes: Axes, comparison: Comparison) -> None:
@@ -124,22 +127,25 @@ def _scale_costs(axes: Axes, costs: Sequence[float]) -> None:
     else:
         span = highest or 1
         axes.set_xlim(-0.02 * span, 1.12 * span)
+        axes.locator_params(axis="x", nbins=int(axes.bbox.width / axes.figure.dpi / _TICK_GAP_IN))
     axes.xaxis.set_major_formatter(StrMethodFormatter("{x:,.9g}"))
 
 
 def _draw_ranks(axes: Axes, points: Sequence[_Point]) -> None:
     """Numbers the points. Those that overlap share one label, which lists them from the left."""
     axes.autoscale_view()  # The positions need the final limits.
-    to_fraction = axes.transData + axes.transAxes.inverted()
+    to_inches = axes.transData + axes.figure.dpi_scale_trans.inverted()
+    to_fraction = axes.figure.dpi_scale_trans + axes.transAxes.inverted()
     clusters: list[_Cluster] = []
     for point in sorted(points, key=lambda point: point.cost):
-        x, y = map(float, to_fraction.transform((point.cost, point.score.value)))
+        x, y = map(float, to_inches.transform((point.cost, point.score.value)))
         if near := next((cluster for cluster in clusters if cluster.covers(x, y)), None):
             near.ranks.append(point.rank)
         else:
             clusters.append(_Cluster(x, y, [point.rank]))
     for cluster in clusters:
-        x, y = cluster.x + _CHAR_WIDTH / 2, cluster.y + _LINE_HEIGHT / 2
+        corner = (cluster.x + _CHAR_WIDTH_IN / 2, cluster.y + _LINE_HEIGHT_IN / 2)
+        x, y = map(float, to_fraction.transform(corner))
         axes.text(x, y, cluster.text, transform=axes.transAxes, fontsize=8, zorder=4)
 
 

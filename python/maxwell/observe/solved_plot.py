@@ -29,20 +29,19 @@ if TYPE_CHECKING:
 
 def solved_svg(progress: BatchProgress) -> bytes:
     """Renders the curve, with a colour for each step. Without dollars, the cost is energy."""
-    return render_svg(lambda axes: _draw(axes, progress))
+    return render_svg(lambda axes: _draw(axes, progress), size_in=(7.2, 4.0))
 
 
-def render_svg(draw: Callable[[Axes], None], *, has_outside_text: bool = False) -> bytes:
+def render_svg(
+    draw: Callable[[Axes], None], *, size_in: tuple[float, float], has_outside_text: bool = False
+) -> bytes:
     """Renders a plot of a batch, in which user text is never read as a formula.
 
     With `has_outside_text`, the image grows to hold that text, and the axes keep their size.
     """
     style = cast("dict[Any, Any]", {**STYLE, "text.parse_math": False})
     with mpl.rc_context(style), catch_warnings(action="ignore"):  # The font may lack a glyph.
-        if has_outside_text:
-            figure = Figure(figsize=(8.0, 5.2))
-        else:
-            figure = Figure(figsize=(7.2, 4.0), layout="constrained")
+        figure = Figure(figsize=size_in, layout=None if has_outside_text else "constrained")
         FigureCanvasSVG(figure)
         draw(figure.subplots())
         buffer = BytesIO()

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from datetime import date
 
     from maxwell.api.daily_usage import AccountDay
+    from maxwell.api.models import BatchProgress, Process
     from maxwell.records.comparison import Comparison
     from maxwell.records.task_results import Task
     from maxwell.runs.views import ProcessView
@@ -56,6 +57,12 @@ if TYPE_CHECKING:
 )
 @click.option("--csv", is_flag=True, help="Print as CSV, with exact values.")
 @click.option(
+    "--html",
+    type=click.Path(path_type=Path, dir_okay=False),
+    metavar="FILE",
+    help="Write a batch's comparison, answers and transcripts as one self-contained page.",
+)
+@click.option(
     "--share",
     type=click.Path(path_type=Path),
     metavar="DIR",
@@ -77,6 +84,7 @@ def command(
     until: str,
     by: tuple[str, ...],
     csv: bool,
+    html: Path | None,
     share: Path | None,
     local: bool,
     json: bool,
@@ -99,14 +107,17 @@ def command(
       maxwell report --since 2026-11 --until 2026-11 --csv > november.csv
       maxwell report eval --csv > results.csv
       maxwell report eval --by model
+      maxwell report --run runs/eval-1 --html eval.html
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     if csv and json:
         raise click.UsageError("--csv and --json are mutually exclusive")
+    if html is not None and (csv or json):
+        raise click.UsageError("--html cannot be used with --csv or --json")
     if share is not None:
         from maxwell.cli.shared_copy import write_shared_copy
 
         source = click.get_current_context().get_parameter_source
-        for option in ("since", "until", "by", "csv", "local", "json"):
+        for option in ("since", "until", "by", "csv", "html", "local", "json"):
             if source(option) is not ParameterSource.DEFAULT:
                 raise click.UsageError(f"--share and --{option} cannot be used together")
         write_shared_copy(run, node, batch, share)
@@ -119,13 +130,15 @@ def command(
             if source(option) is not ParameterSource.DEFAULT:
                 raise click.UsageError(f"--{option} does not apply to a batch")
         with connect(node) if run is None else reading_run(run, node) as client:
-            if by:
+            if html is not None:
+                _write_page(client.process(batch), html, run=run, by=by)
+            elif by:
                 _print_comparison(client.process(batch).compare(*by), csv=csv, json=json)
             else:
                 _print_tasks(client.process(batch), csv=csv, json=json)
         return 0
-    if by:
-        raise click.UsageError("--by requires BATCH or --run")
+    if by or html is not None:
+        raise click.UsageError(f"{'--by' if by else '--html'} requires BATCH or --run")
     first, last = parse_days(since, what="--since")[0], parse_days(until, what="--until")[1]
     if first > last:
         raise ConfigError(
@@ -167,13 +180,7 @@ def _print_tasks(batch: ProcessView, *, csv: bool, json: bool) -> None:
     from maxwell.observe.task_table import TaskTable
     from maxwell.runs.exported_tasks import exported_tasks
 
-    status = batch.info()
-    if not (progress := status.batch):
-        raise ConfigError(
-            f"{batch.name!r} is not a batch",
-            code="MX1009",
-            hint=f"use `maxwell why {batch.name}` for a single job",
-        )
+    status, progress = _batch_status(batch)
     tasks = exported_tasks(batch) if csv or json else batch.tasks()
     tasks = _all_tasks(tasks, batch.name, progress.count)
     tasks = chain([next(tasks)], tasks)  # A refused request prints no header.
@@ -194,6 +201,26 @@ def _print_tasks(batch: ProcessView, *, csv: bool, json: bool) -> None:
             print_note(f"maxwell: score: {score}")
         for line in summary_lines(shown_comparison(batch, status)):
             print_note(f"maxwell: {line}")
+
+
+def _write_page(batch: ProcessView, path: Path, *, run: Path | None, by: tuple[str, ...]) -> None:
+    from maxwell.cli.report_page import write_page
+    from maxwell.runs.exported_tasks import exported_tasks
+
+    status, progress = _batch_status(batch)
+    tasks = _all_tasks(exported_tasks(batch), batch.name, progress.count)
+    write_page(path, batch, status, tasks, run=run, by=by)
+
+
+def _batch_status(batch: ProcessView) -> tuple[Process, BatchProgress]:
+    status = batch.info()
+    if not status.batch:
+        raise ConfigError(
+            f"{batch.name!r} is not a batch",
+            code="MX1009",
+            hint=f"use `maxwell why {batch.name}` for a single job",
+        )
+    return status, status.batch
 
 
 def _all_tasks(tasks: Iterator[Task], name: str, count: int) -> Iterator[Task]:

@@ -1,0 +1,196 @@
+"""Writes a batch's score, comparison and tasks into one HTML document."""
+
+from __future__ import annotations
+
+import base64
+from collections import Counter
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.config.variants import has_repetitions
+from maxwell.observe.batch_scores import judge_error_text, loss_text, progress_of, score_text
+from maxwell.observe.batch_threshold import threshold_text
+from maxwell.observe.pages.assembly import assembled_page, content_policy, script_json
+from maxwell.runs.disclosure import disclosure_text
+from maxwell.runs.page.contents import Summary
+from maxwell.runs.page.excerpts import Excerpt, Excerpts
+from maxwell.runs.page.settings import BatchSettings
+from maxwell.runs.page.task_list import TaskListBuilder
+from maxwell.runs.page.transcripts import TranscriptBudget
+from maxwell.units import format_count
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+
+    from maxwell.api.models import Process
+    from maxwell.records.comparison import Comparison
+    from maxwell.records.task_results import Task
+    from maxwell.runs.page.contents import ListedTask
+    from maxwell.runs.views import ProcessView
+
+TEXT_BYTES_MAX: Final = 50_000_000
+"""Limit on all inputs, outputs and transcripts. Chromium opens that much in a few seconds."""
+_OUTPUTS_SHARE: Final = 0.6
+"""The most that inputs and outputs take of it in a batch with transcripts."""
+_PLOT_SIZE_IN: Final = (4.4, 2.7)
+_BILL_FIELDS: Final = (
+    "cost_microusd", "unconfirmed_microusd", "estimated_microusd", "energy_uj", "unconfirmed_uj",
+)  # fmt: skip
+
+
+class ReportPage(NamedTuple):
+    """A page, and the notices in it that whoever shares it should know."""
+
+    html: bytes
+    notices: list[str]
+
+
+def report_page(
+    batch: ProcessView,
+    status: Process,
+    rows: Iterable[Task],
+    *,
+    history: bytes | None = None,
+    by: Sequence[str] = (),
+    text_bytes_max: int = TEXT_BYTES_MAX,
+) -> ReportPage:
+    """Builds the report of a batch.
+
+    Args:
+        batch: the batch, on a node or in a saved run.
+        status: its status.
+        rows: all of its rows, with their `outputs`.
+        history: its run's `history.json`, if it has one.
+        by: the columns to compare, instead of the varied names.
+        text_bytes_max: the room for inputs, outputs and transcripts.
+    """
+    progress, settings = progress_of(status), BatchSettings(status, history)
+    comparison = None
+    if by or progress.vary or progress.is_graded:
+        comparison = settings.comparison(batch.compare(*by))
+
+    excerpts = Excerpts(int(text_bytes_max * (_OUTPUTS_SHARE if status.has_transcripts else 1)))
+    listed = TaskListBuilder(batch.node, status, settings, excerpts)
+    for row in rows:
+        listed.add(row)
+    transcripts = TranscriptBudget(batch, listed.histories, text_bytes_max - excerpts.size_bytes)
+    if status.has_transcripts:
+        transcripts.add_to(listed.tasks.values())
+
+    tasks = list(listed.tasks.values())
+    shortened_count = excerpts.shortened_count + transcripts.shortened_count
+    notices = list(_omissions(shortened_count, transcripts.left_out_count))
+    if revealed := disclosure_text(history, progress):
+        notices.insert(0, f"the page contains {revealed}")
+    summary = Summary(
+        name=status.name,
+        about=_about(status, listed),
+        score=_score(status),
+        score_counts=dict(Counter(run.score for task in tasks for run in task.runs)),
+        notices=[*map(settings.redacted, _score_notices(batch, status)), *notices],
+        command=settings.command,
+        settings=settings.listed(),
+        status=_shared_status(status, settings),
+        comparison=comparison,
+        plot=_plot_url(comparison),
+        columns=listed.columns,
+        judge_only=settings.judge_only,
+        input_column=listed.input_column,
+        variants=listed.variants,
+        has_repetitions=has_repetitions(progress.vary),
+    )
+    return ReportPage(_document(summary, tasks), notices)
+
+
+def _document(summary: Summary, tasks: list[ListedTask]) -> bytes:
+    """Inserts the data last, so that none of it is taken for a placeholder or a script."""
+    page = assembled_page("maxwell.runs.page", "report.html")
+    start, _, rest = page.replace("__POLICY__", content_policy(page)).partition("__SUMMARY__")
+    middle, _, end = rest.partition("__TASKS__")
+    summary_block = _data_block("summary-data", summary)
+    task_block = _data_block("task-data", msgspec.to_builtins(tasks, enc_hook=Excerpt.encoded))
+    return f"{start}{summary_block}{middle}{task_block}{end}".encode()
+
+
+def _data_block(name: str, value: object) -> str:
+    return f'<script type="application/json" id="{name}">{script_json(value)}</script>'
+
+
+def _about(status: Process, listed: TaskListBuilder) -> str:
+    sizes = [format_count(len(listed.tasks), "task")]
+    if len(listed.variants) > 1:
+        sizes.append(format_count(len(listed.variants), "variant"))
+    if listed.repetitions > 1:
+        sizes.append(format_count(listed.repetitions, "repetition"))
+    submitted = status.submitted_at[: len("2026-11-02T12:00")].replace("T", " ")
+    return f"{' × '.join(sizes)} · submitted {submitted} UTC"
+
+
+def _score(status: Process) -> str:
+    progress = progress_of(status)
+    counts = f"{progress.succeeded:,} of {format_count(progress.count, 'job')} succeeded"
+    return score_text(progress, has_names=False) or counts
+
+
+def _score_notices(batch: ProcessView, status: Process) -> Iterator[str]:
+    """Yields what a reader must know to interpret the score."""
+    progress = progress_of(status)
+    if status.outcome is None:
+        yield (
+            f"the batch had not ended, with {progress.active:,} active and {progress.queued:,} "
+            "queued, which the list shows as unscored"
+        )
+    elif status.outcome != "finished" or status.paused_by_user:
+        yield f"the batch stopped early: {status.reason or status.outcome}"
+    if progress.outside_pilot:
+        rows = f"{progress.count - progress.outside_pilot:,} of {progress.count:,} runs"
+        yield f"this is a pilot of {rows}; the others are not listed"
+    if progress.solved_min and status.outcome is not None:
+        yield threshold_text(batch.threshold(), progress)
+    yield from filter(None, (loss_text(progress), judge_error_text(progress)))
+
+
+def _omissions(shortened_count: int, left_out_count: int) -> Iterator[str]:
+    parts: list[str] = []
+    if shortened_count:
+        parts.append(f"the middle of {format_count(shortened_count, 'long text')}")
+    if left_out_count:
+        parts.append(format_count(left_out_count, "transcript"))
+    if parts:
+        yield f"to limit its size, the page leaves out {' and '.join(parts)}, and marks where"
+
+
+def _shared_status(status: Process, settings: BatchSettings) -> dict[str, object]:
+    progress = progress_of(status)
+    return {
+        "reason": status.reason and settings.redacted(status.reason),
+        "used_uj": status.used_uj,
+        "energy_uj": status.energy_uj,
+        "bits_q32": status.bits_q32,
+        "has_soft_limit": status.has_soft_limit,
+        "models": [{key: getattr(bill, key) for key in _BILL_FIELDS} for bill in status.models],
+        "batch": {
+            "count": progress.count,
+            "succeeded": progress.succeeded,
+            "cancelled": progress.cancelled,
+            "omitted": progress.omitted,
+            "failures": {settings.redacted(key): n for key, n in progress.failures.items()},
+            "delays_ns": progress.delays_ns,
+            "total_spend_max_microusd": progress.total_spend_max_microusd,
+            "escalate": progress.escalate,
+            "steps": [replace(step, value=settings.value(step.value)) for step in progress.steps],
+            "curve": progress.curve,
+        },
+    }
+
+
+def _plot_url(comparison: Comparison | None) -> str:
+    if comparison is None or not (comparison.columns and comparison.compared_tasks):
+        return ""
+    from maxwell.observe.comparison_plot import comparison_svg
+
+    # The page has the notes beside the plot.
+    svg = comparison_svg(replace(comparison, notes=()), size_in=_PLOT_SIZE_IN)
+    return f"data:image/svg+xml;base64,{base64.b64encode(svg).decode()}"

@@ -1,0 +1,154 @@
+"""Groups a batch's rows by their task, and reads the outputs of every attempt."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from maxwell.api.task_outputs import missing_outputs, split_log
+from maxwell.config.variants import (
+    REPETITION,
+    added_columns,
+    combinations,
+    original_task,
+    varied_names,
+)
+from maxwell.errors import MaxwellError
+from maxwell.observe.batch_scores import progress_of
+from maxwell.observe.comparison_format import group_labels
+from maxwell.records.grades import task_grade
+from maxwell.runs.page.contents import Attempt, ListedTask, Run, Usage
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from maxwell.api.models import Process
+    from maxwell.records.task_results import Task, TaskAttempt, TaskOutputs, TaskResult
+    from maxwell.runs.page.excerpts import Excerpts
+    from maxwell.runs.page.settings import BatchSettings
+    from maxwell.runs.views import NodeView
+
+_GONE_CODES: Final = ("MX1006", "MX2002")
+"""The errors of a node that no longer has an attempt or a job."""
+_ID_CHARS_MAX: Final = 200
+"""The task's values have all of a longer ID."""
+
+
+class _Place(NamedTuple):
+    variant: int
+    repetition: int
+
+
+class TaskListBuilder:
+    """Takes a batch's rows in order, each with its `outputs`."""
+
+    def __init__(
+        self, node: NodeView, status: Process, settings: BatchSettings, excerpts: Excerpts
+    ) -> None:
+        self._node = node
+        self._progress = progress = progress_of(status)
+        self._settings = settings
+        self._excerpts = excerpts
+        added = added_columns(progress.vary, progress.columns)
+        self.columns: Final = [column for column in progress.columns if column not in added]
+        names = varied_names(progress.vary)
+        variants: dict[tuple[str, ...], int] = {}
+        self._places: list[_Place] = []
+        for row in combinations(progress.vary):
+            variant = variants.setdefault(tuple(row[name] for name in names), len(variants))
+            self._places.append(_Place(variant, int(row[REPETITION])))
+        self.variants: Final = _labels(names, [[*map(settings.value, one)] for one in variants])
+        self.repetitions: Final = max(place.repetition for place in self._places)
+        self.tasks: Final[dict[int, ListedTask]] = {}
+        """By their number in the original list."""
+        self.histories: Final[dict[str, tuple[TaskAttempt, ...]]] = {}
+        """The attempts of each run, by its name."""
+        self._column_chars: Counter[str] = Counter()
+
+    @property
+    def input_column(self) -> str:
+        """The column with the most text, preferring one that the jobs got and is not their ID."""
+
+        def rank(column: str) -> tuple[bool, bool, int]:
+            is_given = column not in self._settings.judge_only
+            return column != self._progress.id_column, is_given, self._column_chars[column]
+
+        return max(self.columns, key=rank, default="")
+
+    def add(self, row: Task) -> None:
+        if not (self._progress.is_in_pilot(row.index) or row.result.attempts):
+            return
+        number = original_task(self._progress.vary, row.index)
+        if number not in self.tasks:
+            values = {column: row.values.get(column, "") for column in self.columns}
+            self._column_chars.update({column: len(value) for column, value in values.items()})
+            name = values.get(self._progress.id_column) or str(number)
+            texts = list(map(self._excerpts.keep, values.values()))
+            self.tasks[number] = ListedTask(name[:_ID_CHARS_MAX], texts, [])
+        self.tasks[number].runs.append(self._run(row))
+        self.histories[row.name] = row.result.history
+
+    def _run(self, row: Task) -> Run:
+        result, floor = row.result, self._progress.grade_floor
+        place = self._places[(row.index - 1) % len(self._places)]
+        grade = task_grade(result)
+        state = "" if result.history else ": ".join(filter(None, (result.outcome, result.reason)))
+        return Run(
+            name=row.name,
+            variant=place.variant,
+            repetition=place.repetition,
+            score=result.score,
+            is_solved_by_extra_try=result.is_solved_by_extra_try,
+            grade=None if grade is None or floor is None else grade.value(floor),
+            reason=self._excerpts.keep(self._settings.redacted(state)),
+            usage=_usage(result),
+            attempts=tuple(self._attempt(row, attempt) for attempt in result.history),
+        )
+
+    def _attempt(self, row: Task, attempt: TaskAttempt) -> Attempt:
+        is_deciding = attempt is row.result.deciding_attempt
+        outputs = row.outputs if is_deciding and row.outputs else self._outputs(row, attempt)
+        reasons = ["" if attempt.verdict == "solved" else attempt.reason]
+        if attempt.work is not None and attempt.work.loss:
+            reasons.append(f"not judged again: {attempt.work.loss}")
+        keep = self._excerpts.keep
+        return Attempt(
+            number=attempt.number,
+            step=attempt.step,
+            verdict=attempt.verdict,
+            reason=keep(self._settings.redacted("; ".join(filter(None, reasons)))),
+            grade=attempt.grade,
+            is_deciding=is_deciding,
+            is_extra=attempt in row.result.extra_tries,
+            usage=_usage(attempt),
+            answer=keep(outputs.job),
+            errors=keep(outputs.job_errors),
+            judge_output=keep(outputs.judge),
+        )
+
+    def _outputs(self, row: Task, attempt: TaskAttempt) -> TaskOutputs:
+        has_judge = self._progress.has_judge
+        try:
+            frames = self._node.process(row.name).output(follow=False, attempt=attempt.number)
+            return split_log(frames, attempt, has_judge=has_judge)
+        except MaxwellError as error:
+            if error.code not in _GONE_CODES:
+                raise
+            return missing_outputs(error.message, attempt, has_judge=has_judge)
+
+
+def _labels(names: Sequence[str], variants: Sequence[Sequence[str]]) -> list[str]:
+    """A value that does not begin with a letter, such as a temperature, needs its name."""
+    return group_labels(
+        [
+            [
+                value if value[:1].isalpha() else f"{name}={value}"
+                for name, value in zip(names, values, strict=True)
+            ]
+            for values in variants
+        ]
+    )
+
+
+def _usage(bill: TaskResult | TaskAttempt) -> Usage:
+    return Usage(bill.calls, bill.cost_microusd, bill.unconfirmed_microusd, bill.energy_uj)
