@@ -605,8 +605,8 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "cannot run without its database. Use `maxwell restore` to restore a backup."
     ),
     "MX2009": (
-        "The state database was written by a newer version of Maxwell. Upgrade Maxwell, or start "
-        "the node with another state directory."
+        "The state database or the saved run was written by a newer version of Maxwell. Upgrade "
+        "Maxwell, or start the node with another state directory."
     ),
     "MX2010": (
         "The state database is older than the node's last recorded activity, so it was probably "

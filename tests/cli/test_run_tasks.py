@@ -16,8 +16,9 @@ import pytest
 
 from maxwell.batch.task_lists.reader import read_task_list
 from maxwell.cli.commands.why import _newest_run
-from maxwell.cli.run_tasks import _warn_if_exposed
+from maxwell.cli.ui.run_notices import RunNotices
 from maxwell.records.run_directory import RunDirectory
+from maxwell.runs.launch import _warn_if_exposed
 from support.program import (
     HANG_S,
     REPOSITORY,
@@ -141,11 +142,12 @@ def test_altered_run_is_not_booted_until_it_is_trusted(work):
     assert maxwell(*RUN, "--", "false", cwd=work).code == 1
     with closing(sqlite3.connect(work / "runs/quiz-1/node/node.db")) as database:
         database.execute("CREATE TABLE added (x)")
-    for words in (["why", "quiz"], ["retry", "quiz", "--run=runs/quiz-1"]):
-        done = maxwell(*words, cwd=work)
+    assert maxwell("why", "quiz", cwd=work).code == 0
+    for command in ("resume", "retry"):
+        done = maxwell(command, "quiz", "--run=runs/quiz-1", cwd=work)
         assert (done.code, "has changed" in done.err) == (2, True), done.err
     subprocess.run(shlex.split(re.findall(r"`(touch [^`]*)`", done.err)[0]), check=True)
-    assert maxwell("why", "quiz", cwd=work).code == 0
+    assert maxwell("retry", "quiz", "--run=runs/quiz-1", cwd=work).code == 1
 
 
 def test_own_file_named_batch_json_is_not_a_run(work, monkeypatch):
@@ -181,7 +183,8 @@ def test_options_that_do_not_apply_are_rejected_by_name(work, flag):
 
 @pytest.mark.parametrize(("folder", "warns"), [(".", True), ("runs/{id}", False)])
 def test_run_directory_that_a_sandbox_can_write_gets_a_warning(work, capsys, folder, warns):
-    _warn_if_exposed(RunDirectory(work / "runs/x-1"), {"confine": True, "folder": work / folder})
+    job = {"confine": True, "folder": work / folder}
+    _warn_if_exposed(RunDirectory(work / "runs/x-1"), job, RunNotices())
     assert ("can alter" in capsys.readouterr().err) == warns
 
 

@@ -89,18 +89,10 @@ class NodeResults:
         self._databases.close()
 
     def tasks(self) -> Iterator[Task]:
-        return map(self.task, range(1, task_count(self._process) + 1))
+        return self._tasks(range(1, task_count(self._process) + 1))
 
     def task(self, index: int) -> Task:
-        record, key = self._record, f"{self._name}/{index:06}"
-        values: dict[str, str] = {}
-        if record.tasks is not None:
-            row = self._get("batch_tasks", key, list[str])
-            if row is None or len(row) != len(record.tasks.columns):
-                raise self._files.error(self._state.name, f"task {index:,} is missing")
-            values = dict(zip(record.tasks.columns, row, strict=True))
-        result = record.cursor.current(index, self._get("task_results", key, TaskResult) or NOT_RUN)
-        return Task(index=index, name=member_name(self._name, index), values=values, result=result)
+        return next(self._tasks(range(index, index + 1)))
 
     def jobs(self) -> Iterator[SavedJob]:
         recent = (
@@ -152,9 +144,10 @@ class NodeResults:
 
     @cached_property
     def _record(self) -> _BatchRecord:
-        if (record := self._get("batch_records", self._name, _BatchRecord)) is None:
+        row = self._state.row("SELECT value FROM batch_records WHERE key = ?", self._name)
+        if row is None:
             raise self._files.error(self._state.name, f"it has no tasks of {self._name!r}")
-        return record
+        return self._decode(self._state, row[0], _BatchRecord)
 
     def _load_recent(self) -> None:
         for pid, record in self._numbered_rows("ended"):
@@ -163,9 +156,35 @@ class NodeResults:
             if (basis := head.record.energy_basis) and basis.provenance == "silicon":
                 self._has_energy_meter = True
 
-    def _get(self, table: str, key: str, kind: type[T]) -> T | None:
-        row = self._state.row(f"SELECT value FROM {table} WHERE key = ?", key)  # noqa: S608 - trusted table name
-        return None if row is None else self._decode(self._state, row[0], kind)
+    def _tasks(self, indexes: range) -> Iterator[Task]:
+        rows = self._task_rows("batch_tasks", indexes, list[str])
+        results = self._task_rows("task_results", indexes, TaskResult)
+        for index, row, stored in zip(indexes, rows, results, strict=True):
+            record = self._record
+            columns = record.tasks.columns if record.tasks else []
+            if len(row or []) != len(columns):
+                raise self._files.error(self._state.name, f"task {index:,} is missing")
+            yield Task(
+                index=index,
+                name=member_name(self._name, index),
+                values=dict(zip(columns, row or [], strict=True)),
+                result=record.cursor.current(index, stored or NOT_RUN),
+            )
+
+    def _task_rows(self, table: str, indexes: range, kind: type[T]) -> Iterator[T | None]:
+        """Yields a table's value for each task, or None if it has none."""
+        query = f"SELECT key, value FROM {table} WHERE key >= ? ORDER BY key"  # noqa: S608 - trusted table name
+        rows = self._state.rows(query, self._key(indexes.start))
+        row = next(rows, None)
+        for index in indexes:
+            if row is not None and row[0] == self._key(index):
+                yield self._decode(self._state, row[1], kind)
+                row = next(rows, None)
+            else:
+                yield None
+
+    def _key(self, index: int) -> str:
+        return f"{self._name}/{index:06}"
 
     # Crafted pages can repeat rows without end, so both scans insist on ascending keys.
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import os
-import shutil
 from contextlib import closing
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
@@ -48,7 +47,7 @@ def write_results(state: Path, name: str, directory: Path) -> dict[str, str]:
     with RunFiles(state) as files, closing(NodeResults(files, "", name)) as results:
         redaction = CommandRedaction(name, files.read(HISTORY_FILE, RECORD_BYTES_MAX))
         process = redaction.process(results.status.process)
-        _replace_directory(directory / SAVED_DIR)
+        _remove_results(directory)
         digests = {
             TASKS_FILE: _write_lines(directory / TASKS_FILE, results.tasks()),
             JOBS_FILE: _write_lines(directory / JOBS_FILE, map(redaction.job, results.jobs())),
@@ -65,13 +64,14 @@ def write_results(state: Path, name: str, directory: Path) -> dict[str, str]:
     return digests
 
 
-def _replace_directory(path: Path) -> None:
-    """Makes an empty directory, without following a link that a job may have left."""
-    if path.is_dir() and not path.is_symlink():
-        shutil.rmtree(path)
-    else:
-        path.unlink(missing_ok=True)
-    path.mkdir()
+def _remove_results(directory: Path) -> None:
+    """Makes room for the files, without following a link that a job may have left."""
+    folder = directory / SAVED_DIR
+    if folder.is_symlink() or not folder.is_dir():
+        folder.unlink(missing_ok=True)
+        folder.mkdir()
+    for name in (STATUS_FILE, TASKS_FILE, JOBS_FILE):
+        (directory / name).unlink(missing_ok=True)
 
 
 def _write_lines(path: Path, records: Iterable[object]) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, BinaryIO, Final
 
-from maxwell.api.log_files import ATTACHED_BYTES_MAX, HEADER_BYTES, NOTE, STDERR, LogPosition
+from maxwell.api.log_files import HEADER_BYTES, NOTE, STDERR, LogPosition
 from maxwell.api.state_dir import LOGS_DIR
 from maxwell.records.run_directory import NODE_DIR
 
@@ -14,8 +14,8 @@ if TYPE_CHECKING:
 
     from maxwell.records.run_files import RunFiles
 
-_FRAME_BYTES_MAX: Final = 256 << 20
-"""Far above the largest write of a job, and the largest request of a model call."""
+SEGMENT_BYTES_MAX: Final = 128 << 20
+"""Twice a full transcript. Only the output of a single job, which is attached, can be larger."""
 _DAMAGED: Final = b"the rest of this log is damaged\n"
 
 
@@ -24,11 +24,11 @@ def log_name(pid: int, directory: str = "") -> str:
     return "/".join(filter(None, [NODE_DIR, LOGS_DIR, directory, f"{pid}.log"]))
 
 
-def read_frames(files: RunFiles, name: str) -> Iterator[tuple[int, bytes]]:
+def read_frames(files: RunFiles, name: str, bytes_max: int) -> Iterator[tuple[int, bytes]]:
     """Yields the frames of both segments, with a note for each gap. A missing log is empty."""
     offset = 0
     for segment_name in (f"{name}.1", name):
-        if (segment := files.open(segment_name, ATTACHED_BYTES_MAX)) is None:
+        if (segment := files.open(segment_name, bytes_max)) is None:
             continue
         with segment:
             try:
@@ -49,7 +49,7 @@ def _segment_frames(segment: BinaryIO) -> Generator[tuple[int, bytes], None, int
         length = int.from_bytes(header[1:], "big")
         left -= HEADER_BYTES + length
         # No note is empty, so zeros, as in a sparse file, end the log at once.
-        is_valid = any(header) and header[0] <= STDERR and length <= _FRAME_BYTES_MAX
+        is_valid = any(header) and header[0] <= STDERR and length <= SEGMENT_BYTES_MAX
         if left < 0 or not is_valid:
             yield NOTE, _DAMAGED
             break

@@ -19,12 +19,13 @@ if TYPE_CHECKING:
 def with_outputs(run: SavedRun, *, has_judge: bool) -> Iterator[Task]:
     """Yields each task with the outputs of its deciding attempt."""
     # A silent process has no log, so only its record can tell empty output from a missing file.
+    # Each record serves once, so that crafted tasks cannot all repeat one large log.
     logged_bytes = {job.process.pid: job.logged_bytes() for job in run.jobs()}
     for task in run.tasks():
         attempt = task.result.deciding_attempt
         if attempt is None or not attempt.latest_pid:
             outputs = TaskOutputs()
-        elif (size := logged_bytes.get(attempt.latest_pid)) is None:
+        elif (size := logged_bytes.pop(attempt.latest_pid, None)) is None:
             outputs = missing_outputs(EXPIRED, attempt, has_judge=has_judge)
         else:
             frames = run.frames(attempt.latest_pid)

@@ -9,12 +9,13 @@ from __future__ import annotations
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Final, Self
 
+from maxwell.api.log_files import ATTACHED_BYTES_MAX
 from maxwell.records.batch_run import read_batch_run
 from maxwell.records.run_directory import BATCH_FILE, NODE_DIR, STATUS_FILE
 from maxwell.records.run_files import RunFiles
 from maxwell.runs.result_files import ResultFiles
 from maxwell.runs.results import RECORD_BYTES_MAX
-from maxwell.runs.saved_logs import log_name, read_frames
+from maxwell.runs.saved_logs import SEGMENT_BYTES_MAX, log_name, read_frames
 from maxwell.runs.saved_process import SavedProcess
 
 if TYPE_CHECKING:
@@ -82,7 +83,9 @@ class SavedRun:
 
     def frames(self, pid: int, directory: str = "") -> Iterator[tuple[int, bytes]]:
         """Yields a process's output, or its log in a subdirectory such as `calls`."""
-        return read_frames(self.files, log_name(pid, directory))
+        is_attached = not (directory or self.status.process.batch)
+        bytes_max = ATTACHED_BYTES_MAX if is_attached else SEGMENT_BYTES_MAX
+        return read_frames(self.files, log_name(pid, directory), bytes_max)
 
     def _open_results(self, status: bytes | None) -> Results:
         if status is not None:

@@ -6,9 +6,10 @@ import os
 import shutil
 import sqlite3
 from contextlib import ExitStack, closing
+from operator import length_hint
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 from maxwell.runs.results import RECORD_BYTES_MAX
 
@@ -36,6 +37,7 @@ class UntrustedDatabase:
     def __init__(self, files: RunFiles, name: str) -> None:
         self._files = files
         self.name: Final = name
+        self._size_bytes = 0
         self._rows_read = 0
         self._rows_at_last_check = -1
         with ExitStack() as stack:
@@ -51,9 +53,13 @@ class UntrustedDatabase:
 
     def rows(self, query: str, *values: int | str) -> Iterator[tuple[Any, ...]]:
         """Yields the rows of a query. The caller must bound their number."""
+        bytes_left = self._size_bytes  # Crafted rows can all share one large value.
         try:
             for row in self._connection.execute(query, values):
                 self._rows_read += 1
+                bytes_left -= sum(map(length_hint, row))
+                if bytes_left < 0:
+                    raise self._files.error(self.name, "its rows are larger than the file")
                 yield row
         except (ValueError, MemoryError, sqlite3.Error) as error:
             raise self._files.error(self.name, error) from error
@@ -64,12 +70,11 @@ class UntrustedDatabase:
         return next(self.rows(query, *values), None)
 
     def _connect(self, stack: ExitStack) -> sqlite3.Connection:
-        self._files.require(self.name).close()
         log_name = f"{self.name}-wal"
-        if (log := self._files.open(log_name, _COPY_BYTES_MAX)) is not None:
-            with log:
-                if os.fstat(log.fileno()).st_size:  # The node was killed while it stopped.
-                    return self._connect_to_copy(stack, log_name)
+        log_bytes = _size_of(self._files.open(log_name))
+        self._size_bytes = _size_of(self._files.require(self.name)) + log_bytes
+        if log_bytes:  # The node was killed while it stopped.
+            return self._connect_to_copy(stack, log_name)
         uri = (self._files.path / self.name).absolute().as_uri()
         return sqlite3.connect(f"{uri}?mode=ro&immutable=1", uri=True)
 
@@ -96,6 +101,14 @@ class UntrustedDatabase:
         is_stuck = self._rows_read == self._rows_at_last_check
         self._rows_at_last_check = self._rows_read
         return is_stuck
+
+
+def _size_of(file: BinaryIO | None) -> int:
+    """Closes a file, and returns its size; 0 if there is none."""
+    if file is None:
+        return 0
+    with file:
+        return os.fstat(file.fileno()).st_size
 
 
 def _is_plain_definition(text: object) -> bool:

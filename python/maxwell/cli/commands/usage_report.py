@@ -23,7 +23,7 @@ from maxwell.cli.daemon_connection import (
 from maxwell.cli.options.dates import parse_days
 from maxwell.cli.options.help_layout import Command
 from maxwell.cli.options.output_flags import common_options
-from maxwell.cli.ui.console import print_note, printable, terminal_width
+from maxwell.cli.ui.console import print_note, printable, terminal_width, write_csv
 from maxwell.errors import ConfigError, NodeError
 
 if TYPE_CHECKING:
@@ -167,7 +167,7 @@ def _print_comparison(comparison: Comparison, *, csv: bool, json: bool) -> None:
     if json:
         print_json(comparison)
     elif csv:
-        sys.stdout.buffer.write(comparison_csv(comparison))
+        write_csv(comparison_csv(comparison))
     else:
         sys.stdout.writelines(f"{printable(line)}\n" for line in comparison_lines(comparison))
 
@@ -187,9 +187,9 @@ def _print_tasks(batch: ProcessView, *, csv: bool, json: bool) -> None:
     table = TaskTable(progress.columns, len(progress.steps), progress.grade_floor)
     write = sys.stdout.buffer.write
     if csv:
-        write(table.csv_header())
+        write_csv(table.csv_header())
         for task in tasks:
-            write(table.csv_rows([task]))
+            write_csv(table.csv_rows([task]))
     elif json:
         for place, task in enumerate(tasks):
             write((b",\n" if place else b"[\n") + table.json_row(task))
