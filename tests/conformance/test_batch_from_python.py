@@ -14,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
+import matplotlib as mpl
 import pandas as pd
 import pytest
 
@@ -114,6 +115,20 @@ def test_batch_that_the_node_refuses_leaves_its_directory_free():
         maxwell.run_batch("echo {task}", ["a"], grade="(.)", out="out")
     assert "open_run" not in str(getattr(raised.value, "__notes__", ""))
     assert maxwell.run_batch("echo {task}", ["a"], out="out").score.solved == 1
+
+
+def test_quiet_run_warns_of_unscored_tasks(capsys):
+    run = maxwell.run_batch("echo {task}", ["a"], judge="exit 75", quiet=True, out="out")
+    assert run.score == maxwell.BatchScore(0, 0, 1, 0)
+    assert f"`maxwell resume echo --run {run.path}`" in capsys.readouterr().err
+
+
+def test_plot_settings_of_the_caller_neither_apply_nor_change(monkeypatch):
+    monkeypatch.setitem(mpl.rcParams, "text.usetex", True)
+    monkeypatch.setitem(mpl.rcParams, "figure.facecolor", "#123456")
+    run = maxwell.run_batch("echo {task}", ["a"])
+    assert "#123456" not in (run.path / "solved.svg").read_text()
+    assert mpl.rcParams["text.usetex"]
 
 
 def test_runs_in_an_event_loop_and_in_other_threads():

@@ -316,15 +316,17 @@ class BatchRun:
         if not progress:
             return True
         from maxwell.observe.comparison_plot import comparison_svg
+        from maxwell.observe.plot_settings import default_plot_settings
         from maxwell.observe.solved_plot import solved_svg
         from maxwell.observe.task_table import TaskTable
 
         table = TaskTable(progress.columns, len(progress.steps), progress.grade_floor)
         rows = table.csv_rows(batch.tasks(outputs=True))
         self._write_result(self._dir.results, table.csv_header() + rows)
-        self._write_result(self._dir.solved_plot, solved_svg(progress))
-        if progress.vary:
-            self._write_result(self._dir.comparison_plot, comparison_svg(batch.compare()))
+        with default_plot_settings():
+            self._write_result(self._dir.solved_plot, solved_svg(progress))
+            if progress.vary:
+                self._write_result(self._dir.comparison_plot, comparison_svg(batch.compare()))
         return True
 
     def _save(self, *, has_results: bool) -> None:

@@ -108,10 +108,10 @@ class RunDisplay(RunObserver):
     """
 
     def __init__(self, *, quiet: bool | None = None, progress: bool | None = None) -> None:
-        self._is_quiet = bool(os.environ.get("MAXWELL_QUIET")) if quiet is None else quiet
+        self.is_quiet: Final = bool(os.environ.get("MAXWELL_QUIET")) if quiet is None else quiet
         if progress is None:
             progress = not os.environ.get("MAXWELL_NO_PROGRESS")
-        self.shows_progress: Final = progress and not self._is_quiet
+        self.shows_progress: Final = progress and not self.is_quiet
         self._line = _progress_line()
         self._lock = threading.RLock()
         self._node_options: list[str] = []
@@ -129,7 +129,7 @@ class RunDisplay(RunObserver):
             self._leave()
 
     def note(self, text: str) -> None:
-        if not self._is_quiet:
+        if not self.is_quiet:
             self._print(f"maxwell: {text}", is_warning=False)
 
     def warning(self, text: str) -> None:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.client.sync import SyncNode
 from maxwell.errors import MaxwellError
-from maxwell.observe.batch_advice import cut_warning
+from maxwell.observe.batch_advice import cut_warning, ending_hint
 from maxwell.observe.batch_explanation import progress_line
 from maxwell.observe.comparison_format import SUMMARY_GROUPS_MAX, comparison_lines
 from maxwell.runs.pause_notices import warn_while_waiting
@@ -129,5 +129,10 @@ def _show_summary(
     for text in status.warnings:
         if text not in shown:
             display.warning(f"{status.name}: {text}")
+    # A program gets no exit code, so even a quiet one must hear that results are missing.
+    if display.is_quiet and status.batch:
+        unscored = status.batch.score_counts.get("unscored", 0) - status.batch.outside_pilot
+        if unscored > 0 and (hint := ending_hint(status)):
+            display.warning(f"{status.name}: {hint}")
     if text := cut_warning(status):
         display.warning(text)
