@@ -3,6 +3,7 @@
 import json
 import shutil
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -63,9 +64,11 @@ def test_reader_equals_a_node_after_restarts_a_retry_and_a_new_judge():
         saved = {name: answers(run.process(name)) for name in names}
         scores = [task.result.score for task in run.tasks()]
     assert scores == ["unsolved", "solved"] * 3 + ["unscored"] * 2
-    with LocalNode(["--cells=1"], prepare=lambda to: restore_state(Path("out/node"), to)) as node:
-        for name in names:
-            assert saved[name] == answers(node.process(name)), name
+    with TemporaryDirectory(prefix="mx-") as state:  # The path of a socket must be short.
+        restore_state(Path("out/node"), Path(state))
+        with LocalNode(["--cells=1"], state=Path(state)) as node:
+            for name in names:
+                assert saved[name] == answers(node.process(name)), name
 
 
 def test_copy_without_a_database_is_read_and_has_no_secret_but_cannot_continue():

@@ -6,10 +6,14 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from maxwell.config.batches import member_name
 from maxwell.config.tasks import ID_COLUMN, TaskTemplate
 from maxwell.errors import NodeError, choices_hint
+from maxwell.runs.saved_run import SavedRun
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from maxwell.runs.views import NodeView, ProcessView
 
 
@@ -49,11 +53,17 @@ def _matching_rows(batch: ProcessView, wanted: str) -> dict[str, str]:
         return {}
     id_column = template.id_column
     row_ids: dict[str, str] = {}
-    for task in batch.tasks():
-        if task.values.get(id_column, "") not in wanted:
+    for index, values in enumerate(_rows(batch), start=1):
+        if values.get(id_column, "") not in wanted:
             continue  # A shortcut for large batches: every form of an ID includes that value.
-        row = [task.values.get(column, "") for column in template.columns]
+        row = [values.get(column, "") for column in template.columns]
         (row_id,) = template.row_ids([row])
         if wanted in (row_id, row[position], f"{id_column}={row[position]}"):
-            row_ids[task.name] = row_id
+            row_ids[member_name(batch.name, index)] = row_id
     return row_ids
+
+
+def _rows(batch: ProcessView) -> Iterator[dict[str, str]]:
+    if isinstance(batch.node, SavedRun):
+        return batch.node.results.rows()
+    return (task.values for task in batch.tasks())

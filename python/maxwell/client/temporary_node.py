@@ -34,7 +34,7 @@ from maxwell.util.child_process import wait_or_kill
 from maxwell.util.watchdog import Watchdog
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Iterator, Sequence
 
     from maxwell.client.aio import AsyncNode
 
@@ -63,7 +63,6 @@ class LocalNode:
         rescue_fds: descriptors that stay open until then.
         state: an existing state directory to use and keep, instead of a temporary one. The node
             then has no terminal, and shuts down gracefully if this process dies.
-        prepare: fills the state directory before the node starts.
 
     Attributes:
         records: a new directory that receives a copy of the node's audit log after it stops.
@@ -76,10 +75,8 @@ class LocalNode:
         rescue_fds: Sequence[int] = (),
         *,
         state: Path | None = None,
-        prepare: Callable[[Path], None] | None = None,
     ) -> None:
         self._state = state
-        self._prepare = prepare
         self._rescue = rescue
         self._rescue_fds = rescue_fds
         self._options = options
@@ -148,8 +145,6 @@ class LocalNode:
         with open(writer, "wb"):
             if self._state is None:
                 self._watchdog = Watchdog(script, child_environment(), [writer, *self._rescue_fds])
-        if self._prepare is not None:
-            self._prepare(self._directory)
         is_kept = self._state is not None
         parent_pid = f"{os.getpid()}:TERM" if is_kept else str(os.getpid())
         owner = "-" if self._rescue else parent_pid

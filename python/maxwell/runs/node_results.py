@@ -91,6 +91,9 @@ class NodeResults:
     def tasks(self) -> Iterator[Task]:
         return self._tasks(range(1, task_count(self._process) + 1))
 
+    def rows(self) -> Iterator[dict[str, str]]:
+        return self._rows(range(1, task_count(self._process) + 1))
+
     def task(self, index: int) -> Task:
         return next(self._tasks(range(index, index + 1)))
 
@@ -157,19 +160,19 @@ class NodeResults:
                 self._has_energy_meter = True
 
     def _tasks(self, indexes: range) -> Iterator[Task]:
-        rows = self._task_rows("batch_tasks", indexes, list[str])
         results = self._task_rows("task_results", indexes, TaskResult)
-        for index, row, stored in zip(indexes, rows, results, strict=True):
-            record = self._record
-            columns = record.tasks.columns if record.tasks else []
+        for index, values, stored in zip(indexes, self._rows(indexes), results, strict=True):
+            name = member_name(self._name, index)
+            result = self._record.cursor.current(index, stored or NOT_RUN)
+            yield Task(index=index, name=name, values=values, result=result)
+
+    def _rows(self, indexes: range) -> Iterator[dict[str, str]]:
+        rows = self._task_rows("batch_tasks", indexes, list[str])
+        for index, row in zip(indexes, rows, strict=True):
+            columns = self._record.tasks.columns if self._record.tasks else []
             if len(row or []) != len(columns):
                 raise self._files.error(self._state.name, f"task {index:,} is missing")
-            yield Task(
-                index=index,
-                name=member_name(self._name, index),
-                values=dict(zip(columns, row or [], strict=True)),
-                result=record.cursor.current(index, stored or NOT_RUN),
-            )
+            yield dict(zip(columns, row or [], strict=True))
 
     def _task_rows(self, table: str, indexes: range, kind: type[T]) -> Iterator[T | None]:
         """Yields a table's value for each task, or None if it has none."""

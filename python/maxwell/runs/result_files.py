@@ -47,6 +47,9 @@ class ResultFiles:
         if next(records, None) is not None:
             raise self._files.error(TASKS_FILE, "it has more tasks than the batch")
 
+    def rows(self) -> Iterator[dict[str, str]]:
+        return (task.values for task in self.tasks())
+
     def task(self, index: int) -> Task:
         records = self._tasks.skipping(lambda task: task.index < index)
         return self._expect(index, next(records, None))

@@ -76,6 +76,10 @@ class Results(Protocol):
         """Yields all tasks of a batch, in order."""
         ...
 
+    def rows(self) -> Iterator[dict[str, str]]:
+        """Yields only the `values` of each task, which may be faster."""
+        ...
+
     def task(self, index: int) -> Task:
         """Returns a task, whose index must be within the batch's count."""
         ...
