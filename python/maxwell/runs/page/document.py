@@ -82,7 +82,9 @@ def report_page(
     tasks = list(listed.tasks.values())
     shortened_count = excerpts.shortened_count + transcripts.shortened_count
     notices = list(_omissions(shortened_count, transcripts.left_out_count))
-    if revealed := disclosure_text(history, progress):
+    # The status of release 0.4.0 does not say whether there was a judge.
+    has_judge = progress.has_judge or listed.has_judge_output
+    if revealed := disclosure_text(history, replace(progress, has_judge=has_judge)):
         notices.insert(0, f"the page contains {revealed}")
     summary = Summary(
         name=status.name,

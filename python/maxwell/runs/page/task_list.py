@@ -17,13 +17,14 @@ from maxwell.errors import MaxwellError
 from maxwell.observe.batch_scores import progress_of
 from maxwell.observe.comparison_format import group_labels
 from maxwell.records.grades import task_grade
+from maxwell.records.task_results import TaskOutputs
 from maxwell.runs.page.contents import Attempt, ListedTask, Run, Usage
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from maxwell.api.models import Process
-    from maxwell.records.task_results import Task, TaskAttempt, TaskOutputs, TaskResult
+    from maxwell.records.task_results import Task, TaskAttempt, TaskResult
     from maxwell.runs.page.excerpts import Excerpts
     from maxwell.runs.page.settings import BatchSettings
     from maxwell.runs.views import NodeView
@@ -49,6 +50,7 @@ class TaskListBuilder:
         self._progress = progress = progress_of(status)
         self._settings = settings
         self._excerpts = excerpts
+        self._id_column = progress.id_column or "id"  # Releases up to 0.5.0 knew only `id`.
         added = added_columns(progress.vary, progress.columns)
         self.columns: Final = [column for column in progress.columns if column not in added]
         names = varied_names(progress.vary)
@@ -71,9 +73,14 @@ class TaskListBuilder:
 
         def rank(column: str) -> tuple[bool, bool, int]:
             is_given = column not in self._settings.judge_only
-            return column != self._progress.id_column, is_given, self._column_chars[column]
+            return column != self._id_column, is_given, self._column_chars[column]
 
         return max(self.columns, key=rank, default="")
+
+    @property
+    def has_judge_output(self) -> bool:
+        runs = (run for task in self.tasks.values() for run in task.runs)
+        return any(attempt.judge_output for run in runs for attempt in run.attempts)
 
     def add(self, row: Task) -> None:
         if not (self._progress.is_in_pilot(row.index) or row.result.attempts):
@@ -82,7 +89,7 @@ class TaskListBuilder:
         if number not in self.tasks:
             values = {column: row.values.get(column, "") for column in self.columns}
             self._column_chars.update({column: len(value) for column, value in values.items()})
-            name = values.get(self._progress.id_column) or str(number)
+            name = values.get(self._id_column) or str(number)
             texts = list(map(self._excerpts.keep, values.values()))
             self.tasks[number] = ListedTask(name[:_ID_CHARS_MAX], texts, [])
         self.tasks[number].runs.append(self._run(row))
@@ -127,6 +134,8 @@ class TaskListBuilder:
         )
 
     def _outputs(self, row: Task, attempt: TaskAttempt) -> TaskOutputs:
+        if not (attempt.latest_pid or attempt.latest_result_id):  # It never started.
+            return TaskOutputs()
         has_judge = self._progress.has_judge
         try:
             frames = self._node.process(row.name).output(follow=False, attempt=attempt.number)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from itertools import chain, groupby
-from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.job_names import unqualified_name
@@ -64,7 +63,7 @@ class TranscriptBudget:
         """Removes each run that gets its transcripts. Only the batch lists earlier attempts."""
         if self._is_full or not waiting:
             return
-        for name, group in groupby(self._named_items(), key=itemgetter(0)):
+        for name, group in groupby(self._named_items(), key=lambda pair: pair[0]):
             if name not in waiting:
                 continue
             self._is_full = not self._add(waiting[name], (item for _, item in group))
@@ -90,7 +89,7 @@ class TranscriptBudget:
         excerpts = Excerpts(self._run_bytes_max)
         transcripts: list[list[TranscriptPart]] = [[] for _ in run.attempts]
         placed = _placed_items(items, self._histories[run.name])
-        for place, group in groupby(placed, key=itemgetter(0)):
+        for place, group in groupby(placed, key=lambda pair: pair[0]):
             _extend(transcripts[place], turns(item for _, item in group), excerpts)
         titles = [script_json(part.title).encode() for parts in transcripts for part in parts]
         size = excerpts.size_bytes + sum(len(title) + _PART_BYTES for title in titles)
