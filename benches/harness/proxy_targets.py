@@ -191,7 +191,9 @@ class Rig:
                 process.terminate()
 
     @contextmanager
-    def node(self, count: int, checkout: Path = REPOSITORY) -> Generator[Target]:
+    def node(
+        self, count: int, checkout: Path = REPOSITORY, *, transcripts: bool = False
+    ) -> Generator[Target]:
         """Starts a default node with a sleeping job for each agent, and checks its bill."""
         self._count += 1
         keys = self._directory / f"keys-{self._count}"
@@ -208,7 +210,8 @@ class Rig:
                 paths = [keys / str(number) for number in range(len(target.agents), total)]
                 for path in paths:
                     path.touch()
-                    node.submit(["sh", "-c", script, str(path)], env=env, spend_max="1000 USD")
+                    argv = ["sh", "-c", script, str(path)]
+                    node.submit(argv, env=env, spend_max="1000 USD", transcripts=transcripts)
                 _wait_for(lambda: all(path.stat().st_size for path in paths), "agents")
                 for path in paths:
                     agent_pid, base_url, key = path.read_text().split()

@@ -2,15 +2,17 @@
 
 import json
 import sys
+from dataclasses import replace
 
 import pytest
 
 import maxwell
-from conformance import steps
+from conformance import only, steps
 from conformance.deployment import cli, output_of
 from conformance.job import Job
 from conformance.test_calls import calls, source
 from maxwell.errors import ConfigError
+from maxwell.runs.saved_run import SavedRun
 from support.provider import ANSWER, KEYS
 
 AGENT = """
@@ -61,6 +63,34 @@ def test_job_without_the_option_keeps_nothing(mode, tmp_path):
     assert not list(tmp_path.rglob("transcripts/*"))
 
 
+@only("node")
+def test_only_the_jobs_own_grant_reads_it(mode):
+    own, other = (mode.home.request("grant", "new", "20MJ").strip() for _ in range(2))
+    job = Job([steps.chat("a secret", max_tokens=9)], environ={"MAXWELL_GRANT": own})
+    run = mode.start(replace(job, transcripts=True))
+    view = ("calls", run.name, "--transcript", "--node", mode.home.state)
+    cli("wait", run.name, *view[-2:], environ=job.environ)
+    assert "a secret" in output_of(*view, environ=job.environ)
+    refused = cli(*view, environ={"MAXWELL_GRANT": other})
+    assert (refused.out, "MX2002" in refused.err) == (b"", True)
+
+
+def test_limit_is_marked_and_fails_no_call(provider, tmp_path):
+    """Each request takes 24 MiB when compressed."""
+    noise = "base64.b64encode(os.urandom(24 << 20)).decode()"
+    step = AGENT.replace('" ".join(sys.argv[1:])', '"hi"').replace(
+        "}]}", f'}}], "noise": {noise}}}'
+    )
+    (tmp_path / "agent.py").write_text(f"import base64\n{step * 3}{AGENT}")
+    flags = ("--out=out", "--transcripts")
+    done = cli("run", *flags, "--", *COMMAND, cwd=tmp_path, environ=provider.environ("openai"))
+    assert (done.code, done.out) == (0, b"done\n" * 4)
+    note = "the transcript is incomplete: it has reached its limit of 64 MiB"
+    assert note in " ".join(done.err.split())
+    text = output_of("calls", "--run=out", "--transcript", cwd=tmp_path)
+    assert (text.count(ANSWER), text.splitlines()[-1]) == (2, f"note: {note}")
+
+
 @pytest.mark.parametrize("way", ["standalone", "node", "cluster"])
 def test_batch_keeps_each_attempt_and_judge_once(way, shared_deployment, provider, tmp_path):
     (tmp_path / "tasks.csv").write_text("id\na\nb\n")
@@ -85,6 +115,9 @@ def test_batch_keeps_each_attempt_and_judge_once(way, shared_deployment, provide
     judged = [("first", True), ("second", True)]
     assert asked("kept-2") == [("b", False), *judged]
     assert asked("kept") == [("a", False), *judged, ("b", False), *judged]
+    if way == "standalone":
+        with SavedRun(tmp_path / "out") as saved:
+            assert saved.process("kept").info().has_transcripts
     assert "── kept-2, judge ──" in output_of("calls", "kept", "--transcript", *where, cwd=tmp_path)
 
 

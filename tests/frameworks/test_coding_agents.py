@@ -88,6 +88,44 @@ def test_task_is_one_conversation_billed_as_invoiced(project, provider, use_tool
     assert [call["conversation"] for call in calls] == [1, 1, 1]
 
 
+MINI_SWE_AGENT = """
+from minisweagent.agents.default import DefaultAgent
+from minisweagent.environments.local import LocalEnvironment
+from minisweagent.models import get_model
+
+DefaultAgent(
+    get_model("anthropic/claude-sonnet-4-5"), LocalEnvironment(), system_template="Use the shell.",
+    instance_template="{{task}}", step_limit=100, cost_limit=0,
+).run("Read the note.")
+"""
+
+
+@pytest.mark.parametrize("agent", ["codex", "claude", "mini"])
+def test_transcript_of_100_steps(project, provider, use_tool, monkeypatch, agent):
+    use_tool(99)
+    if agent == "mini":
+        monkeypatch.setitem(TOOL_CALLS, "anthropic", ("bash", {"command": "cat note.txt"}))
+        (project.directory / "agent.py").write_text(MINI_SWE_AGENT)
+    command = "maxwell run -- python agent.py" if agent == "mini" else recipe(agent)
+    done = run(project, provider, command.replace("5USD", "500USD"), "--transcripts", LONG_RUN_S)
+    assert done.code == 0, done.stderr
+    view = ("maxwell", "calls", "agent", "--run", done.directory, "--transcript")
+    kept = list(map(json.loads, project.execute(*view, "--json").stdout.splitlines()))
+    seen = [one for one in provider.requests if not one.path.endswith("okens")]
+    assert len(kept) == 100
+    assert [one["request"] for one in kept] == [one.body for one in seen]
+
+    name, arguments = TOOL_CALLS[seen[0].service]
+    *calls, answer = ((one["reply"].get("output") or one["reply"]["content"])[-1] for one in kept)
+    assert [(call["name"], call["input"]) for call in calls] == [(name, arguments)] * 99
+    assert answer.get("content", [answer])[0]["text"] == ANSWER
+    text = project.execute(*view).stdout
+    assert (text.count(f"\n  → {name} "), text.count("\ntool:\n")) == (99, 99)
+
+    (path,) = (done.directory / "transcripts").iterdir()
+    assert path.stat().st_size <= 2 * int(seen[-1].headers["content-length"])
+
+
 @each_agent
 def test_agent_stops_at_the_first_refusal(project, provider, use_tool, agent):
     use_tool(1_000)

@@ -40,6 +40,7 @@ from support.program import await_true
 from support.tiny_transformers import write_checkpoint
 
 from .conftest import KILOJOULE, GatewayHarness, ThreadGateway
+from .transcripts import Transcript
 
 pytestmark = pytest.mark.slow
 
@@ -84,9 +85,9 @@ def describe(models):
 
 
 @contextmanager
-def serving(transformers, purse=None, environ=None):
+def serving(transformers, purse=None, environ=None, **options):
     purse = purse or Purse(KILOJOULE)
-    gateway = ServingGateway(purse)
+    gateway = ServingGateway(purse, **options)
     gateway.transformers = transformers
     run = GatewayHarness(gateway, {"MAXWELL_TARIFF": "/nonexistent", **(environ or {})})
     run.client = run.openai(max_retries=0)
@@ -546,3 +547,15 @@ def test_a_refused_proof_states_the_provable_length(tmp_path):
         run.client.chat.completions.create(
             model="chat", messages=MESSAGES, max_tokens=1_500, extra_body={"maxwell_proof": True}
         )
+
+
+def test_replies_are_in_the_transcript(models):
+    transcript, request = Transcript(), {"model": "chat", "messages": MESSAGES, "max_tokens": 5}
+    with serving(describe(models), owner=transcript) as run:
+        whole = run.client.chat.completions.create(**request)
+        chunks = run.client.chat.completions.create(**request, stream=True)
+        streamed = "".join(chunk.choices[0].delta.content or "" for chunk in chunks)
+    exchanges = transcript.read()
+    assert [one.request for one in exchanges] == [request, request | {"stream": True}]
+    texts = [one.reply["choices"][0]["message"]["content"] for one in exchanges]
+    assert texts == [whole.choices[0].message.content, streamed]

@@ -84,14 +84,20 @@ class ControlChannel:
         client: socket.socket | None = None,
         *,
         can_wait: bool = False,
+        is_followed: bool = False,
     ) -> None:
-        """Sends a job's message without blocking, and gives away the connection `client`."""
+        """Sends a job's message without blocking, and gives away the connection `client`.
+
+        Args:
+            is_followed: whether the engine may read it with the job's next message.
+        """
         was_blocked = self._socket.is_blocked
         line = write(job, message)
         if isinstance(message, Settle):
             self._keep(line)
         self._socket.send(line, client, gives=client is not None)
-        self._doorbell.ring(can_wait=can_wait and not self._socket.is_blocked)
+        if self._socket.is_blocked or not is_followed:
+            self._doorbell.ring(can_wait=can_wait and not self._socket.is_blocked)
         if self._socket.is_blocked and not was_blocked:
             self._loop.add_writer(self._socket, self._on_writable)
 

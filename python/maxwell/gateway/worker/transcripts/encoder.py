@@ -3,11 +3,20 @@
 from __future__ import annotations
 
 import secrets
+from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from maxwell.records.transcript_format import NO_BASE, Base, Bases, Content, Copies, Record
+from maxwell.records.transcript_format import (
+    BASES_MAX,
+    NO_BASE,
+    Base,
+    Bases,
+    Content,
+    Copies,
+    Record,
+)
 from maxwell.util.zstd import zstd
 
 if TYPE_CHECKING:
@@ -17,6 +26,9 @@ if TYPE_CHECKING:
 
 _FRAMING_BYTES: Final = 64
 """More than the start that any two messages have in common, such as their role."""
+_SHORT_BYTES: Final = 2_048
+_SHORT_BASES_MAX: Final = 16
+"""A short request has little to save, so it is compared with only the latest ones."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -56,7 +68,8 @@ class TranscriptEncoder:
         """Finds the request whose messages begin most like these; the latest if several do."""
         start = max(0, request.find(f'"{history_key}"'.encode())) if history_key else 0
         best, history_bytes = 0, 0
-        for sequence, base in reversed(self.bases.by_sequence.items()):
+        count_max = _SHORT_BASES_MAX if len(request) < _SHORT_BYTES else None
+        for sequence, base in islice(reversed(self.bases.by_sequence.items()), count_max):
             base_start = self._layouts[sequence].history_start
             ours, theirs = start + history_bytes, base_start + history_bytes
             if best and request[ours : ours + 1] != base.request[theirs : theirs + 1]:
@@ -94,8 +107,8 @@ class TranscriptEncoder:
         )
         self.bases.add(record, Base.of(difference.request, content, reply))
         self._layouts[record.sequence] = _Layout(difference.history_start, copies.history_bytes)
-        for sequence in self._layouts.keys() - self.bases.by_sequence.keys():
-            del self._layouts[sequence]
+        if len(self._layouts) > 2 * BASES_MAX:
+            self._layouts = {kept: self._layouts[kept] for kept in self.bases.by_sequence}
         return _encode(record)
 
     def _continues(self, difference: Difference) -> bool:

@@ -73,12 +73,15 @@ class Recorder:
         record = encoder.encode(difference, self._mask.body(reply), replace(facts, **texts))
         encoder.bases.shrink(_WORKER_BYTES_MAX - others_bytes)
         Recorder._worker_bytes = others_bytes + encoder.bases.size_bytes
+        is_reserved = bool(facts.number)  # A settlement follows.
         for start in range(0, len(record), _PART_BYTES):
             end = start + _PART_BYTES
             part = TranscriptPart(record[start:end], is_last=end >= len(record))
-            self._channel.send(self._job, part, can_wait=True)
+            self._channel.send(self._job, part, can_wait=True, is_followed=is_reserved)
 
     def _text(self, text: str) -> str:
+        if not text:
+            return text
         masked = self._mask.body(text.encode(errors="replace"))
         return masked.decode(errors="replace")[:_TEXT_LENGTH_MAX]
 

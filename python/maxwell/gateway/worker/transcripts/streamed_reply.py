@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 _EVENTS_BYTES_MAX: Final = 2 * BODY_BYTES_MAX
 """Bounds a reply's memory. A reply of 128,000 tokens has about 40 MB of events."""
 _RUN_BYTES_MAX: Final = 1 << 16
-_MALFORMED: Final = (TypeError, AttributeError, ValueError, RecursionError)
+_MALFORMED: Final = (TypeError, AttributeError, LookupError, ValueError, RecursionError)
 """What the events of a server that changes a field's type can cause."""
 
 
