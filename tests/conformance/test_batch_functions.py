@@ -127,6 +127,7 @@ def test_exceptions_are_counted_by_type_and_75_gives_no_verdict(project):
 
         tasks = ["good", "low", "key", "key", "assert", "text", "unsure", "broken agent"]
         run = maxwell.run_batch(agent, tasks, judge=judge, out="out")
+        assert "2 failed: its judge crashed with KeyError" in str(run)
     """)
     assert column(rows, "score") == ["solved", *["unsolved"] * 5, "unscored", "unsolved"]
     assert column(rows, "grade") == [0.25, *[-1.5] * 5, None, -1.5]

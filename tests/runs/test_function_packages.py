@@ -122,6 +122,7 @@ def test_command_has_nothing_of_its_judge():
     command, judge = job.packages
     assert function_of(job.command).sha256 == command.sha256
     assert function_of(job.terms["judge"]).sha256 == judge.sha256
+    assert function_of(f"{job.terms['judge']} || true") is None
     assert expected.encode() in judge.files["function.pickle"]
     assert expected.encode() not in b"".join(command.files.values())
     assert "key" not in [

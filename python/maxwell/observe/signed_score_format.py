@@ -6,6 +6,7 @@ import shlex
 from typing import TYPE_CHECKING
 
 from maxwell.observe.call_table import escaped
+from maxwell.records.function_command import function_of
 from maxwell.units import format_cost, format_count, format_energy
 
 if TYPE_CHECKING:
@@ -35,10 +36,10 @@ def score_rows(score: SignedScore) -> Iterator[tuple[str, str]]:
         yield "unscored", f"{names} and {more:,} more" if more else names
     yield "attempts", _attempts_text(score)
     for command in score.commands:
-        yield "command", escaped(shlex.join(command))
+        yield "command", escaped(str(function_of(command) or shlex.join(command)))
     for judge in score.judges[:-1]:
-        yield "judge", f"replaced: {escaped(judge)}"
-    yield "judge", escaped(score.judges[-1]) if score.judges else "none recorded"
+        yield "judge", f"replaced: {_judge_text(judge)}"
+    yield "judge", _judge_text(score.judges[-1]) if score.judges else "none recorded"
 
 
 def _score_text(tally: Tally) -> str:
@@ -67,3 +68,7 @@ def _attempts_text(score: SignedScore) -> str:
         format_count(total.replaced_verdicts, "replaced verdict"),
     )
     return f"{total.attempts:,}, with {', '.join(counts)}"
+
+
+def _judge_text(judge: str) -> str:
+    return escaped(str(function_of(judge) or judge))

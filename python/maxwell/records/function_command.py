@@ -45,6 +45,8 @@ def function_of(command: str | Sequence[str]) -> FunctionId | None:
             command = shlex.split(command)
         except ValueError:
             return None
+        if len(command) > 3:  # More words, such as `|| true`, make it another judge.
+            return None
     if len(command) < 3 or STORE_PREFIX not in command[1]:
         return None
     found = re.fullmatch(_RUNNER, command[1])
