@@ -139,6 +139,21 @@ def test_exceptions_are_counted_by_type_and_75_gives_no_verdict(project):
         assert "1 failed: its function raised TimeoutError" in text
 
 
+def test_only_the_judges_return_value_accepts_and_grades(project):
+    rows = project.rows("""
+        def judge(row, answer):
+            exec(answer, {})
+            return True
+
+        tasks = ["raise SystemExit", "raise SystemExit(127)"]
+        tasks += ["print('grade: 9')", "print('grade: CORRECT')"]
+        run = maxwell.run_batch(lambda row: row["task"], tasks, judge=judge, out="out")
+    """)
+    assert column(rows, "score") == ["unsolved", "unsolved", "solved", "solved"]
+    assert [row.get("grade") for row in rows] == [None] * 4
+    assert "2 failed: its judge crashed with SystemExit" in project.errors
+
+
 def test_other_processes_resume_with_the_saved_code_and_judge_again(project):
     project.write("prompt.txt", "data")
     project.write("tools/words.py", "def shout(text):\n    return text.upper()")

@@ -68,6 +68,8 @@ def test_answer_text(value, text):
         ((True, 3), (True, 3.0)),
         ([np.False_, np.float32(0.5)], (False, 0.5)),
         ((None, None), (False, None)),
+        ([None, 0.5], (False, 0.5)),
+        ([0, 0.5], (False, 0.5)),
     ],
 )
 def test_verdict(result, verdict):

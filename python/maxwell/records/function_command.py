@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 STORE_PREFIX: Final = "maxwell-functions-"
 RUNNER_FILE: Final = "run.py"
-OPTIONAL_GRADE: Final = r"^(?#optional)grade: (\S+)$"
+OPTIONAL_GRADE: Final = r"^(?#optional)maxwell: grade: (\S+)$"
 """The grade pattern of a judge function. Only its results show whether it gives grades."""
 _RUNNER: Final = rf"(/.*{STORE_PREFIX}\d+/([0-9a-f]{{64}}))/{re.escape(RUNNER_FILE)}"
 

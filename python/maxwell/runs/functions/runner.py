@@ -190,7 +190,8 @@ def _is_pair(result: Any) -> bool:
     kind: Any = result.__class__
     if not issubclass(kind, tuple | list) or len(result) != 2:
         return False
-    return issubclass(kind, tuple) or result[0].__class__.__name__ == "bool"
+    # Another list, such as that of `re.findall`, is a truth value itself.
+    return issubclass(kind, tuple) or result[0].__class__.__name__ == "bool" or not result[0]
 
 
 def _truth(value: Any) -> bool:
@@ -226,7 +227,7 @@ def _judge(function: Any, settings: dict[str, Any]) -> int:
     is_accepted, grade = verdict_of(_call(function, _row(settings["columns"]), answer))
     if grade is not None:
         _end_line()
-        print(f"grade: {grade!r}", file=sys.__stderr__)
+        print(f"maxwell: grade: {grade!r}", file=sys.__stderr__)
     return 0 if is_accepted else _REJECTED
 
 
@@ -275,9 +276,13 @@ def main() -> int:
         if settings["is_judge"]:
             return _judge(function, settings)
         return _answer(function, settings, stdout)
-    except (SystemExit, KeyboardInterrupt):
+    except KeyboardInterrupt:
         raise
     except BaseException as error:  # Also `asyncio.CancelledError`, and pytest's failures.
+        # A judge may run the answer as code, whose `sys.exit()` must not accept it.
+        is_judge = settings["is_judge"]
+        if isinstance(error, SystemExit) and (error.code == _NOT_SCORED or not is_judge):
+            raise
         _report(error, "the function raised")
         return _REJECTED
 
