@@ -208,6 +208,25 @@ def test_no_key_is_kept(transcript):
     assert second.request["tools"][1] == function
 
 
+def test_tool_calls_and_schemas_that_resemble_credentials_are_kept(transcript):
+    arguments = {"headers": {"Accept": "text/html"}, "api_key": "demo"}
+    use = {"type": "tool_use", "id": "a", "name": "fetch", "input": arguments}
+    tools = [
+        {"name": "fetch", "input_schema": {"properties": {"headers": schema}}}
+        for schema in ({"type": "boolean"}, {"$ref": "#/$defs/Headers"})
+    ]
+    body = {"model": "claude-sonnet-4-6", "max_tokens": 9, "tools": tools}
+    body["messages"] = [{"role": "assistant", "content": [use]}]
+    server = {"type": "url", "name": "a", "url": "https://mcp.invalid"}
+    with scripted(owner=transcript) as (_, run):
+        for servers in ([], [server | {"authorization_token": "secret"}]):
+            run.http().post("/anthropic/v1/messages", json=body | {"mcp_servers": servers})
+    assert [one.request for one in transcript.read()] == [
+        body | {"mcp_servers": servers}
+        for servers in ([], [server | {"authorization_token": "***"}])
+    ]
+
+
 def test_large_request_arrives_in_parts(transcript):
     text = base64.b64encode(random.Random(0).randbytes(5 << 20)).decode()
     with scripted(owner=transcript) as (_, run):

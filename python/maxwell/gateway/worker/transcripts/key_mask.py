@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
+
+import msgspec
 
 from maxwell.gateway.shared.environment import KEY_PREFIX
 from maxwell.gateway.worker.providers.key_redaction import KeyRedactor
@@ -22,7 +25,12 @@ _HEADERS_FIELD: Final = re.compile(
     rb'("(?:extra_)?headers"\s*+:\s*+)\{(?:\s*+%b\s*+:\s*+%b\s*+,?)++\s*+\}' % (_STRING, _STRING)
 )
 """A request passes the credentials of a remote tool, such as an MCP server, in these fields."""
-_SCHEMA_TYPE: Final = re.compile(rb'"type"\s*+:\s*+"(?:object|string|array)"', re.IGNORECASE)
+_SCHEMA_TYPE: Final = re.compile(
+    rb'"\$ref"|"type"\s*+:\s*+"(?:object|string|array|boolean|integer|number)"', re.IGNORECASE
+)
+_MESSAGE_KEYS: Final = ("messages", "contents")
+"""These lists have a model's tool calls as objects. An `input` can also define remote tools."""
+_decode_fields: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
 
 class KeyMask:
@@ -41,11 +49,29 @@ class KeyMask:
 
     def request(self, data: bytes) -> bytes:
         """Returns a request without keys, and without the headers for remote tools."""
-        if b'"authorization' in data or b'"api_key"' in data:
-            data = _TOKEN_FIELD.sub(rb'\1"***"', data)
-        if b'headers"' in data:
-            data = _HEADERS_FIELD.sub(_without_headers, data)
-        return self.body(data)
+        if (masked := _without_credentials(data)) != data:
+            before, messages, after = _split_at_messages(data)
+            if messages:
+                masked = _without_credentials(before) + messages + _without_credentials(after)
+        return self.body(masked)
+
+
+def _split_at_messages(data: bytes) -> tuple[bytes, bytes, bytes]:
+    """Finds the messages, in which `headers` or `api_key` is an argument that a model chose."""
+    with suppress(ValueError, RecursionError):
+        fields = _decode_fields(data)
+        for key in filter(fields.__contains__, _MESSAGE_KEYS):
+            if (messages := bytes(fields[key])).startswith(b"["):
+                return data.partition(messages)
+    return data, b"", b""
+
+
+def _without_credentials(data: bytes) -> bytes:
+    if b'"authorization' in data or b'"api_key"' in data:
+        data = _TOKEN_FIELD.sub(rb'\1"***"', data)
+    if b'headers"' in data:
+        data = _HEADERS_FIELD.sub(_without_headers, data)
+    return data
 
 
 def _without_headers(match: re.Match[bytes]) -> bytes:
