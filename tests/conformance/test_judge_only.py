@@ -72,6 +72,18 @@ def test_resumed_run_hides_its_own_results(project):
     assert done.code == 0, done.err
 
 
+def test_resumed_run_hides_its_results_in_the_working_directory(tmp_path):
+    (work := tmp_path / "work").mkdir()
+    (tmp_path / "tasks.csv").write_text(LIST)
+    options = ("--tasks", "../tasks.csv", "--confine", "--judge", JUDGE, "--judge-only", "answer")
+    pilot = ("--out", ".", "--tasks-max", "1")
+    agent = "echo visible; grep -raoh 'secre[t]-.' .; true"
+    done = cli("run", *options, *pilot, "--", "sh", "-c", agent, cwd=work)
+    assert done.code == 0, done.err
+    done = cli("resume", "sh", "--run", ".", cwd=work)
+    assert done.code == 0, done.err
+
+
 def test_judge_has_the_answer_after_its_node_restarts(project, tmp_path):
     mark = tmp_path / "judging"
     terms = {"judge": f"mkdir {mark} && sleep 600; {JUDGE}", "judge_only": ["answer"]}

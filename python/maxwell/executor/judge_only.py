@@ -26,14 +26,14 @@ from maxwell.executor.confine.env_secret_masking import (
 from maxwell.executor.confine.git_repository import find_repository
 from maxwell.executor.confine.mounts import is_system_path
 from maxwell.gateway.engine.bypass.bypass_detection import read_regular_file
-from maxwell.records.run_directory import BATCH_FILE, NODE_DIR
+from maxwell.records.run_directory import BATCH_FILE, NODE_DIR, SAVED_DIR
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from maxwell.config.schema import ProcessConfig
 
-RUN_ENTRIES: Final = ("results.csv", "history.json", NODE_DIR)
+RUN_ENTRIES: Final = ("results.csv", "history.json", NODE_DIR, SAVED_DIR)
 """The parts of a run directory that reveal its list."""
 _DATABASE: Final = "node.db"
 _DOWNLOADED_LOGS: Final = "maxwell-logs"
