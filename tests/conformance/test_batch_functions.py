@@ -154,6 +154,20 @@ def test_only_the_judges_return_value_accepts_and_grades(project):
     assert "2 failed: its judge crashed with SystemExit" in project.errors
 
 
+def test_added_row_is_refused_if_its_value_would_change_type(project):
+    rows = project.rows("""
+        tasks = [{"n": 1, "s": "a"}, {"n": "2", "s": "b"}]
+        run = maxwell.run_batch(lambda row: [row["n"], row["s"]], tasks, out="out")
+        for added in ({"n": "3", "s": "c"}, {"n": 3, "s": 4}):
+            try:
+                run.resume(tasks=[*tasks, added])
+            except maxwell.errors.ConfigError as error:
+                assert "would reach the function as" in error.message
+        run.resume(tasks=iter([*tasks, {"n": 5, "s": "6"}]))
+    """)
+    assert column(rows, "job_output") == ['[1, "a"]', '["2", "b"]', '[5, "6"]']
+
+
 def test_other_processes_resume_with_the_saved_code_and_judge_again(project):
     project.write("prompt.txt", "data")
     project.write("tools/words.py", "def shout(text):\n    return text.upper()")

@@ -18,10 +18,11 @@ from maxwell.batch.task_lists.rows import JsonText
 from maxwell.config.escalation import ATTEMPT
 from maxwell.config.tasks import ID_COLUMN, task_template, variable_name
 from maxwell.config.variants import REPETITION, VARY_LENGTH_MAX, rows_per_task, with_repeat
+from maxwell.errors import ConfigError
 from maxwell.executor.judge import ascii_variable
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Container, Sequence
 
     from maxwell.records.task_results import TaskList
 
@@ -65,6 +66,23 @@ class JsonCells:
                 first = number * jobs_per_row + 1
                 indexes += range(first, first + jobs_per_row)
         return Column(name=name, is_json=True, string_indexes=indexes)
+
+    def check_added(
+        self, tasks: TaskList, column: Column, earlier: Container[tuple[str, ...]]
+    ) -> None:
+        """Refuses a row that is not among the `earlier` ones, if `column` would change its type."""
+        position = tasks.columns.index(column.name)
+        json_rows = self._rows_by_position.get(position, ())
+        for number, row in enumerate(tasks.rows):
+            text = row[position]
+            becomes_json = column.is_json and _looks_like_json(text)
+            if text and becomes_json != (number in json_rows) and tuple(row) not in earlier:
+                raise ConfigError(
+                    f"tasks: the {column.name!r} of row {number + 1:,} would reach the function "
+                    f"as {'decoded JSON' if becomes_json else 'a string'}, like the earlier rows",
+                    code="MX1006",
+                    hint="give it their type, or start another run with the whole list",
+                )
 
 
 def _looks_like_json(text: str) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 import sys
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from maxwell.batch.task_lists.reader import judge_only_files, read_source
@@ -25,9 +26,10 @@ from maxwell.runs.functions.package import Package, Role, package_of
 from maxwell.runs.functions.store import store_directory
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from maxwell.batch.task_lists.reader import TaskTerms
+    from maxwell.records.task_results import Task
 
 _OTHER_MACHINE: Final = ("vm", "image", "emulate", "carry")
 """The options with which a job lacks this interpreter and its libraries."""
@@ -97,6 +99,26 @@ def prepare_judge(
     )
     package = package_of(judge, role, _environment(terms))
     return package, {"judge": shlex.join(_command_line(package)), "grade": OPTIONAL_GRADE}
+
+
+def checked_tasks(source: object, columns: Sequence[Column], earlier: Iterable[Task]) -> object:
+    """Returns a resume's `tasks`. The columns' types are part of the functions, so rows must fit.
+
+    Raises:
+        ConfigError: MX1006 if a function would get an added value with another type.
+    """
+    if isinstance(source, str | os.PathLike):
+        if not os.path.isfile(cast("str", source)):  # A pipe can be read only once.
+            return cast("object", source)
+    elif isinstance(source, Iterator):
+        source = list(cast("Iterator[object]", source))
+    cells = JsonCells()
+    tasks = read_source((), cast("TaskTerms", {"tasks": source}), lambda _: None, cells.add_row)
+    rows = {tuple(task.values.get(name, "") for name in tasks.columns) for task in earlier}
+    for column in columns:
+        if column.name in tasks.columns:
+            cells.check_added(tasks, column, rows)
+    return cast("object", source)
 
 
 def _check_options(terms: Mapping[str, Any], *, has_function_command: bool) -> None:

@@ -68,6 +68,12 @@ class RunFunctions:
 
     def for_next_run(self, terms: dict[str, Any], status: Process) -> dict[str, Any]:
         """Returns the options of a resume or retry, in which a judge function is replaced."""
+        if "tasks" in terms and status.batch and (self._directory / _COLUMNS_FILE).exists():
+            from maxwell.runs.functions.preparation import checked_tasks
+
+            earlier = self._node.process(status.name).tasks()
+            tasks = checked_tasks(terms["tasks"], self._columns(status.batch), earlier)
+            terms = terms | {"tasks": tasks}
         if not (callable(judge := terms.get("judge")) and status.batch):
             return terms
         from maxwell.runs.functions.preparation import prepare_judge
