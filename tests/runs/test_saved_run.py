@@ -264,6 +264,12 @@ def test_csv_is_exact_except_on_a_terminal(new, ask, monkeypatch, line):
     assert rb"\x1b[2J\x9b" in ask(line).out
 
 
+@pytest.mark.parametrize("line", ["report --json", "report --json --by needs"])
+def test_json_has_no_character_that_a_terminal_obeys(new, ask, line):
+    edit_lines(new, "saved/tasks.jsonl", lambda tasks: tasks[0]["values"].update(needs=ESCAPE))
+    assert rb"\u001b[2J\u009b" in ask(line).out
+
+
 def leaves(value):
     """Yields the container and the key of everything in a JSON value."""
     for key in list(value) if isinstance(value, dict) else range(len(value)):
@@ -306,8 +312,7 @@ def test_edited_results_give_plain_text_or_an_error(new, ask, seed):
         done = ask(line)
         if done.code:
             assert "error: " in done.err
-        is_export = "--json" in line or "--csv" in line
-        shown = done.err + ("" if is_export else done.out.decode())
+        shown = done.err + ("" if "--csv" in line else done.out.decode())
         assert not set(shown) & set("\x1b\x9b\0"), line
 
 

@@ -11,6 +11,7 @@ import msgspec
 
 from maxwell.cli.ui.advised_commands import select_node
 from maxwell.errors import MaxwellError
+from maxwell.util.inert_json import inert_json
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -116,7 +117,7 @@ def _reject_node(node: str | None) -> None:
 
 def print_json(data: object) -> None:
     """Prints indented JSON to stdout."""
-    text = msgspec.json.format(msgspec.json.encode(data), indent=2).decode()
+    text = msgspec.json.format(inert_json(data), indent=2).decode()
     sys.stdout.write(f"{text}\n")
 
 

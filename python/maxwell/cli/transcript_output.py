@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import re
 import sys
 from itertools import chain
-from typing import TYPE_CHECKING, Final
-
-import msgspec
+from typing import TYPE_CHECKING
 
 from maxwell.cli.commands.why import chosen_run, process_of_node
 from maxwell.cli.ui.console import print_note, print_warning
@@ -19,6 +16,7 @@ from maxwell.records.call_list import CallGap
 from maxwell.records.run_directory import RunDirectory
 from maxwell.records.segments import find_records
 from maxwell.records.transcript import INCOMPLETE
+from maxwell.util.inert_json import inert_json
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -27,9 +25,6 @@ if TYPE_CHECKING:
     from maxwell.cli.options.output_flags import Settings
     from maxwell.records.transcript import Exchange
     from maxwell.runs.views import ProcessView
-
-_CONTROLS: Final = re.compile(r"[\x7f-\x9f]")
-"""The control characters that JSON need not escape, and that some terminals act on."""
 
 
 def print_transcript(
@@ -90,5 +85,4 @@ def _json_lines(items: Iterable[Exchange | CallGap]) -> Iterator[str]:
         if isinstance(item, CallGap):
             print_warning(item.reason)
         else:
-            line = msgspec.json.encode(item).decode()
-            yield _CONTROLS.sub(lambda match: f"\\u{ord(match[0]):04x}", line)
+            yield inert_json(item).decode()

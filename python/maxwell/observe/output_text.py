@@ -5,16 +5,12 @@ from __future__ import annotations
 import re
 from typing import Final
 
-import msgspec
-
 from maxwell.api.task_outputs import mark
+from maxwell.util.inert_json import HIGH_CONTROLS
 
 CELL_LENGTH_MAX: Final = 1_000
 """Even if every character is escaped, a cell stays below a spreadsheet's limit of 32,767."""
-_HIGH_CONTROLS: Final = r"\x7f-\x9f\u202a-\u202e\u2066-\u2069"
-"""DEL, the C1 controls and the bidirectional overrides, which JSON does not have to escape."""
-_CONTROL_IN_JSON: Final = re.compile(f"[{_HIGH_CONTROLS}]")
-_CONTROL_IN_CELL: Final = re.compile(rf"[\x00-\x08\x0b\x0c\x0e-\x1f{_HIGH_CONTROLS}]|\r(?!\n)")
+_CONTROL_IN_CELL: Final = re.compile(rf"[\x00-\x08\x0b\x0c\x0e-\x1f{HIGH_CONTROLS}]|\r(?!\n)")
 
 
 def spreadsheet_text(output: str) -> str:
@@ -31,13 +27,3 @@ def spreadsheet_text(output: str) -> str:
         gap = mark(f"{len(text) - CELL_LENGTH_MAX:,} characters omitted")
         text = f"{text[:half]}{gap}{text[-half:]}"
     return _CONTROL_IN_CELL.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
-
-
-def inert_json(value: object) -> bytes:
-    r"""Encodes a value without any character that a terminal would obey.
-
-    >>> inert_json("\x1b\x9bé").decode()
-    '"\\u001b\\u009bé"'
-    """
-    text = msgspec.json.encode(value).decode()
-    return _CONTROL_IN_JSON.sub(lambda match: f"\\u{ord(match[0]):04x}", text).encode()

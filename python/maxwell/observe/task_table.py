@@ -8,12 +8,13 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.call_table import label
 from maxwell.observe.number_format import bits, joules
-from maxwell.observe.output_text import inert_json, spreadsheet_text
+from maxwell.observe.output_text import spreadsheet_text
 from maxwell.observe.process_csv import csv_lines
 from maxwell.observe.unconfirmed_format import unconfirmed_suffix
 from maxwell.records.grades import task_grade
 from maxwell.records.task_results import TaskOutputs
 from maxwell.units import format_cost
+from maxwell.util.inert_json import inert_json
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Sequence

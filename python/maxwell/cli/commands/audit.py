@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from maxwell.cli.daemon_connection import print_json
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_data, print_error, printable
 from maxwell.errors import ConfigError
@@ -72,8 +73,7 @@ def command(
     if json:
         import msgspec
 
-        fields = {"schema": SCHEMA, "ok": audit.holds, **msgspec.structs.asdict(audit)}
-        click.echo(msgspec.json.format(msgspec.json.encode(fields), indent=2).decode())
+        print_json({"schema": SCHEMA, "ok": audit.holds, **msgspec.structs.asdict(audit)})
     else:
         _show(audit, settings)
     return 0 if audit.holds else EXIT_VIOLATION

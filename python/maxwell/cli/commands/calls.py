@@ -6,7 +6,6 @@ import sys
 from typing import TYPE_CHECKING
 
 import click
-import msgspec
 
 from maxwell.cli.commands.why import (
     chosen_run,
@@ -26,6 +25,7 @@ from maxwell.records.call_list import ModelCall
 from maxwell.records.model_bill import ModelBill, total
 from maxwell.records.run_directory import RunDirectory
 from maxwell.records.segments import find_records
+from maxwell.util.inert_json import inert_json
 from maxwell.util.signal_wakeup import wake_on_signals
 
 if TYPE_CHECKING:
@@ -117,7 +117,7 @@ def command(
         print_warning("requests to other endpoints are not counted; they are listed without --by")
     items = groups if by else calls
     if json:
-        _print((msgspec.json.encode(item).decode() for item in items), flush=follow)
+        _print((inert_json(item).decode() for item in items), flush=follow)
     elif csv:
         from maxwell.observe.process_csv import struct_csv
 
