@@ -14,7 +14,7 @@ import maxwell
 from maxwell.api.models import Process
 from maxwell.api.state_dir import read_connection_info
 from maxwell.client.sync import SyncNode
-from maxwell.errors import ConfigError
+from maxwell.errors import ConfigError, NodeError
 from support.guests import REPOSITORY
 from support.program import await_true, cells_of, children_of, read_cmdline
 
@@ -114,6 +114,17 @@ def test_stdin_reaches_the_process(node: SyncNode, *, is_module: bool) -> None:
     reader = node.submit(target, args=["cat"] if is_module else [], stdin=subprocess.PIPE)
     assert reader.communicate(given) == (given, b"")
     assert reader.wait().outcome == "finished"
+
+
+def test_input_that_arrives_during_the_judge_finds_an_exited_command(
+    node: SyncNode, tmp_path: Path
+) -> None:
+    judge = f"touch {tmp_path}/judging; sleep 600"
+    job = node.submit(["true"], stdin=subprocess.PIPE, judge=judge)
+    await_true("the judge", (tmp_path / "judging").exists)
+    with pytest.raises(NodeError, match="has exited"):
+        job.write(b"late")
+    job.kill()
 
 
 FLEET = """

@@ -16,6 +16,7 @@ from maxwell.daemon.storage.process_status_views import (
 from maxwell.errors import (
     ConfigError,
     InsufficientEnergy,
+    NodeError,
 )
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.exit_status import ExitStatus
@@ -185,6 +186,11 @@ class JobControl:
         inputs = self._engine.inputs
         assert inputs is not None, "the daemon requires stdin forwarding"
         entry = self._queries.require_active(operation.name)
+        if entry.job.judged_exit is not None:
+            raise NodeError(
+                f"the command of {operation.name!r} has exited, and its judge takes no input",
+                code="MX2002",
+            )
         can_continue = inputs.write(
             entry, operation.data, is_last=operation.is_last, request_number=number
         )
