@@ -13,9 +13,11 @@ import pytest
 
 from maxwell.audit.run import audit_folder
 from maxwell.audit.signed_files import describe_file
+from maxwell.errors import ConfigError
 from maxwell.receipts.key import node_signer, read_public_key
 from maxwell.receipts.score_statement import read_score, sign_score
 from maxwell.records.run_files import RunFiles
+from maxwell.runs.reading import read_run
 from receipts import reference_verifier
 from support.program import assert_no_traceback, assert_refused, await_true, maxwell, started
 from support.provider import KEYS, serving
@@ -213,6 +215,14 @@ def test_signed_counts_must_follow_from_the_attempts(owner, copy, old, new):
     assert audit_folder(copy, key=owner.key).violation.code == "MX1612"
 
 
+def test_failure_while_reading_is_blamed_only_on_results_that_fail_their_audit(copy):
+    with pytest.raises(KeyError), read_run(copy):
+        raise KeyError("a bug")
+    (copy / "results.csv").write_text("all solved")
+    with pytest.raises(ConfigError, match="may have been changed"), read_run(copy):
+        raise KeyError("an edit")
+
+
 def test_unknown_files_are_named(owner, copy):
     (copy / os.fsdecode(b"notes\xff")).touch()
     (copy / "node/logs/.DS_Store").touch()
@@ -278,6 +288,19 @@ def test_grades_and_a_repeated_judge_are_shown(tmp_path):
     assert (score.total.mean_grade, score.judges, score.replaced_judges) == (0.625, ["cat"] * 2, 1)
 
 
+def test_signed_run_that_resumes_with_a_temporary_key_is_saved_unsigned(tmp_path):
+    (tmp_path / "tasks.txt").write_text("a\nb\n")
+    user = User(tmp_path, "owner")
+    user.cli("run --tasks=tasks.txt --out=run --tasks-max=1 -- echo {task}")
+    user.env = {"MAXWELL_DATA_DIR": "", "XDG_DATA_HOME": str(tmp_path / "tasks.txt")}
+    user.text("resume --run=run")
+    assert [row["job_output"] for row in json.loads(user.text("report --run=run --json"))] == [
+        "a\n",
+        "b\n",
+    ]
+    assert not (tmp_path / "run/score.cbor").exists()
+
+
 def test_killed_run_is_signed_by_the_command_that_recovers_it(tmp_path):
     user = User(tmp_path, "owner", {"PRINTED_TOKEN": "printed-by-the-job"})
     (tmp_path / "tasks.txt").write_text("0\n600\n")
@@ -304,3 +327,13 @@ def test_killed_run_is_signed_by_the_command_that_recovers_it(tmp_path):
     key = read_public_key(user.text("key").strip())
     total = audit_folder(tmp_path / "copy", key=key).score.total
     assert (total.solved, total.unsolved, total.unscored) == (1, 0, 1)
+
+
+def test_share_warns_of_a_varied_secret_that_only_the_submission_knew(tmp_path):
+    (tmp_path / "tasks.txt").write_text("a\n")
+    submitter = User(tmp_path, "owner", {"MY_TOKEN": SECRETS[1]})
+    submitter.text(
+        f"run --tasks=tasks.txt --out=run --vary=k={SECRETS[1]},x -- true {{task}} {{k}}"
+    )
+    done = User(tmp_path, "owner").cli("report --run=run --share=copy")
+    assert "contains a value of --vary that looks like a secret" in done.err

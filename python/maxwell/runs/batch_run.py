@@ -348,6 +348,8 @@ class BatchRun:
                     self._digests |= write_results(state, self.name, self._dir.path)
                 if (score := signed_score(state, self._dir.path, self._digests)) is not None:
                     self._write(self._dir.path / SCORE_FILE, score)
+                else:  # That of an earlier save no longer holds.
+                    (self._dir.path / SCORE_FILE).unlink(missing_ok=True)
                 self._file = replace(self._file, node_id="")
                 self._write_file()
         release_functions(state)

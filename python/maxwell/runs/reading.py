@@ -6,9 +6,10 @@ import shlex
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
-from maxwell.errors import ConfigError
+from maxwell.errors import ConfigError, MaxwellError
 from maxwell.records.batch_run import read_batch_run
 from maxwell.records.run_directory import RunDirectory
+from maxwell.records.run_files import RunFiles
 from maxwell.runs.observer import RunObserver
 from maxwell.runs.saved_run import SavedRun
 
@@ -51,8 +52,24 @@ def read_run(path: Path, observer: RunObserver | None = None) -> Generator[NodeV
         with SavedRun(path) as saved:
             yield saved
     except _INCONSISTENCIES as error:
+        if _is_as_signed(path):  # Then the fault is Maxwell's.
+            raise
         raise ConfigError(
-            f"the results in {path} contradict each other: {error!r}",
+            f"failed to read the results in {path}, which may have been changed: {error!r}",
             code="MX1002",
-            hint=f"`maxwell audit {shlex.quote(str(path))}` checks whether they were changed",
+            hint=f"run `maxwell audit {shlex.quote(str(path))}`; if they are intact, this is a bug",
         ) from error
+
+
+def _is_as_signed(path: Path) -> bool:
+    from maxwell.audit.signed_files import read_score_file
+    from maxwell.audit.verify_score import check_signed_run
+
+    try:
+        with RunFiles(path) as files:
+            if (statement := read_score_file(files)) is None:
+                return False
+            check_signed_run(files, statement)
+    except MaxwellError:
+        return False
+    return True

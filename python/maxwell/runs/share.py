@@ -17,11 +17,12 @@ import msgspec
 
 from maxwell.audit.run import audit_folder
 from maxwell.audit.signed_files import COVERED_PATHS, SCORE_FILE, files_below
-from maxwell.batch.redaction import Redactor, secret_variables
+from maxwell.batch.redaction import secret_variables
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.records.batch_run import BatchRunFile
 from maxwell.records.run_directory import BATCH_FILE, HISTORY_FILE, NODE_DIR, SAVED_DIR
 from maxwell.runs.disclosure import disclosure_text
+from maxwell.runs.page.settings import BatchSettings
 from maxwell.runs.result_writer import write_results
 from maxwell.runs.results import RECORD_BYTES_MAX
 
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
-    from maxwell.api.models import BatchProgress
+    from maxwell.api.models import Process
     from maxwell.audit.result import Audit
     from maxwell.runs.saved_run import SavedRun
 
@@ -57,7 +58,7 @@ def share_run(run: SavedRun, target: Path) -> SharedCopy:
         BadReceipt: the run has been changed since it was signed.
     """
     _require_unused(run.files.path, target)
-    progress = run.status.process.batch or None
+    history = run.files.read(HISTORY_FILE, RECORD_BYTES_MAX)
     real_target = target.resolve()
     partial = real_target.with_name(f".maxwell-{secrets.token_hex(8)}")
     try:
@@ -68,13 +69,13 @@ def share_run(run: SavedRun, target: Path) -> SharedCopy:
             raise BadReceipt(
                 f"{run.files.path} fails its audit: {audit.violation.message}",
                 code=audit.violation.code,
-                hint="restore the file; `maxwell resume --run` writes the results again",
+                hint=f"run `maxwell explain {audit.violation.code}` for possible causes",
             )
         copy = SharedCopy(
             audit=audit,
             is_signed=(partial / SCORE_FILE).exists(),
-            disclosure=_disclosure(run, progress),
-            leaks=_find_leaks(partial, _known_secrets(progress)),
+            disclosure=_disclosure(history, run.status.process),
+            leaks=_find_leaks(partial, _known_secrets(history, run.status.process)),
         )
         partial.replace(real_target)
     except OSError as error:
@@ -113,38 +114,37 @@ def _copy_files(run: SavedRun, target: Path) -> None:
         (target / name).write_bytes(content)
 
 
-def _disclosure(run: SavedRun, progress: BatchProgress | None) -> str:
-    history = run.files.read(HISTORY_FILE, RECORD_BYTES_MAX)
-    text = disclosure_text(history, progress)
+def _disclosure(history: bytes | None, status: Process) -> str:
+    text = disclosure_text(history, status.batch or None)
     if history is None and not text:  # Release 0.4.0 did not record whether it had a judge.
         return "the output of its judge, if it had one"
     return text
 
 
-def _known_secrets(progress: BatchProgress | None) -> dict[str, bytes]:
-    """Returns this process's secret variables, and the batch's values that its history hides."""
-    known = {f"the value of {name}": value for name, value in secret_variables(os.environ.items())}
-    if progress is not None:
-        redactor = Redactor(os.environ.items())
+def _known_secrets(history: bytes | None, status: Process) -> dict[bytes, str]:
+    """Describes this process's secret variables, and the batch's values that its history hides."""
+    known = {value: f"the value of {name}" for name, value in secret_variables(os.environ.items())}
+    if progress := status.batch:
+        settings = BatchSettings(status, history)
         options = {
             "--vary": [value for values in progress.vary.values() for value in values],
             "--escalate": [step.value for step in progress.steps],
         }
         for option, values in options.items():
             for value in values:
-                if redactor.text(value) != value:
-                    known[f"a value of {option} that looks like a secret"] = value
-    return {description: os.fsencode(value) for description, value in known.items()}
+                if settings.value(value) != value:
+                    known.setdefault(value, f"a value of {option} that looks like a secret")
+    return {os.fsencode(value): description for value, description in known.items()}
 
 
-def _find_leaks(directory: Path, values: Mapping[str, bytes]) -> dict[str, str]:
+def _find_leaks(directory: Path, values: Mapping[bytes, str]) -> dict[str, str]:
     """Looks for secrets in results and output, which cannot be redacted once they are signed."""
-    overlap = max(map(len, values.values()), default=0)
+    overlap = max(map(len, values), default=0)
     leaks: dict[str, str] = {}
     for path in sorted(files_below(directory, COVERED_PATHS)) if values else ():
         with (directory / path).open("rb") as file:
             text = b""
             while chunk := file.read(_CHUNK_BYTES):
                 text = text[-overlap:] + chunk
-                leaks = {name: path for name, value in values.items() if value in text} | leaks
+                leaks = {name: path for value, name in values.items() if value in text} | leaks
     return leaks

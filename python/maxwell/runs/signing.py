@@ -41,6 +41,8 @@ def announce_score(state: Path) -> None:
     _, warning = run_signer()
     if warning is None:
         (state / SCORE_MARK_FILE).touch()
+    else:
+        (state / SCORE_MARK_FILE).unlink(missing_ok=True)
 
 
 def signed_score(state: Path, directory: Path, written: Mapping[str, str]) -> bytes | None:
