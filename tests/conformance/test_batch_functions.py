@@ -139,6 +139,20 @@ def test_exceptions_are_counted_by_type_and_75_gives_no_verdict(project):
         assert "1 failed: its function raised TimeoutError" in text
 
 
+def test_result_that_is_no_boolean_is_named_in_the_judges_output(project):
+    rows = project.rows("""
+        results = {"forgotten": None, "rating": 7, "plain": False}
+        judge = lambda row, answer: results[answer]
+        run = maxwell.run_batch(lambda row: row["task"], list(results), judge=judge, out="out")
+    """)
+    assert column(rows, "score") == ["unsolved", "solved", "unsolved"]
+    assert [row["judge_output"].strip() for row in rows] == [
+        "maxwell: the judge returned None, which counts as false",
+        "maxwell: the judge returned 7, which counts as true",
+        "",
+    ]
+
+
 def test_only_the_judges_return_value_accepts_and_grades(project):
     rows = project.rows("""
         def judge(row, answer):
@@ -152,6 +166,19 @@ def test_only_the_judges_return_value_accepts_and_grades(project):
     assert column(rows, "score") == ["unsolved", "unsolved", "solved", "solved"]
     assert [row.get("grade") for row in rows] == [None] * 4
     assert "2 failed: its judge crashed with SystemExit" in project.errors
+    assert "should exit with 75" not in project.errors
+
+
+def test_judge_that_timed_out_is_advised_to_give_no_verdict(project):
+    project.rows("""
+        def judge(row, answer):
+            if answer == "slow":
+                raise TimeoutError
+            return True
+
+        run = maxwell.run_batch(lambda row: row["task"], ["slow", "quick"], judge=judge, out="out")
+    """)
+    assert "should exit with 75" in project.errors
 
 
 def test_added_row_is_refused_if_its_value_would_change_type(project):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, Literal
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 
     from maxwell.api.models import BatchProgress, Process
 
+_UNREACHED_SERVICE: Final = re.compile(r"^its judge crashed with \S*(Timeout|Connect|RateLimit)")
 _FAILURES_SHOWN: Final = 3
 _REMEDIES: Final = {
     "credit": "add credit at the provider",
@@ -201,6 +203,11 @@ def _judge_advice(batch: Process) -> list[str]:
     if progress.judge_error or rejects_all:
         command = _new_judge_command(batch)
         parts.append(f"if the judge is broken, `{command}` judges the kept attempts again")
+    if any(map(_UNREACHED_SERVICE.search, progress.failures)):
+        parts.append(
+            "a judge that cannot reach its model should exit with 75, which gives no verdict; "
+            f"`{_new_judge_command(batch)}` judges the kept attempts again"
+        )
     return parts
 
 

@@ -224,7 +224,13 @@ def _answer(function: Any, settings: dict[str, Any], stdout: int) -> int:
 def _judge(function: Any, settings: dict[str, Any]) -> int:
     output = sys.stdin.buffer.read().decode(errors="replace")
     answer = answer_of(output, is_from_function=settings["judges_function"])
-    is_accepted, grade = verdict_of(_call(function, _row(settings["columns"]), answer))
+    result = _call(function, _row(settings["columns"]), answer)
+    is_accepted, grade = verdict_of(result)
+    if result is None or (result.__class__ is int and result not in (0, 1)):
+        # This is often a forgotten `return`, or a rating that was meant as a grade.
+        _end_line()
+        truth = "true" if is_accepted else "false"
+        print(f"maxwell: the judge returned {result}, which counts as {truth}", file=sys.__stderr__)
     if grade is not None:
         _end_line()
         print(f"maxwell: grade: {grade!r}", file=sys.__stderr__)
