@@ -28,6 +28,6 @@ def test_first_judged_run_is_saved_and_explained(tmp_path):
 
     ask("run --tasks tasks.txt --name quiz --out out --judge true -- true")
     assert default_state_dir(env) == state
-    text = ask("why quiz-1 --run out")
+    text = ask("why quiz-1 --run out -v")
     assert "include its judge" in text
     assert "continued across a node restart" not in text
