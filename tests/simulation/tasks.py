@@ -13,6 +13,8 @@ from simulation.jobs import PROVIDER_KEY, Job
 from simulation.machine.programs import Script, Sleep
 
 STEPS = ("small", "large")
+BATCH_VARIABLE = "SIMULATED_BATCH"
+"""Tells a judge the name of its batch, unless that is `eval`."""
 
 
 class TaskJob(Job):

@@ -23,7 +23,7 @@ from simulation.jobs import Grant, Job
 from simulation.machine.processes import CURRENT, ProcessLoop
 from simulation.nats.server import NatsServer
 from simulation.node import Node
-from simulation.tasks import Judge
+from simulation.tasks import BATCH_VARIABLE, Judge
 
 MIDDAY_S = 1_600_084_800
 """Noon UTC on a day in the past, so that no real file is ever old enough to expire."""
@@ -225,8 +225,8 @@ class World:
                 await asyncio.sleep(interval_s)
 
     def job_of(self, key, environ):
-        if key == "-c":  # Only a judge runs in a shell, and only `eval` has one.
-            return Judge(self.job_of("eval", environ), environ)
+        if key == "-c":  # Only a judge runs in a shell.
+            return Judge(self.job_of(environ.get(BATCH_VARIABLE, "eval"), environ), environ)
         job = self.jobs[key]
         return job.member_with(environ) if job.is_batch else job
 
