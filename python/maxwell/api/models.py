@@ -156,6 +156,11 @@ class Submission(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknow
     """The seed of a random order in which a new batch starts its tasks, and picks its pilot."""
     solved_min: str | None = None
     """The share of tasks that the batch must solve, such as `80%`. A resume keeps it if omitted."""
+    pick: str | None = None
+    """`best` or `cheapest` runs only the rows that help to choose one of the variants. A resume
+    keeps it if omitted, and completes the table with `none`."""
+    pick_margin: float | None = None
+    """How far `cheapest` may be below the best: points of the share solved, or else of grades."""
     is_retry: bool = False
     """Whether to run the unsuccessful tasks of the finished batch that `process` names."""
     is_resume: bool = False
