@@ -3,6 +3,7 @@
 import asyncio
 import shlex
 import shutil
+from datetime import UTC, datetime
 
 import pytest
 
@@ -143,7 +144,7 @@ def test_tasks_are_explained_listed_and_downloaded(site, tmp_path):
             await page.await_text("#batch-details", "1 failed: exit code 3")
             await page.await_text("#batch-details", "1 solved, 1 unsolved (eval-2), 0 unscored")
             await page.await_text("#batch-details", "Per successful task")
-            await page.await_text("#tasks", f"eval-1{MARKUP}0succeeded")
+            await page.await_text("#tasks", f"eval-1{MARKUP}0solved")
             await page.screenshot(tmp_path / "tasks.png")
             await page.run(
                 "URL.createObjectURL = blob => { "
@@ -153,6 +154,43 @@ def test_tasks_are_explained_listed_and_downloaded(site, tmp_path):
             await page.click("#download")
             await page.await_text("#tasks-title", "2,eval-2,'=1+1,3,failed")
             assert (await page.run("document.images.length"), page.console_errors) == (0, [])
+
+    asyncio.run(check())
+
+
+@pytest.mark.parametrize("site", ["node"], indirect=True)
+def test_task_table_has_scores_and_grades(site, tmp_path):
+    submit, url = site
+    judges = ["echo 7", "echo 0", "echo 2; exit 1", "exit 1", "exit 127"]
+    terms = {"judge": 'eval "$MAXWELL_TASK_CHECK"', "grade": r"^(\d+)$", "carry": False}
+    submit(["true"], "eval", tasks=[{"check": judge} for judge in judges], **terms).wait()
+
+    async def check():
+        async with open_page(CHROMIUM, tmp_path, f"{url}&job=eval") as page:
+            await page.await_text("#tasks", "eval-5")
+            await page.screenshot(tmp_path / "grades.png")
+            results = await page.texts("#tasks tr > :nth-child(3)")
+            assert results == ["Result", "solved", "solved", "unsolved", "unsolved", "unscored"]
+            assert await page.texts("#tasks tr > :nth-child(4)") == ["Grade", *"7020–"]
+
+    asyncio.run(check())
+
+
+def test_exited_list_omits_the_jobs_from_before_a_retry(site, tmp_path):
+    submit, url = site
+    submit(["true"], "eval-9").wait()  # Only its name suggests a batch.
+    batch = submit(["sh", "-c", "exit $0", "{task}"], "eval", tasks=["0", "1", "0"])
+    batch.wait()
+    ended = datetime.now(UTC)
+    await_true("a second has passed", lambda: (datetime.now(UTC) - ended).seconds)
+    batch.retry().wait()
+
+    async def check():
+        async with open_page(CHROMIUM, tmp_path, url) as page:
+            await page.await_text("#gone", "extra try")
+            await page.await_text("#gone-count", "without the jobs of batches")
+            assert {*await page.texts("#gone a")} == {"eval", "eval-9"}
+            assert await page.texts("#gone .failed a") == ["eval"]
 
     asyncio.run(check())
 

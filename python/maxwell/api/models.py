@@ -420,6 +420,8 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     """Set once a job's command has finished and gone to its judge, whatever became of that."""
     batch: BatchProgress | msgspec.UnsetType = msgspec.UNSET
     """Set if this record describes a batch. Its energy, credits and models total its jobs."""
+    is_in_batch: bool | msgspec.UnsetType = msgspec.UNSET
+    """True for a job of a batch, and otherwise omitted. Releases up to 0.5.0 did not record it."""
     sandbox: Sandbox | msgspec.UnsetType = msgspec.UNSET
 
     def __post_init__(self) -> None:

@@ -201,6 +201,7 @@ def process_of(row: JobRow, clock: Clock | None, *, is_lost: bool = False) -> ap
         what=str(process.get("module") or " ".join(argv)),
         quoted=shlex.join(argv),
         submitted_at=row.made_at,
+        is_in_batch=bool(row.batch) or msgspec.UNSET,
         age_ms=int((now - submitted_at).total_seconds() * 1_000),
         gpus_awaited=row.gpus if state == "pending" and not row.is_paused else 0,
         balance_credits=row.funds,

@@ -2,6 +2,22 @@
 "use strict";
 const TASKS_MAX = 200, TASK_COLUMNS_MAX = 6, TASK_VALUE_MAX = 60, TASKS_REFRESH_MS = 3e3;
 
+// This follows TaskResult.score, and names the tasks that have not ended or never ran.
+function taskLabel({ outcome, cause, history = [], has_step_left: hasStepLeft }) {
+  if (outcome === "succeeded") return "solved";
+  if (outcome !== "failed") return cause === "skipped" ? cause : outcome;
+  if (hasStepLeft || history.some(attempt => attempt.work?.awaits_judge)) return "unscored";
+  const isUnsolved = history.length ? history.at(-1).verdict === "unsolved" : ["exited", "trap", "timeout"].includes(cause);
+  return isUnsolved ? "unsolved" : "unscored";
+}
+
+// This follows task_grade in maxwell/records/grades.py.
+function taskGrade(result, floor) {
+  const label = taskLabel(result), history = result.history ?? [];
+  if (label === "solved") return history.find(attempt => attempt.verdict === "solved")?.grade ?? "–";
+  return label === "unsolved" ? history.at(-1)?.grade ?? floor : "–";
+}
+
 class TaskView {
   // The batch on display, and the progress at which its tasks were last requested.
   batch = null;
@@ -59,16 +75,17 @@ class TaskView {
     };
     const nodes = result => (result.history ?? []).map(attempt => attempt.node).filter(Boolean).join(", ");
     const ifPortable = tasks.some(task => nodes(task.result)) ? cell => [cell] : () => [];
+    const ifGraded = batch.batch.is_graded ? cell => [cell] : () => [];
     const cells = ({ name, values, result }) => {
       const number = key => Number(result[key] ?? 0);
       return [name.split("@")[0], ...columns.map(column => short(values[column] ?? "")),
-        result.cause === "loop" ? "stopped" : result.outcome, result.reason ?? "",
+        taskLabel(result), ...ifGraded(String(taskGrade(result, batch.batch.scores?.grade_floor ?? 0))), result.reason ?? "",
         integer(number("attempts")), integer(number("input_tokens") + number("output_tokens")),
         money(number("cost_microusd")) + unconfirmedMark(money, number("unconfirmed_microusd")),
         energy(number("energy_uj")) + unconfirmedMark(energy, number("unconfirmed_uj")),
         String(round(number("bits_q32") / 2 ** 32)), ...ifPortable(nodes(result))];
     };
-    const titles = ["Job", ...columns, "Outcome", "Cause", "Attempts", "Tokens", "Model cost", "Energy", "Verified bits", ...ifPortable("Nodes")];
+    const titles = ["Job", ...columns, "Result", ...ifGraded("Grade"), "Cause", "Attempts", "Tokens", "Model cost", "Energy", "Verified bits", ...ifPortable("Nodes")];
     $("tasks").replaceChildren(row("th", titles), ...tasks.map(task => row("td", cells(task))));
     setText($("tasks-count"), (tasks.length < count ? `the first ${integer(tasks.length)} of ` : "") + integer(count) + problem);
   }

@@ -108,6 +108,7 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
         # Prefer the configured bid: the cell applies a new one only when it next runs.
         bid_ppm=config.bid_ppm or view.bid_ppm,
         price_ppm=view.price_ppm,
+        is_in_batch=bool(config.batch_name) or msgspec.UNSET,
         memory_bytes=0 if slot is None else slot.memory_bytes,
         results=view.results,
         bankrupt_in_ms=None if seconds is None else int(seconds * 1_000),
