@@ -110,7 +110,8 @@ def run(batch, *exits):
 
 def planned(batch, command="retry", **request):
     assert not batch.has_work
-    return NextRun(batch.config, batch.cursor, batch.results, RunRequest(command, **request))
+    wanted = RunRequest(command, **request)
+    return NextRun(batch.config, batch.cursor, batch.results, wanted, batch.template.tasks.vary)
 
 
 def retried(batch, **request):

@@ -78,6 +78,24 @@ def combinations(vary: Vary) -> list[dict[str, str]]:
     return result
 
 
+def variants(vary: Vary) -> list[dict[str, str]]:
+    """Returns each distinct combination of the varied values, in the order of a task's rows."""
+    names = varied_names(vary)
+    distinct = (dict.fromkeys(vary[name]) for name in names)
+    return [dict(zip(names, values, strict=True)) for values in product(*distinct)]
+
+
+def variant_numbers(vary: Vary) -> list[int]:
+    """Returns the position in `variants` of each row of one task.
+
+    >>> variant_numbers({"model": ["a", "b", "a"], "repetition": ["1", "2"]})
+    [0, 0, 1, 1, 0, 0]
+    """
+    width = len(varied_names(vary))
+    numbers: dict[tuple[str, ...], int] = {}
+    return [numbers.setdefault(row[:width], len(numbers)) for row in product(*vary.values())]
+
+
 def has_repetitions(vary: Vary) -> bool:
     return REPETITION in vary or any(len(set(values)) < len(values) for values in vary.values())
 

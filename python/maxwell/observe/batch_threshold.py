@@ -9,8 +9,8 @@ from maxwell.config.variants import combinations, varied_names
 from maxwell.errors import ConfigError
 from maxwell.observe.batch_scores import progress_of
 from maxwell.observe.call_table import label
-from maxwell.observe.comparison_counts import scored_run
 from maxwell.records.judging import NOT_SCORED
+from maxwell.records.scored_runs import scored_run
 from maxwell.records.threshold import Threshold, parse_solved_min
 from maxwell.units import format_count
 

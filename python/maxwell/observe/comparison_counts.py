@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from maxwell.observe.group_ranking import GroupTally
 from maxwell.observe.possible_scores import AttemptedRuns
-from maxwell.records.grades import TaskGrade, attempt_grade, task_grade
-from maxwell.records.task_results import deciding_attempt
+from maxwell.records.grades import TaskGrade, task_grade
+from maxwell.records.scored_runs import ScoredRun, scored_run
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from maxwell.records.task_results import TaskAttempt, TaskResult
+    from maxwell.records.task_results import TaskResult
 
 Value: TypeAlias = tuple[str, str]
 """A varied name and one of its values."""
@@ -21,29 +21,15 @@ Group: TypeAlias = tuple[str, ...]
 """A row's values in the compared columns."""
 
 
-class _Run(NamedTuple):
-    """A scored row, without extra tries, interruptions, replaced judging and unconfirmed calls."""
-
-    is_solved: bool
-    grade: TaskGrade | None
-    """None if it was accepted without one."""
-    cost_microusd: int = 0
-    energy_uj: int = 0
-    has_calls: bool = False
-    has_unconfirmed_calls: bool = False
-    has_extra_tries: bool = False
-    interruptions: int = 0
-
-
 class Row(NamedTuple):
     """The part of a row that is kept until all rows show which values can be compared."""
 
     group: Group
     variant: tuple[Value, ...]
-    run: _Run | None
+    run: ScoredRun | None
     has_attempts: bool
     is_escalating: bool
-    latest_run: _Run | None
+    latest_run: ScoredRun | None
     """The score of its extra tries, without costs; `run` itself unless they have given one."""
 
     @property
@@ -66,7 +52,7 @@ def kept_row(
     run = scored_run(result, steps)
     latest_run = run
     if result.extra_tries and result.score != "unscored":
-        latest_run = _Run(is_solved=result.score == "solved", grade=task_grade(result))
+        latest_run = ScoredRun(is_solved=result.score == "solved", grade=task_grade(result))
     if is_graded:
         run, latest_run = _if_graded(run), _if_graded(latest_run)
     return Row(
@@ -79,7 +65,7 @@ def kept_row(
     )
 
 
-def _if_graded(run: _Run | None) -> _Run | None:
+def _if_graded(run: ScoredRun | None) -> ScoredRun | None:
     return run if run is not None and run.grade is not None else None
 
 
@@ -131,13 +117,13 @@ class Counts:
             elif (grade := self._grade_of(row.run)) is not None:
                 attempted.grades.append(grade)
 
-    def _grade_of(self, run: _Run) -> float | None:
+    def _grade_of(self, run: ScoredRun) -> float | None:
         if self._grade_floor is None or run.grade is None:
             return None
         return run.grade.value(self._grade_floor)
 
     def _count_task(self, rows: Sequence[Row]) -> None:
-        scored: list[tuple[GroupTally, _Run]] = []
+        scored: list[tuple[GroupTally, ScoredRun]] = []
         for row in rows:
             if row.run is not None:
                 scored.append((self.tallies[row.group], row.run))
@@ -179,54 +165,5 @@ def _values_without_scores(rows: Sequence[Row]) -> list[Value]:
     return sorted(tried - scored) if scored else []
 
 
-def scored_run(result: TaskResult, steps: int) -> _Run | None:
-    """Returns a row as it was before any extra try; None if it had no score then."""
-    extra: list[TaskAttempt] = []
-    interrupted: list[TaskAttempt] = []
-    if result.history:
-        extra_tries = result.extra_tries
-        tries = [one for one in result.history if one.is_try and one not in extra_tries]
-        if (deciding := deciding_attempt(tries)) is None:
-            return None
-        is_solved = deciding.verdict == "solved"
-        if not (is_solved or _has_failed_last_step(deciding, steps)):
-            return None
-        grade = attempt_grade(deciding)
-        last_number = tries[-1].number
-        extra = [one for one in result.history if one.number > last_number or one in extra_tries]
-        interrupted = [one for one in result.history if not (one.is_try or one in extra)]
-    elif result.score == "unscored":
-        return None
-    else:  # A release before 0.4.0 ran it.
-        is_solved, grade = result.score == "solved", task_grade(result)
-
-    cost_microusd = result.cost_microusd - result.unconfirmed_microusd
-    energy_uj = result.energy_uj - result.unconfirmed_uj
-    left_out = [*extra, *interrupted]
-    for attempt in left_out:
-        cost_microusd -= attempt.cost_microusd - attempt.unconfirmed_microusd
-        energy_uj -= attempt.energy_uj - attempt.unconfirmed_uj
-    for attempt in result.history:
-        if attempt.work is not None and attempt not in left_out:
-            cost_microusd -= attempt.work.replaced_judge_cost.cost_microusd
-            energy_uj -= attempt.work.replaced_judge_cost.energy_uj
-    return _Run(
-        is_solved=is_solved,
-        grade=grade,
-        cost_microusd=max(0, cost_microusd),
-        energy_uj=max(0, energy_uj),
-        has_calls=result.calls > sum(attempt.calls for attempt in left_out),
-        has_unconfirmed_calls=bool(result.unconfirmed_microusd or result.unconfirmed_uj),
-        has_extra_tries=bool(extra),
-        interruptions=len(interrupted),
-    )
-
-
 def _has_wrong_answer(result: TaskResult) -> bool:
     return any(attempt.verdict == "unsolved" for attempt in result.history)
-
-
-def _has_failed_last_step(deciding: TaskAttempt, steps: int) -> bool:
-    if deciding.awaits_judge:
-        return False
-    return deciding.verdict == "unsolved" and deciding.step >= steps - 1

@@ -36,6 +36,7 @@ Cause = Literal[
     "results_missing",
     "wrong_answer",
     "judge_failed",
+    "skipped",
 ]
 """The causes that this version writes; docs/reference/errors.md explains them.
 

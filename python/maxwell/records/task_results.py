@@ -168,6 +168,11 @@ class TaskResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Whether its last attempt was counted too late for its batch to start the next step."""
 
     @property
+    def is_skipped(self) -> bool:
+        """Whether `--pick` has ended without needing it. Its outcome is then `cancelled`."""
+        return self.cause == "skipped"
+
+    @property
     def next_attempt(self) -> int:
         """The number of the attempt that runs now or next."""
         return (self.history[-1].number if self.history else self.attempts) + 1

@@ -4,8 +4,8 @@ A *task* is one index of a batch, and an *attempt* is one job for it, including 
 and its judge. A driver calls `batch.Batch`, which takes each task through these steps:
 
 1. `agenda` chooses the next job. Judges of finished attempts go first. Then a queue chooses an
-   attempt, if the total has room for it (`total`): `index_queue` in the order of the list, or
-   `escalation` by solved tasks per cost.
+   attempt, if the total has room for it (`total`): `index_queue` in the order of the list,
+   `escalation` by solved tasks per cost, or `pick_queue` by what a variant's attempt would tell.
 2. The driver runs the job. If it has a judge, `judge` turns the judge's exit into the job's.
 3. `verdicts` calls the attempt solved, unsolved or interrupted, `attempts` adds that to the task's
    result, and `follow_ups` decides whether the task gets another job. `judge_limits` rejects an

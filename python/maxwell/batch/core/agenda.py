@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from maxwell.batch.core.cursor import BatchCursor
+    from maxwell.batch.core.pick_queue import PickQueue
     from maxwell.batch.core.results import TaskResults
     from maxwell.batch.core.task_queue import TaskQueue
     from maxwell.batch.core.total import Spending
@@ -31,13 +32,19 @@ class Agenda:
         cursor: the batch's progress, which its owner keeps up to date.
         results: its results.
         tasks: at least its active and queued tasks up to the cursor's `last_index`, in order.
+        picks: an empty queue, if the batch picks a variant. It needs all tasks up to there.
     """
 
     def __init__(
-        self, cursor: BatchCursor, results: TaskResults, tasks: Iterable[tuple[int, TaskResult]]
+        self,
+        cursor: BatchCursor,
+        results: TaskResults,
+        tasks: Iterable[tuple[int, TaskResult]],
+        picks: PickQueue | None = None,
     ) -> None:
         self._cursor = cursor
-        self._attempts: TaskQueue = (
+        self._picks = picks
+        self._attempts: TaskQueue = picks or (
             StepQueues(cursor) if cursor.steps else IndexQueue(cursor, results)
         )
         self._waiting_judges = deque[int]()
@@ -49,13 +56,18 @@ class Agenda:
         for index, result in tasks:
             if index not in cursor.active:
                 self.add(index, result)
-            elif result.judged_next is None:
+                continue
+            if self._picks is not None:
+                self._picks.record(index, result)
+            if result.judged_next is None:
                 self._attempts.add_running(index, result)
             else:
                 self._running_judges.add(index)
 
     def add(self, index: int, result: TaskResult) -> None:
-        """Takes up a task if its result says that it is queued."""
+        """Takes up a task's result, which may say that it is queued."""
+        if self._picks is not None:
+            self._picks.record(index, result)
         if result.outcome != "queued":
             return
         if runs_alone(result):
@@ -67,8 +79,18 @@ class Agenda:
         """Queues one of the tasks that must run alone, if a batch of `count` has no others left."""
         if self._cursor.active or not self._lone_tasks:
             return
-        if self._cursor.unstarted(count) == len(self._lone_tasks):
+        if self._picks is None:
+            has_others = self._cursor.unstarted(count) > len(self._lone_tasks)
+        else:  # Most rows may never start, and the next ones may depend on this result.
+            has_attempt = self.has_attempt(count, first_step_only=False)
+            has_others = has_attempt or self.has_judge or self.has_delayed
+        if not has_others:
             self._enqueue(*self._lone_tasks.popleft())
+
+    def update_pick(self) -> None:
+        """Gives the cursor's pick the choice and the rivals that follow from the results."""
+        if self._picks is not None:
+            self._cursor.pick = self._picks.pick()
 
     def _enqueue(self, index: int, result: TaskResult) -> None:
         if result.repeats:
@@ -102,9 +124,7 @@ class Agenda:
 
     def has_attempt(self, count: int, *, first_step_only: bool) -> bool:
         """Returns whether a batch of `count` tasks has an attempt that is not delayed."""
-        if self._cursor.untouched(count):
-            return True
-        return self._attempts.has_waiting(first_step_only=first_step_only)
+        return self._attempts.has_attempt(count, first_step_only=first_step_only)
 
     def has_room(self, config: ProcessConfig, spending: Spending) -> bool:
         """Returns whether the total covers the next job. A judge starts anyway: most are free."""

@@ -11,6 +11,7 @@ from maxwell.batch.core.attempts import after_job, given_up, with_attempt, with_
 from maxwell.batch.core.charges import apply_charges
 from maxwell.batch.core.follow_ups import after_verdict, followed_up, is_repeated
 from maxwell.batch.core.judge_limits import is_known_to_reach_limit, limit_judgement
+from maxwell.batch.core.pick_queue import PickQueue
 from maxwell.batch.core.results import NOT_RUN
 from maxwell.batch.core.scores import changed, recounted
 from maxwell.batch.core.step_totals import rebuilt_curve
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
     from maxwell.records.task_results import TaskAttempt, TaskResult
 
 _PAUSED: Final = Cancellation("finished", "paused on request", "run_ended")
+_RESULTS_LOST: Final = Cancellation("lost", "the results that --pick needs are lost", "node_lost")
 
 
 def _with_limit_verdict(result: TaskResult) -> TaskResult:
@@ -70,13 +72,17 @@ class Batch:
         cursor = self.cursor
         if cursor.scores is None and self.results.is_recorded():
             cursor.scores = recounted(self.results, cursor)
-        if cursor.requeued and not self.has_finished:
+        if cursor.pick is not None or (cursor.requeued and not self.has_finished):
             known = self.results.all()
             tasks = ((n, known.get(n, NOT_RUN)) for n in cursor.taken_indexes())
         else:
             tasks = ((n, self.result(n)) for n in sorted(cursor.active, key=cursor.turn_of))
-        agenda = Agenda(cursor, self.results, tasks)
+        vary = self.template.tasks.vary if self.template.tasks else {}
+        picks = None if cursor.pick is None else PickQueue(cursor, vary, self.config.count)
+        agenda = Agenda(cursor, self.results, tasks, picks)
         agenda.release_lone_task(self.config.count)
+        if self.results.is_recorded():
+            agenda.update_pick()
         return agenda
 
     def reload_queue(self) -> None:
@@ -99,6 +105,8 @@ class Batch:
         return has_slot and self.queued > 0 and self._has_ready_job()
 
     def _has_ready_job(self) -> bool:
+        if self.cursor.pick is not None and not self.results.is_recorded():
+            return False  # Nothing says which rows have run.
         if self._agenda.has_judge:
             return True
         if self.cursor.new_judge_check is not None:
@@ -106,6 +114,13 @@ class Batch:
         check = self.cursor.first_step_check
         is_suspect = check is not None and check.rejections > 0
         return self._agenda.has_attempt(self.config.count, first_step_only=is_suspect)
+
+    @property
+    def awaits_results(self) -> bool:
+        """Whether its pick wants no further attempt until a running one has ended."""
+        if self.cursor.pick is None or not (self.queued and self.cursor.active):
+            return False
+        return not self._has_ready_job()
 
     @property
     def has_delayed(self) -> bool:
@@ -129,12 +144,13 @@ class Batch:
     def advance(self, now_s: float) -> bool:
         """Ends the waits that are over by a monotonic clock; returns whether to store the batch."""
         self._agenda.advance(now_s)
-        return self._conclude_judge_checks()
+        return self._conclude()
 
     def close(self) -> None:
         """Completes the cursor of a batch that has no work left."""
         cursor = self.cursor
         cursor.close(self.config.count)
+        self._conclude_pick()  # That may have reversed a pause.
         if cursor.cancellation and cursor.has_follow_ups and self.results.is_recorded():
             warning = unfinished_repeats_warning(self.config.name, self.results.all())
             if warning and warning not in cursor.warnings:
@@ -207,7 +223,7 @@ class Batch:
         result = after_verdict(self.config, result)
         self._record(index, None, before, result)
         self._finish(index, result)
-        self._conclude_judge_checks()
+        self._conclude()
 
     def add_process(self, index: int, exited: Process) -> None:
         """Adds the credits and bits of a process. Unlike costs, a job's status omits restarts'."""
@@ -243,7 +259,7 @@ class Batch:
             self.cursor.count_in_row(result)
             if result.outcome != "succeeded" and self.queued > 0:
                 self._apply_stop_rules(exited, result)
-        self._conclude_judge_checks()
+        self._conclude()
 
     def _finish(self, index: int, result: TaskResult) -> None:
         self._agenda.finish(index, result)
@@ -305,6 +321,27 @@ class Batch:
         if cancellation is not None:
             is_total = blocker == "total" and cancellation.cause == "spend_max"
             self.cursor.cancel(cancellation, is_total=is_total)
+
+    def _conclude(self) -> bool:
+        """Ends the checks of the judge and the pick if they are over. Returns whether any was."""
+        has_checked = self._conclude_judge_checks()
+        return self._conclude_pick() or has_checked
+
+    def _conclude_pick(self) -> bool:
+        """Updates the pick, and ends it if it wants no attempt although none is running."""
+        cursor = self.cursor
+        if cursor.pick is None or cursor.has_picked:
+            return False
+        if not self.results.is_recorded():
+            if is_idle := self._is_idle():
+                cursor.cancel(_RESULTS_LOST)
+            return is_idle
+        self._agenda.update_pick()
+        outside_pilot = self.config.count - (cursor.tasks_max or self.config.count)
+        if cursor.omitted > outside_pilot or not self._is_idle():
+            return False  # A retry of chosen tasks has left out rows that it may need.
+        cursor.pick = replace(cursor.pick, has_ended=True)
+        return True
 
     # Checks of the judge.
 

@@ -123,7 +123,7 @@ def correct(batch: Batch, index: int, exited: Process | None) -> None:
         cursor.count(index, exited, result)
     if cursor.turn_of(index) > cursor.last_index and result.outcome != "succeeded":
         _unskip(batch, index, exited, result)
-    elif result.outcome == "queued":
+    elif result.outcome == "queued" or cursor.pick is not None:
         batch.reload_queue()
     if cursor.curve:
         cursor.add_curve_point(result.history[-1].step)

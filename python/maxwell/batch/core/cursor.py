@@ -18,6 +18,7 @@ from maxwell.file_trees.write_back.report import RENAMED
 from maxwell.records.exit_causes import Cancellation, is_old_stop_at_total
 from maxwell.records.judging import NOT_SCORED
 from maxwell.records.model_bill import Bill, ModelBill, last_errors, total, with_last_errors
+from maxwell.records.pick import Pick
 from maxwell.records.preload_bill import PRELOAD_HINT, PreloadBill, add_preload_bills
 from maxwell.records.run_order import Shuffle
 from maxwell.records.states import Role
@@ -35,6 +36,7 @@ FAILED_INDEXES_MAX: Final = 1_000
 FAILURE_GROUPS_MAX: Final = 20
 OTHER_FAILURES: Final = "other reasons"
 OMITTED: Final = Cancellation("finished", "left for `maxwell resume`", "run_ended")
+_SKIPPED: Final = Cancellation("finished", "--pick did not need it", "skipped")
 WARNINGS_MAX: Final = 10
 """Number of job warnings that a batch reports; the rest are counted."""
 _PREMATURE_CAUSES: Final = frozenset({"start_failed", "kill_requested", "grant_ended"})
@@ -118,6 +120,9 @@ class BatchCursor(msgspec.Struct):
     """That of the template. It is set only in a replica, whose rows are read one by one."""
     preload_bill: PreloadBill | None = None
     """The cost of its shared processes, which the other totals exclude."""
+    pick: Pick | None = None
+    is_pick_held: bool = False
+    """Whether this run only retries chosen tasks of a pick that had ended."""
 
     def __post_init__(self) -> None:
         if self.is_stopped_by_total is None:
@@ -171,7 +176,12 @@ class BatchCursor(msgspec.Struct):
 
     def queued(self, count: int) -> int:
         """Returns the number of tasks that wait for an attempt."""
-        return 0 if self.cancellation else self.unstarted(count)
+        return 0 if self.cancellation or self.has_picked else self.unstarted(count)
+
+    @property
+    def has_picked(self) -> bool:
+        """Whether its pick has ended, so that the unstarted tasks of this run are skipped."""
+        return self.pick is not None and self.pick.has_ended
 
     def current(self, index: int, stored: TaskResult) -> TaskResult:
         """Replaces the outcome of a task that is active, or has not been tried again yet."""
@@ -184,7 +194,9 @@ class BatchCursor(msgspec.Struct):
         is_counted = turn <= self.last_index or index in self.silent
         if is_counted and stored.outcome != "queued":
             return stored
-        cancellation = OMITTED if 0 < self.index_max < turn else self.cancellation
+        cancellation = _SKIPPED if self.has_picked else self.cancellation
+        if 0 < self.index_max < turn:
+            cancellation = OMITTED
         if cancellation is None:
             return replace(undecided, outcome="queued")
         return cancelled(stored, cancellation)
@@ -208,6 +220,8 @@ class BatchCursor(msgspec.Struct):
             omitted=0,
             paused_by=None,
             is_judge_suspect=False,
+            pick=self.pick and replace(self.pick, has_ended=False),
+            is_pick_held=False,
             earlier_truncated=total(self.models).truncated,
             failed=0,
             failed_indexes=[],

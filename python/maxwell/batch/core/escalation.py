@@ -60,7 +60,9 @@ class StepQueues:
         self._running_steps[index] = step
         self._running[step] += 1
 
-    def has_waiting(self, *, first_step_only: bool) -> bool:
+    def has_attempt(self, count: int, *, first_step_only: bool) -> bool:
+        if self._cursor.untouched(count):
+            return True
         return bool(self._waiting[0]) if first_step_only else any(self._waiting)
 
     def add_waiting(self, index: int, result: TaskResult) -> None:

@@ -59,9 +59,9 @@ class IndexQueue:
         del result
         self._running[index] = self._cursor.turn_of(index)
 
-    def has_waiting(self, *, first_step_only: bool) -> bool:
+    def has_attempt(self, count: int, *, first_step_only: bool) -> bool:
         del first_step_only
-        return bool(self._waiting)
+        return bool(self._cursor.untouched(count) or self._waiting)
 
     def take(self, config: ProcessConfig, spending: Spending) -> int:
         del config, spending

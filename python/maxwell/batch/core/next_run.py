@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Literal
 
 import msgspec
 from msgspec.structs import replace
@@ -14,12 +14,14 @@ from maxwell.batch.core.follow_ups import without_interruptions
 from maxwell.batch.core.judge_checks import NewJudgeCheck
 from maxwell.batch.core.judge_limits import was_judged, without_reached_limits
 from maxwell.batch.core.old_attempts import completed
-from maxwell.batch.core.results import NOT_RUN, Command
+from maxwell.batch.core.pick_queue import PickQueue
+from maxwell.batch.core.results import NOT_RUN, Command, is_unstarted
 from maxwell.batch.core.scores import scores_of
 from maxwell.batch.core.template import step_count
 from maxwell.batch.core.total import Spending, describe_shortfall
 from maxwell.config.variants import original_task, pilot_rows
 from maxwell.errors import ConfigError, NodeError
+from maxwell.records.pick import Goal, Pick
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -41,12 +43,28 @@ class RunRequest(msgspec.Struct, frozen=True):
             attempts again, and so does `retry` if the batch stopped because its judge was suspect.
         chosen: the only tasks that a retry runs, from the first step; empty for all.
         tasks_max: the size of the pilot. By default, `retry` keeps it and `resume` ends it.
+        pick: the new goal of `--pick`; `none` to run every row, and None to keep the batch's.
+        pick_margin: the new margin. By default, it stays unless the goal changes.
+        adds_rows: whether the list has grown.
     """
 
     command: Command = "retry"
     has_new_judge: bool = False
     chosen: frozenset[int] = frozenset()
     tasks_max: int | None = None
+    pick: Goal | Literal["none"] | None = None
+    pick_margin: float | None = None
+    adds_rows: bool = False
+
+
+def _next_pick(kept: Pick | None, request: RunRequest) -> Pick | None:
+    if request.pick == "none":
+        return None
+    if request.pick is not None and (kept is None or kept.goal != request.pick):
+        return Pick(goal=request.pick, margin=request.pick_margin)
+    if kept is None or request.pick_margin is None:
+        return kept
+    return replace(kept, margin=request.pick_margin)
 
 
 def continued(config: ProcessConfig, result: TaskResult, command: Command) -> TaskResult:
@@ -91,6 +109,9 @@ class NextRun:
         request: what to continue.
         vary: the values by which its list is multiplied.
 
+    Attributes:
+        changes_pick: whether the goal or the margin differs from that of the last run.
+
     Raises:
         MaxwellError: MX1009 or MX2031 if the batch's results do not allow the request.
     """
@@ -106,7 +127,9 @@ class NextRun:
         self._config = config
         self._results = results
         self._request = request
+        self._vary = vary or {}
         self._cursor: Final = ended.for_next_run()
+        self._plan_pick(ended)
         self._changed: dict[int, TaskResult] = {}
         self._judges_again = request.has_new_judge and (
             request.command == "resume" or (ended.is_judge_suspect and not request.chosen)
@@ -116,13 +139,23 @@ class NextRun:
         # A retry by an earlier release began again at index 1, and may have stopped early.
         known = results.all()
         self._cursor.last_index = max(map(ended.turn_of, (*known, *request.chosen)), default=0)
-        self._plan_extent(ended, vary or {})
+        self._plan_extent(ended, self._vary)
         for index in self._cursor.taken_indexes():
             self._plan_task(index, known.get(index, NOT_RUN))
-        self._cursor.scores = scores_of(results, (known | self._changed).items())
+        self._planned = known | self._changed
+        self._cursor.scores = scores_of(results, self._planned.items())
         self._cursor.earlier_successes = self._cursor.succeeded
         self._cursor.earlier_failures = self._cursor.failed
         self._plan_checks(ended)
+        has_same_rows = ended.tasks_max == self._cursor.tasks_max and not request.adds_rows
+        self._repeats_pick = ended.has_picked and has_same_rows and not self.changes_pick
+
+    def _plan_pick(self, ended: BatchCursor) -> None:
+        cursor = self._cursor
+        kept = cursor.pick
+        cursor.pick = _next_pick(kept, self._request)
+        cursor.is_pick_held = ended.has_picked and bool(self._request.chosen)
+        self.changes_pick = cursor.pick != kept
 
     def _plan_checks(self, ended: BatchCursor) -> None:
         cursor = self._cursor
@@ -155,7 +188,7 @@ class NextRun:
                 hint="it counts from the start of the list, so pass at least that number",
             )
         cursor.limit_to_pilot(pilot_rows(vary, tasks_max), count)
-        if request.chosen:
+        if request.chosen and not cursor.is_pick_held:
             cursor.index_max = cursor.last_index
             cursor.omitted = count - cursor.last_index
 
@@ -174,7 +207,8 @@ class NextRun:
         else:
             new = old
             cursor.count(index, provisional.counted, new)
-        if new != old or new.outcome == "queued":
+        is_left_to_pick = cursor.pick is not None and is_unstarted(new)
+        if new != old or (new.outcome == "queued" and not is_left_to_pick):
             self._changed[index] = new
             cursor.change_steps(old, new)
 
@@ -188,6 +222,8 @@ class NextRun:
                 hint = "to judge it again, use `maxwell resume --judge`"
                 raise ConfigError(f"task {name!r} has succeeded", code="MX1009", hint=hint)
             return _restarted(result)
+        if request.chosen and self._cursor.is_pick_held:
+            return result
         if request.chosen:
             return cancelled(result, OMITTED) if result.outcome == "queued" else result
         if self._judges_again:
@@ -203,8 +239,19 @@ class NextRun:
 
     @property
     def has_work(self) -> bool:
-        """Whether it would start any job."""
+        """Whether it would start any job, or apply a pick to other rows or with other settings."""
+        if self._repeats_pick and not self._has_job(self._agenda()):
+            return False
         return self.task_count > 0
+
+    def _agenda(self) -> Agenda:
+        if self._cursor.pick is None:
+            return Agenda(self._cursor, self._results, self._changed.items())
+        picks = PickQueue(self._cursor, self._vary, self._config.count)
+        return Agenda(self._cursor, self._results, self._planned.items(), picks)
+
+    def _has_job(self, agenda: Agenda) -> bool:
+        return agenda.has_judge or agenda.has_attempt(self._config.count, first_step_only=False)
 
     def queued(self) -> Iterator[tuple[int, TaskResult]]:
         """Yields the index and the planned result of each task that it would continue or start."""
@@ -215,7 +262,9 @@ class NextRun:
 
     def shortfall(self) -> str | None:
         """Explains why the total has no room for any job, or returns None. Requires `has_work`."""
-        agenda = Agenda(self._cursor, self._results, self._changed.items())
+        agenda = self._agenda()
+        if self._cursor.pick is not None and not self._has_job(agenda):
+            return None
         spending = Spending(self._cursor.total_spent_microusd)
         if agenda.has_room(self._config, spending):
             return None

@@ -60,5 +60,10 @@ class TaskResults(Protocol):
         ...
 
 
+def is_unstarted(result: TaskResult) -> bool:
+    """Returns whether a task has never left the queue, and no retry has chosen it."""
+    return not (result.history or result.restarted_at or result.follow_ups)
+
+
 def has_succeeded(results: TaskResults, index: int) -> bool:
     return (results.get(index) or NOT_RUN).outcome == "succeeded"

@@ -1,4 +1,4 @@
-"""The interface of the two orders in which a batch can start its tasks."""
+"""The interface of the orders in which a batch can start its tasks."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ class TaskQueue(Protocol):
         """Records the end of a task's attempt."""
         ...
 
-    def has_waiting(self, *, first_step_only: bool) -> bool:
-        """Returns whether any task from `add_waiting` is left."""
+    def has_attempt(self, count: int, *, first_step_only: bool) -> bool:
+        """Returns whether a batch of `count` tasks has an attempt to start now."""
         ...
 
     def describe_cost(self, config: ProcessConfig, spending: Spending) -> str:

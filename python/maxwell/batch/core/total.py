@@ -1,4 +1,4 @@
-"""The rules that both queues apply to `--total-spend-max`, so that started tasks can finish.
+"""The rules that all queues apply to `--total-spend-max`, so that started tasks can finish.
 
 They decide only what starts. The ledger enforces the total on each model call.
 """

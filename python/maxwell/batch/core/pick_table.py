@@ -1,0 +1,152 @@
+"""Arranges a batch's results for the rule of `--pick`: by variant, and in the order of the tasks.
+
+A result counts only once its variant's earlier tasks have ended. Failures often take longer than
+successes, so the first results to arrive are not a fair sample.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from maxwell.config.variants import variant_numbers
+from maxwell.records.scored_runs import scored_run
+
+if TYPE_CHECKING:
+    from maxwell.config.variants import Vary
+    from maxwell.records.scored_runs import ScoredRun
+    from maxwell.records.task_results import TaskResult
+
+_GRADE_MAX: Final = 1e100
+"""Larger grades are cut to this, so that their squares are finite."""
+
+
+class Totals(NamedTuple):
+    """Sums over the scored tasks at the start of a variant's list."""
+
+    tasks: int = 0
+    score: float = 0.0
+    squares: float = 0.0
+    lowest: float = inf
+    highest: float = -inf
+    runs: int = 0
+    cost_microusd: int = 0
+    energy_uj: int = 0
+
+    @property
+    def mean(self) -> float:
+        return self.score / self.tasks
+
+    def plus(self, score: float, runs: list[ScoredRun]) -> Totals:
+        """Adds a task."""
+        return Totals(
+            self.tasks + 1,
+            self.score + score,
+            self.squares + score * score,
+            min(self.lowest, score),
+            max(self.highest, score),
+            self.runs + len(runs),
+            self.cost_microusd + sum(run.cost_microusd for run in runs),
+            self.energy_uj + sum(run.energy_uj for run in runs),
+        )
+
+
+class Column:
+    """The results of one variant that count.
+
+    Attributes:
+        offsets: the places of its rows among those of a task, from 0.
+        scores: each counted task's mean over its repetitions, or None if none was scored.
+        totals: the sums over the first 0, 1, 2, … of those tasks.
+    """
+
+    def __init__(self) -> None:
+        self.offsets: Final[list[int]] = []
+        self.scores: Final[list[float | None]] = []
+        self.totals: Final = [Totals()]
+
+    def truncate(self, tasks: int) -> None:
+        del self.scores[tasks:]
+        del self.totals[tasks + 1 :]
+
+
+class PickTable:
+    """A `Column` for each variant. The order in which results are recorded does not matter.
+
+    Attributes:
+        columns: by the number of the variant.
+        rows_per_task: the number of rows that all variants together have for one task.
+        grade_floor: see `use_grades`.
+    """
+
+    def __init__(self, vary: Vary) -> None:
+        self._numbers = variant_numbers(vary)
+        self.rows_per_task: Final = len(self._numbers)
+        self.columns: Final = [Column() for _ in range(max(self._numbers) + 1)]
+        for offset, number in enumerate(self._numbers):
+            self.columns[number].offsets.append(offset)
+        self.grade_floor: float | None = None
+        self._ended: dict[int, ScoredRun | None] = {}
+        """The rows that have ended, by turn. None stands for an unscored one."""
+
+    def variant_of(self, turn: int) -> int:
+        """Returns the variant of the row that has a turn, or an index."""
+        return self._numbers[(turn - 1) % self.rows_per_task]
+
+    def record(self, turn: int, result: TaskResult) -> bool:
+        """Takes up a row's latest result, and returns whether its column may have changed."""
+        run = scored_run(result, steps=0)
+        if run is not None or result.outcome in ("succeeded", "failed"):
+            self._ended[turn] = run
+        else:
+            self._ended.pop(turn, None)
+        column = self.columns[self.variant_of(turn)]
+        task = (turn - 1) // self.rows_per_task
+        if task > len(column.scores):
+            return False
+        column.truncate(task)
+        self._extend(column)
+        return True
+
+    def use_grades(self, floor: float | None) -> bool:
+        """Scores by grade, with `floor` for a rejection that has none; by verdict if it is None.
+
+        Returns whether that is a change.
+        """
+        if floor == self.grade_floor:
+            return False
+        self.grade_floor = floor
+        for column in self.columns:
+            column.truncate(0)
+            self._extend(column)
+        return True
+
+    def _extend(self, column: Column) -> None:
+        while True:
+            first_turn = len(column.scores) * self.rows_per_task + 1
+            turns = [first_turn + offset for offset in column.offsets]
+            if not all(turn in self._ended for turn in turns):
+                return
+            self._count_task(column, [self._ended[turn] for turn in turns])
+
+    def _count_task(self, column: Column, repetitions: list[ScoredRun | None]) -> None:
+        runs: list[ScoredRun] = []
+        total = 0.0
+        for run in repetitions:
+            if run is not None and (score := self._score(run)) is not None:
+                runs.append(run)
+                total += score
+        if runs:
+            mean = total / len(runs)
+            column.scores.append(mean)
+            column.totals.append(column.totals[-1].plus(mean, runs))
+        else:
+            column.scores.append(None)
+            column.totals.append(column.totals[-1])
+
+    def _score(self, run: ScoredRun) -> float | None:
+        if self.grade_floor is None:
+            return float(run.is_solved)
+        if run.grade is None:
+            return None
+        return max(-_GRADE_MAX, min(run.grade.value(self.grade_floor), _GRADE_MAX))
