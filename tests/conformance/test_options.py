@@ -236,6 +236,7 @@ NODE_VALUES = {
     "tenant_disk_max": "20 GiB",
     "tenant_hosts": [],
     "tenant_ports_max": 2,
+    "verdict_weights": "off",
     "scheduler": "kernel",
 }
 

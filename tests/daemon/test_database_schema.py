@@ -16,7 +16,7 @@ FINGERPRINTS = {
     3: "eac2f1cf242c8fa8",
     4: "c9c831a6ab405036",
     5: "8e00b95015359424",
-    6: "8b8676c5878492da",
+    6: "f70f183736f128d9",
 }
 """Never change the entry of a released version. Version 1 had several schemas."""
 

@@ -19,6 +19,7 @@ from maxwell.api.abridged_text import (
     surely_fits,
 )
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
+from maxwell.records.batch_standing import Standing
 from maxwell.records.exit_causes import Cause, cause_of_old_record, is_old_conflict
 from maxwell.records.gateway_load import GatewayLoad
 from maxwell.records.gpu_bill import GpuBill
@@ -259,6 +260,8 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
     """Whether it stopped because its judge's verdicts look wrong. `resume` overrules that."""
     attempt_cost_microusd: int = 0
     """The mean confirmed cost of a paid attempt, on the step where that is highest."""
+    standing: Standing | None = None
+    """Set while it competes with other judged batches for a resource of the node that holds it."""
     total_spent_microusd: int = 0
     """Once it has finished, the amount that counts against its total, which can exceed its bill."""
     can_run_again: bool = True

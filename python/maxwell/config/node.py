@@ -9,7 +9,7 @@ import math
 import os
 from decimal import Decimal
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast, get_args
 
 from maxwell.config.error_collector import ErrorCollector
 from maxwell.config.sandbox import read_allow_hosts
@@ -20,6 +20,7 @@ from maxwell.config.schema import (
     TEMPERATURE_LOG2_DEFAULT,
     TENANT_MEMORY_MAX_BYTES_DEFAULT,
     NodeConfig,
+    VerdictWeights,
 )
 from maxwell.config.table_reader import Source, Table
 
@@ -42,6 +43,7 @@ NODE_KEYS: Final = (
     "quantum_fuel",
     "slice_quanta",
     "quality_bits_per_joule",
+    "verdict_weights",
     "metering",
     "slice",
     "command_erasure_tax",
@@ -130,6 +132,7 @@ def read_node(table: Table, cpus: int) -> NodeConfig:
             "slice_quanta", default=SLICE_QUANTA_DEFAULT, minimum=1, maximum=1_000
         ),
         quality_bits_per_joule=_read_quality(table),
+        verdict_weights=_read_verdict_weights(table),
         metering="timed" if timed else "counted",
         slice_ns=slice_ns,
         command_erasure_tax=table.boolean("command_erasure_tax", default=False),
@@ -219,6 +222,11 @@ def process_name(module: str) -> str:
     stem = Path(module.rpartition(":")[2]).stem
     name = "".join(c if c.isascii() and (c.isalnum() or c in "._-") else "-" for c in stem)
     return name.strip("._-")[:PROCESS_NAME_LENGTH_MAX] or "guest"
+
+
+def _read_verdict_weights(table: Table) -> VerdictWeights:
+    scope = table.choice("verdict_weights", get_args(VerdictWeights), default="account")
+    return cast("VerdictWeights", scope)
 
 
 def _read_quality(table: Table) -> int | float | None:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import Final, Literal, TypeAlias
 
-Hold: TypeAlias = Literal["provider", "memory", "cores"]
+Hold: TypeAlias = Literal["provider", "memory", "cores", "weight"]
 
 HOLD_REASONS: Final[dict[Hold, str]] = {
     "provider": "starting further jobs as the provider has room; --parallel sets a fixed number",
     "memory": "starting further jobs as the memory that its tasks need becomes available",
     "cores": "starting further jobs as cores become free",
+    "weight": "starting fewer jobs to leave other judged batches their share of model calls",
 }
 """They quote no amounts, because clients print each distinct reason."""

@@ -37,7 +37,8 @@ _BILLING_FIELDS: Final = frozenset(
      "pause_reserve_uj", "parallel", "has_default_parallel", "batch", "index",
      "cluster_batch", "model_wait_max_ns", "total_spend_max_microusd", "failures_max",
      "escalate", "tenant_grant", "has_soft_limit", "discounts", "preload", "task_variables",
-     "home_share", "has_home_limit", "judge", "judge_folder", "grade", "has_transcripts"}
+     "home_share", "has_home_limit", "judge", "judge_folder", "grade", "has_transcripts",
+     "has_explicit_urgency"}
 )  # fmt: skip
 """Process fields omitted from the cache key because they affect only billing and scheduling."""
 

@@ -74,6 +74,7 @@ LEGACY_NODE_VALUES: Final = {
     "tenant_ports_max": 0,
     "scheduler": "freezer",
     "model_power_mw": None,
+    "verdict_weights": "account",
 }
 """Newer node keys and their legacy values, which are omitted from the fleet hash."""
 
@@ -366,6 +367,7 @@ def fleet_hash(fleet: FleetConfig) -> bytes:
         for directory in process["dirs"]:
             del directory["host"]
         del process["env_files"]
+        del process["has_explicit_urgency"]  # It matters only to a node.
         # These values are derived from the name.
         del process["batch"]
         if process.pop("index"):

@@ -22,6 +22,9 @@ Counting: TypeAlias = Literal["larger", "sum", "input", "usage"]
 maximum, only the input, or the input and the actual output.
 """
 
+UNKNOWN_PATIENCE_MS: Final = 20_000
+"""Leaves a reply ten seconds of 30, a common timeout of HTTP libraries."""
+
 
 class StatedLimits(msgspec.Struct, frozen=True, array_like=True):
     """The limits in a model's tariff entry. 0 means none."""
@@ -44,6 +47,7 @@ class Demand(msgspec.Struct, array_like=True, gc=False):
         may_wait: false if the job wants refusals passed through.
         retries: how often the provider has declined the request.
         retry_after_ms: the wait that it then asked for; -1 if the call has backed off already.
+        patience_ms: how long it may wait for the sake of better batches without risking a time-out.
     """
 
     limit: str
@@ -60,6 +64,7 @@ class Demand(msgspec.Struct, array_like=True, gc=False):
     may_wait: bool = True
     retries: int = 0
     retry_after_ms: int = 0
+    patience_ms: int = UNKNOWN_PATIENCE_MS
 
     def units(self, input_tokens: int, cached_tokens: int, output_tokens: int) -> Units:
         """Returns what the provider counts for this call, given its usage."""

@@ -17,12 +17,20 @@ if TYPE_CHECKING:
     from maxwell.batch.core.batch import Batch
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.records.batch_standing import Resource, Standing
     from maxwell.util.clock import Clock
 
-HELD_NOTICE_S: Final[dict[Hold, float]] = {"provider": 10.0, "memory": 2.0, "cores": 2.0}
+HELD_NOTICE_S: Final[dict[Hold, float]] = {
+    "weight": 2.0,
+    "provider": 10.0,
+    "memory": 2.0,
+    "cores": 2.0,
+}
 """How long a batch must be held before its status says so."""
 HELD_GAP_S: Final = 2.0
 """The wait is over once no job has been held back for this long."""
+STANDING_S: Final = 5.0
+"""How long a batch's status shows the result of its latest weighing."""
 
 
 class Wait(NamedTuple):
@@ -58,6 +66,8 @@ class ActiveBatch:
         self._starts_s = clock.monotonic_s() + _delay_left_s(core, clock)
         self._held_from_s: dict[Hold, float] = {}
         self._held_until_s: dict[Hold, float] = {}
+        self._standings: dict[Resource, tuple[Standing, float]] = {}
+        """Each with the time at which it expires."""
 
     @property
     def home(self) -> str:
@@ -83,11 +93,22 @@ class ActiveBatch:
             self._held_from_s[hold] = now_s
         self._held_until_s[hold] = now_s + HELD_GAP_S
 
+    def on_weighed(self, standing: Standing) -> None:
+        """Records its place among the batches that want a resource."""
+        self._standings[standing.resource] = standing, self._clock.monotonic_s() + STANDING_S
+
+    def _standing(self) -> Standing | None:
+        now_s = self._clock.monotonic_s()
+        current = (standing for standing, until_s in self._standings.values() if now_s < until_s)
+        return min(current, key=lambda standing: standing.weight_ppm, default=None)
+
     def status(self, bytes_max: int = TEXT_BYTES_MAX) -> Process:
         """Returns its `batch_status`, with the reason for any wait."""
         core = self.core
         wall_s = self._clock.wall_s()
         status = batch_status(self.number, core.template, core.cursor, wall_s, bytes_max)
+        if status.outcome is None and status.batch and (standing := self._standing()):
+            status = replace(status, batch=replace(status.batch, standing=standing))
         if status.outcome is None and (reason := self._wait_reason()):
             return replace(status, reason=reason)
         return status

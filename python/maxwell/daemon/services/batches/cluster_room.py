@@ -37,6 +37,10 @@ class ClusterRoom:
             self._machine.refresh()
             for name, claimed in request.claimed.items():
                 machine[name] = self._machine_starts(self._machine, name, claimed)
+        for name, claimed in request.claimed.items():
+            starts = self._pacing.weighted_starts(name, claimed)
+            if starts is not None and (name not in machine or starts < machine[name].starts):
+                machine[name] = MachineStarts(starts, "weight")
         return BatchRoom(provider, self._pacing.refused_batches(), machine)
 
     def _machine_starts(self, machine: MachineRoom, name: str, claimed: int) -> MachineStarts:

@@ -32,6 +32,11 @@ class ProviderPacing:
         calls = self._engine.model_calls
         return calls is None or calls.may_start(name, active)
 
+    def weighted_starts(self, name: str, active: int) -> int | None:
+        """Returns how many more jobs a batch's weight lets it start; None if it sets no limit."""
+        calls = self._engine.model_calls
+        return None if calls is None else calls.weighted_starts(name, active)
+
     def refused_batches(self) -> list[str]:
         """Returns the batches, paced or not, whose credit at the provider may be exhausted."""
         calls = self._engine.model_calls

@@ -7,11 +7,13 @@ from typing import TYPE_CHECKING, Final
 from maxwell.config.account_names import split_account
 from maxwell.config.schema import FUNDS_UJ_DEFAULT
 from maxwell.gateway.engine.scheduling.job_calls import TURN_UJ
+from maxwell.gateway.engine.scheduling.queued_call import Rival
 from maxwell.units import PPM
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable
 
+    from maxwell.engine.core.batch_weights import BatchWeights
     from maxwell.engine.core.economy import Economy
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.drivers.model_calls.funds import CallEnergy
@@ -31,6 +33,7 @@ class CallBids:
 
     Args:
         on_change: called when the job begins or ceases to wait.
+        weights: None if the engine runs no batches.
     """
 
     def __init__(
@@ -40,10 +43,12 @@ class CallBids:
         energy: CallEnergy,
         reserve_ppm: int,
         on_change: Callable[[], None],
+        weights: BatchWeights | None,
     ) -> None:
         self._entry, self._ledger, self._energy = entry, economy.ledger, energy
         self._reserve_ppm = reserve_ppm
         self._on_change = on_change
+        self._weights = weights
         self.payers: Final = _payers(entry, economy)
         self.batch: Final = entry.config.batch_name
         self.yields_in_loops: Final = entry.config.on_loop != "ignore"
@@ -64,6 +69,34 @@ class CallBids:
     @property
     def quality_ppm(self) -> int:
         return self._entry.bid.quality_ppm
+
+    @property
+    def rival(self) -> Rival | None:
+        task = self._task
+        if self._weights is None or (pool := self._weights.pool_of(task.config)) is None:
+            return None
+        has_bid = task.bid.explicit_ppm is not None
+        if has_bid or task.bid.urgency_millis != task.config.urgency_millis:
+            return None  # The program has set its own.
+        return Rival(pool, task.config.batch_name)
+
+    @property
+    def may_be_slowed(self) -> bool:
+        """False for a judge, for fixed funds, which rent uses up, and if sandboxes may expire."""
+        task = self._task
+        if task.job.judged_exit is not None or task.sandboxes.active:
+            return False
+        return task.config.funding.is_refilled
+
+    @property
+    def excused_ns(self) -> int | None:
+        task = self._task
+        return None if task.config.deadline_ns is None else task.call_status.held_ns
+
+    @property
+    def _task(self) -> ProcessEntry:
+        """The job, or the one that owns it if it is a sandbox."""
+        return self._entry.owner or self._entry
 
     def pay_premium(self, credits: int) -> int:
         credits = min(credits, self._balance // _BALANCE_DIVISOR)

@@ -39,6 +39,7 @@ from maxwell.units import NS_PER_S
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
+    from maxwell.engine.core.batch_weights import BatchWeights
     from maxwell.engine.core.economy import Economy
     from maxwell.engine.core.journal import Journal
     from maxwell.engine.core.process_state import ProcessEntry
@@ -87,6 +88,11 @@ class CallContext(PurseAccess, Protocol):
     """The total of all calls that have ended since the engine started."""
     has_budget: bool
     """Whether the budget is fixed. Under a power cap, call energy is recorded but not charged."""
+
+    @property
+    def weights(self) -> BatchWeights | None:
+        """Weighs judged batches; None if the engine runs none."""
+        ...
 
     @property
     def now_ns(self) -> int:
@@ -235,7 +241,9 @@ class ModelCalls(PurseOwner):
         """Starts sharing the limits of the command's providers and payers, until `close`."""
         context, scheduler = self._context, self._context.scheduler
         reserve_ppm, wake = scheduler.rates.terms.reserve_ppm, partial(context.wake, self._entry)
-        bids = CallBids(self._entry, context.economy, self.energy, reserve_ppm, wake)
+        bids = CallBids(
+            self._entry, context.economy, self.energy, reserve_ppm, wake, context.weights
+        )
         self.gateway.schedule(scheduler.rates, bids)
         self._join_queues()
         self._join_payer()

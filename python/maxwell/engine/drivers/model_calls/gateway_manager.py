@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from pathlib import Path
 
+    from maxwell.engine.core.batch_weights import BatchWeights
     from maxwell.engine.core.model_call_interface import CallAccount
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
@@ -58,6 +59,7 @@ class GatewayManager(Subsystem):
             if the model is not a transformer.
         standalone_cores: the number of cores of a standalone command.
         worker_slots: a directory for the lock files that limit the node's transformer workers.
+        weights: weighs judged batches; None if the engine runs none.
     """
 
     event_types = (Withdrawn,)
@@ -73,7 +75,9 @@ class GatewayManager(Subsystem):
         find_transformer: Callable[[ProcessEntry, str], Path | None],
         standalone_cores: int | None = None,
         worker_slots: Path | None = None,
+        weights: BatchWeights | None = None,
     ) -> None:
+        self.weights: Final = weights
         self._worker_slots = worker_slots
         self._engine = engine
         self._find_transformer = find_transformer
@@ -88,7 +92,8 @@ class GatewayManager(Subsystem):
         node = engine.config
         seed = sha256(f"maxwell model calls {node.seed}".encode()).digest()[:16]
         terms = AuctionTerms(node.temperature_log2, node.reserve_ppm, seed)
-        self.scheduler = CallScheduler(RateScheduler(terms, node.model_power_mw), process.clock)
+        rates = RateScheduler(terms, node.model_power_mw, weights)
+        self.scheduler = CallScheduler(rates, process.clock)
         self.tracing = CallTracing(engine.clock.source, engine.warn)
         self.held_time = HeldTime(processes, has_auction=mode != "command")
         self.last_replies: Final = LastReplies(process)
@@ -156,6 +161,11 @@ class GatewayManager(Subsystem):
         return self.scheduler.rates.may_start(
             batch, active, self.gateway_process.clock.monotonic_ns()
         )
+
+    def weighted_starts(self, batch: str, active: int) -> int | None:
+        """Returns how many more jobs a batch's weight lets it start; None if it sets no limit."""
+        contests = self.scheduler.rates.contests
+        return None if contests is None else contests.starts_max(batch, active)
 
     def refused_batches(self) -> list[str]:
         """Returns the batches that must start no job, because their credit may be exhausted."""

@@ -87,10 +87,15 @@ class Turn(NamedTuple, Generic[T]):
 
 
 class BidderTree(Generic[T]):
-    """The calls that bid for one limit. Each operation makes O(log n) comparisons, amortised."""
+    """The calls that bid for one limit. Each operation makes O(log n) comparisons, amortised.
 
-    def __init__(self, terms: AuctionTerms) -> None:
+    Args:
+        serves_oldest: whether an eighth of the turns go to the bidders that have waited longest.
+    """
+
+    def __init__(self, terms: AuctionTerms, *, serves_oldest: bool = True) -> None:
         self._terms = terms
+        self._serves_oldest = serves_oldest
         self._root = _Node[T](None, None)
         self._entries: dict[T, _Entry[T]] = {}
         self._numbers = count()
@@ -138,7 +143,7 @@ class BidderTree(Generic[T]):
         self._replace_offer(entry.nodes, entry.offer, None)
 
     def choose(self, now_ns: int) -> Turn[T]:
-        """Returns the call that goes next, which must then be given to `serve`."""
+        """Returns the call that goes next, which must then be given to `take_turn`."""
         node, price_ppm = self._root, 0
         self._by_age.clear()
         while not node.calls:
@@ -147,8 +152,8 @@ class BidderTree(Generic[T]):
         call = next(iter(node.calls))
         return Turn(call, min(price_ppm, self._entries[call].offer.bid_ppm))
 
-    def serve(self, call: T, wins: int, now_ns: int) -> None:
-        """Removes the chosen call, and charges its bidders for its size."""
+    def take_turn(self, call: T, wins: int, now_ns: int) -> None:
+        """Charges the bidders of a call for a turn that costs `wins`. The call stays."""
         for node in self._entries[call].nodes:
             parent = node.parent
             assert parent is not None
@@ -158,7 +163,6 @@ class BidderTree(Generic[T]):
             node.wins = node.prices_ppm = 0
             node.served_ns = now_ns
             parent.waiting[node] = parent.waiting.pop(node)
-        self.remove(call)
 
     def charge(self, path: tuple[Hashable, ...], wins: int) -> None:
         """Corrects what a bidder owes, once the true size of its call is known."""
@@ -219,7 +223,7 @@ class BidderTree(Generic[T]):
         expiring = self._expiring_child(node, now_ns)
         if len(node.waiting) == 1:
             return oldest, reserve_ppm
-        if node.oldest_credit > 0:
+        if self._serves_oldest and node.oldest_credit > 0:
             self._by_age.append(node)
             return oldest, reserve_ppm
         if expiring is not None:

@@ -5,13 +5,14 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from heapq import heappop, heappush
 from itertools import count
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
+from maxwell.gateway.engine.scheduling.batch_turns import BatchTurns
 from maxwell.gateway.engine.scheduling.bidder_tree import CALL_WINS, BidderTree
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Hashable, Mapping
 
     from maxwell.gateway.engine.scheduling.bidder_tree import AuctionTerms
     from maxwell.gateway.engine.scheduling.provider_limit import Shortage
@@ -37,6 +38,21 @@ class RunningMean:
         self._scaled += (value * _SCALE - self._scaled) // self.count
 
 
+class WonTurn(NamedTuple):
+    """A turn that a call has got, and the bidders that have paid `wins` for it."""
+
+    queue: CallQueue
+    kind: str
+    wins: int
+    payers: tuple[tuple[BidderTree[QueuedCall], tuple[Hashable, ...]], ...]
+
+    def correct(self, size: int) -> None:
+        """Charges the bidders for the true size of the call."""
+        wins = self.queue.wins(self.kind, size) - self.wins
+        for bidders, path in self.payers:
+            bidders.charge(path, wins)
+
+
 class CallQueue:
     """A call first sits out its back-off, then bids, and once it has won waits only for room.
 
@@ -47,7 +63,11 @@ class CallQueue:
     """
 
     def __init__(self, terms: AuctionTerms) -> None:
+        self._terms = terms
         self.bidders: Final[BidderTree[QueuedCall]] = BidderTree(terms)
+        self._pools: dict[str, BatchTurns] = {}
+        self._weighted: dict[QueuedCall, BatchTurns] = {}
+        """The calls that share their turns with other batches."""
         self.calls: Final[dict[QueuedCall, None]] = {}
         self._winners: dict[QueuedCall, None] = {}
         self._backing_off: list[tuple[int, int, QueuedCall]] = []
@@ -75,14 +95,45 @@ class CallQueue:
             heappush(self._backing_off, (call.not_before_ns, next(self._numbers), call))
         elif has_won:
             self._winners[call] = None
-        elif call not in self.bidders:
-            self.bidders.add(call, call.path, call.offer(), call.cache_expires_ns)
+        else:
+            if call not in self.bidders:
+                self.bidders.add(call, call.path, call.offer(), call.cache_expires_ns)
+            if self._pools:
+                self._join_pool(call, now_ns)
+
+    def set_weights(self, pools: Mapping[str, Mapping[str, int]], now_ns: int) -> None:
+        """Replaces the weights of the rival batches in each pool."""
+        kept = {self._pools[pool]: pools[pool] for pool in pools.keys() & self._pools.keys()}
+        for call, turns in list(self._weighted.items()):
+            batch, _ = call.batch_path
+            if batch not in kept.get(turns, ()) or call.job.bidder.rival is None:
+                self._leave_pool(call)
+        self._pools = {pool: self._pools.get(pool) or BatchTurns(self._terms) for pool in pools}
+        for pool, weights_ppm in pools.items():
+            self._pools[pool].set_weights(weights_ppm)
+        for call in self.calls:
+            if call in self.bidders:
+                self._join_pool(call, now_ns)
+
+    def _join_pool(self, call: QueuedCall, now_ns: int) -> None:
+        if call in self._weighted or (rival := call.job.bidder.rival) is None:
+            return
+        turns = self._pools.get(rival.pool)
+        if turns is not None and rival.batch in turns.weights_ppm:
+            call.join_batch(rival.batch, now_ns)
+            turns.add(call)
+            self._weighted[call] = turns
+
+    def _leave_pool(self, call: QueuedCall) -> None:
+        if (turns := self._weighted.pop(call, None)) is not None:
+            turns.bidders.remove(call)
 
     def remove(self, call: QueuedCall) -> None:
         """Takes a call out, but lets it go on bidding for its place; see `remove_bid`."""
         if call in self.calls:
             del self.calls[call], self._arrivals[bisect_left(self._arrivals, call.since_ns)]
         self._winners.pop(call, None)
+        self._leave_pool(call)
         if not self.calls:
             self._served_ns = None
             self._backing_off.clear()
@@ -90,6 +141,7 @@ class CallQueue:
     def remove_bid(self, call: QueuedCall) -> None:
         if call in self.bidders:
             self.bidders.remove(call)
+            self._leave_pool(call)
 
     def first(self, now_ns: int) -> QueuedCall | None:
         """Returns the call that has won the next turn, if one has."""
@@ -104,11 +156,18 @@ class CallQueue:
     ) -> QueuedCall | None:
         """Sells the next turn. `size_of` returns the binding limit and a call's size in it."""
         while len(self.bidders):
-            call, self.price_ppm = self.bidders.choose(now_ns)
+            winner, self.price_ppm = self.bidders.choose(now_ns)
+            turns = self._weighted.get(winner)
+            call = winner if turns is None else turns.choose(winner, now_ns)
             kind, size = size_of(call)
             wins = CALL_WINS if size is None else self.wins(kind, size)
-            self.bidders.serve(call, wins, now_ns)
-            call.on_won(self, kind, wins, self.price_ppm)
+            self.bidders.take_turn(winner, wins, now_ns)
+            payers = ((self.bidders, winner.path),)
+            if turns is not None:
+                turns.bidders.take_turn(call, wins, now_ns)
+                payers += ((turns.bidders, call.batch_path),)
+            self.remove_bid(call)
+            call.on_won(WonTurn(self, kind, wins, payers), self.price_ppm)
             if call in self.calls:
                 self._winners[call] = None
                 return call

@@ -106,10 +106,10 @@ class ModelLimit:
             mean = self._output_uj[_longest_uj(demand).bit_length()]
             mean.add(record.used.energy_uj - demand.input_uj)
         self.room.on_ended(sent, used)
-        for queue, kind, wins in call.charged if used else ():
+        for turn in call.charged if used else ():
             sizes = {"slots": now_ns - sent.sent_ns, "output_tokens": record.output_tokens}
-            if (size := (sizes | {"power": record.used.energy_uj}).get(kind)) is not None:
-                queue.bidders.charge(call.path, queue.wins(kind, size) - wins)
+            if (size := (sizes | {"power": record.used.energy_uj}).get(turn.kind)) is not None:
+                turn.correct(size)
         if used and demand.server_slots and record.conversation:
             self._keep_slot(call, record, now_ns)
 

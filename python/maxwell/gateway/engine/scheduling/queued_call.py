@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
-from maxwell.gateway.engine.scheduling.bidder_tree import Offer
+from maxwell.gateway.engine.scheduling.bidder_tree import EXPIRY_MARGIN_NS, Offer
 from maxwell.units import NS_PER_MS, PPM
 
 if TYPE_CHECKING:
     from collections.abc import Hashable
 
     from maxwell.gateway.engine.call_state import Call
-    from maxwell.gateway.engine.scheduling.call_queue import CallQueue
+    from maxwell.gateway.engine.scheduling.call_queue import WonTurn
     from maxwell.gateway.engine.scheduling.job_calls import JobCalls
     from maxwell.gateway.engine.scheduling.model_limit import ModelLimit
     from maxwell.gateway.engine.scheduling.provider_limit import Sent
@@ -21,6 +21,15 @@ if TYPE_CHECKING:
 _QUALITY_PPM_MIN: Final = PPM // 8
 LOOP_DIVISOR: Final = 8
 """Divides the bid multiplier of a conversation that is looping."""
+_UNEXCUSED_NS_MAX: Final = 500 * NS_PER_MS
+"""A few samples of `HeldTime`."""
+
+
+class Rival(NamedTuple):
+    """A judged batch, which is weighed against the others of its pool."""
+
+    pool: str
+    batch: str
 
 
 class CallBidder(Protocol):
@@ -42,6 +51,21 @@ class CallBidder(Protocol):
     def quality_ppm(self) -> int: ...
     @property
     def yields_in_loops(self) -> bool: ...
+    @property
+    def rival(self) -> Rival | None:
+        """The batch whose weight applies to its calls, if any does."""
+        ...
+
+    @property
+    def may_be_slowed(self) -> bool:
+        """Whether a longer wait leaves its verdict as it is, apart from its time limit."""
+        ...
+
+    @property
+    def excused_ns(self) -> int | None:
+        """The waits that have not counted towards its time limit; None if it has no limit."""
+        ...
+
     def pay_premium(self, credits: int) -> int:
         """Charges as much of a premium as the job can spare, and returns that amount."""
         ...
@@ -60,7 +84,8 @@ class QueuedCall:
         not_before_ns: the end of its back-off.
         tenure_from_ns: when its conversation got the slot that it has.
         is_overdue: whether it must be answered rather than held.
-        charged: the queues in which it won, each with the kind of limit and the wins it paid.
+        charged: the turns that it has got, at its provider and at the power cap.
+        batch_path: its bidder in `BatchTurns`.
     """
 
     holder: Call
@@ -71,7 +96,10 @@ class QueuedCall:
     not_before_ns = cache_expires_ns = kept_until_ns = energy_uj = price_ppm = wins = 0
     tenure_from_ns: int | None = None
     delayed_by = ""
-    charged: tuple[tuple[CallQueue, str, int], ...] = ()
+    charged: tuple[WonTurn, ...] = ()
+    batch_path: tuple[str, bool] = ("", False)
+    _clock_ns = 0
+    """The time that had counted towards its job's time limit at `join_batch`, plus a constant."""
 
     def __init__(self, job: JobCalls, limit: ModelLimit, now_ns: int) -> None:
         self.job: Final = job
@@ -98,6 +126,25 @@ class QueuedCall:
     def conversation(self) -> tuple[int, int]:
         return self.job.number, self.holder.request.call.conversation
 
+    @property
+    def due_ns(self) -> int:
+        """When the weight of its batch must no longer keep it waiting."""
+        return self.since_ns + self.demand.patience_ms * NS_PER_MS
+
+    def join_batch(self, batch: str, now_ns: int) -> None:
+        """Makes it subject to the weight of its batch."""
+        self.batch_path = batch, self.is_looping
+        self._clock_ns = now_ns - (self.job.bidder.excused_ns or 0)
+
+    def may_yield(self, now_ns: int) -> bool:
+        """Returns whether another batch may have its turn: waiting must do its job no harm."""
+        bidder = self.job.bidder
+        would_lose_cache = now_ns < self.cache_expires_ns <= now_ns + EXPIRY_MARGIN_NS
+        if would_lose_cache or not bidder.may_be_slowed:
+            return False
+        excused_ns = bidder.excused_ns
+        return excused_ns is None or now_ns - excused_ns - self._clock_ns <= _UNEXCUSED_NS_MAX
+
     def offer(self) -> Offer:
         """Returns its current bid."""
         bid_ppm, quality_ppm = self.job.bidder.bid_ppm, self.job.bidder.quality_ppm
@@ -105,9 +152,9 @@ class QueuedCall:
             quality_ppm = max(_QUALITY_PPM_MIN, quality_ppm // LOOP_DIVISOR)
         return Offer(bid_ppm * quality_ppm, bid_ppm, quality_ppm)
 
-    def on_won(self, queue: CallQueue, kind: str, wins: int, price_ppm: int) -> None:
+    def on_won(self, turn: WonTurn, price_ppm: int) -> None:
         """Records a turn. A call that needs two pays for the dearer one."""
         self.has_won = True
-        self.charged = (*self.charged[-1:], (queue, kind, wins))
+        self.charged = (*self.charged[-1:], turn)
         if price_ppm > self.price_ppm:
-            self.price_ppm, self.wins = price_ppm, wins
+            self.price_ppm, self.wins = price_ppm, turn.wins

@@ -9,6 +9,7 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from maxwell.gateway.engine.funds.reply_lengths import ReplyHistory
+from maxwell.gateway.engine.scheduling.contests import BatchContests
 from maxwell.gateway.engine.scheduling.gauges import MINUTE_NS
 from maxwell.gateway.engine.scheduling.model_limit import ModelLimit
 from maxwell.gateway.engine.scheduling.power_cap import PowerCap
@@ -18,6 +19,7 @@ from maxwell.units import NS_PER_MS, NS_PER_S
 
 if TYPE_CHECKING:
     from maxwell.gateway.engine.scheduling.bidder_tree import AuctionTerms
+    from maxwell.gateway.engine.scheduling.contests import BatchRater
     from maxwell.gateway.engine.scheduling.job_calls import JobCalls
     from maxwell.gateway.engine.scheduling.provider_limit import Shortage
     from maxwell.gateway.engine.scheduling.queued_call import QueuedCall
@@ -36,15 +38,22 @@ _REFRESH_NS: Final = NS_PER_S // 2
 class RateScheduler:
     """Schedules the calls of an engine's jobs; see `JobCalls`.
 
+    Args:
+        rater: weighs judged batches; None if verdicts change no call's turn.
+
     Attributes:
+        contests: applies those weights.
         random: jitters back-offs.
         windows: by the name of the batch.
         jobs: those that have a held call, or a place that is kept for one.
     """
 
-    def __init__(self, terms: AuctionTerms, power_mw: int | None = None) -> None:
+    def __init__(
+        self, terms: AuctionTerms, power_mw: int | None = None, rater: BatchRater | None = None
+    ) -> None:
         self.terms: Final = terms
         self.power: Final = None if power_mw is None else PowerCap(power_mw, terms)
+        self.contests: Final = None if rater is None else BatchContests(rater, self.power)
         self.random: Final = Random(terms.seed)  # noqa: S311 - not a secret
         self.replies: Final = ReplyHistory()
         self.windows: dict[str, StartWindow] = {}
@@ -108,7 +117,7 @@ class RateScheduler:
 
     def run(self, now_ns: int) -> None:
         """Resumes the calls for which there is room."""
-        if now_ns >= self._refresh_at_ns and (self.jobs or self.windows):
+        if now_ns >= self._refresh_at_ns and self._needs_refresh:
             self._refresh(now_ns)
         for limit in list(self._with_calls):
             if not limit.queue.calls:
@@ -193,10 +202,17 @@ class RateScheduler:
         call.job.resume(call)
         return call not in call.limit.queue.calls
 
+    @property
+    def _needs_refresh(self) -> bool:
+        has_contests = self.contests is not None and self.contests.is_active
+        return has_contests or bool(self.jobs or self.windows)
+
     def _refresh(self, now_ns: int) -> None:
         self._refresh_at_ns = now_ns + _REFRESH_NS
         for job in list(self.jobs):
             job.refresh(now_ns)
+        if self.contests is not None:
+            self.contests.update(self._with_calls, now_ns)
         self.windows = {
             batch: window
             for batch, window in self.windows.items()

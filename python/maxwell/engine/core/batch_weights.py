@@ -1,0 +1,233 @@
+"""Gathers the verdicts and the usage of a node's judged batches for `market.batch_weights`."""
+
+from __future__ import annotations
+
+from fractions import Fraction
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple, Protocol, TypeAlias
+
+from maxwell.config.account_names import split_account
+from maxwell.config.schema import URGENCY_MILLIS_DEFAULT
+from maxwell.engine.core.judged_exits import judging_of
+from maxwell.engine.core.subsystem_interface import Subsystem
+from maxwell.market import batch_weights as policy
+from maxwell.market.batch_weights import Evidence
+from maxwell.records.batch_standing import Standing
+from maxwell.records.model_bill import total
+from maxwell.units import NS_PER_S, PPM
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+
+    from maxwell.batch.core.batch import Batch
+    from maxwell.config import ProcessConfig
+    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.core.subsystem_interface import EngineContext
+    from maxwell.engine.core.worker_protocol import Message
+    from maxwell.records.batch_standing import Resource
+    from maxwell.records.model_bill import ModelBill
+
+Measure: TypeAlias = Literal["energy", "local_energy", "cost"]
+
+_MEASURES: Final[dict[Resource, Measure]] = {
+    "rate_limit": "energy",
+    "model_power": "energy",
+    "cpu": "local_energy",
+    "dollars": "cost",
+}
+_NODE_POOL: Final = "*"
+"""No account has this name."""
+_TALLY_LIFE_NS: Final = 60 * NS_PER_S
+"""A cluster batch that has had no job here for this long may have been replaced by a namesake."""
+_TALLIES_MAX: Final = 1_024
+
+
+class HeldBatch(Protocol):
+    """A batch whose progress this node stores."""
+
+    @property
+    def core(self) -> Batch: ...
+    def on_weighed(self, standing: Standing) -> None: ...
+
+
+class _Usage(NamedTuple):
+    used_uj: int = 0
+    model_uj: int = 0
+    cost_microusd: int = 0
+
+    @classmethod
+    def of(cls, used_uj: int, models: Sequence[ModelBill]) -> _Usage:
+        bill = total(models)
+        return cls(used_uj, bill.energy_uj, bill.cost_microusd)
+
+    def plus(self, job: ProcessEntry) -> _Usage:
+        usage = job.bill.usage
+        return _Usage(
+            self.used_uj + usage.used_uj,
+            self.model_uj + sum(model.energy_uj for model in usage.models),
+            self.cost_microusd + sum(model.cost_microusd for model in usage.models),
+        )
+
+    def measured(self, measure: Measure) -> int:
+        match measure:
+            case "energy":
+                return self.used_uj
+            case "local_energy":
+                return max(0, self.used_uj - self.model_uj)
+            case "cost":
+                return self.cost_microusd
+
+
+class _Tally(NamedTuple):
+    """A batch's tasks that have ended."""
+
+    solved: int = 0
+    ended: int = 0
+    usage: _Usage = _Usage()
+    last_exit_ns: int = 0
+
+
+class BatchWeights(Subsystem):
+    """Weighs the judged batches that compete for one of this node's resources.
+
+    A batch that this node holds has a stored record, which covers the whole cluster. Any other is
+    judged by the jobs that have run here.
+
+    Attributes:
+        held: the batches that this node holds, by name. A daemon sets it.
+    """
+
+    def __init__(self, engine: EngineContext) -> None:
+        self._engine = engine
+        self.held: Mapping[str, HeldBatch] = {}
+        self._tallies: dict[str, _Tally] = {}
+        """Those of the cluster's batches, ordered by their latest exit."""
+        self._running: dict[str, dict[ProcessEntry, None]] = {}
+        """The jobs that have started, by batch."""
+
+    def pool_of(self, config: ProcessConfig) -> str | None:
+        """Returns a name that a batch or its job shares with its rivals; None if it has none."""
+        scope = self._engine.config.verdict_weights
+        is_in_batch = config.is_template or bool(config.batch_name)
+        if scope == "off" or not (config.judge and is_in_batch) or _has_own_bid(config):
+            return None
+        return _NODE_POOL if scope == "node" else self._account_of(config)
+
+    def running_count(self, name: str) -> int:
+        """Returns the number of a judged batch's jobs on this node."""
+        return len(self._running.get(name, ()))
+
+    def evidence(self, name: str, measure: Measure) -> Evidence:
+        """Returns a judged batch's record, including the usage of its jobs on this node."""
+        tally, jobs, running = self._tally(name), self._running.get(name, ()), _Usage()
+        for job in jobs:
+            running = running.plus(job)
+        return Evidence(
+            solved=tally.solved,
+            ended=tally.ended,
+            ended_cost=tally.usage.measured(measure),
+            running=len(jobs),
+            running_cost=running.measured(measure),
+        )
+
+    def weigh(
+        self,
+        resource: Resource,
+        names: Iterable[str],
+        evidence: Mapping[str, Evidence] | None = None,
+        shares_ppm: Mapping[str, int] | None = None,
+    ) -> dict[str, int]:
+        """Returns the weights of one pool's rivals for a resource, and updates their statuses.
+
+        Args:
+            resource: the resource that is scarce.
+            names: the batches that want it.
+            evidence: replaces the records that this node has.
+            shares_ppm: the shares to show, if they do not follow from the weights alone.
+        """
+        measure = _MEASURES[resource]
+        records = {
+            name: self.evidence(name, measure) if evidence is None else evidence[name]
+            for name in names
+        }
+        weights_ppm = policy.weigh(records)
+        leader = _leader(records, weights_ppm)
+        for name, share_ppm in (shares_ppm or policy.shares_ppm(weights_ppm)).items():
+            if (batch := self.held.get(name)) is None:
+                continue
+            is_behind = weights_ppm[name] < PPM
+            standing = Standing(
+                resource=resource,
+                weight_ppm=weights_ppm[name],
+                share_ppm=share_ppm,
+                rivals=len(records) - 1,
+                solved=records[name].solved,
+                used=records[name].cost,
+                leader=leader if is_behind and self._may_name(leader, batch) else "",
+            )
+            batch.on_weighed(standing)
+        return weights_ppm
+
+    def spawn_fields(self, entry: ProcessEntry) -> Message:
+        """Notes a judged batch's job that starts."""
+        if not (entry.config.judge and (name := entry.config.batch_name)):
+            return {}
+        if name not in self._running and name in self._tallies:
+            absence_ns = self._engine.clock.elapsed_ns - self._tallies[name].last_exit_ns
+            if absence_ns > _TALLY_LIFE_NS:
+                del self._tallies[name]
+        self._running.setdefault(name, {})[entry] = None
+        return {}
+
+    def forget(self, entry: ProcessEntry) -> None:
+        """Notes the end of a job, or of the command that its judge follows."""
+        name = entry.config.batch_name
+        if (jobs := self._running.get(name)) is None or entry not in jobs:
+            return
+        del jobs[entry]
+        if not jobs:
+            del self._running[name]
+        if entry.config.cluster_batch:
+            self._count_exit(name, entry)
+
+    def _count_exit(self, name: str, entry: ProcessEntry) -> None:
+        solved, ended, usage, _ = self._tallies.pop(name, _Tally())
+        if not entry.judge.is_next:  # Otherwise, the judge's usage will include the command's.
+            judging = judging_of(entry)
+            solved += judging is not None and judging.is_accepted
+            ended += 1
+            usage = usage.plus(entry)
+        self._tallies[name] = _Tally(solved, ended, usage, self._engine.clock.elapsed_ns)
+        if len(self._tallies) > _TALLIES_MAX:
+            del self._tallies[next(iter(self._tallies))]
+
+    def _tally(self, name: str) -> _Tally:
+        if (batch := self.held.get(name)) is None:
+            return self._tallies.get(name, _Tally())
+        cursor = batch.core.cursor
+        ended = cursor.succeeded + cursor.failed + cursor.requeued
+        return _Tally(cursor.succeeded, ended, _Usage.of(cursor.used_uj, cursor.models))
+
+    def _account_of(self, config: ProcessConfig) -> str:
+        """Returns the account or grant that pays. All nodes' default accounts count as one."""
+        account = config.home_account or config.account
+        name = split_account(account).name
+        return name if name == self._engine.economy.common_account else account
+
+    def _may_name(self, rival: str, batch: HeldBatch) -> bool:
+        """Returns whether a rival has a batch's account, so that its owner may know of it."""
+        if (other := self.held.get(rival)) is None:
+            return self._engine.config.verdict_weights == "account"
+        return self._account_of(other.core.config) == self._account_of(batch.core.config)
+
+
+def _has_own_bid(config: ProcessConfig) -> bool:
+    has_urgency = config.has_explicit_urgency or config.urgency_millis != URGENCY_MILLIS_DEFAULT
+    return has_urgency or config.bid_ppm is not None
+
+
+def _leader(records: Mapping[str, Evidence], weights_ppm: Mapping[str, int]) -> str:
+    """Returns the batch with the full weight that has solved the most for its cost."""
+    ahead = (name for name, weight_ppm in weights_ppm.items() if weight_ppm == PPM)
+    return max(
+        ahead, key=lambda n: Fraction(records[n].solved, max(1, records[n].cost)), default=""
+    )

@@ -1,0 +1,78 @@
+"""Shares the turns that the calls of rival batches win at one limit, by the batches' weights.
+
+The calls still bid one by one, so together they get what they would without weights, and other
+work keeps its share. Each turn that one of them wins then goes to the batch that wins the same
+auction with its weight as the bid multiplier, and there to the call that has waited longest.
+"""
+
+from __future__ import annotations
+
+from heapq import heapify, heappop, heappush
+from itertools import count
+from math import isqrt
+from typing import TYPE_CHECKING, Final
+
+from maxwell.gateway.engine.scheduling.bidder_tree import BidderTree, Offer
+from maxwell.gateway.engine.scheduling.queued_call import LOOP_DIVISOR
+from maxwell.units import PPM
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from maxwell.gateway.engine.scheduling.bidder_tree import AuctionTerms
+    from maxwell.gateway.engine.scheduling.queued_call import QueuedCall
+
+_TEMPERATURE_LOG2: Final = 1
+"""Shares then follow the square of the multiplier, whatever the node's temperature."""
+_FULL_MULTIPLIER: Final = 8
+"""That of the full weight. It keeps a looping call of the least weight within range."""
+
+
+class BatchTurns:
+    """The waiting calls of one pool's batches.
+
+    Attributes:
+        bidders: the calls, by batch and by whether they loop.
+        weights_ppm: by batch.
+    """
+
+    def __init__(self, terms: AuctionTerms) -> None:
+        self._bid_ppm = terms.reserve_ppm
+        terms = terms._replace(temperature_log2=_TEMPERATURE_LOG2)
+        self.bidders: Final[BidderTree[QueuedCall]] = BidderTree(terms, serves_oldest=False)
+        self.weights_ppm: Mapping[str, int] = {}
+        self._deadlines: list[tuple[int, int, QueuedCall]] = []
+        """A heap of `QueuedCall.due_ns`. It may include calls that have left."""
+        self._numbers = count()
+
+    def set_weights(self, weights_ppm: Mapping[str, int]) -> None:
+        """Replaces the weights. A batch that has none must have no call here."""
+        before, self.weights_ppm = self.weights_ppm, weights_ppm
+        for batch in before.keys() - weights_ppm.keys():
+            self.bidders.forget((batch, False))
+            self.bidders.forget((batch, True))
+        for call in list(self.bidders):
+            self.bidders.rebid(call, self._offer(call))
+        self._deadlines = [entry for entry in self._deadlines if entry[2] in self.bidders]
+        heapify(self._deadlines)
+
+    def add(self, call: QueuedCall) -> None:
+        self.bidders.add(call, call.batch_path, self._offer(call))
+        heappush(self._deadlines, (call.due_ns, next(self._numbers), call))
+
+    def choose(self, winner: QueuedCall, now_ns: int) -> QueuedCall:
+        """Returns the call that gets the turn of `winner`, which must then be served."""
+        if not winner.may_yield(now_ns):
+            return winner
+        while self._deadlines and self._deadlines[0][0] <= now_ns:
+            due_ns, _, call = heappop(self._deadlines)
+            if call in self.bidders and call.due_ns == due_ns:
+                return call
+        return self.bidders.choose(now_ns).call
+
+    def _offer(self, call: QueuedCall) -> Offer:
+        batch, is_looping = call.batch_path
+        multiplier_ppm = _FULL_MULTIPLIER * isqrt(self.weights_ppm[batch] * PPM)
+        if is_looping:
+            multiplier_ppm //= LOOP_DIVISOR
+        return Offer(self._bid_ppm * multiplier_ppm, self._bid_ppm, multiplier_ppm)

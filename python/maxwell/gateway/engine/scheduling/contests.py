@@ -1,0 +1,149 @@
+"""Finds the judged batches whose calls wait for the same limit, and applies their weights.
+
+A batch that is behind gets fewer turns, so it also starts fewer jobs: only enough that its calls
+wait no longer than those of the best batch. It always keeps a call waiting, so that the limit
+is never idle because of its weight.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+
+from maxwell.units import NS_PER_S, PPM
+
+if TYPE_CHECKING:
+    from collections.abc import Container, Iterable, Mapping
+
+    from maxwell.gateway.engine.scheduling.call_queue import CallQueue
+    from maxwell.gateway.engine.scheduling.model_limit import ModelLimit
+    from maxwell.gateway.engine.scheduling.power_cap import PowerCap
+    from maxwell.records.batch_standing import Resource
+
+_RIVALRY_NS: Final = 10 * NS_PER_S
+"""A batch competes for this long after one of its calls was seen waiting."""
+_GROWTH_DIVISOR: Final = 4
+"""A batch that has no waiting call may grow by this part of its jobs at each update."""
+_BACKLOG_MIN: Final = 4
+"""With fewer waiting calls, their irregular arrival would leave the limit idle at times."""
+_CROWDING_FACTOR: Final = 2
+"""A batch crowds out an equal one if it has this many times as many waiting calls."""
+
+
+class BatchRater(Protocol):
+    """The node's records of its judged batches."""
+
+    def weigh(self, resource: Resource, names: Iterable[str]) -> dict[str, int]: ...
+    def running_count(self, name: str) -> int: ...
+
+
+class _Contest(NamedTuple):
+    queue: CallQueue
+    """That of the provider's limit or of the power cap, whichever binds."""
+    pool: str
+
+
+class _Waiting:
+    """The calls that wait in a contest at one moment.
+
+    Attributes:
+        queues: those in which they bid.
+        calls: their number by batch.
+        impatient: the batches with a call that has used up half of its patience.
+    """
+
+    def __init__(self) -> None:
+        self.queues: Final[dict[CallQueue, None]] = {}
+        self.calls: Final = Counter[str]()
+        self.impatient: Final[set[str]] = set()
+
+
+class BatchContests:
+    """Weights the queues of a `RateScheduler`. An update visits each waiting call."""
+
+    def __init__(self, rater: BatchRater, power: PowerCap | None) -> None:
+        self._rater = rater
+        self._power = power
+        self._seen_ns: dict[_Contest, dict[str, int]] = {}
+        """When each batch last had a waiting call."""
+        self._weighted: dict[CallQueue, None] = {}
+        self._jobs_max: dict[str, int] = {}
+
+    @property
+    def is_active(self) -> bool:
+        """Whether `update` must be called even though no call waits."""
+        return bool(self._seen_ns)
+
+    def starts_max(self, batch: str, active: int) -> int | None:
+        """Returns how many more jobs a batch's weight lets it start; None if it sets no limit."""
+        jobs_max = self._jobs_max.get(batch)
+        return None if jobs_max is None else max(0, jobs_max - active)
+
+    def update(self, limits: Iterable[ModelLimit], now_ns: int) -> None:
+        """Weighs the rivals again, given the limits that have waiting calls."""
+        waiting = self._count_waiting(limits, now_ns)
+        self._note_rivals(waiting, now_ns)
+        limited, self._jobs_max = self._jobs_max, {}
+        pools: defaultdict[CallQueue, dict[str, Mapping[str, int]]] = defaultdict(dict)
+        for contest, batches in self._seen_ns.items():
+            if len(batches) < 2:
+                continue
+            is_power = self._power is not None and contest.queue is self._power.queue
+            weights_ppm = self._rater.weigh("model_power" if is_power else "rate_limit", batches)
+            self._limit_jobs(weights_ppm, waiting[contest], limited)
+            for queue in waiting[contest].queues:
+                pools[queue][contest.pool] = weights_ppm
+        for queue in self._weighted | pools:
+            queue.set_weights(pools.get(queue, {}), now_ns)
+        self._weighted = dict.fromkeys(pools)
+
+    def _count_waiting(
+        self, limits: Iterable[ModelLimit], now_ns: int
+    ) -> defaultdict[_Contest, _Waiting]:
+        contests = defaultdict[_Contest, _Waiting](_Waiting)
+        for limit in limits:
+            scarce = limit.queue
+            if self._power is not None and limit.binding is self._power.shortage:
+                scarce = self._power.queue
+            for call in limit.queue.calls:
+                if (rival := call.job.bidder.rival) is None:
+                    continue
+                waiting = contests[_Contest(scarce, rival.pool)]
+                waiting.queues[limit.queue] = waiting.queues[scarce] = None
+                waiting.calls[rival.batch] += 1
+                if 2 * now_ns >= call.since_ns + call.due_ns:
+                    waiting.impatient.add(rival.batch)
+        return contests
+
+    def _note_rivals(self, waiting: Mapping[_Contest, _Waiting], now_ns: int) -> None:
+        for contest, present in waiting.items():
+            self._seen_ns.setdefault(contest, {}).update(dict.fromkeys(present.calls, now_ns))
+        for contest, batches in list(self._seen_ns.items()):
+            recent = {name: ns for name, ns in batches.items() if now_ns - ns < _RIVALRY_NS}
+            if recent:
+                self._seen_ns[contest] = recent
+            else:
+                del self._seen_ns[contest]
+
+    def _limit_jobs(
+        self, weights_ppm: Mapping[str, int], waiting: _Waiting, limited: Container[str]
+    ) -> None:
+        """Lowers `_jobs_max`. The batches that were `limited` before grow only gradually."""
+        leading = [waiting.calls[name] for name, ppm in weights_ppm.items() if ppm == PPM]
+        most, fewest = max(leading), min(leading)
+        for batch, weight_ppm in weights_ppm.items():
+            calls = waiting.calls[batch]
+            if weight_ppm < PPM:
+                spare = max(1, most * weight_ppm // PPM, _BACKLOG_MIN - most) - calls
+            elif batch in waiting.impatient and fewest > 1 and calls > _CROWDING_FACTOR * fewest:
+                # Calls that run out of patience take the turns of an equal that has fewer jobs.
+                spare = _CROWDING_FACTOR * fewest - calls
+            elif batch in limited:
+                spare = 1
+            else:
+                continue
+            running = self._rater.running_count(batch)
+            if not calls:
+                spare = max(spare, running // _GROWTH_DIVISOR)
+            jobs_max = max(1, running + spare)
+            self._jobs_max[batch] = min(jobs_max, self._jobs_max.get(batch, jobs_max))
