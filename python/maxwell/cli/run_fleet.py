@@ -12,10 +12,11 @@ from maxwell.cli.ui.console import (
     print_maxwell_error,
     print_note,
     print_warning,
+    printable,
     stdout_console,
 )
 from maxwell.cli.ui.run_progress import header, observer_for
-from maxwell.errors import MaxwellError
+from maxwell.errors import ConfigError, MaxwellError
 from maxwell.observe.number_format import joules, watts
 from maxwell.records.output_file_writer import OutputFiles
 from maxwell.records.states import exit_code
@@ -200,6 +201,7 @@ def show_report(
         print_data(report_table(report, width=width))
         print_data("")
         print_data(summary(report, power=power, rewards=rewards))
+        _show_findings(report)
     # Preserve ordering when stdout and stderr are the same file.
     sys.stdout.flush()
     for warning in report.warnings:
@@ -211,6 +213,25 @@ def show_report(
     failed = [p.name for p in report.record.processes if p.outcome in ABNORMAL_OUTCOMES]
     for name in failed[:HINTS_MAX]:
         print_hint(f"run `maxwell why {quoted(name)} --run {quoted(str(report.run_dir))}`")
+
+
+def _show_findings(report: Report) -> None:
+    """Prints what decided the run, in plain words."""
+    from rich.padding import Padding
+    from rich.text import Text
+
+    from maxwell.observe.event_log_replay import History
+    from maxwell.observe.fleet_findings import findings
+
+    try:
+        history = report.history
+    except (OSError, ConfigError):
+        history = History()  # Saving the report has warned about the event log.
+    for heading, *sentences in findings(report.record.processes, history):
+        print_data("")
+        print_data(Text(heading, style="bold"))
+        for sentence in sentences:
+            print_data(Padding.indent(Text(printable(sentence)), 2))
 
 
 def fleet_exit_code(report: Report) -> int:

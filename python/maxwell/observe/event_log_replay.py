@@ -55,6 +55,10 @@ class ProcessHistory(msgspec.Struct):
     """Number of rejected results."""
     refused_why: str = ""
     """Reason for the most recent rejected result."""
+    claim_tiers: set[str] = msgspec.field(default_factory=set[str])
+    """The verification tiers of its paid inferences."""
+    refused_claim_why: str = ""
+    """Reason for the most recent rejected inference claim."""
     repeated_ns: int | None = None
     """Time of the first repeated output, if repetition lowers the process's weight."""
     repeated: int = 0
@@ -126,6 +130,10 @@ def _add_event(history: History, event: Event) -> None:
         times.append(event.t_ns)
         if len(times) >= 2 * POINTS_MAX:
             del times[1::2]
+        if event.name == "inference_paid":
+            _process(history, name).claim_tiers.add(event.text("tier"))
+    elif event.name == "refused_claim":
+        _process(history, name).refused_claim_why = event.text("why")
     elif event.name == "refused_result":
         process = _process(history, name)
         process.refused += 1

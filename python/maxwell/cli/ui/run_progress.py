@@ -122,7 +122,7 @@ class SilentObserver:
 
 
 class LineObserver(SilentObserver):
-    """Prints one progress line per second and one per process exit.
+    """Prints one progress line per second in which something changed, and one per process exit.
 
     `title` is printed only once the run starts, so a rejected fleet never shows it.
     """
@@ -131,6 +131,7 @@ class LineObserver(SilentObserver):
         self._title = title
         self._next_ns = LINE_NS
         self._exited: set[str] = set()
+        self._status = ""
 
     def on_measure(self) -> None:
         print_note(MEASURING)
@@ -152,12 +153,15 @@ class LineObserver(SilentObserver):
             from maxwell.observe.process_tables import heat_text
 
             active = len(view.processes) - len(self._exited)
-            print_note(
-                f"{view.elapsed_ns / NS_PER_S:7.1f} s  price {price(view.price_ppm)}  "
+            status = (
+                f"price {price(view.price_ppm)}  "
                 f"power {watts(view.power_mw)}  processes {joules(view.energy.processes)}  "
                 f"active {active} of {len(view.processes)}"
                 + ("" if view.heat is None else f"  heat {heat_text(view.heat)}")
             )
+            if status != self._status:
+                print_note(f"{view.elapsed_ns / NS_PER_S:7.1f} s  {status}")
+            self._status = status
 
     def on_end(self, record: RunRecord) -> None:
         """Prints process exits that occurred after the last epoch update."""
