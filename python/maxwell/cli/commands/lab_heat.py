@@ -11,12 +11,12 @@ import click
 
 from maxwell.cli.options.help_layout import Command
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.ui.console import print_data, print_note
+from maxwell.cli.ui.console import print_data, print_hint, print_note
 from maxwell.lab.heat.sim.policy import POLICIES
 from maxwell.lab.heat.sim.scenarios import SCENARIOS
 
 if TYPE_CHECKING:
-    from maxwell.lab.heat.sim.engine import Simulation
+    from maxwell.lab.heat.sim.engine import SimConfig, Simulation
     from maxwell.lab.heat.sim.metrics import HeatReport
 
 EXIT_MISSED: Final = 0
@@ -78,7 +78,7 @@ def command(
     """Simulate thermal load balancing in a cluster.
 
     The simulation is deterministic: the same node count, scenario, seed and policy produce an
-    identical trace.
+    identical trace. Prints a summary; -v adds every metric and its target.
     """
     from maxwell.lab.heat.sim.run import CORES_NODES_MAX, run_config, sim_config
 
@@ -88,8 +88,9 @@ def command(
     config = sim_config(
         nodes=nodes, scenario=scenario, policy=policy, seed=seed, utilisation=utilisation,
         duration_s=duration_s, gain=gain, keep_trace=trace is not None,
-        keep_series=picture is not None,
+        keep_series=picture is not None or not json,
     )  # fmt: skip
+    simulation = None
     if model == "vector" or (model == "auto" and nodes > CORES_NODES_MAX):
         from maxwell.lab.heat.sim.vectorised import run_vector
 
@@ -105,8 +106,15 @@ def command(
         import msgspec
 
         sys.stdout.write(msgspec.json.format(msgspec.json.encode(report), indent=2).decode() + "\n")
-    else:
-        _print(report)
+        return EXIT_MISSED
+    _print_summary(config, report, simulation)
+    if settings.verbose:
+        print_data("")
+        _print_metrics(report)
+    elif not settings.quiet:
+        sys.stdout.flush()
+        other = "no-market" if policy == "ours" else "ours"
+        print_hint(f"compare with `--policy {other}`; `-v` shows every metric")
     return EXIT_MISSED
 
 
@@ -141,7 +149,28 @@ def _write(simulation: Simulation, trace: Path | None, picture: Path | None) -> 
         ) from error
 
 
-def _print(report: HeatReport) -> None:
+def _print_summary(config: SimConfig, report: HeatReport, simulation: Simulation | None) -> None:
+    """Prints the outcome in words. The vectorised model has no `simulation`, and no timeline."""
+    from rich.table import Table
+
+    from maxwell.lab.heat.sim import summary
+
+    print_data(summary.introduction(config, report))
+    if simulation is not None:
+        caption, rows = summary.timeline(simulation)
+        table = Table(box=None, pad_edge=False)
+        for title in summary.TIMELINE_TITLES:
+            table.add_column(title, justify="right")
+        for row in rows:
+            table.add_row(*row)
+        for part in (caption, "", table):
+            print_data(part)
+    print_data("")
+    for sentence in summary.conclusions(config, report):
+        print_data(sentence)
+
+
+def _print_metrics(report: HeatReport) -> None:
     """Prints each metric next to its target."""
     import msgspec
     from rich.table import Table

@@ -26,6 +26,13 @@ class Target(NamedTuple):
             return ""
         return f"{'≥' if self.above else '≤'} {self.limit:g}"
 
+    def is_missed(self, metric: str, report: HeatReport) -> bool:
+        """Returns whether the target applies, and the report has a value that is outside it."""
+        value: float | None = getattr(report, metric)
+        if value is None or not self.text(report):
+            return False
+        return value < self.limit if self.above else value > self.limit
+
 
 _FAILS: Final = frozenset({"fan-death", "fan-death-lossy", "ten-percent", "partition", "liars"})
 _STEADY: Final = frozenset({"steady"})
