@@ -342,7 +342,8 @@ def test_text_and_json_differ_only_in_the_name_of_the_ledger_check(tmp_path, cap
     assert main(["audit", str(node.state)]) == 0
     expected = " ".join(f"{check['name']} ok {check['detail']}" for check in checks)
     assert "books ok" in expected
-    shown = "".join(capsys.readouterr().out.split())
+    shown, conclusion = "".join(capsys.readouterr().out.split()).split("Theauditpassed.")
+    assert conclusion.startswith("Signedreceiptsshowthattheprocessespaid")
     assert shown == "".join(expected.replace("books ok", "ledger ok").split())
 
 

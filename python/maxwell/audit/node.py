@@ -26,6 +26,7 @@ from maxwell.audit.verify_segment import SUMS_CODE, LedgerSnapshot, SegmentResul
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.receipts.checkpoint import Checkpoint
 from maxwell.receipts.cose import check_sign1, read_sign1
+from maxwell.receipts.fields import CREDITS
 from maxwell.receipts.key import format_public_key
 from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.run_directory import EVENTS_FILE, RECEIPTS_FILE
@@ -271,6 +272,10 @@ def _add_final_checks(audit: Audit, state: AuditState) -> None:
     assert state.first is not None, "expected at least one segment"
     assert state.before is not None, "expected at least one segment"
     assert state.before.opening is not None, "a verified segment must have a header"
+    before, after = state.first.begin.sums, state.before.end.sums
+    audit.add_receipt_credits(
+        {field.name: after.get(field.key, 0) - before.get(field.key, 0) for field in CREDITS.fields}
+    )
     segments = f"{state.segments:,} consecutive" if state.segments > 1 else "1"
     older = state.first.number - 1
     if older:

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import msgspec
 
 from maxwell.audit.score_tally import Tally
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
 
 
 class Check(msgspec.Struct, frozen=True):
@@ -65,6 +70,13 @@ class Audit(msgspec.Struct, kw_only=True):
     """The paths in a batch's run directory that no signature covers."""
     notes: list[str] = []
     """Prose on what the audit does not show."""
+    receipt_credits: dict[str, int] = {}
+    """The sums of the credit fields in the final receipts that were verified."""
+
+    def add_receipt_credits(self, credits: Mapping[str, int]) -> None:
+        """Adds to `receipt_credits`."""
+        for name, amount in credits.items():
+            self.receipt_credits[name] = self.receipt_credits.get(name, 0) + amount
 
     @property
     def holds(self) -> bool:

@@ -111,6 +111,7 @@ def _audit_resumed_runs(directory: RunDirectory, audit: Audit, key: bytes | None
             raise BadReceipt(f"{records.name}: {error.message}", code=error.code) from error
         audit.checks += [Check(c.name, f"{records.name}: {c.detail}") for c in later.checks]
         audit.warnings += later.warnings
+        audit.add_receipt_credits(later.receipt_credits)
 
 
 def _run_checks(directory: RunDirectory, key: bytes | None, audit: Audit) -> None:
@@ -140,6 +141,7 @@ def _run_checks(directory: RunDirectory, key: bytes | None, audit: Audit) -> Non
             code="MX1611",
         )
     check_summary(summary, verified)
+    audit.add_receipt_credits({field.name: summary.sums[field.key] for field in CREDITS.fields})
     minted = summary.credits["minted"]
     audit.checks.append(
         Check("summary", f"matches the receipts; {minted} credits minted are conserved")

@@ -107,6 +107,11 @@ def _show(audit: Audit, settings: Settings) -> None:
     if not settings.quiet:
         _show_checks(audit)
         _show_findings(audit)
+        if audit.holds:
+            from maxwell.observe.audit_conclusion import conclusion
+
+            print_data("")
+            print_data(conclusion(audit))
     if audit.violation is not None:
         print_error(
             f"audit of {audit.folder} failed: {audit.violation.message}",
