@@ -76,6 +76,11 @@ def test_example_prints_what_readme_shows_and_signs_receipts(checkout: Path) -> 
     audit = run_here(shlex.split(AUDIT), checkout)
     assert audit.returncode == 0, audit.stderr
     assert "receipts of 34 processes" in audit.stdout  # 17 attempts and their judges
+    text = " ".join(audit.stdout.split())
+    assert re.search(r"The audit passed\. Signed receipts .* \S+ m?J for their own energy", text)
+    bill = re.search(r" cost (\S+ USD), (\S+ kJ) ", text)
+    assert bill
+    assert text.endswith(f"the signed bill is {bill[1]} and {bill[2]}.")
 
 
 AUDIT = "maxwell audit runs/sums-1"
@@ -83,15 +88,39 @@ AUDIT = "maxwell audit runs/sums-1"
 TABLE_COMMANDS = re.findall(r"\| `(maxwell .*)` \|$", README.read_text("utf-8"), re.MULTILINE)
 
 
-def test_readme_has_a_command_for_each_law() -> None:
-    assert len(TABLE_COMMANDS) >= 4
+POINTS = {
+    "maxwell demo": (
+        r"scientist earned \S+ J, raised its bid from \S+ to \S+, and used \d+ % of the CPU time",
+        r"leech earned nothing, .*?bid .*? before it went bankrupt",
+    ),
+    "maxwell run examples/erasure.toml --deterministic": (
+        r"Holding and erasing memory cost \d+ % of the bill",
+        r"cache-kept paid \S+ mJ of rent for a mean of \S+ MiB over 60 s",
+        r"churner paid .*? and \S+ mJ of tax to erase \S+ MiB",
+    ),
+    "maxwell run --energy-max 1J samples:spin.wasm": (r"spin stopped .* of its 1 J energy limit",),
+    "maxwell run examples/inferences.toml": (
+        r"thinker: \d+ claims paid, verified by proof without running the model again; none rej",
+        r"replayer: 1 claim paid, .*?; \d+ rejected \(last reason: claim for another nonce",
+    ),
+    "maxwell lab auction": (r"With 10,000 times as many bidders, a decision took \S+ times as",),
+    "maxwell lab heat --nodes 10": (r"°C \d+ W \d\.\d\d ", r"0 W closed", r"No node overheated"),
+}
+"""The words in which each further command shows its law or problem."""
+
+
+def test_every_command_of_the_readmes_tables_has_a_tested_point() -> None:
+    assert set(TABLE_COMMANDS) == {AUDIT, *POINTS}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("command", [command for command in TABLE_COMMANDS if command != AUDIT])
-def test_readme_table_commands_run(checkout: Path, command: str) -> None:
+@pytest.mark.parametrize("command", POINTS)
+def test_readme_table_commands_show_their_point(checkout: Path, command: str) -> None:
     result = run_here(shlex.split(command), checkout)
     assert result.returncode == (120 if "spin.wasm" in command else 0), result.stderr
+    text = " ".join((result.stdout + result.stderr).split())
+    for pattern in POINTS[command]:
+        assert re.search(pattern, text), (pattern, text)
 
 
 def test_a_checkout_keeps_its_cache_where_make_puts_it(tmp_path: Path) -> None:

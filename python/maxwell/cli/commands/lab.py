@@ -12,7 +12,7 @@ import click
 
 from maxwell.cli.commands.lab_heat import command as heat
 from maxwell.cli.commands.lab_honest_inference import command as thinker
-from maxwell.cli.commands.lab_market import economy, information, jevons, race
+from maxwell.cli.commands.lab_market import auction, economy, information, jevons, race
 from maxwell.cli.lab_result_files import prepare_directory, save_files
 from maxwell.cli.options.help_layout import Command
 from maxwell.cli.options.output_flags import Settings, common_options
@@ -426,4 +426,5 @@ command.add_command(thinker, "thinker-vs-miner")
 command.add_command(information, "information")
 command.add_command(jevons, "jevons")
 command.add_command(economy, "economy")
+command.add_command(auction, "auction")
 command.add_command(race, "race")

@@ -1,4 +1,4 @@
-"""`maxwell lab information|jevons|economy|race`: experiments that produce one table."""
+"""`maxwell lab information|jevons|economy|auction|race`: experiments that produce one table."""
 
 from __future__ import annotations
 
@@ -125,6 +125,27 @@ def economy(settings: Settings, *, seeds: str, out: Path | None, json: bool, **k
     baseline. Takes a few seconds.
     """
     from maxwell.lab.auction_fairness import economy as experiment
+
+    return _run(settings, experiment, seeds, out, json=json, **keys)
+
+
+@click.command("auction")
+@_options("1")
+@click.option(
+    "--bidders",
+    type=click.IntRange(1_000, 1_000_000),
+    default=1_000_000,
+    show_default=True,
+    help="Number of bidders in the largest auction.",
+)
+@common_options
+@click.pass_obj
+def auction(settings: Settings, *, seeds: str, out: Path | None, json: bool, **keys: object) -> int:
+    """Measure how an auction decision slows as bidders are added.
+
+    Times the node's auction on this machine. Takes a few seconds.
+    """
+    from maxwell.lab.auction_speed import auction_speed as experiment
 
     return _run(settings, experiment, seeds, out, json=json, **keys)
 
