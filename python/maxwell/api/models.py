@@ -26,6 +26,7 @@ from maxwell.records.gpu_bill import GpuBill
 from maxwell.records.heat_view import HeatView
 from maxwell.records.judging import Judging
 from maxwell.records.model_bill import ModelBill
+from maxwell.records.pick import Pick
 from maxwell.records.preload_bill import PreloadBill
 from maxwell.records.rate_limits import CallWait, RateLimit
 from maxwell.records.run_order import Shuffle
@@ -268,6 +269,10 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
     """False if the node did not keep its submission, as for a batch from a fleet file."""
     is_graded: bool = False
     """Whether its scored tasks have grades, from `--grade` or from a judge function."""
+    pick: Pick | None = None
+    """Set if it runs only the rows that help to choose a variant."""
+    skipped: int = 0
+    """The rows that `pick` has ended without. No other count includes them."""
 
     @property
     def grade_floor(self) -> float | None:
@@ -294,11 +299,13 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
         unsolved = self.scores.unsolved.count if self.scores else 0
         if self.steps:
             unsolved = min(unsolved, self.steps[-1].unsolved)
-        return self.succeeded + unsolved < self.count
+        return self.succeeded + unsolved + self.skipped < self.count
 
     @property
     def retryable(self) -> int:
-        """The unsuccessful tasks, except for those that have failed an escalation's last step."""
+        """The unsuccessful tasks, unless they were skipped or failed an escalation's last step."""
+        if self.skipped:
+            return self.count - self.succeeded - self.skipped
         if self.steps and self.scores is not None:
             return self.count - self.succeeded - self.scores.unsolved.count
         return self.count - self.succeeded - sum(last.unsolved for last in self.steps[-1:])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal, cast
 
 from msgspec.structs import replace
 
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from maxwell.config.tasks import TaskTemplate
     from maxwell.daemon.rpc.messages import Submit
     from maxwell.daemon.storage.task_store import BatchRecord, TaskStore
+    from maxwell.records.pick import Goal
 
 
 class RetryChecks:
@@ -113,6 +114,9 @@ class RetryChecks:
             has_new_judge=request.has_new_judge,
             chosen=self._chosen(config.name, record, request.task_ids),
             tasks_max=request.tasks_max,
+            pick=cast('Goal | Literal["none"] | None', request.pick),
+            pick_margin=request.pick_margin,
+            adds_rows=config.count > record.count,
         )
         results = StoredResults(self._tasks, config.name, record.submitted_s)
         vary = record.tasks.vary if record.tasks else None
@@ -120,7 +124,13 @@ class RetryChecks:
         if not next_run.has_work:
             if record.cursor.provisional:
                 raise _unknown_outcomes(wanted.command, batch.name, record.cursor)
-            _check_nothing_is_dropped(batch.name, request, adds_rows=config.count > record.count)
+            _check_nothing_is_dropped(batch.name, request, adds_rows=wanted.adds_rows)
+            if next_run.changes_pick and wanted.pick != "none":
+                raise ConfigError(
+                    f"pick: batch {batch.name!r} has no attempt left to choose",
+                    code="MX1009",
+                    hint=f"`maxwell report {batch.name}` compares its variants",
+                )
             return None
         if shortfall := next_run.shortfall():
             if request.task_rows or wanted != RunRequest(wanted.command):  # It has other options.
@@ -176,6 +186,12 @@ def paused_by_owner(name: str) -> GrantError:
 def _check_retryable(name: str, ended: BatchProgress) -> None:
     if ended.succeeded == ended.count:
         raise ConfigError(f"every task of {name!r} has succeeded", code="MX1009")
+    if ended.succeeded + ended.skipped == ended.count:
+        raise ConfigError(
+            f"every task of {name!r} has succeeded or was skipped",
+            code="MX1009",
+            hint=f"`maxwell resume {name} --pick none` runs the skipped ones",
+        )
     if not ended.retryable:
         raise ConfigError(
             f"every unsolved task of {name!r} has failed the last step of --escalate",

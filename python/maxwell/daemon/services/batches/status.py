@@ -38,7 +38,7 @@ def batch_status(
         state = "dead"
         outcome, reason, cause = cursor.cancellation or ("finished", None, "exited")
     if outcome == "finished":
-        exit_code = 0 if cursor.succeeded >= (cursor.tasks_max or config.count) else 1
+        exit_code = 0 if _has_succeeded(cursor, config.count) else 1
     what, quoted = command_line(config, bytes_max)
     progress = _progress(template, cursor, has_finished=has_finished)
     warnings = _warnings(template, cursor, has_finished=has_finished)
@@ -86,6 +86,15 @@ def batch_status(
     )
 
 
+def _has_succeeded(cursor: BatchCursor, count: int) -> bool:
+    """Returns whether every task was solved, or else a pick has ended with every attempt scored."""
+    if cursor.succeeded >= (cursor.tasks_max or count):
+        return True
+    if not (cursor.has_picked and cursor.succeeded):
+        return False
+    return cursor.scores is not None and not cursor.scores.unscored.count
+
+
 def taken_over(status: Process) -> Process:
     """Returns the last status that a node reports for a batch that another node now holds."""
     reason = "another node has taken it over"
@@ -112,6 +121,7 @@ def _warnings(
 def _progress(template: BatchTemplate, cursor: BatchCursor, *, has_finished: bool) -> BatchProgress:
     config = template.config
     queued = cursor.queued(config.count)
+    skipped = cursor.unstarted(config.count) if cursor.has_picked else 0
     has_failed_everywhere = has_finished and not cursor.succeeded
     progress = BatchProgress(
         count=config.count,
@@ -120,7 +130,7 @@ def _progress(template: BatchTemplate, cursor: BatchCursor, *, has_finished: boo
         active=len(cursor.active),
         succeeded=cursor.succeeded,
         failed=cursor.failed,
-        cancelled=cursor.unstarted(config.count) - queued + cursor.omitted,
+        cancelled=cursor.unstarted(config.count) - queued - skipped + cursor.omitted,
         failed_indexes=tuple(sorted(cursor.failed_indexes)),
         earlier_successes=cursor.earlier_successes,
         earlier_truncated=cursor.earlier_truncated,
@@ -148,6 +158,8 @@ def _progress(template: BatchTemplate, cursor: BatchCursor, *, has_finished: boo
         is_graded=requires_grade(config.grade),
         is_judge_suspect=cursor.is_judge_suspect,
         attempt_cost_microusd=_attempt_cost_microusd(cursor),
+        pick=cursor.pick,
+        skipped=skipped,
     )
     return progress if cursor.scores is None else with_scores(progress, cursor.scores)
 
