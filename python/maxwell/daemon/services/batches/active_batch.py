@@ -118,6 +118,8 @@ class ActiveBatch:
             return "paused; its running jobs are finishing"
         if self.core.has_delayed and not self.core.cursor.active:
             return "waiting to repeat a command or judge that was not scored"
+        if self.core.awaits_results:
+            return "--pick waits for results before it starts more attempts"
         # A cluster job may also wait after it has left the queue.
         if not (self.core.has_next or self.core.template.is_portable):
             return ""
