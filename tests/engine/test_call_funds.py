@@ -6,11 +6,13 @@ order, as they are on the way to a cell.
 
 import random
 from collections import deque
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from maxwell.config import ProcessConfig
+from maxwell.config import FleetConfig, NodeConfig, ProcessConfig
+from maxwell.engine.core.economy import Economy
 from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.direct.usage_counters import CommandSlot
 from maxwell.engine.drivers.model_calls.funds import CallEnergy
@@ -42,10 +44,10 @@ class Job:
         self.inbox = deque()
 
     def top_ups(self):
-        economy = SimpleNamespace(
-            ledger=self.ledger, income_mw=lambda _: 0, has_income=lambda _: False
-        )
-        return TopUps(economy, accepts_jobs=True, job_count=lambda _: 1)
+        node = NodeConfig(budget_uj=0)
+        fleet = FleetConfig(node=node, accounts=(), processes=(), base_dir=Path())
+        economy = Economy(fleet, idle_power_mw=0, ledger=self.ledger, has_rewards=False)
+        return TopUps(economy, accepts_jobs=True, protects_rent=True, job_count=lambda _: 1)
 
     def settle(self, entry):
         self.ledger.settle(1, self.slot)

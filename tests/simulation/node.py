@@ -53,6 +53,8 @@ class Node:
         self.daemon = self.api = self.cells = self.gateway = self.engine_process = None
         self.is_member, self.is_destroyed, self.has_had_faults = is_member, False, False
         self._environ = dict(environ)
+        self.overhead_ns = 0
+        """The CPU time of the node itself, which a power cap deducts from the income."""
         self.provider_error = ""
         """Why the machine cannot connect to the provider; empty if it can."""
         self.gateway_outlives_engine = False

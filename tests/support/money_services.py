@@ -58,7 +58,7 @@ class MoneyServices:
             self.ledger, scheduler, persistent, usage, charges_energy=True, on_charged=_ignore
         )
         self.reservations = ReservationManager(
-            self.ledger, self.grants, self.accounts, usage, calls
+            engine.economy, self.grants, self.accounts, usage, calls
         )
         sponsors = SimpleNamespace(release=_ignore)
         self.batches = BatchServices(

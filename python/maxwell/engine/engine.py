@@ -171,7 +171,9 @@ class Engine(ABC):
         if self._is_run:
             return None  # A run mints the funds of its processes, so that none waits.
         power_mw = self.model.core_power_mw
-        return working_balance(process, admitted, cells=self.config.cells, core_power_mw=power_mw)
+        return working_balance(
+            process, admitted, self.economy, cells=self.config.cells, core_power_mw=power_mw
+        )
 
     def start_credits(
         self, process: ProcessConfig, admitted: PreparedWorkload | None = None

@@ -209,13 +209,12 @@ class Placement(Subsystem):
             self._engine.end(entry, status, self._engine.clock.elapsed_ns)
             return
         economy = self._engine.economy
-        balance = economy.ledger.dollar_payers.cover(
-            entry.config.account, entry.funds.start_credits
-        )
-        is_short = balance < entry.funds.start_credits
-        if is_short and self._waits_for_funds(entry):
+        free_credits = economy.cover(entry.config.account, entry.funds.start_credits)
+        if free_credits < entry.funds.start_credits and self._waits_for_funds(entry):
             self._wait_for_credits(entry)
             return
+        balance = economy.ledger.balance(entry.config.account)
+        is_short = balance < entry.funds.start_credits
         entry.waits.for_credits = ""
         if not (self._has_gpus(entry) and (cells := self._cells_with_room(entry, cells))):
             return

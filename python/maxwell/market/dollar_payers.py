@@ -17,6 +17,8 @@ BALANCE_MIN: Final = 25_000_000
 """The balance that a payer aims for at least. It starts a job with default funds."""
 BALANCE_MAX: Final = 200_000_000
 """The balance at which an account fills the working balance of a job."""
+SCARCE_BALANCE_S: Final = 4
+"""With few savings to share, a payer aims for no more than this much of its source's income."""
 INCOME_FLOOR_S: Final = 20
 """The income that a funding account keeps even if it had no savings."""
 DEMAND_SETTLEMENTS: Final = 50
@@ -106,10 +108,15 @@ class DollarPayers:
                 self.demands[name] = 0, 0
         return self._ledger.balance(account)
 
-    def _lack(self, name: str, least: int) -> int:
+    def _lack(self, name: str, least: int, reserve: int = 0) -> int:
         """Returns the refill that a payer wants, once it has used a quarter of its balance."""
-        target = max(least, BALANCE_MIN, min(BALANCE_MAX, self.spare(name) // 4))
-        lack = target + self.demands.get(name, (0, 0))[0] - self._ledger.balance(name)
+        least = max(least, BALANCE_MIN)
+        if income_mw := self.income_mw.get(self.source_of(name)):
+            # Otherwise the first payers would hold all savings, and the others would wait.
+            least = min(least, income_mw * 1_000 * SCARCE_BALANCE_S)
+        target = max(least, min(BALANCE_MAX, self.spare(name) // 4))
+        demand = self.demands.get(name, (0, 0))[0]
+        lack = target + max(demand, reserve) - self._ledger.balance(name)
         return lack if lack > target // 4 else 0
 
     def release(self, name: str, kept: int = 0) -> None:
@@ -120,19 +127,24 @@ class DollarPayers:
                 self._ledger.move(name, self.source_of(name), excess)
 
     def refill(
-        self, active: Mapping[str, int], rations: Mapping[str, int], income: Mapping[str, int]
+        self,
+        active: Mapping[str, int],
+        least: int,
+        rations: Mapping[str, int],
+        income: Mapping[str, int],
     ) -> dict[str, int]:
         """Refills payers at a settlement, and returns what each has received.
 
         Args:
-            active: the payers to refill, with the balance that each needs until the next refill.
+            active: the payers to refill, with the credits that each keeps for rent.
+            least: the balance that a payer needs until the next refill.
             rations: the most that a payer may receive, if it competes for cores.
             income: what each account has just received. Remainders of its division stay there.
         """
         self._rations, self.short = rations, set()
         claims: dict[str, list[tuple[int, str]]] = {}
-        for name, least in active.items():
-            if lack := self._lack(name, least):
+        for name, reserve in active.items():
+            if lack := self._lack(name, least, reserve):
                 wanted = min(lack, rations.get(name, lack))
                 claims.setdefault(self.source_of(name), []).append((wanted, name))
         paid: dict[str, int] = {}

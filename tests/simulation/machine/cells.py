@@ -83,6 +83,7 @@ class _Job:
         self.slot = attempt.slot
         self.deadline_ns = deadline_ns
         self.pause_reserve = 0
+        self.may_owe_rent = False
 
     @property
     def runway(self):
@@ -198,6 +199,8 @@ class ScriptedCells(CellPool):
             job.slot.memory_bytes_max = max(job.slot.memory_bytes_max, message["bytes"])
             self._publish(job)
         else:
+            if op == "pause_reserve":
+                job.may_owe_rent = message.get("overrun_max_uj") is not None
             self._adjust(job, op, message["credits"])
             self._publish(job)
 
@@ -273,8 +276,8 @@ class ScriptedCells(CellPool):
         paid = min(rent, slot.purse)
         slot.purse -= paid
         slot.rent += paid
-        if paid < rent:
-            slot.rent_unpaid = rent - paid
+        slot.rent_unpaid += rent - paid
+        if slot.rent_unpaid and not job.may_owe_rent:
             self._exit(job, "bankrupt", "budget_exhausted", "could not pay its rent")
         elif job.deadline_ns and self._now_ns() >= job.deadline_ns:
             self._exit(job, "deadline", "timeout", "reached its deadline")

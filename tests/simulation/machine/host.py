@@ -52,7 +52,8 @@ class _Runtime(JobRuntime):
         self._node = node
 
     def read_cpu(self):
-        return CpuTimes(cells_ns=0 if self._node.cells is None else self._node.cells.cpu_ns)
+        cells_ns = 0 if self._node.cells is None else self._node.cells.cpu_ns
+        return CpuTimes(cells_ns=cells_ns, parent_ns=self._node.overhead_ns)
 
     def energy_model(self, config, on_measure):
         return EnergyModel.deterministic(self._node.core_power_mw, cells=config.cells)

@@ -14,7 +14,7 @@ from maxwell.cluster.jobs.bill_delivery import SETTLE_PATH
 from maxwell.cluster.jobs.call_reports import CALLS_PATH
 from maxwell.cluster.jobs.file_transfer import read_blocks
 from maxwell.cluster.jobs.peer_files import FILES_PATH, IMAGES_PATH, ReplicationRequest
-from maxwell.cluster.jobs.remote_top_up import EXTEND_PATH
+from maxwell.cluster.jobs.remote_top_up import EXTEND_PATH, HAS_INCOME_STATUS
 from maxwell.cluster.jobs.rewards import PAY_PATH, VERIFY_PATH
 from maxwell.cluster.jobs.vms.images import image_blocks, local_image
 from maxwell.cluster.jobs.vms.receiver import CHECKPOINTS_PATH, TRANSFERS_PATH, VmTransfer
@@ -82,8 +82,9 @@ class PeerHandlers:
 
     async def extend_reservation(self, request: Request) -> Response:
         """Reserves top-ups for a job that was submitted to this node, and returns the total."""
-        total = await self._member.billing.extend(await read_json_body(request, ExtendGrant))
-        return Response(str(total))
+        shares = await self._member.billing.extend(await read_json_body(request, ExtendGrant))
+        status = HAS_INCOME_STATUS if shares.has_income else 200
+        return Response(str(sum(shares.credits.values())), status_code=status)
 
     async def approve_calls(self, request: Request) -> Response:
         """Charges and approves the model calls of jobs that a peer runs for this node."""

@@ -150,9 +150,9 @@ class RemoteBilling:
         """
         return await self.shares.reserve(account, credits)
 
-    async def extend(self, request: ExtendGrant) -> int:
-        """Extends a share, and returns its total credits, or 0 if it has ended."""
-        return sum((await self._engine.request(request, Shares)).credits.values())
+    async def extend(self, request: ExtendGrant) -> Shares:
+        """Extends a share, and returns it unless it has ended."""
+        return await self._engine.request(request, Shares)
 
     async def release(self, share: str) -> None:
         """Refunds an unused share."""

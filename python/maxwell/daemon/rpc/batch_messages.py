@@ -90,6 +90,8 @@ class Shares(msgspec.Struct, frozen=True, tag="shares"):
     """The response to a `ReservationOperation`: the credits of open shares, by ID."""
 
     credits: dict[str, int]
+    has_income: bool = False
+    """After `ExtendGrant`, whether the paying account can extend the share further later."""
 
 
 ReservationOperation: TypeAlias = Reserve | ExtendGrant | Settle | ListShares

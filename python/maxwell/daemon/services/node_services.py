@@ -150,7 +150,7 @@ class NodeServices:
             has_charges=self.batches.charges.has_charges,
         )
         self.reservations: Final = ReservationManager(
-            ledger, self.grants, self.accounts, metrics.usage, self.remote_calls
+            engine.economy, self.grants, self.accounts, metrics.usage, self.remote_calls
         )
         self.submissions: Final = SubmissionManager(
             engine,

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.grants import GrantManager
     from maxwell.daemon.services.remote_calls import RemoteCallManager
     from maxwell.daemon.storage.usage import UsageTracker
-    from maxwell.market.ledger import Ledger
+    from maxwell.engine.core.economy import Economy
     from maxwell.records.call_approvals import Answer
 
 HOLDER: Final = "cluster"
@@ -70,14 +70,15 @@ class ReservationManager:
 
     def __init__(
         self,
-        ledger: Ledger,
+        economy: Economy,
         grants: GrantManager,
         accounts: AccountManager,
         usage: UsageTracker,
         calls: RemoteCallManager,
     ) -> None:
         self._calls = calls
-        self._ledger = ledger
+        self._economy = economy
+        self._ledger = economy.ledger
         self._grants = grants
         self._accounts = accounts
         self._usage = usage
@@ -95,7 +96,7 @@ class ReservationManager:
             case Reserve():
                 return Shares(self._reserve(operation))
             case ExtendGrant():
-                return Shares(self._extend(operation))
+                return self._extend(operation)
             case Settle(bills, home):
                 self._require_home(home)
                 for bill in bills:
@@ -155,6 +156,9 @@ class ReservationManager:
                 hint="wait for jobs to finish, or submit them as a batch",
             )
         payer = self._accounts.require(request.account)
+        request = replace(
+            request, keep_credits=request.keep_credits + self._economy.rent_reserve(payer)
+        )
         self._accounts.require_funds(payer, request.credits + request.keep_credits, is_retried=True)
         count = self._affordable_shares(payer, request)
         id_ = secrets.token_hex(8)
@@ -176,23 +180,30 @@ class ReservationManager:
         within_spare = (spare // SPARE_DIVISOR - held) // credits_each
         return max(required, min(required + request.ahead, within_spare))
 
-    def _extend(self, request: ExtendGrant) -> dict[str, int]:
+    def _share_count(self, payer: str) -> int:
+        return sum(len(row.shares) for row in self._grants.rows.values() if row.payer == payer)
+
+    def _extend(self, request: ExtendGrant) -> Shares:
         self._migrate(request.grant)
         share = self._find(request.grant)
         if share is None:
-            return {}
+            return Shares({})
         name, suffix, row = share
         if request.gpu_uj or request.starting_gpus:
             self._cover_gpus(request.grant, row, request.gpu_uj, request.starting_gpus)
         reserved, required = row.shares[suffix], request.required_credits
         missing = max(0, required - reserved)
-        available = reserved + self._ledger.dollar_payers.cover(row.payer, missing)
+        free = self._economy.cover(row.payer, missing)
+        has_income = self._economy.has_income(row.payer)
+        if has_income and free < missing:  # The first job to ask would take all income.
+            free //= self._share_count(row.payer)
+        available = reserved + free
         spare = max(0, available - required)
         total = min(available, request.preferred_credits, required + spare // SPARE_DIVISOR)
         if total > reserved:
             self._ledger.extend_grant(name, row.payer, total - reserved)
             self._grants.update(name, replace(row, shares=row.shares | {suffix: total}))
-        return {request.grant: max(total, reserved)}
+        return Shares({request.grant: max(total, reserved)}, has_income)
 
     def _settle(self, bill: Bill) -> None:
         self._migrate(bill.grant)

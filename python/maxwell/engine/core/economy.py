@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from msgspec.structs import replace
 
 from maxwell.config.schema import GPU_FLOAT_UJ
+from maxwell.engine.core.rent_reserves import RESERVED_RENT_S, RentReserves
 from maxwell.errors import InsufficientEnergy
 from maxwell.market.ledger import Ledger
 from maxwell.market.mint import PowerMint, make_mint, open_books
@@ -34,6 +35,8 @@ _GRANT_BIDDER: Final = 1 << 60
 _OWN_BIDDER: Final = 1 << 61
 _DOLLAR_PAYER_MW: Final = 2_000
 """The nominal income of a dollar-only payer. A second of it covers 1 GiB of new memory."""
+_SAVED_RENT_S: Final = 600
+"""The rent that an account must have saved to let a batch grow beyond what its income sustains."""
 WARNING_NAMES_MAX: Final = 3
 """Maximum number of processes named in the warning about unevaluated results."""
 
@@ -100,6 +103,7 @@ class Economy:
         self.forward_rewards: Callable[[ProcessEntry], Collection[str]] = lambda _: ()
         self.on_basic_income: Callable[[Sequence[ProcessEntry], int], None] | None = None
         self.recent_income: Final = Counter[str]()
+        self.rent_reserves: Final = RentReserves()
         self.remote_jobs: Collection[int] = ()
         self.payers: Final = self.ledger.grants.payers
         self._account_ids = {a.name: number for number, a in enumerate(fleet.accounts, start=1)}
@@ -163,7 +167,7 @@ class Economy:
         Raises:
             InsufficientEnergy: MX1301 if the account or the process's funds are insufficient.
         """
-        entry.funds.open(self.ledger, jobs)
+        entry.funds.open(self.ledger, self.free_credits(entry.config.account), jobs)
         try:
             self.ledger.admission(entry.pid, entry.admitted.admission_credits)
         except InsufficientEnergy:
@@ -184,6 +188,43 @@ class Economy:
         if account in self.ledger.dollar_payers:
             return _DOLLAR_PAYER_MW
         return self.net_mw * self._income_ppm.get(account, 0) // PPM
+
+    def rent_reserve(self, account: str) -> int:
+        """Returns the credits that an account keeps for the rent of its jobs."""
+        rent = self.rent_reserves.rent(self.ledger.dollar_payers.pool_of(account))
+        return RESERVED_RENT_S * rent if rent and self.has_income(account) else 0
+
+    def free_credits(self, account: str) -> int:
+        """Returns the part of an account's balance that may pay for other things than rent."""
+        balance = self.ledger.balance(account)
+        if not (reserve := self.rent_reserve(account)):
+            return balance
+        pool_balance = self.ledger.balance(self.ledger.dollar_payers.pool_of(account))
+        return max(0, min(balance, pool_balance - reserve))
+
+    def cover(self, account: str, credits: int) -> int:
+        """Returns `free_credits`, after a dollar-only payer has tried to get `credits` more."""
+        self.ledger.dollar_payers.cover(account, credits + self.rent_reserve(account))
+        return self.free_credits(account)
+
+    def can_pay_more_rent(self, account: str) -> bool:
+        """Returns whether an account's income or its savings leave room for another job's rent."""
+        if not self.has_income(account):
+            return True
+        payers = self.ledger.dollar_payers
+        rent = self.rent_reserves.rent(payers.pool_of(account))
+        if 4 * rent <= 3 * self.income_mw(payers.source_of(account)) * 1_000:
+            return True
+        return self.ledger.balance(account) + payers.spare(account) >= _SAVED_RENT_S * rent
+
+    @property
+    def has_chosen_cap(self) -> bool:
+        """Whether the operator has set a power cap."""
+        return self.has_power_cap and not self.has_default_cap
+
+    def takes_stakes(self, rewards: Collection[str]) -> bool:
+        """Returns whether any of these rewards may need a stake or a fee."""
+        return not self._results.issuperset(rewards)
 
     def use_default_cap(self, rent_mw: int) -> None:
         """Marks the power cap as a node's default, and issues `rent_mw` in addition to it."""
@@ -338,6 +379,7 @@ class Economy:
 
     def close(self, entry: ProcessEntry, slot: Slot | None) -> int:
         """Records a process's final charges and returns the credits refunded to its account."""
+        self.rent_reserves.remove(entry.pid)
         owed = self._close_gpu_bill(entry, slot)
         if (preload := entry.bill.preload) is None:
             return self.ledger.close(entry.pid, slot, owed=owed)

@@ -45,6 +45,14 @@ class JobFunds:
         """The credits that the account paid to start the process."""
         self.needed_credits = 0
         """The balance that a daemon's latest top-up aimed for, before anything to spare."""
+        self.may_owe_rent = False
+        """Whether the engine, and not the cell, ends the process for unpaid rent.
+
+        A process that waits for credits has a second of rent, which a late top-up would exceed.
+        """
+        self.is_insolvent = False
+        """Whether it has missed rent, and its account could not make up its balance."""
+        self._forgiven_credits = 0
         self.refilled_credits = 0
         """The total of the automatic top-ups that the process has received."""
         self.parked_credits = 0
@@ -103,11 +111,32 @@ class JobFunds:
             or (slot.pid == self._entry.pid and 2 * slot.purse < self.needed_credits)
         )
 
-    def open(self, ledger: Ledger, jobs: int = 1) -> int:
+    def allow_rent_debt(self) -> None:
+        """Lets the process outlast late top-ups. One with a pause reserve does already."""
+        config = self._entry.config
+        if config.funding.is_refilled and config.on_broke != "pause" and not self.is_insolvent:
+            self.may_owe_rent = True
+
+    def rent_lack(self, ledger: Ledger, slot: Slot) -> int:
+        """Returns what the balance lacks of one second of rent; negative if it has more."""
+        free = self.balance(ledger) - slot.bond - slot.stake
+        return rent_per_second(slot.memory_bytes) - free
+
+    def check_rent(self, ledger: Ledger, slot: Slot) -> None:
+        """After a top-up, forgives the rent that was missed, or marks the process as insolvent."""
+        if slot.rent_unpaid == self._forgiven_credits:
+            return
+        if self.rent_lack(ledger, slot) <= 0:
+            self._forgiven_credits = slot.rent_unpaid
+        else:
+            self.may_owe_rent = False
+            self.is_insolvent = True
+
+    def open(self, ledger: Ledger, spare_credits: int, jobs: int = 1) -> int:
         """Funds the start of one of an account's `jobs`, and returns the amount."""
         credits, account = self.start_credits, self._entry.config.account
         if (sizes := self.working_balance) is not None and account not in ledger.dollar_payers:
-            spare = sizes.affordable(ledger.balance(account), jobs)
+            spare = sizes.affordable(spare_credits, jobs)
             credits = max(credits, min(spare, self.full_credits))
         ledger.lease(self._entry.pid, account, credits)
         self.opening_credits = credits
@@ -171,8 +200,7 @@ class JobFunds:
     def within_reservation(self, credits: int) -> int:
         """Limits a top-up of `credits` to the unused part of the job's reservation, if any.
 
-        A job that is paid from another node may use only what that node has reserved for it. While
-        that node is silent, this one advances the rent, so that the job can wait.
+        A job that is paid from another node may use only what that node has reserved for it.
         """
         if (owner := self._entry.owner) and (shared_uj := owner.config.reserved_uj) is not None:
             left = shared_uj - owner.job.carried_uj - owner.bill.paid_credits
@@ -185,13 +213,21 @@ class JobFunds:
         reserved_uj -= self._entry.job.carried_uj if self._entry.job.judged_exit else 0
         reserved_uj -= self._entry.sandboxes.bill().paid_credits
         left = reserved_uj - self.opening_credits - self.refilled_credits - calls_uj
-        if self._entry.job.may_reserve_more and (slot := self._entry.slot) and self.is_low(slot):
-            left = max(left, RENT_S_MIN * rent_per_second(slot.memory_bytes) - slot.purse)
         return min(credits, max(0, left))
+
+    def _advance(self, ledger: Ledger) -> int:
+        """Returns the rent that this node advances while the paying node may still reserve more."""
+        slot = self._entry.slot
+        if not self._entry.job.may_reserve_more or slot is None or not self.is_low(slot):
+            return 0
+        # The job would spend any margin on CPU time.
+        margin_s = 0 if self.may_owe_rent else RENT_S_MIN - 1
+        return self.rent_lack(ledger, slot) + margin_s * rent_per_second(slot.memory_bytes)
 
     def refillable(self, ledger: Ledger, credits: int) -> int:
         """Returns the part of a top-up that the job's limits and its reservation allow."""
-        credits, limit = self.within_reservation(credits), self.refill_max(ledger)
+        credits = max(self.within_reservation(credits), min(credits, self._advance(ledger)))
+        limit = self.refill_max(ledger)
         return max(0, credits if limit is None else min(credits, limit))
 
     def refill(self, ledger: Ledger, credits: int) -> int:

@@ -14,10 +14,13 @@ from maxwell.rent import TAX_PER_KIB, rent_per_second
 
 if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
+    from maxwell.engine.core.economy import Economy
     from maxwell.engine.core.prepared_workload import PreparedWorkload
 
 NEEDED_CPU_MS: Final = 250
 """The time for which a balance pays for all of the job's cores: about one urgent settlement."""
+CAPPED_CPU_MS: Final = 100
+"""The least of that under a power cap that cannot keep the cores busy: one epoch."""
 FULL_CPU_MS: Final = 2_000
 """The same for a full balance: two settlements of a large node."""
 NEEDED_RENT_S: Final = 30
@@ -53,7 +56,12 @@ class WorkingBalance(NamedTuple):
 
 
 def working_balance(
-    config: ProcessConfig, admitted: PreparedWorkload | None, *, cells: int, core_power_mw: int
+    config: ProcessConfig,
+    admitted: PreparedWorkload | None,
+    economy: Economy,
+    *,
+    cells: int,
+    core_power_mw: int,
 ) -> WorkingBalance | None:
     """Returns the range of a job's balance, or None if `funds` determines it.
 
@@ -65,7 +73,9 @@ def working_balance(
     full = max(config.funds_uj, power_mw * FULL_CPU_MS)
     full = min(full, max(config.funds_uj, config.energy_max_uj or full))
     base = power_mw * NEEDED_CPU_MS
-    if _spends_in_lumps(config, admitted):
+    if economy.has_chosen_cap:
+        base = min(base, max(economy.net_mw * NEEDED_CPU_MS, core_power_mw * CAPPED_CPU_MS))
+    if _spends_in_lumps(config, admitted) or economy.takes_stakes(config.rewards):
         base = max(base, config.funds_uj)
     elif admitted is not None and not capabilities_of(config).tasks:
         # A module's memory grows inside its cell, which refuses it without the bond and the rent.
@@ -76,8 +86,8 @@ def working_balance(
 
 
 def _spends_in_lumps(config: ProcessConfig, admitted: PreparedWorkload | None) -> bool:
-    """Returns whether reserves, stakes, fees or transfers may need all of a job's default funds."""
+    """Returns whether reserves, fees or transfers may need all of a job's default funds."""
     has_reserve = capabilities_of(config).suspendable or config.gpus or config.on_broke == "pause"
     imports = () if admitted is None else admitted.info.imports
-    has_fees = config.rewards or config.requests or config.models
+    has_fees = config.requests or config.models
     return bool(has_reserve or has_fees or not _BALANCE_IMPORTS.isdisjoint(imports))

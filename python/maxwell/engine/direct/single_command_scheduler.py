@@ -58,7 +58,7 @@ class DirectScheduler:
     def place(self, entry: ProcessEntry) -> None:
         """Moves the command's initial funds from its account to its spendable balance."""
         self.entry = entry
-        entry.funds.open(self._ledger)
+        entry.funds.open(self._ledger, spare_credits=0)
         self.slot.fund(self._ledger.lease_balance(entry.pid))
         entry.placed, entry.cell = True, 0
         entry.bill.energy_basis = self._tariff.constant_basis

@@ -82,7 +82,8 @@ class FairShares:
         self._refilled_ns = now_ns
         self._used_ns.clear()
         least = engine.config.cells * engine.model.core_power_mw * FULL_CPU_MS
-        return payers.refill(dict.fromkeys(names, least), rations, income)
+        reserves = {name: engine.economy.rent_reserve(name) for name in names}
+        return payers.refill(reserves, least, rations, income)
 
     def _rations(self, elapsed_ns: int) -> dict[str, int]:
         """Updates the leads, and returns the credits of the payers that must leave others room."""
@@ -105,7 +106,9 @@ class FairShares:
         for name, rent in self._rents(rations).items():
             rations[name] += -(-rent * elapsed_ns // NS_PER_S)
             if self._leads_ns[name] > 0:  # Its savings would pay for a longer lead.
-                self._payers.release(name, rent + self._engine.economy.income_mw(name) * 1_000)
+                economy = self._engine.economy
+                kept = max(rent, economy.rent_reserve(name)) + economy.income_mw(name) * 1_000
+                self._payers.release(name, kept)
         return rations
 
     def _wanted_ns(self, elapsed_ns: int) -> Counter[str]:

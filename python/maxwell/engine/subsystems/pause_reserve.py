@@ -5,6 +5,8 @@ when only the reserve is left and resumes as soon as its balance exceeds the res
 
 A job that its user has paused (`UserPauses`), or whose model calls are held (`CallHold`), is frozen
 by reserving its whole balance. So is one that cannot pay for its cards (`GpuBilling`).
+
+The same message tells a cell to leave a job that misses rent to the engine (`may_owe_rent`).
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.engine.core.job_funds import SHUTDOWN_DIVISOR
 from maxwell.engine.core.spending_limits import stop_status
 from maxwell.engine.core.subsystem_interface import Subsystem
+from maxwell.engine.core.worker_protocol import Started
 from maxwell.rent import rent_per_second
 
 if TYPE_CHECKING:
@@ -23,7 +26,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
     from maxwell.engine.core.subsystem_interface import EngineContext
-    from maxwell.engine.core.worker_protocol import Message
+    from maxwell.engine.core.worker_protocol import CellEvent, Message
 
 DEFAULT_PAUSE_S: Final = 600
 WHOLE_BALANCE: Final = 1 << 62
@@ -59,13 +62,16 @@ class PauseReserves(Subsystem):
     The amount is sent at startup and whenever it changes.
     """
 
+    event_types = (Started,)
+
     def __init__(self, engine: EngineContext, processes: ProcessTable) -> None:
         self._engine = engine
         self._processes = processes
         self._settled: list[int] = []
         """The jobs of the last settlement, which may have become idle since."""
         self._entries: dict[int, ProcessEntry] = {}
-        self._sent_credits: dict[int, int] = {}
+        self._sent: dict[int, tuple[int, bool]] = {}
+        """Each job's reserve, and whether it may owe rent, as its cell knows them."""
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
         config = entry.config
@@ -73,8 +79,20 @@ class PauseReserves(Subsystem):
         if not (can_pause or config.gpus or entry.awaits_resume) or entry.capabilities.suspendable:
             return {}
         self._entries[entry.pid] = entry
-        credits = self._sent_credits[entry.pid] = self._refresh(entry)
+        credits = self._refresh(entry)
+        self._sent[entry.pid] = credits, False
         return {"pause_reserve": credits}
+
+    def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
+        """Under a power cap, protects a job before it can spend its first balance."""
+        del event
+        economy = self._engine.economy
+        if self._engine.clock.is_virtual or not economy.has_chosen_cap:
+            return
+        if economy.has_income(entry.config.account):
+            entry.funds.allow_rent_debt()
+        if entry.funds.may_owe_rent:
+            self.update(entry)
 
     def update(self, entry: ProcessEntry) -> None:
         """Sends a placed job's reserve if it has changed, and keeps it current from now on."""
@@ -82,11 +100,22 @@ class PauseReserves(Subsystem):
             return
         pid = entry.pid
         self._entries[pid] = entry
-        if entry.is_scheduled and (credits := self._refresh(entry)) != self._sent_credits.get(pid):
-            self._sent_credits[pid] = credits
-            self._engine.send(entry, {"op": "pause_reserve", "pid": pid, "credits": credits})
+        if not entry.is_scheduled:
+            return
+        credits, may_owe_rent = self._refresh(entry), entry.funds.may_owe_rent
+        if (credits, may_owe_rent) == self._sent.get(pid):
+            return
+        self._sent[pid] = credits, may_owe_rent
+        message: Message = {"op": "pause_reserve", "pid": pid, "credits": credits}
+        if may_owe_rent:
+            message["overrun_max_uj"] = 0
+        self._engine.send(entry, message)
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
+        for pid in slots:
+            entry = self._processes.known[pid]
+            if entry.funds.may_owe_rent and entry.is_alive and pid not in self._entries:
+                self.update(entry)
         self._settled = [pid for pid in slots if pid in self._entries]
 
     def on_epoch(self) -> None:
@@ -100,7 +129,7 @@ class PauseReserves(Subsystem):
     def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
         del slot, ending, t_ns
         self._entries.pop(entry.pid, None)
-        self._sent_credits.pop(entry.pid, None)
+        self._sent.pop(entry.pid, None)
 
     def _refresh(self, entry: ProcessEntry) -> int:
         """Updates a job's reserve, and returns the amount that its cell must not spend."""

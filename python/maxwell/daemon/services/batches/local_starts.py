@@ -187,8 +187,10 @@ class LocalStarts:
 
     def _try_cover(self, batch: ActiveBatch, credits: int) -> bool:
         """Tops up a dollar-only account; returns whether each unfunded job can get `credits`."""
-        payers = self._engine.economy.ledger.dollar_payers
-        balance = payers.cover(batch.core.config.account, credits)
+        economy, account = self._engine.economy, batch.core.config.account
+        if not economy.can_pay_more_rent(account):
+            return False
+        balance = economy.cover(account, credits)
         funded = self._engine.processes.batch_sizes[batch.name]
         waiting = max(0, len(batch.core.cursor.active) - funded)
         return balance >= (waiting + 1) * credits

@@ -200,7 +200,8 @@ class Suspension:
                 slot.memory_bytes, self._dumped_bytes, market.power_mw, slot.price_ppm
             )
             self._sync_credits = sync_credits(market.power_mw, slot.price_ppm)
-        if slot.rent_unpaid:  # The worker leaves this to the driver, so that the files are saved.
+        # The worker leaves this to the driver, so that the files are saved.
+        if slot.rent_unpaid and not self._entry.funds.may_owe_rent:
             reserve = self._rent_reserve()
             no_rent = out_of_funds("ran out of credits for memory rent")
             monitor.cut_off(pause_reserve_spent(reserve) if reserve else no_rent, now_ns)
