@@ -197,6 +197,8 @@ OPTIONS = {
         "--repeat": Option("2", "", None),
         "--shuffle": Option("1", "", None),
         "--solved-min": Option("1%", "", None),
+        "--pick": Option("best", "", None),
+        "--pick-margin": Option("3", "", None),
         "--vary": Option("m=a,b", "", None),
         "--total-spend-max": Option("1USD", "", None),
         "--failures-max": Option("1", "", None),

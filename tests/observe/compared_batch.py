@@ -26,6 +26,8 @@ def record(kind, **fields):
 
 
 def result_of(initials, steps):
+    if initials == "x":
+        return TaskResult(outcome="cancelled", cause="skipped")
     history = tuple(
         TaskAttempt(
             number=n + 1,
@@ -41,10 +43,12 @@ def result_of(initials, steps):
     return TaskResult(outcome=outcome, history=history, **usage)
 
 
-def compare(tasks, vary=None, *, by=(), steps=0, models=(), parallel=1, **progress_fields):
+def compare(
+    tasks, vary=None, *, by=(), steps=0, models=(), parallel=1, outcome=None, **progress_fields
+):
     """Each task has a word for each row, with the initials of its attempts' verdicts.
 
-    A grade may follow an initial, and `-` is a row that has not started.
+    A grade may follow an initial. `-` is a row that has not started, and `x` a skipped one.
     """
     vary = {"m": ["a", "b"]} if vary is None else vary
     columns = ("id", "odd", *vary)
@@ -58,7 +62,7 @@ def compare(tasks, vary=None, *, by=(), steps=0, models=(), parallel=1, **progre
         **progress_fields,
     )
     builder = ComparisonBuilder(
-        record(Process, name="b", what="", batch=progress, models=models), by
+        record(Process, name="b", what="", batch=progress, models=models, outcome=outcome), by
     )
     for number, task in enumerate(tasks):
         for varied, initials in zip(combinations(vary), task.split(), strict=True):

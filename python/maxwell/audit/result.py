@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from maxwell.audit.score_tally import Tally
+from maxwell.records.pick import Pick
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -47,6 +48,10 @@ class SignedScore(msgspec.Struct, frozen=True, kw_only=True):
     """The batch's bill, which can exceed the sum of its tasks."""
     total: Tally
     variants: list[Tally]
+    pick: Pick | None = None
+    """The pick in the signed status. Its numbers are positions in `variants`."""
+    is_partial: bool = False
+    """Whether a pick has left tasks without a run, so that the variants ran different ones."""
 
 
 class Audit(msgspec.Struct, kw_only=True):

@@ -39,6 +39,8 @@ class Tally(msgspec.Struct, kw_only=True):
     unconfirmed_microusd: int = 0
     """The part of the cost that was assumed for calls whose usage is unknown."""
     energy_uj: int = 0
+    skipped: int = 0
+    """The part of `tasks` that a pick did not need. They are not unscored."""
 
 
 def tally_tasks(tasks: Iterable[Task], varied: Sequence[str]) -> tuple[Tally, list[Tally]]:
@@ -86,6 +88,8 @@ class _Counter:
                 tally.solved_without_extra_tries += not result.is_solved_by_extra_try
             case "unsolved":
                 tally.unsolved += 1
+            case "unscored" if result.is_skipped:
+                tally.skipped += 1
             case "unscored":
                 tally.unscored += 1
                 if tally.unscored <= UNSCORED_NAMES_MAX:

@@ -24,7 +24,8 @@ from maxwell.audit.signed_files import (
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.receipts.key import format_public_key
 from maxwell.records.batch_run import BatchRunFile
-from maxwell.records.run_directory import BATCH_FILE, HISTORY_FILE, TASKS_FILE
+from maxwell.records.pick import Pick
+from maxwell.records.run_directory import BATCH_FILE, HISTORY_FILE, STATUS_FILE, TASKS_FILE
 from maxwell.records.run_files import RunFiles
 from maxwell.records.segments import list_segments
 from maxwell.records.task_results import Task
@@ -67,6 +68,20 @@ class _Run(msgspec.Struct, frozen=True):
 
 class _History(msgspec.Struct, frozen=True):
     runs: list[_Run] = []
+
+
+class _Progress(msgspec.Struct, frozen=True):
+    pick: Pick | None = None
+
+
+class _Batch(msgspec.Struct, frozen=True):
+    batch: _Progress
+
+
+class _Status(msgspec.Struct, frozen=True):
+    """The part of a run's status that an audit shows."""
+
+    process: _Batch
 
 
 def is_batch_directory(path: Path) -> bool:
@@ -166,6 +181,7 @@ def _recomputed(files: RunFiles, statement: ScoreStatement, totals: BatchTotals)
     if any(file.path == HISTORY_FILE for file in statement.files):  # Release 0.4.0 kept none.
         runs = _decoded(files, HISTORY_FILE, _History).runs
     judges = _judges(runs)
+    pick = _signed_pick(files, len(variants))
     signed_at = datetime.fromtimestamp(statement.signed_unix_ns // NS_PER_S, UTC)
     return SignedScore(
         name=statement.name,
@@ -181,7 +197,19 @@ def _recomputed(files: RunFiles, statement: ScoreStatement, totals: BatchTotals)
         billed_microusd=totals.billed_microusd,
         total=whole,
         variants=variants,
+        pick=pick,
+        is_partial=bool(whole.skipped) or (pick is not None and whole.unscored > 0),
     )
+
+
+def _signed_pick(files: RunFiles, variant_count: int) -> Pick | None:
+    pick = _decoded(files, STATUS_FILE, _Status).process.batch.pick
+    if pick is None:
+        return None
+    named = [*pick.rivals, *pick.unscored, *([] if pick.choice is None else [pick.choice])]
+    if not all(0 <= variant < variant_count for variant in named):
+        raise BadReceipt(f"{STATUS_FILE} picks a variant that {TASKS_FILE} lacks", code="MX1612")
+    return pick
 
 
 def _judges(runs: Iterable[_Run]) -> list[str]:

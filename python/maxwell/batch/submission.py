@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 import msgspec
 from msgspec.structs import replace
 
+from maxwell.batch.pick_options import check_margin_unit, check_pick, check_pick_values
 from maxwell.batch.redaction import SECRET_NAME, SECRET_VALUE
 from maxwell.config.batches import COUNT_MAX
 from maxwell.config.escalation import parse_escalation
@@ -23,6 +24,7 @@ from maxwell.config.variants import check_vary, rows_per_task, with_repeat
 from maxwell.errors import ConfigError
 from maxwell.gateway.shared.environment import is_provider_variable
 from maxwell.gateway.shared.providers import server_variables
+from maxwell.records.function_command import OPTIONAL_GRADE
 from maxwell.records.run_order import SEED_MAX
 from maxwell.records.threshold import parse_solved_min
 from maxwell.units import format_cost, parse_cost_microusd
@@ -106,10 +108,33 @@ def _check_run_options(body: Submission) -> None:
             raise _conflict("shuffle: a batch keeps the order that it was submitted with")
     if body.solved_min is not None:
         parse_solved_min(body.solved_min)
+    _check_pick(body)
     is_batch = body.tasks is not None or "parallel" in process
     for field in ("tasks_max", "shuffle", "solved_min"):
         if getattr(body, field) is not None and not is_batch:
             raise _conflict(f"{field}: requires a batch", "pass --tasks FILE or --count N")
+
+
+def _check_pick(body: Submission) -> None:
+    """Leaves a resume to the engine, which has the batch's earlier settings."""
+    check_pick_values(body.pick, body.pick_margin)
+    if body.pick is None and body.pick_margin is None:
+        return
+    if body.is_retry and not body.is_resume:
+        raise _conflict("pick: a retry cannot change it", "pass it to `maxwell resume`")
+    if body.is_retry:
+        return
+    process = body.process or {}
+    check_pick(
+        body.pick,
+        body.pick_margin,
+        {} if body.tasks is None else body.tasks.vary,
+        escalates=bool(process.get("escalate")),
+        has_threshold=body.solved_min is not None,
+    )
+    grade = process.get("grade")
+    has_grades = None if grade == OPTIONAL_GRADE else bool(grade)
+    check_margin_unit(body.pick, body.pick_margin, has_grades=has_grades)
 
 
 def without_run_options(body: Submission) -> Submission:
@@ -121,6 +146,8 @@ def without_run_options(body: Submission) -> Submission:
         tasks_max=None,
         shuffle=None,
         solved_min=None,
+        pick=None,
+        pick_margin=None,
         is_resume=False,
         has_new_judge=False,
         task_ids=[],

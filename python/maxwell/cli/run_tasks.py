@@ -33,13 +33,14 @@ if TYPE_CHECKING:
 
 _BATCH_ONLY: Final = {
     *("tasks", "tasks_max", "count", "parallel", "failures_max"),
-    *("repeat", "shuffle", "solved_min"),
+    *("repeat", "shuffle", "solved_min", "pick", "pick_margin"),
     *("total_spend_max", "vary", "escalate", "judge_only", "preload"),
 }
 _RUN_OPTIONS: Final = {"out", "sandboxes", "image_cache_max", *NODE_FLAGS}
 _BATCH_HELP: Final = (
     "Run a batch on a private node, and save it in a run directory.\n\nLimits apply to each job, "
-    "except for --total-spend-max. Without --solved-min, exits with 1 unless every task succeeds."
+    "except for --total-spend-max. Without --solved-min or --pick, exits with 1 unless every task "
+    "succeeds."
 )
 _SINGLE_HELP: Final = (
     "Run a command on a private node that serves its sandboxes, and save it in a run directory."

@@ -37,6 +37,8 @@ def write_shared_copy(run: Path | None, node: str | None, name: str | None, targ
         print_warning(f"the copy contains {copy.disclosure}")
     for secret, path in copy.leaks.items():
         print_warning(f"{target / path} contains {secret}; do not publish the copy")
+    if copy.audit.score is not None and copy.audit.score.is_partial:
+        print_note("maxwell: its table is partial, because of --pick; reports and audits say so")
     if copy.is_signed:
         audit = shlex.join(["maxwell", "audit", str(target), "--key", str(copy.audit.key)])
         print_note(f"maxwell: wrote {target}; others can verify its score with `{audit}`")

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final, Literal, cast
 
 from msgspec.structs import replace
 
+from maxwell.batch.pick_options import check_pick_values
 from maxwell.client import requests
 from maxwell.client.retry import RetryTerms, has_tasks_left, missing_grant, retry_submission
 from maxwell.config.job_names import has_grant_suffix
@@ -36,6 +37,10 @@ class ResumeTerms(RetryTerms, total=False):
     """Runs only this many tasks from the start of the list; all of them if omitted."""
     solved_min: str | None
     """Replaces the share of tasks that the batch must solve, if there is anything to run."""
+    pick: Literal["best", "cheapest", "none"] | None
+    """Replaces the goal of the batch's pick. `none` runs the skipped rows."""
+    pick_margin: float | None
+    """Replaces the margin of `cheapest`."""
 
 
 _OPTIONS: Final = {
@@ -89,6 +94,9 @@ class NextRunRequest:
         self._tasks = self._terms.pop("tasks", None)
         self._tasks_max: int | None = self._terms.pop("tasks_max", None)
         self._solved_min: str | None = self._terms.pop("solved_min", None)
+        self._pick: str | None = self._terms.pop("pick", None)
+        self._pick_margin: float | None = self._terms.pop("pick_margin", None)
+        check_pick_values(self._pick, self._pick_margin)
         self._judge: str | None = terms.get("judge")
         self._has_new_judge = bool(self._judge) or terms.get("grade") is not None
         if self._is_resume and self._judge == "":
@@ -102,7 +110,10 @@ class NextRunRequest:
         if has_grant_suffix(self._status.name):
             raise missing_grant(self._status.name)
         is_changed = bool(self._task_ids) or self._has_new_judge or self._tasks is not None
-        return is_changed or batch.has_unfinished
+        has_new_pick = self._pick is not None or self._pick_margin is not None
+        # The node decides whether a pick needs more rows, and refuses a threshold for one.
+        affects_pick = batch.pick is not None and bool(self._solved_min or self._tasks_max)
+        return is_changed or has_new_pick or affects_pick or batch.has_unfinished
 
     def kept_submission(self) -> requests.ApiRequest[Submission]:
         """Requests the argument of `submission`."""
@@ -148,6 +159,8 @@ class NextRunRequest:
             tasks=tasks,
             tasks_max=self._tasks_max,
             solved_min=self._solved_min,
+            pick=self._pick,
+            pick_margin=self._pick_margin,
         )
 
 

@@ -52,7 +52,9 @@ _NOT_FOUND: Final = 404
 _BUSY: Final = 503
 _VERSION_MISMATCH_CODES: Final = ("MX1001", "MX1004")
 """Error codes that a version mismatch can cause."""
-_NEWER_SETTING: Final = re.compile(r"unknown (?:field `tasks`|key '(?:total_spend|failures)_max')")
+_NEWER_SETTING: Final = re.compile(
+    r"unknown (?:field `(?:tasks|pick|pick_margin)`|key '(?:total_spend|failures)_max')"
+)
 
 
 class ApiRequest(NamedTuple, Generic[T]):

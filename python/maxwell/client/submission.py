@@ -142,6 +142,10 @@ class Terms(TypedDict, total=False):
     """Starts the tasks in the random order that this seed gives. They keep their indexes."""
     solved_min: str | None
     """The share of tasks that the batch must solve, such as `"80%"`; see its `threshold`."""
+    pick: Literal["best", "cheapest", "none"] | None
+    """Runs only the attempts that help to choose one variant of `vary`; see its `compare`."""
+    pick_margin: float | None
+    """How far `cheapest` may be below the best: 5 points by default, or a difference of grades."""
     tasks_max: int | None
     """Runs only this many tasks from the start of the batch; its `resume` runs the rest."""
     total_spend_max: str | None
@@ -278,6 +282,10 @@ def submission(
     if tasks is None and terms.get("repeat") is not None:
         hint = "pass `tasks`, or use `count` to run one command several times"
         raise ConfigError("repeat: requires tasks", code="MX1009", hint=hint)
+    if terms.get("pick") is not None or terms.get("pick_margin") is not None:
+        from maxwell.batch.pick_options import check_pick_values
+
+        check_pick_values(terms.get("pick"), terms.get("pick_margin"))  # JSON would drop a NaN.
     if tasks is not None and count is None:
         count = process["count"] = len(tasks.rows)
     if count is not None and "parallel" not in process:
@@ -308,6 +316,8 @@ def submission(
         tasks_max=terms.get("tasks_max"),
         shuffle=terms.get("shuffle"),
         solved_min=terms.get("solved_min"),
+        pick=terms.get("pick"),
+        pick_margin=terms.get("pick_margin"),
     )
 
 

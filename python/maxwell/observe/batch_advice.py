@@ -50,6 +50,8 @@ def ending_hint(batch: Process) -> str:
     progress = progress_of(batch)
     if batch.outcome is None or not (progress.failed or progress.cancelled):
         return ""
+    if progress.pick is not None and not _unscored(progress):
+        return "; ".join(_judge_advice(batch))  # Unsolved runs are what tells variants apart.
     parts = [_failure_text(batch), *_failures_before_stop(batch), *avoided_lines(progress)]
     if progress.omitted:
         subject = "the pilot" if progress.tasks_max else "the retry"
@@ -82,7 +84,7 @@ def continue_command(
     line = f"maxwell {command} {shlex.quote(batch.name)}"
     if command == "retry":
         causes.update(scores.unsolved.causes)
-        tasks = (progress.tasks_max or progress.count) - progress.succeeded
+        tasks = (progress.tasks_max or progress.count) - progress.succeeded - progress.skipped
     elif tasks or (progress.outside_pilot and progress.is_judge_suspect):
         line += pilot_option(progress)
     else:
@@ -105,7 +107,7 @@ def total_option(batch: Process, tasks: int) -> str:
 def is_clean_pilot(progress: BatchProgress) -> bool:
     """Returns whether a pilot has no failures other than wrong answers, which its score names."""
     wrong_answers = scores_of(progress).unsolved.causes.get("wrong_answer", 0)
-    return progress.succeeded + wrong_answers == progress.tasks_max
+    return progress.succeeded + wrong_answers + progress.skipped == progress.tasks_max
 
 
 def row_noun(progress: BatchProgress) -> str:
@@ -114,7 +116,8 @@ def row_noun(progress: BatchProgress) -> str:
 
 
 def _unscored(progress: BatchProgress) -> int:
-    return progress.count - progress.succeeded - scores_of(progress).unsolved.count
+    scored = progress.succeeded + scores_of(progress).unsolved.count
+    return progress.count - progress.skipped - scored
 
 
 def _unscored_in_pilot(progress: BatchProgress) -> int:

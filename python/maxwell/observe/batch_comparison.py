@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.config.variants import added_columns, combinations, varied_names
+from maxwell.batch.core.pick_report import pick_report
+from maxwell.config.variants import added_columns, combinations, variants, varied_names
 from maxwell.errors import ConfigError, choices_hint
 from maxwell.observe.batch_scores import progress_of
 from maxwell.observe.comparison_counts import Counts, kept_row
@@ -14,6 +15,8 @@ from maxwell.observe.comparison_format import group_labels
 from maxwell.observe.grade_scale import GradeScale
 from maxwell.observe.group_ranking import ranked_groups
 from maxwell.observe.model_call_format import uncounted_text
+from maxwell.observe.pick_summary import pick_summary
+from maxwell.observe.pick_text import is_partial, variant_state
 from maxwell.observe.possible_scores import is_best_unknown
 from maxwell.records.comparison import Comparison, ScoreWithExtraTries
 from maxwell.records.energy_kind import UNCERTAINTY_FACTORS, is_local_server
@@ -25,8 +28,8 @@ if TYPE_CHECKING:
 
     from maxwell.api.models import Process
     from maxwell.observe.comparison_counts import Group, Row, Value
-    from maxwell.records.comparison import ComparedGroup
-    from maxwell.records.task_results import Task
+    from maxwell.records.comparison import ComparedGroup, PickSummary
+    from maxwell.records.task_results import Task, TaskResult
 
 GROUPS_MAX: Final = 1_000
 """A column with more values identifies tasks rather than grouping them. Varied ones always fit."""
@@ -36,7 +39,8 @@ _NAMED_GROUPS_MAX: Final = 3
 class ComparisonBuilder:
     """Takes all of a batch's rows in order. `by` defaults to the varied names.
 
-    A batch that has grades or repetitions, but varies nothing, then has one group.
+    A batch that has grades or repetitions, but varies nothing, then has one group. One with a pick
+    never pools its variants, because they have run different tasks.
 
     Raises:
         ConfigError: the process is not a batch, or has no such columns.
@@ -51,6 +55,8 @@ class ComparisonBuilder:
         self._variants = [tuple((name, row[name]) for name in names) for row in combinations(vary)]
         self._groups: dict[Group, Group] = {}
         self._rows: list[Row] = []
+        self._has_pick = self._progress.pick is not None
+        self._pick_results: list[TaskResult] = []
 
     def add(self, row: Task) -> None:
         """Adds the next row; raises `ConfigError` if the columns have too many values."""
@@ -58,6 +64,8 @@ class ComparisonBuilder:
         steps = len(self._progress.steps)
         group, is_graded = self._group_of(row), self._progress.is_graded
         self._rows.append(kept_row(group, variant, row.result, steps, is_graded=is_graded))
+        if self._has_pick:
+            self._pick_results.append(row.result)
 
     def comparison(self, *, has_energy_meter: bool = False) -> Comparison:
         """Compares the rows that have been added.
@@ -66,7 +74,7 @@ class ComparisonBuilder:
         """
         counts = self._counts(self._rows)
         scale = self._grade_scale(counts)
-        groups = ranked_groups(counts.tallies.values(), scale)
+        groups = ranked_groups(counts.tallies.values(), scale, first=self._picked_group())
         is_unknown = is_best_unknown([counts.attempted[group.values] for group in groups], scale)
         if any(counts.attempted[group.values].runs > group.runs for group in groups):
             groups = [_with_possible_scores(group, counts, scale) for group in groups]
@@ -74,25 +82,56 @@ class ComparisonBuilder:
         omissions = list(self._uncounted_calls(counts))
         notes = [*self._value_notes(counts.left_out), *self._exclusion_notes(counts)]
         if counts.compared_tasks:
-            if is_unknown:
+            if is_unknown and not self._has_pick:
                 notes.append("no value is named as the winner: unscored runs could change the lead")
             notes += self._method_notes(counts)
             if estimates:
                 notes.append(f"energy is only estimated: {'; '.join(estimates)}")
         return Comparison(
             columns=self._columns,
-            groups=tuple(self._with_extra_tries(groups)),
-            is_paired=not self._ordinary_columns(),
+            groups=tuple(self._with_pick_states(self._with_extra_tries(groups))),
+            is_paired=not (self._ordinary_columns() or is_partial(self._progress)),
             compared_tasks=counts.compared_tasks,
             excluded_tasks=counts.excluded_tasks,
             is_energy_estimated=bool(estimates),
             has_uncounted_calls=bool(omissions),
             notes=(*notes, *omissions),
-            is_best_unknown=is_unknown,
+            is_best_unknown=is_unknown or self._has_pick,
+            pick=self._pick_summary(),
+            is_partial=is_partial(self._progress),
         )
 
+    def _pick_summary(self) -> PickSummary | None:
+        if not self._has_pick:
+            return None
+        report = pick_report(self._progress, enumerate(self._pick_results, 1))
+        return pick_summary(self._batch, report)
+
+    def _picked_group(self) -> Group | None:
+        pick = self._progress.pick
+        if pick is None or pick.choice is None or self._ordinary_columns():
+            return None
+        values = variants(self._progress.vary)[pick.choice]
+        return tuple(values.get(column, "") for column in self._columns)
+
+    def _with_pick_states(self, groups: list[ComparedGroup]) -> list[ComparedGroup]:
+        if (pick := self._progress.pick) is None:
+            return groups
+        names = varied_names(self._progress.vary)
+        numbers = {
+            tuple(values[name] for name in names): number
+            for number, values in enumerate(variants(self._progress.vary))
+        }
+        places = [self._columns.index(name) for name in names]
+        marked: list[ComparedGroup] = []
+        for group in groups:
+            number = numbers[tuple(group.values[place] for place in places)]
+            marked.append(replace(group, pick_state=variant_state(pick, number)))
+        return marked
+
     def _counts(self, rows: Sequence[Row]) -> Counts:
-        return Counts(rows, len(self._variants), self._progress.grade_floor)
+        floor = self._progress.grade_floor
+        return Counts(rows, len(self._variants), floor, has_pick=self._has_pick)
 
     def _grade_scale(self, counts: Counts) -> GradeScale | None:
         if (floor := self._progress.grade_floor) is None:
@@ -150,7 +189,8 @@ class ComparisonBuilder:
         """Counts the tasks that are left out, and says how that can favour a value."""
         progress = self._progress
         outside_pilot = min(counts.unattempted_tasks, progress.outside_pilot // len(self._variants))
-        if excluded := counts.excluded_tasks - outside_pilot:
+        excluded = counts.excluded_tasks - outside_pilot
+        if excluded and not self._has_pick:
             tasks = format_count(excluded, "task")
             where = " under every compared value and repetition" if progress.vary else ""
             yield f"{tasks} left out: not scored{where}, or only by an extra try"
@@ -169,6 +209,8 @@ class ComparisonBuilder:
             yield f"runs that ended without a score: {'; '.join(parts)}"
 
     def _method_notes(self, counts: Counts) -> Iterator[str]:
+        if is_partial(self._progress):
+            yield "each variant has its own tasks, and a difference uses those that both have run"
         if counts.has_extra_tries:
             yield "the ranking and the costs leave out extra tries"
         if counts.runs_without_grade:
@@ -256,4 +298,6 @@ def _chosen_columns(batch: Process, by: Sequence[str]) -> tuple[str, ...]:
                 code="MX1006",
                 hint=choices_hint(column, progress.columns),
             )
+    if progress.pick is not None:
+        columns += varied_names(progress.vary)
     return tuple(dict.fromkeys(columns))

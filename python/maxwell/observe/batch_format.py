@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from maxwell.observe.batch_scores import loss_text, progress_of, score_text, shown_scores
 from maxwell.observe.column_fitting import Column, plain_lines, short_name
 from maxwell.observe.number_format import joules, seconds
+from maxwell.observe.pick_text import pick_clause
 from maxwell.observe.status_text import model_error_suffix
 from maxwell.units import format_cost
 
@@ -20,10 +21,10 @@ if TYPE_CHECKING:
 
 _COUNTERS = {
     "queued": 0, "active": 0, "succeeded": 0, "failed": 0, "stopped": 0, "cancelled": 2,
-    "omitted": 2,
+    "omitted": 2, "skipped": 2,
 }  # fmt: skip
 """The task states to show, with their column ranks."""
-_RARE_STATES = ("stopped", "omitted")
+_RARE_STATES = ("stopped", "omitted", "skipped")
 
 
 def task_counts(progress: BatchProgress) -> dict[str, int]:
@@ -108,6 +109,8 @@ def batch_summary(status: Process) -> str:
         text += f"; {states} indexes: {_ranges(progress.failed_indexes)}{more}"
     if score := _score(progress):
         text += f"; score: {score}"
+    if pick := pick_clause(progress):
+        text += f"; {pick}"
     return text + model_error_suffix(status)
 
 

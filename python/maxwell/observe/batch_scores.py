@@ -43,6 +43,8 @@ def score_text(progress: BatchProgress, *, has_names: bool = True) -> str:
         f"{counts[score]:,} {score}{_names(groups.get(score), counts[score])}"
         for score in ("solved", "unsolved", "unscored")
     )
+    if progress.skipped:
+        text += f", {progress.skipped:,} skipped"
     if scores.extra_tries:
         tries = "extra try" if scores.extra_tries == 1 else f"{scores.extra_tries:,} extra tries"
         solved = counts["solved_without_extra_tries"]

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import shlex
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
+from maxwell.batch.pick_options import threshold_conflict
 from maxwell.config.variants import combinations, varied_names
 from maxwell.errors import ConfigError
 from maxwell.observe.batch_scores import progress_of
@@ -21,12 +23,15 @@ if TYPE_CHECKING:
 _EXIT_CODES: Final = {"reached": 0, "missed": 1, "open": NOT_SCORED}
 
 
-def check_is_batch(process: Process) -> None:
-    """Raises `ConfigError` (MX1009) for a single job."""
+def check_takes_threshold(process: Process) -> None:
+    """Raises `ConfigError` (MX1009) for a single job, and for a batch that picks a variant."""
     if not process.batch:
         raise ConfigError(
             f"solved_min: only for a batch, but {process.name!r} is a single job", code="MX1009"
         )
+    if process.batch.pick is not None:
+        command = f"maxwell resume {shlex.quote(process.name)} --pick none"
+        raise threshold_conflict(f"complete it first, with `{command}`")
 
 
 class ThresholdBuilder:
@@ -37,7 +42,7 @@ class ThresholdBuilder:
     """
 
     def __init__(self, batch: Process, solved_min: str | None = None) -> None:
-        check_is_batch(batch)
+        check_takes_threshold(batch)
         self._progress = progress_of(batch)
         if solved_min is None and not self._progress.solved_min:
             raise ConfigError(

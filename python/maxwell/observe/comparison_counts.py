@@ -73,9 +73,17 @@ class Counts:
     """The totals of all rows, in which each task has `variants` consecutive ones.
 
     `grade_floor` is the grade of an answer that was rejected without one; None without grades.
+    With `has_pick`, each variant keeps the tasks that it has run, whatever the others did.
     """
 
-    def __init__(self, rows: Sequence[Row], variants: int, grade_floor: float | None) -> None:
+    def __init__(
+        self,
+        rows: Sequence[Row],
+        variants: int,
+        grade_floor: float | None,
+        *,
+        has_pick: bool = False,
+    ) -> None:
         groups = dict.fromkeys(row.group for row in rows)
         self.tallies = {group: GroupTally(group) for group in groups}
         self.attempted = {group: AttemptedRuns() for group in groups}
@@ -97,12 +105,29 @@ class Counts:
                 self.tallies[row.group].has_one_variant = False
         left_out = set(self.left_out)
         for end in range(variants, len(rows) + 1, variants):
-            task = rows[end - variants : end]
-            self._count_attempted(end // variants, task, left_out)
-            self._count_task([row for row in task if left_out.isdisjoint(row.variant)])
+            task, number = rows[end - variants : end], end // variants
+            if has_pick:
+                is_compared = self._count_each_variant(number, task)
+            else:
+                self._count_attempted(number, task, left_out)
+                compared = [row for row in task if left_out.isdisjoint(row.variant)]
+                is_compared = self._count_task(number, compared)
+            self.compared_tasks += is_compared
+            self.excluded_tasks += not is_compared
+
+    def _count_each_variant(self, task: int, rows: Sequence[Row]) -> bool:
+        """Returns whether any variant has a score for all of its repetitions."""
+        by_variant: dict[tuple[Value, ...], list[Row]] = {}
+        for row in rows:
+            by_variant.setdefault(row.variant, []).append(row)
+        is_compared = False
+        for own in filter(_is_attempted, by_variant.values()):
+            self._count_attempted(task, own, set())
+            is_compared |= self._count_task(task, own)
+        return is_compared
 
     def _count_attempted(self, task: int, rows: Sequence[Row], left_out: set[Value]) -> None:
-        if not any(row.run is not None or row.has_attempts for row in rows):
+        if not _is_attempted(rows):
             self.unattempted_tasks += 1
             return
         compared_groups = {row.group for row in rows if left_out.isdisjoint(row.variant)}
@@ -122,7 +147,8 @@ class Counts:
             return None
         return run.grade.value(self._grade_floor)
 
-    def _count_task(self, rows: Sequence[Row]) -> None:
+    def _count_task(self, task: int, rows: Sequence[Row]) -> bool:
+        """Adds the rows to their tallies if all have a score, and returns whether they do."""
         scored: list[tuple[GroupTally, ScoredRun]] = []
         for row in rows:
             if row.run is not None:
@@ -130,11 +156,8 @@ class Counts:
             elif row.has_attempts and not row.is_escalating:
                 self.unscored_runs[row.group] += 1
         if len(scored) < len(rows):
-            self.excluded_tasks += 1
             self.escalating_tasks += any(row.is_escalating for row in rows)
-            return
-        self.compared_tasks += 1
-        task = self.compared_tasks
+            return False
         for tally, run in scored:
             tally.solved_by_task[task] = tally.solved_by_task.get(task, 0) + run.is_solved
             tally.runs += 1
@@ -147,6 +170,11 @@ class Counts:
             self.has_unconfirmed_calls |= run.has_unconfirmed_calls
             self.has_extra_tries |= run.has_extra_tries
             self.interruptions += run.interruptions
+        return True
+
+
+def _is_attempted(rows: Sequence[Row]) -> bool:
+    return any(row.run is not None or row.has_attempts for row in rows)
 
 
 def _values_without_scores(rows: Sequence[Row]) -> list[Value]:

@@ -23,13 +23,16 @@ _LATER_COLUMNS: Final = (
     "grade_with_extra_tries", "share_always_solved",
 )  # fmt: skip
 """These give way to a compared column of the same title, which releases up to 0.5.0 kept."""
+_PICK_COLUMNS: Final = ("pick_state", "is_partial", "saved_microusd", "saved_uj")
+"""Only a batch with a pick has these. The last three are the same in every row."""
 
 
 def comparison_csv(comparison: Comparison) -> bytes:
     """Returns one row per group, after a byte order mark. An undefined figure is empty."""
     all_k = sorted({k for group in comparison.groups for k in group.pass_at_k})
     header = [*input_titles(comparison.columns, _COLUMNS), *_COLUMNS]
-    for column in (*_LATER_COLUMNS, *(f"pass_at_{k}" for k in all_k)):
+    pick_columns = _PICK_COLUMNS if comparison.pick else ()
+    for column in (*_LATER_COLUMNS, *(f"pass_at_{k}" for k in all_k), *pick_columns):
         header.append(unused_title(column, header))
     rows = [
         (
@@ -37,6 +40,7 @@ def comparison_csv(comparison: Comparison) -> bytes:
             *_cells(comparison, group),
             *_later_cells(comparison, group),
             *map(group.pass_at_k.get, all_k),
+            *_pick_cells(comparison, group),
         )
         for group in comparison.groups
     ]
@@ -75,6 +79,12 @@ def _later_cells(comparison: Comparison, group: ComparedGroup) -> tuple[float | 
         extra.grade.value if extra and extra.grade else None,
         group.share_always_solved,
     )
+
+
+def _pick_cells(comparison: Comparison, group: ComparedGroup) -> tuple[object, ...]:
+    if (pick := comparison.pick) is None:
+        return ()
+    return group.pick_state, int(comparison.is_partial), pick.saved_microusd, pick.saved_uj
 
 
 def _estimate_cells(estimate: Estimate | None) -> tuple[float | None, ...]:

@@ -46,7 +46,7 @@ def _excerpt(text: str, start: int) -> str:
 
 
 def comparison_lines(comparison: Comparison, groups_max: int | None = None) -> list[str]:
-    """Returns a heading, tables of the leading groups, and the notes."""
+    """Returns a heading, tables of the leading groups, the notes, and any pick."""
     groups = comparison.groups[:groups_max]
     tables = {
         "": _score_columns(comparison, groups) if comparison.compared_tasks else [],
@@ -65,7 +65,8 @@ def comparison_lines(comparison: Comparison, groups_max: int | None = None) -> l
     if lines and (more := len(comparison.groups) - len(groups)):
         lines.append(f"and {more:,} more, which the report lists with --by")
     lines += map(escaped, comparison.notes)
-    return [_heading(comparison), *(f"  {line}" for line in lines)]
+    statements = map(escaped, comparison.pick.statements) if comparison.pick else ()
+    return [_heading(comparison), *(f"  {line}" for line in lines), *statements]
 
 
 def _heading(comparison: Comparison) -> str:
@@ -73,6 +74,8 @@ def _heading(comparison: Comparison) -> str:
     if not comparison.compared_tasks:
         return f"nothing to compare by {names}:" if names else "no task is fully scored:"
     tasks = format_count(comparison.compared_tasks, "task")
+    if comparison.is_partial:
+        return f"partial table, on up to {tasks}, with 95 % intervals:"
     return f"{'compared' if names else 'scored'} on {tasks}, with 95 % intervals:"
 
 
@@ -86,6 +89,8 @@ def _columns(cells: Mapping[str, list[str]]) -> list[Column]:
 
 
 def _score_columns(comparison: Comparison, groups: Sequence[ComparedGroup]) -> list[Column]:
+    if comparison.pick is not None:
+        return _pick_columns(comparison, groups)
     columns = _columns(
         {
             "solved": [f"{group.solved:,}/{group.runs:,}" for group in groups],
@@ -100,12 +105,42 @@ def _score_columns(comparison: Comparison, groups: Sequence[ComparedGroup]) -> l
     energies = [group.energy_per_solved_uj for group in groups]
     cells = [_NO_FIGURE if energy is None else joules(energy) for energy in energies]
     columns.append(Column(title="energy/solved", cells=cells, rank=0))
-    if any(group.difference for group in groups):
-        unit = "grade" if groups[0].grade else "points"
-        title = f"{unit} from {'first' if comparison.is_best_unknown else 'best'}"
-        cells = [_difference_text(comparison, group) for group in groups]
-        columns.append(Column(title=title, cells=cells, rank=0, justify="left"))
-    return columns
+    return [*columns, *_difference_columns(comparison, groups)]
+
+
+def _pick_columns(comparison: Comparison, groups: Sequence[ComparedGroup]) -> list[Column]:
+    """Gives the cost of a run, which is what a pick compares, instead of that of a solution."""
+    states = [group.pick_state or _NO_FIGURE for group in groups]
+    cells = {
+        "tasks": [f"{group.tasks:,}" for group in groups],
+        "share": [_share_text(group.share) for group in groups],
+        "mean grade": [_grade_text(group.grade) for group in groups],
+    }
+    if any(group.cost_microusd for group in groups):
+        cells["cost/run"] = [
+            format_cost(group.cost_microusd // group.runs) if group.runs else _NO_FIGURE
+            for group in groups
+        ]
+    cells["energy/run"] = [
+        joules(group.energy_uj // group.runs) if group.runs else _NO_FIGURE for group in groups
+    ]
+    return [
+        Column(title="state", cells=states, rank=0, justify="left"),
+        *_columns(cells),
+        *_difference_columns(comparison, groups),
+    ]
+
+
+def _difference_columns(comparison: Comparison, groups: Sequence[ComparedGroup]) -> list[Column]:
+    if not any(group.difference for group in groups):
+        return []
+    unit = "grade" if groups[0].grade else "points"
+    leader = "first" if comparison.is_best_unknown else "best"
+    if groups[0].pick_state == "pick":
+        leader = "pick"
+    title = f"{unit} from {leader}"
+    cells = [_difference_text(comparison, group) for group in groups]
+    return [Column(title=title, cells=cells, rank=0, justify="left")]
 
 
 def _possible_columns(groups: Sequence[ComparedGroup]) -> list[Column]:

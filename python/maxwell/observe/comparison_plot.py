@@ -16,6 +16,7 @@ from maxwell.observe.comparison_format import group_labels
 from maxwell.observe.price_plot import COLOURS, GRID
 from maxwell.observe.solved_plot import render_svg
 from maxwell.records.comparison import Estimate
+from maxwell.units import format_count
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -83,11 +84,14 @@ def _draw(axes: Axes, comparison: Comparison) -> None:
     axes.grid(color=GRID, linewidth=0.7)
     axes.set_axisbelow(True)
     title = f"Tasks: {comparison.compared_tasks:,} compared, {comparison.excluded_tasks:,} left out"
+    if comparison.is_partial:
+        title = f"Partial table: up to {format_count(comparison.compared_tasks, 'task')}"
     compared = sum(group.share is not None for group in comparison.groups)
     if len(points) < compared:
         title += f"; showing the best {len(points)} of {compared:,} values"
     axes.set_title(title)
-    _draw_notes(axes, comparison.notes)
+    statements = comparison.pick.statements if comparison.pick else ()
+    _draw_notes(axes, [*statements, *comparison.notes])
     if not points:
         axes.set_xticks([])
         return
@@ -112,6 +116,8 @@ def _points(comparison: Comparison, *, has_dollars: bool) -> list[_Point]:
     for index, group in enumerate(groups):
         if group.share is not None:
             label = f"{index + 1}. {labels[index]}"
+            if group.pick_state is not None:
+                label += f" ({group.pick_state}, {format_count(group.tasks, 'task')})"
             total = (group.cost_microusd if has_dollars else group.energy_uj) / 1e6
             points.append(_Point(index + 1, label, total / group.runs, group.grade or group.share))
     return points

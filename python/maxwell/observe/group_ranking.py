@@ -61,8 +61,10 @@ class GroupTally(msgspec.Struct):
     def repetitions(self) -> int:
         return self.runs // len(self.solved_by_task)
 
-    def mean_grade(self) -> float:
-        grades = list(chain.from_iterable(self.grades_by_task.values()))
+    def mean_grade(self, tasks: Collection[int] = ()) -> float:
+        """Returns the mean over some of its tasks, by default all."""
+        by_task = self.grades_by_task
+        grades = list(chain.from_iterable(by_task[task] for task in tasks or by_task))
         return statistics.mean(grades) if grades else 0.0
 
     def shares(self) -> _Measure:
@@ -84,14 +86,18 @@ class _Difference(NamedTuple):
 
 
 def ranked_groups(
-    tallies: Collection[GroupTally], scale: GradeScale | None = None
+    tallies: Collection[GroupTally],
+    scale: GradeScale | None = None,
+    *,
+    first: tuple[str, ...] | None = None,
 ) -> list[ComparedGroup]:
     """Returns the leading group first, and those without tasks last.
 
-    Any two groups must have the same tasks, or none in common. With `scale`, each run has a grade.
+    With `scale`, each run has a grade. The group with the values `first` leads, whatever its score.
     """
     empty = [_group(tally, scale) for tally in tallies if not tally.runs]
     ranked = sorted((tally for tally in tallies if tally.runs), key=_rank)
+    ranked.sort(key=lambda tally: tally.values != first)
     groups = [_group(tally, scale) for tally in ranked]
     if len(ranked) < 2:
         return [*groups, *empty]
@@ -100,9 +106,10 @@ def ranked_groups(
             groups[place], difference=share.estimate, is_within_noise=share.is_within_noise
         )
     if scale is not None:
-        best_grade = ranked[0].mean_grade()
         for place, grade in enumerate(_differences([tally.grades(scale) for tally in ranked]), 1):
-            difference = scale.difference(ranked[place].mean_grade(), best_grade, grade.estimate)
+            shared = ranked[place].grades_by_task.keys() & ranked[0].grades_by_task.keys()
+            own, best = ranked[place].mean_grade(shared), ranked[0].mean_grade(shared)
+            difference = scale.difference(own, best, grade.estimate)
             groups[place] = replace(
                 groups[place], grade_difference=difference, is_within_noise=grade.is_within_noise
             )
@@ -121,7 +128,8 @@ def _differences(ranked: Sequence[_Measure]) -> list[_Difference]:
 
     # The best is chosen after the fact, so any pair could have been tested (Bonferroni).
     pair_error_rate = ERROR_RATE / math.comb(len(ranked), 2)
-    verdicts = [interval(pair_error_rate).high >= 0 for interval in intervals]
+    bounds = [interval(pair_error_rate) for interval in intervals]
+    verdicts = [one.low <= 0 <= one.high for one in bounds]
     # Of the k (k - 1) / 2 differences between k contenders, the k - 1 shown favour the winner.
     # Their error rate shrinks by that proportion (Benjamini and Yekutieli, 2005).
     contenders = max(2, 1 + sum(verdicts))
@@ -136,11 +144,14 @@ def _difference(
     measure: _Measure, best: _Measure, best_sample: Sample
 ) -> Callable[[float], Estimate]:
     """Returns the interval of a group's difference from the best, for any error rate."""
-    if measure.by_task.keys() != best.by_task.keys():
+    shared = [task for task in measure.by_task if task in best.by_task]
+    if not shared:
         return partial(unpaired_interval, measure.sample(), best_sample)
-    differences = [share - best.by_task[task] for task, share in measure.by_task.items()]
+    differences = [measure.by_task[task] - best.by_task[task] for task in shared]
     sample = sample_of(differences, max(measure.repetitions, best.repetitions))
-    return partial(paired_interval, sample._replace(mean=measure.mean - best.mean))
+    if measure.by_task.keys() == best.by_task.keys():
+        sample = sample._replace(mean=measure.mean - best.mean)
+    return partial(paired_interval, sample)
 
 
 def _group(tally: GroupTally, scale: GradeScale | None) -> ComparedGroup:

@@ -29,6 +29,8 @@ def estimate_text(batch: Process) -> str:
     progress = batch.batch
     if not progress or progress.tasks_max is None or batch.outcome is None:
         return ""
+    if progress.pick is not None:  # Its runs are no sample of the whole table.
+        return ""
     if not (cost := _projected_cost(batch, progress.count)):
         return ""
     text = f"the whole list of {_rows_text(progress, progress.count)} would cost {cost}"

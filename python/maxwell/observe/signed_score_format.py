@@ -6,6 +6,7 @@ import shlex
 from typing import TYPE_CHECKING
 
 from maxwell.observe.call_table import escaped
+from maxwell.observe.pick_summary import CAN_BE_WRONG, choice_lines
 from maxwell.records.function_command import function_of
 from maxwell.units import format_cost, format_count, format_energy
 
@@ -20,9 +21,17 @@ def score_rows(score: SignedScore) -> Iterator[tuple[str, str]]:
     """Yields labelled lines, in which the run's own text is escaped."""
     total = score.total
     yield "score", f"{escaped(score.name)}: {_score_text(total)}"
-    for variant in score.variants:
-        values = " ".join(f"{name}={value}" for name, value in variant.values.items())
-        yield "", f"{escaped(values)}: {_score_text(variant)}; {_cost_text(variant)}"
+    labels = [_label(variant) for variant in score.variants]
+    for label, variant in zip(labels, score.variants, strict=True):
+        yield "", f"{label}: {_score_text(variant)}; {_cost_text(variant)}"
+    if score.is_partial:
+        yield "partial", "the table is partial: under --pick, the variants ran different tasks"
+    if (pick := score.pick) is not None:
+        takes_grades = pick.goal == "best" or pick.margin is not None
+        uses_grades = takes_grades and total.mean_grade is not None
+        choice, *rivals = choice_lines(pick, labels, uses_grades=uses_grades)
+        yield "pick", choice.removeprefix("pick: ")
+        yield from (("", line) for line in (*rivals, CAN_BE_WRONG))
     cost = _cost_text(total)
     if score.billed_microusd != total.cost_microusd:
         cost += f"; the batch's whole bill is {format_cost(score.billed_microusd)}"
@@ -42,8 +51,14 @@ def score_rows(score: SignedScore) -> Iterator[tuple[str, str]]:
     yield "judge", _judge_text(score.judges[-1]) if score.judges else "none recorded"
 
 
+def _label(variant: Tally) -> str:
+    return escaped(" ".join(f"{name}={value}" for name, value in variant.values.items()))
+
+
 def _score_text(tally: Tally) -> str:
     text = f"{tally.solved:,} solved, {tally.unsolved:,} unsolved, {tally.unscored:,} unscored"
+    if tally.skipped:
+        text += f", {tally.skipped:,} skipped"
     if tally.extra_tries:
         text += f"; {tally.solved_without_extra_tries:,} solved without extra tries"
     if tally.mean_grade is not None:

@@ -64,10 +64,12 @@ def _draw(axes: Axes, progress: BatchProgress) -> None:
         if own := [number for number, point in enumerate(points) if point.step == step]:
             solved = [points[n].solved for n in own]
             axes.scatter([costs[n] for n in own], solved, 14, colour, label=label, zorder=3)
-    axes.axhline(progress.count, color=INK, linestyle=":", linewidth=1, label="all tasks")
+    count = progress.count - progress.skipped
+    label = "all tasks that were not skipped" if progress.skipped else "all tasks"
+    axes.axhline(count, color=INK, linestyle=":", linewidth=1, label=label)
     axes.set_title(score_text(progress, has_names=False), fontsize="medium", loc="left")
     axes.set_xlim(left=0)
-    axes.set_ylim(0, progress.count * 1.05)
+    axes.set_ylim(0, count * 1.05)
     axes.yaxis.set_major_locator(MaxNLocator(integer=True))
     axes.set_xlabel("cost of model calls (USD)" if has_dollars else "energy (J)")
     axes.set_ylabel("solved tasks")

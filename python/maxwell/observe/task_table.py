@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.observe.call_table import label
 from maxwell.observe.number_format import bits, joules
 from maxwell.observe.output_text import spreadsheet_text
+from maxwell.observe.pick_text import row_states
 from maxwell.observe.process_csv import csv_lines
 from maxwell.observe.unconfirmed_format import unconfirmed_suffix
 from maxwell.records.grades import task_grade
@@ -19,6 +20,7 @@ from maxwell.util.inert_json import inert_json
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Sequence
 
+    from maxwell.api.models import BatchProgress
     from maxwell.records.task_results import Task, TaskResult
 
 RESULT_COLUMNS: Final = (
@@ -31,7 +33,8 @@ _SCORE_COLUMNS: Final = ("score", "extra_tries", "solved_without_extra_tries")
 _UNCONFIRMED_COLUMN: Final = "unconfirmed_uj"
 _GRADE_COLUMN: Final = "grade"
 _OUTPUT_COLUMNS: Final = ("job_output", "judge_output")
-_result_cells: Final = attrgetter(*RESULT_COLUMNS)
+_PICK_COLUMN: Final = "pick_state"
+_result_cells: Final = attrgetter(*RESULT_COLUMNS[1:])
 _USAGE_TITLES: Final = (
     "exit", "attempts", "calls", "in", "out", "cost", "unconfirmed", "energy", "verified",
 )  # fmt: skip
@@ -60,9 +63,15 @@ def input_titles(columns: Sequence[str], own: Collection[str]) -> list[str]:
     return titles
 
 
+def _outcome(result: TaskResult) -> str:
+    """A skipped row is stored as cancelled, which clients of earlier releases can read."""
+    return "skipped" if result.is_skipped else result.outcome
+
+
 def _score_cells(result: TaskResult) -> tuple[str, int, int]:
     is_solved_at_once = result.score == "solved" and not result.is_solved_by_extra_try
-    return result.score, len(result.extra_tries), int(is_solved_at_once)
+    score = "skipped" if result.is_skipped else result.score
+    return score, len(result.extra_tries), int(is_solved_at_once)
 
 
 def _output_cells(task: Task) -> tuple[str, str]:
@@ -76,11 +85,17 @@ class TaskTable:
     An input column with the name of one of the table's own gets the prefix `task_`. The last
     columns came later, so they yield instead, with the prefix `maxwell_`. Only a graded batch has
     a `grade_floor`, and a column of grades. CSV and JSON need tasks that have their `outputs`.
+    A batch with a pick has `pick_states`, one for each row of a task, and a last column of them.
     """
 
     def __init__(
-        self, columns: Iterable[str], steps: int = 0, grade_floor: float | None = None
+        self,
+        columns: Iterable[str],
+        steps: int = 0,
+        grade_floor: float | None = None,
+        pick_states: Sequence[str] = (),
     ) -> None:
+        self._pick_states = pick_states
         self._grade_floor = grade_floor
         self._steps = range(steps)
         per_step = [f"step_{step + 1}_{name}" for step in self._steps for name in _STEP_COLUMNS]
@@ -91,6 +106,7 @@ class TaskTable:
         taken = {*own, *self._titles}
         self._score_titles = [unused_title(column, taken) for column in _SCORE_COLUMNS]
         self._grade_titles = [] if grade_floor is None else [unused_title(_GRADE_COLUMN, taken)]
+        self._pick_titles = [unused_title(_PICK_COLUMN, taken)] if pick_states else []
         self.header: Final = (
             "index",
             "name",
@@ -101,7 +117,14 @@ class TaskTable:
             unused_title(_UNCONFIRMED_COLUMN, taken),
             *self._grade_titles,
             *(unused_title(column, taken) for column in _OUTPUT_COLUMNS),
+            *self._pick_titles,
         )
+
+    @classmethod
+    def of(cls, progress: BatchProgress) -> TaskTable:
+        """Returns the table of a batch."""
+        steps = len(progress.steps)
+        return cls(progress.columns, steps, progress.grade_floor, row_states(progress))
 
     def csv_header(self) -> bytes:
         """Starts with a byte order mark, which makes spreadsheets read the file as UTF-8."""
@@ -109,12 +132,16 @@ class TaskTable:
 
     def csv_rows(self, tasks: Iterable[Task]) -> bytes:
         """Shortens the outputs."""
-        rows = ((*self._row(task), *map(spreadsheet_text, _output_cells(task))) for task in tasks)
+        rows = (
+            (*self._row(task), *map(spreadsheet_text, _output_cells(task)), *self._pick_cells(task))
+            for task in tasks
+        )
         return csv_lines(rows).encode()
 
     def row(self, task: Task) -> dict[str, object]:
         """Returns a task's cells by column, with its whole outputs."""
-        return dict(zip(self.header, (*self._row(task), *_output_cells(task)), strict=True))
+        cells = (*self._row(task), *_output_cells(task), *self._pick_cells(task))
+        return dict(zip(self.header, cells, strict=True))
 
     def json_row(self, task: Task) -> bytes:
         return inert_json(self.row(task))
@@ -123,7 +150,7 @@ class TaskTable:
         """Yields a header and a line per task. Columns fit the first rows, and widen later."""
         titles = ("index", "name", *map(label, self._titles), "outcome", *_USAGE_TITLES, "cause")
         numbers = range(len(titles) - len(_USAGE_TITLES) - 1, len(titles) - 1)
-        titles = (*titles, *self._score_titles, *self._grade_titles)
+        titles = (*titles, *self._score_titles, *self._grade_titles, *self._pick_titles)
         rows = map(self._cells, tasks)
         first = [titles, *islice(rows, _MEASURED_ROWS)]
         widths = [max(map(len, column)) for column in zip(*first, strict=True)]
@@ -143,8 +170,13 @@ class TaskTable:
         grade = task_grade(result)
         return [None if grade is None else grade.value(self._grade_floor)]
 
+    def _pick_cells(self, task: Task) -> list[str]:
+        states = self._pick_states
+        return [states[(task.index - 1) % len(states)]] if states else []
+
     def _row(self, task: Task) -> Sequence[object]:
-        row = [task.index, task.name, *self._values(task), *_result_cells(task.result)]
+        row = [task.index, task.name, *self._values(task), _outcome(task.result)]
+        row += _result_cells(task.result)
         solution = task.result.solution
         for step in self._steps:
             own = [attempt for attempt in task.result.history if attempt.step == step]
@@ -174,7 +206,7 @@ class TaskTable:
             str(task.index),
             task.name,
             *map(label, self._values(task)),
-            "stopped" if result.cause == "loop" else result.outcome,
+            "stopped" if result.cause == "loop" else _outcome(result),
             "–" if result.exit_code is None else str(result.exit_code),
             *(f"{count:,}" for count in counts),
             *(format_cost(cost, exact=True) if cost else "–" for cost in costs),
@@ -183,4 +215,5 @@ class TaskTable:
             cause if cause.isprintable() else repr(cause)[1:-1],
             *map(str, _score_cells(result)),
             *("–" if grade is None else f"{grade:g}" for grade in self._grade_cells(result)),
+            *self._pick_cells(task),
         )

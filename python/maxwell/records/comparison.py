@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Literal, TypeAlias
+
 import msgspec
+
+PickState: TypeAlias = Literal["pick", "open", "closed", "unscored"]
+"""A variant is the pick, a rival that could still overturn it or not, or has too few scores."""
 
 
 class Estimate(msgspec.Struct, frozen=True):
@@ -69,6 +74,31 @@ class ComparedGroup(msgspec.Struct, frozen=True, kw_only=True):
     """With `pass_at_k`: the share of its tasks that were solved in every repetition."""
     possible_pass_at_k: dict[int, PossibleRange] = {}
     """Like `possible_share`, for a group whose runs are repetitions of one variant."""
+    pick_state: PickState | None = None
+    """That of its variant, if the batch picks one."""
+
+
+class PickSummary(msgspec.Struct, frozen=True, kw_only=True):
+    """The variant that `--pick` has chosen so far. It can be wrong."""
+
+    goal: Literal["best", "cheapest"]
+    margin: float | None
+    """For `cheapest`: points of the share solved, or a difference of mean grades."""
+    cost_unit: Literal["usd", "joule"]
+    """Dollars are compared only if every variant has a price."""
+    values: dict[str, str] | None
+    """The pick's varied values; None until there are scores."""
+    open_rivals: tuple[dict[str, str], ...]
+    """The variants that could still overturn it."""
+    is_decided: bool
+    """Whether the batch has come to its end with no rival open."""
+    skipped: int
+    """The runs that the pick did not need."""
+    saved_microusd: int
+    """An estimate: each skipped run at its variant's mean cost. Likewise for the energy."""
+    saved_uj: int
+    statements: tuple[str, ...]
+    """The same in words, with the qualifications and the command that completes the table."""
 
 
 class Comparison(msgspec.Struct, frozen=True, kw_only=True):
@@ -77,7 +107,8 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
     columns: tuple[str, ...]
     """Empty for a batch that has grades or repetitions, but varies nothing. It has one group."""
     groups: tuple[ComparedGroup, ...]
-    """Ranked by the highest mean grade, then the highest share, and then the least energy."""
+    """Ranked by the highest mean grade, then the highest share, and then the least energy. A
+    pick comes first."""
     is_paired: bool
     """Whether all groups that have tasks ran the same ones."""
     compared_tasks: int
@@ -90,4 +121,9 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
     notes: tuple[str, ...]
     """The qualifications to show with the figures."""
     is_best_unknown: bool = False
-    """Whether unscored runs could overturn the first group's lead. Otherwise, it is the best."""
+    """Whether unscored runs could overturn the first group's lead. Otherwise, it is the best.
+    It is always set with a `pick`."""
+    pick: PickSummary | None = None
+    """If it is set, each variant counts its own tasks, and a difference uses the shared ones."""
+    is_partial: bool = False
+    """Whether a batch with a pick has not run all of its rows."""

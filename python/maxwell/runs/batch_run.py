@@ -320,7 +320,7 @@ class BatchRun:
         from maxwell.observe.solved_plot import solved_svg
         from maxwell.observe.task_table import TaskTable
 
-        table = TaskTable(progress.columns, len(progress.steps), progress.grade_floor)
+        table = TaskTable.of(progress)
         rows = table.csv_rows(batch.tasks(outputs=True))
         self._write_result(self._dir.results, table.csv_header() + rows)
         with default_plot_settings():

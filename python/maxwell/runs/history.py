@@ -130,7 +130,7 @@ def _redacted_options(work: Submission) -> dict[str, Any]:
     options = {key: _redacted(process[key], redactor) for key in sorted(process.keys() - _OMITTED)}
     if work.has_default_parallel:
         options.pop("parallel", None)
-    for field in ("tasks_max", "shuffle", "solved_min"):
+    for field in ("tasks_max", "shuffle", "solved_min", "pick", "pick_margin"):
         if (value := getattr(work, field)) is not None:
             options[field] = value
     if work.tasks is not None and work.tasks.repeat is not None:

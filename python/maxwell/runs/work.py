@@ -148,6 +148,9 @@ def describe_idle(command: Command, status: Process, *, has_new_judge: bool) -> 
     nothing = f"nothing to {command}"
     if batch.succeeded == batch.count:
         text = f"every task of {name} has succeeded; {nothing}"
+    elif batch.skipped and not batch.omitted:
+        complete = f"`maxwell resume {name} --pick none` completes the table"
+        text = f"{name} has made its pick, and has {nothing}; {complete}"
     elif batch.omitted:
         text = f"the pilot of {name} has {nothing}; `maxwell resume {name}` runs the rest"
     else:

@@ -20,7 +20,13 @@ from maxwell.cli.daemon_connection import (
 from maxwell.cli.next_run import RunStarter, reject_image_cache_max, wait_option
 from maxwell.cli.options.help_layout import Command, Option
 from maxwell.cli.options.image_cache import image_cache_option
-from maxwell.cli.options.job import given_flags, job_flags, solved_min_option, tasks_max_option
+from maxwell.cli.options.job import (
+    given_flags,
+    job_flags,
+    pick_options,
+    solved_min_option,
+    tasks_max_option,
+)
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.config.job_options import BATCHES, HEADINGS
 
@@ -43,6 +49,7 @@ if TYPE_CHECKING:
 )
 @tasks_max_option
 @solved_min_option
+@pick_options
 @job_flags("retry")
 @image_cache_option
 @wait_option
@@ -80,6 +87,7 @@ def command(
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     from maxwell.cli.attach_stdio import EXIT_INTERRUPTED
     from maxwell.client.next_run import check_takes_options
+    from maxwell.observe.batch_threshold import check_takes_threshold
 
     names = names or (batch_name(run, node),)
     waits = wait or run is not None
@@ -98,6 +106,8 @@ def command(
         if not status.batch:
             check_takes_options(status, client.address, ["--wait"] if wait else [])
             return client.process(name).resume()
+        if options["solved_min"] is not None and options["pick"] is None:
+            check_takes_threshold(status)
         codes.append(_resume_batch(client, status, starter, may_submit=not is_shared))
         return client.process(name).info() if json else status
 

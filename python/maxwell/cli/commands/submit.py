@@ -15,6 +15,7 @@ from maxwell.cli.options.job import (
     TASKS_HELP,
     check_flags,
     job_flags,
+    pick_options,
     read_variables,
     reject_with_fleet,
     solved_min_option,
@@ -53,6 +54,7 @@ UPLOAD_NOTICE_BYTES: Final = 16 << 20
     help="Run each of --tasks with each value as {NAME}, and compare the values. Repeat the option "
     "for every combination.",
 )
+@pick_options
 @click.option(
     "--repeat",
     cls=Option,
@@ -235,6 +237,8 @@ def _read_vary(texts: tuple[str, ...]) -> dict[str, list[str]]:
 def _check_flags(options: dict[str, Any], *, is_command: bool) -> None:
     if options.get("vary") and options["tasks"] is None:
         raise click.UsageError("--vary requires --tasks; for repetitions, add --repeat N")
+    if options.get("pick") not in (None, "none") and not options.get("vary"):
+        raise click.UsageError("--pick requires --tasks and --vary, such as --vary model=a,b,c")
     if options.get("repeat") is not None and options["tasks"] is None:
         raise click.UsageError("--repeat requires --tasks; to repeat one command, use --count N")
     if options["tasks"] is not None:

@@ -161,6 +161,7 @@ def command(
 
 
 def _print_comparison(comparison: Comparison, *, csv: bool, json: bool) -> None:
+    from maxwell.cli.ui.advised_commands import with_node
     from maxwell.observe.comparison_csv import comparison_csv
     from maxwell.observe.comparison_format import comparison_lines
 
@@ -168,8 +169,10 @@ def _print_comparison(comparison: Comparison, *, csv: bool, json: bool) -> None:
         print_json(comparison)
     elif csv:
         write_csv(comparison_csv(comparison))
+        _print_pick(comparison)
     else:
-        sys.stdout.writelines(f"{printable(line)}\n" for line in comparison_lines(comparison))
+        lines = map(with_node, comparison_lines(comparison))
+        sys.stdout.writelines(f"{printable(line)}\n" for line in lines)
 
 
 def _print_tasks(batch: ProcessView, *, csv: bool, json: bool) -> None:
@@ -184,7 +187,7 @@ def _print_tasks(batch: ProcessView, *, csv: bool, json: bool) -> None:
     tasks = exported_tasks(batch) if csv or json else batch.tasks()
     tasks = _all_tasks(tasks, batch.name, progress.count)
     tasks = chain([next(tasks)], tasks)  # A refused request prints no header.
-    table = TaskTable(progress.columns, len(progress.steps), progress.grade_floor)
+    table = TaskTable.of(progress)
     write = sys.stdout.buffer.write
     if csv:
         write_csv(table.csv_header())
@@ -200,6 +203,16 @@ def _print_tasks(batch: ProcessView, *, csv: bool, json: bool) -> None:
             sys.stdout.flush()
             print_note(f"maxwell: score: {score}")
         for line in summary_lines(shown_comparison(batch, status)):
+            print_note(f"maxwell: {line}")
+    if progress.pick is not None and (csv or json):
+        _print_pick(shown_comparison(batch, status))
+
+
+def _print_pick(comparison: Comparison | None) -> None:
+    """Qualifies an export on stderr."""
+    if comparison is not None and comparison.pick is not None:
+        sys.stdout.flush()
+        for line in comparison.pick.statements:
             print_note(f"maxwell: {line}")
 
 

@@ -53,6 +53,7 @@ def command(
     Exits with the code of the last process listed, using the same codes as `maxwell run`. The
     name of a batch waits for all of its jobs, and gives exit code 1 if any of them failed.
     With --solved-min, here or at submission, every listed batch must reach its share instead.
+    With --pick, wrong answers do not count as failures.
     Meanwhile, it shows their progress, their cost and an estimate of the time left.
     """
     from maxwell.cli.ui.batch_progress import show_batch_progress
@@ -73,9 +74,9 @@ def command(
 
         def wait(name: str) -> Process:
             if solved_min is not None:
-                from maxwell.observe.batch_threshold import check_is_batch
+                from maxwell.observe.batch_threshold import check_takes_threshold
 
-                check_is_batch(client.process(name).info())
+                check_takes_threshold(client.process(name).info())
             with show_batch_progress(client, name, settings):
                 process = client.process(name).wait()
             has_summary = process.batch and (process.batch.vary or process.batch.tasks_max)

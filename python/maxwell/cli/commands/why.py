@@ -193,7 +193,7 @@ def _explain_job(job: ProcessView, *, json: bool, is_verbose: bool) -> None:
         return
     lines = printable(text).rstrip().split("\n")
     if comparison is not None:
-        lines += ["", *summary_lines(comparison)]
+        lines += ["", *map(with_node, summary_lines(comparison))]
     if dollars is not None:
         from maxwell.observe.dollar_breakdown import batch_sections, breakdown_sections
 

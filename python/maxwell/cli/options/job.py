@@ -91,6 +91,29 @@ solved_min_option: Final = click.option(
 )
 
 
+def pick_options(function: _Function) -> _Function:
+    """Adds `--pick` and `--pick-margin`."""
+    function = click.option(
+        "--pick-margin",
+        cls=Option,
+        heading=BATCHES,
+        type=float,
+        metavar="POINTS",
+        help="How far below the best --pick cheapest may be, in points of the share solved; 5 by "
+        "default. With --grade, it is required, and is a difference of mean grades.",
+    )(function)
+    return click.option(
+        "--pick",
+        cls=Option,
+        heading=BATCHES,
+        type=click.Choice(("best", "cheapest", "none")),
+        metavar="best|cheapest|none",
+        help="Run only the attempts that help to choose the best variant of --vary, or the "
+        "cheapest that is nearly as good. The pick can be wrong. `maxwell resume --pick none` runs "
+        "the rest.",
+    )(function)
+
+
 def job_flags(subcommand: str) -> Callable[[_Function], _Function]:
     """Adds a subcommand's job options. Each becomes a keyword argument, named as in Python."""
 

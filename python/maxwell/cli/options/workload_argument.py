@@ -32,6 +32,8 @@ _BATCH_FLAGS: Final = (
     "--total-spend-max",
     "--failures-max",
     "--parallel",
+    "--pick",
+    "--pick-margin",
     "--repeat",
     "--shuffle",
     "--solved-min",

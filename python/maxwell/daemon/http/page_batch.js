@@ -12,8 +12,8 @@ function splitMemberName(name) {
 }
 
 const exitedCount = progress => progress.succeeded + progress.failed;
-const startedCount = progress => progress.count - progress.queued - progress.cancelled;
-const plannedCount = progress => progress.count - (progress.omitted ?? 0);
+const startedCount = progress => progress.count - progress.queued - progress.cancelled - (progress.skipped ?? 0);
+const plannedCount = progress => progress.count - (progress.omitted ?? 0) - (progress.skipped ?? 0);
 const percentDone = progress => `${Math.floor(100 * exitedCount(progress) / plannedCount(progress))} %`;
 const indexRange = (first, count) => Array.from({ length: count }, (_, offset) => first + offset);
 
@@ -52,12 +52,13 @@ class BatchView {
     $("progress").ariaValueNow = parseInt(percentDone(progress));
     const stopped = progress.failures?.loop ?? 0, cancelled = progress.cancelled - (progress.omitted ?? 0);
     const tasks = { ...progress, failed: progress.failed - stopped, stopped, cancelled };
-    const counts = [...BATCH_STATES, "stopped", "omitted"].filter(state => tasks[state]).map(state => `${integer(tasks[state])} ${state}`);
-    setText($("progress-text"), `${percentDone(progress)} of ${integer(plannedCount(progress))} jobs done: ${counts.join(", ")}`);
+    const counts = [...BATCH_STATES, "stopped", "omitted", "skipped"].filter(state => tasks[state]).map(state => `${integer(tasks[state])} ${state}`);
+    const bound = progress.pick && !progress.pick.has_ended ? "at most " : "";
+    setText($("progress-text"), `${percentDone(progress)} of ${bound}${integer(plannedCount(progress))} jobs done: ${counts.join(", ")}`);
     this.tasks.paint(batch);
     this.comparison.paint(batch);
-    // After a resume, a retry or an escalation, the counters do not say which of the tasks have yet to start.
-    const isReordered = progress.earlier_successes > 0 || progress.earlier_failures > 0 || progress.steps?.length > 0;
+    // After a resume, a retry, an escalation or a pick, the counters do not say which of the tasks have yet to start.
+    const isReordered = progress.earlier_successes > 0 || progress.earlier_failures > 0 || progress.steps?.length > 0 || Boolean(progress.pick);
     $("job-list").hidden = isReordered && startedCount(progress) < progress.count;
     if ($("job-list").hidden) return;
 

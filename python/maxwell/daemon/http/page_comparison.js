@@ -20,7 +20,7 @@ class ComparisonView {
     }
     $("comparison").hidden = !(Object.keys(progress.vary ?? {}).length || progress.is_graded);
     if ($("comparison").hidden) return;
-    const state = [batch.outcome, ...BATCH_STATES.map(name => progress[name])].join();
+    const state = [batch.outcome, JSON.stringify(progress.pick), ...BATCH_STATES.map(name => progress[name])].join();
     if (state !== this.loaded && !this.busy.has(this.key)) this.load(batch, state);
     this.table.paint(this.comparison);
   }

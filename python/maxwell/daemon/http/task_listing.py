@@ -59,7 +59,7 @@ class TaskListing:
         if is_csv and page.tasks:
             from maxwell.observe.task_table import TaskTable
 
-            table = TaskTable(page.tasks[0].values, page.steps, page.grade_floor)
+            table = TaskTable(page.tasks[0].values, page.steps, page.grade_floor, page.pick_states)
             encode = table.csv_rows
             yield table.csv_header()
         while page.tasks:

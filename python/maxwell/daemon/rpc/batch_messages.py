@@ -239,6 +239,8 @@ class TaskPage(msgspec.Struct, frozen=True, tag="task_page"):
     has_judge: bool = False
     logged_bytes: dict[int, int] = {}
     """By index, the output of the process whose log has a task's outputs, if this node has it."""
+    pick_states: tuple[str, ...] = ()
+    """See `TaskTable`."""
 
 
 class GetRetrySubmission(msgspec.Struct, frozen=True, tag="get_retry_submission"):

@@ -23,6 +23,7 @@ from maxwell.errors import (
     choices_hint,
     near_miss,
 )
+from maxwell.observe.pick_text import row_states
 from maxwell.records.model_bill import total
 from maxwell.units import format_count
 
@@ -186,7 +187,12 @@ class JobQueries:
         progress = status.batch
         logged_bytes = self._logged_bytes(tasks) if request.with_logs else {}
         return batch_messages.TaskPage(
-            tasks, len(progress.steps), progress.grade_floor, progress.has_judge, logged_bytes
+            tasks,
+            len(progress.steps),
+            progress.grade_floor,
+            progress.has_judge,
+            logged_bytes,
+            row_states(progress),
         )
 
     def _logged_bytes(self, tasks: list[Task]) -> dict[int, int]:

@@ -67,16 +67,19 @@ function differenceCell(group, hasBest) {
   return estimateCell(group.difference, signedPoints, "points");
 }
 
-function groupRow(group, optional, { hasBest, hasGrades }) {
+// A pick compares the cost of a run, and not that of a solution.
+function groupRow(group, optional, { hasBest, hasGrades, hasPick }) {
   const amountCell = (amount, format) => make("td", "number", amount === null ? "–" : format(Number(amount)));
+  const perRun = amount => group.runs ? Number(amount) / group.runs : null;
   const row = make("tr");
   row.append(
     ...group.values.map(valueCell),
+    ...hasPick ? [make("td", "time", group.pick_state), make("td", "number", integer(group.tasks))] : [],
     estimateCell(group.share, percentage, "%"),
     intervalCell(group.share),
     ...hasGrades ? [estimateCell(group.grade, gradeNumber, "")] : [],
-    amountCell(group.cost_per_solved_microusd, money),
-    amountCell(group.energy_per_solved_uj, energy),
+    amountCell(hasPick ? perRun(group.cost_microusd) : group.cost_per_solved_microusd, money),
+    amountCell(hasPick ? perRun(group.energy_uj) : group.energy_per_solved_uj, energy),
     differenceCell(group, hasBest),
     make("td", "time", group.is_within_noise ? "within noise" : ""),
     ...optional.map(column => column.cell(group)),
@@ -84,11 +87,13 @@ function groupRow(group, optional, { hasBest, hasGrades }) {
   return row;
 }
 
-function groupTitles(columns, optional, { hasGrades }) {
-  const titles = [...hasGrades ? ["Mean grade"] : [], "Cost per solved", "Energy per solved", "Paired difference"];
+function groupTitles(columns, optional, { hasGrades, hasPick }) {
+  const unit = hasPick ? "run" : "solved";
+  const titles = [...hasGrades ? ["Mean grade"] : [], `Cost per ${unit}`, `Energy per ${unit}`, "Paired difference"];
   const row = make("tr");
   row.append(
     ...columns.map(column => make("th", "name", column)),
+    ...hasPick ? [make("th", "time", "State"), make("th", "number", "Tasks")] : [],
     make("th", "number", "Solved (95\u00a0%\u00a0interval)"),
     make("th", "interval more", "0 to 100 %"),
     ...titles.map(title => make("th", "number", title)),
@@ -101,17 +106,27 @@ function groupTitles(columns, optional, { hasGrades }) {
 class ComparisonTable {
   pager = new Pager("groups", GROUPS_PER_PAGE);
   painted = "";
+  pick = Object.assign(make("ul", "reason"), { id: "pick", hidden: true });
+
+  constructor() {
+    $("comparison-count").parentElement.after(this.pick);
+  }
 
   // The comparison is null until it has arrived.
   paint(comparison) {
     const { columns = [], groups = [], notes = [], compared_tasks: compared, excluded_tasks: excluded } = comparison ?? {};
-    setText($("comparison-count"), comparison ? `Tasks: ${integer(compared)} compared, ${integer(excluded)} left out` : "…");
-    const shown = this.pager.slice(groups), content = JSON.stringify([columns, shown, notes]);
+    const count = comparison?.is_partial ? `Partial table: up to ${integer(compared)} tasks`
+      : comparison && `Tasks: ${integer(compared)} compared, ${integer(excluded)} left out`;
+    setText($("comparison-count"), count || "…");
+    const statements = comparison?.pick?.statements ?? [], hasPick = statements.length > 0;
+    const shown = this.pager.slice(groups), content = JSON.stringify([columns, shown, notes, statements]);
     if (content === this.painted) return;
     this.painted = content;
     $("groups").hidden = !shown.length;
+    this.pick.hidden = !hasPick;
+    this.pick.replaceChildren(...statements.map(text => make("li", "", text)));
     const optional = optionalColumns(shown);
-    const layout = { hasBest: columns.length > 0 && !comparison?.is_best_unknown, hasGrades: shown.some(group => group.grade) };
+    const layout = { hasBest: columns.length > 0 && !comparison?.is_best_unknown, hasGrades: shown.some(group => group.grade), hasPick };
     $("groups").replaceChildren(groupTitles(columns, optional, layout), ...shown.map(group => groupRow(group, optional, layout)));
     $("comparison-notes").replaceChildren(...notes.map(note => make("li", "", note)));
   }

@@ -16,6 +16,7 @@ from numbers import Real
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal, SupportsIndex, cast
 
+from maxwell.batch.pick_options import check_pick_values
 from maxwell.config.env_file import read_env_file
 from maxwell.config.job_options import FLAG_NAMES, options_of
 from maxwell.config.job_rules import check_values, process_table
@@ -39,6 +40,7 @@ _MEANT: Final = {
     "epochs": "repeat",
     "limit": "tasks_max",
     "log_dir": "out",
+    "margin": "pick_margin",
     "max_samples": "parallel",
     "model": "vary",
     "scorer": "judge",
@@ -161,6 +163,16 @@ def _share(name: str, value: object) -> str:
     return text
 
 
+def _goal(name: str, value: object) -> str:
+    check_pick_values(goal := _text(name, value), None)
+    return goal
+
+
+def _margin(name: str, value: object) -> float:
+    check_pick_values(None, margin := _number(name, value))
+    return margin
+
+
 _SPECIAL: Final[dict[str, _Reader]] = {
     "cores": _cores,
     "env": _variables,
@@ -177,11 +189,12 @@ _BY_TYPE: Final[dict[object, _Reader]] = {
 }
 _COMMON: Final = {"image_cache_max": _size, "quiet": _switch, "progress": _switch}
 _LIST: Final = {"tasks": _unchanged, "tasks_max": _count, "solved_min": _share}
+_PICK: Final = {"pick": _goal, "pick_margin": _margin}
 _NEW: Final = {"vary": _unchanged, "repeat": _integer, "shuffle": _integer, "out": _text}
 _NODE: Final = {"sandboxes": _switch, "power": _text, "model_power": _text, "cells": _count}
 _OWN: Final[dict[Operation, Mapping[str, _Reader]]] = {
-    "run_batch": {**_COMMON, **_LIST, **_NEW, **_NODE},
-    "resume": {**_COMMON, **_LIST},
+    "run_batch": {**_COMMON, **_LIST, **_PICK, **_NEW, **_NODE},
+    "resume": {**_COMMON, **_LIST, **_PICK},
     "retry": {**_COMMON, "task": _texts},
 }
 """The options that are not in the table of job options."""

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from maxwell.errors import ConfigError, MaxwellError, NodeError
 from maxwell.observe.batch_scores import progress_of
+from maxwell.observe.pick_text import pick_clause
 from maxwell.observe.task_table import TaskTable
 from maxwell.records.batch_run import read_batch_run
 from maxwell.records.model_bill import total
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 
     from maxwell.api.models import Process
     from maxwell.batch.core.results import Command
-    from maxwell.records.comparison import Comparison
+    from maxwell.records.comparison import Comparison, PickSummary
     from maxwell.records.threshold import Threshold
     from maxwell.runs.views import ProcessView
 
@@ -42,6 +43,8 @@ class BatchScore:
     unscored: int
     """The tasks without a verdict, which `resume` continues."""
     solved_without_extra_tries: int
+    skipped: int = 0
+    """The runs that a pick did not need. They count in none of the others."""
 
     @property
     def share(self) -> float:
@@ -73,11 +76,16 @@ class BatchResult:
         """The cost of all model calls, including those of judges and of earlier runs."""
         return total(self.status.models).cost_microusd
 
+    @property
+    def pick(self) -> PickSummary | None:
+        """The variant that `pick` has chosen, its open rivals and the saving; else None."""
+        return None if progress_of(self.status).pick is None else self.compare().pick
+
     def rows(self) -> list[dict[str, Any]]:
         """Returns the rows of `maxwell report --json`, which `pandas.DataFrame` accepts."""
         with self._reading() as batch:
             progress = progress_of(self.status)
-            table = TaskTable(progress.columns, len(progress.steps), progress.grade_floor)
+            table = TaskTable.of(progress)
             rows = [table.row(task) for task in batch.tasks(outputs=True)]
             if len(rows) < progress.count:
                 raise NodeError(
@@ -106,6 +114,7 @@ class BatchResult:
         Args:
             options: those of `maxwell resume`, as for `run_batch`. A `judge` judges the saved
                 answers again, `tasks` adds rows, and `total_spend_max` includes what was spent.
+                `pick="none"` completes a partial table.
         """
         return self._continue("resume", options)
 
@@ -119,10 +128,12 @@ class BatchResult:
 
     def __repr__(self) -> str:
         score = self.score
+        if pick := pick_clause(progress_of(self.status)):
+            pick += ", "
         return (
             f"<BatchResult {self.name!r}: {score.solved:,} solved, {score.unsolved:,} unsolved, "
             f"{score.unscored:,} unscored, {format_cost(self.cost_microusd)}, "
-            f"in {str(self.path)!r}>"
+            f"{pick}in {str(self.path)!r}>"
         )
 
     def __str__(self) -> str:
@@ -188,6 +199,7 @@ def _score(batch: ProcessView, status: Process) -> BatchScore:
     return BatchScore(
         solved=counts["solved"],
         unsolved=counts["unsolved"],
-        unscored=max(0, progress.count - progress.outside_pilot - scored),
+        unscored=max(0, progress.count - progress.outside_pilot - progress.skipped - scored),
+        skipped=progress.skipped,
         solved_without_extra_tries=counts["solved_without_extra_tries"],
     )

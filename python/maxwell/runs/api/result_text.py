@@ -41,9 +41,10 @@ def result_text(path: Path, status: Process, comparison: Comparison | None) -> s
     if status.outcome and status.batch:
         lines += failure_lines(status.batch.failures)
     if status.outcome and (hint := ending_hint(status)):
-        lines.append(completed_advice(hint, (), ["--run", str(path)]))
+        lines.append(hint)
     if comparison is not None:
         lines += comparison_lines(comparison, SUMMARY_GROUPS_MAX)
+    lines = [completed_advice(line, (), ["--run", str(path)]) for line in lines]
     return "\n".join(map(escaped, [*lines, f"results are in {path}"]))
 
 

@@ -149,6 +149,9 @@ def _score_notices(batch: ProcessView, status: Process) -> Iterator[str]:
     if progress.outside_pilot:
         rows = f"{progress.count - progress.outside_pilot:,} of {progress.count:,} runs"
         yield f"this is a pilot of {rows}; the others are not listed"
+    if progress.skipped:
+        rows = f"{progress.skipped:,} of {progress.count:,} runs"
+        yield f"the table is partial: the pick skipped {rows}, which are not listed"
     if progress.solved_min and status.outcome is not None:
         yield threshold_text(batch.threshold(), progress)
     yield from filter(None, (loss_text(progress), judge_error_text(progress)))
@@ -178,6 +181,7 @@ def _shared_status(status: Process, settings: BatchSettings) -> dict[str, object
             "succeeded": progress.succeeded,
             "cancelled": progress.cancelled,
             "omitted": progress.omitted,
+            "skipped": progress.skipped,
             "failures": {settings.redacted(key): n for key, n in progress.failures.items()},
             "delays_ns": progress.delays_ns,
             "total_spend_max_microusd": progress.total_spend_max_microusd,
@@ -193,6 +197,6 @@ def _plot_url(comparison: Comparison | None) -> str:
         return ""
     from maxwell.observe.comparison_plot import comparison_svg
 
-    # The page has the notes beside the plot.
-    svg = comparison_svg(replace(comparison, notes=()), size_in=_PLOT_SIZE_IN)
+    # The page has the notes and the pick beside the plot.
+    svg = comparison_svg(replace(comparison, notes=(), pick=None), size_in=_PLOT_SIZE_IN)
     return f"data:image/svg+xml;base64,{base64.b64encode(svg).decode()}"

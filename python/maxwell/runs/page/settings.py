@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from maxwell.api.models import Process
-    from maxwell.records.comparison import Comparison
+    from maxwell.records.comparison import Comparison, PickSummary
 
 _LOCAL_PATHS: Final = frozenset({"folder", "judge_folder", "judge_only_files"})
 """Options that Maxwell adds, and that mean nothing on another machine."""
@@ -92,7 +92,20 @@ class BatchSettings:
     def comparison(self, comparison: Comparison) -> Comparison:
         """Returns a comparison without the secrets in its values."""
         groups = [replace(one, values=(*map(self.value, one.values),)) for one in comparison.groups]
-        return replace(comparison, groups=(*groups,), notes=(*map(self._note, comparison.notes),))
+        notes = tuple(map(self._note, comparison.notes))
+        pick = None if comparison.pick is None else self._pick(comparison.pick)
+        return replace(comparison, groups=tuple(groups), notes=notes, pick=pick)
+
+    def _pick(self, pick: PickSummary) -> PickSummary:
+        def shown(values: Mapping[str, str]) -> dict[str, str]:
+            return {name: self.value(value) for name, value in values.items()}
+
+        return replace(
+            pick,
+            values=None if pick.values is None else shown(pick.values),
+            open_rivals=tuple(map(shown, pick.open_rivals)),
+            statements=tuple(map(self._note, pick.statements)),
+        )
 
     def _note(self, note: str) -> str:
         """Cuts a note at its list of values if it quotes a secret, which it may do in part."""
@@ -125,6 +138,8 @@ class BatchSettings:
             yield f"vary {name}", shlex.join(map(self.value, progress.vary[name]))
         if REPETITION in progress.vary:
             yield "repeat", str(len(progress.vary[REPETITION]))
+        if progress.pick is not None:
+            yield "pick", progress.pick.goal
         if progress.steps:
             steps = (self.value(step.value) for step in progress.steps)
             yield f"escalate {progress.escalate}", shlex.join(steps)

@@ -15,6 +15,7 @@ from maxwell.batch.judged_submission import check_judged_job
 from maxwell.batch.task_matching import chosen_by_other_id, chosen_indexes, chosen_variants
 from maxwell.config.job_names import unqualified_name
 from maxwell.config.tasks import LIST_BYTES_MAX, OTHER_ID_COLUMNS, check_tasks
+from maxwell.daemon.services.batches.pick_checks import check_next_pick
 from maxwell.daemon.services.batches.queries import missing_tasks
 from maxwell.daemon.storage.task_store import StoredResults
 from maxwell.errors import ConfigError, GrantError, NodeError
@@ -76,6 +77,7 @@ class RetryChecks:
         assert batch.batch, "BUG: not a batch"
         has_task_directories = bool(record.tasks and record.tasks.folder)
         _check_settings(config, batch.batch, has_task_directories=has_task_directories)
+        check_next_pick(config, request, batch)
         if not request.is_resume:
             _check_stays_ungraded(config, batch.batch)
         if config.judge and record.judge_digest not in (None, judge_digest(config)):

@@ -1,0 +1,129 @@
+"""States what a batch has picked, how sure that is, and what it saved."""
+
+from __future__ import annotations
+
+import shlex
+from typing import TYPE_CHECKING, Final
+
+from maxwell.config.variants import variants
+from maxwell.observe.batch_estimates import higher_total_microusd
+from maxwell.observe.batch_scores import progress_of
+from maxwell.observe.limit_advice import cost_argument
+from maxwell.observe.number_format import joules
+from maxwell.observe.pick_text import is_partial, variant_labels
+from maxwell.records.comparison import PickSummary
+from maxwell.records.pick import MARGIN_POINTS
+from maxwell.units import format_cost, format_count
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from maxwell.api.models import BatchProgress, Process
+    from maxwell.records.pick import Pick, PickReport
+
+CAN_BE_WRONG: Final = (
+    "the pick can be wrong: an early end is no proof, and the pick's score tends to be too high"
+)
+_NAMED_RIVALS_MAX: Final = 8
+
+
+def pick_summary(batch: Process, report: PickReport) -> PickSummary:
+    """Combines the pick in a batch's status with the figures of its rows."""
+    progress = progress_of(batch)
+    pick = progress.pick
+    assert pick is not None, "BUG: the batch picks nothing"
+    values = variants(progress.vary)
+    statements = [
+        *choice_lines(pick, variant_labels(progress.vary), uses_grades=report.uses_grades),
+        *_doubts(batch, pick, report),
+        _saving(progress, report),
+        _completion(batch),
+    ]
+    return PickSummary(
+        goal=pick.goal,
+        margin=_margin(pick),
+        cost_unit="usd" if pick.is_priced else "joule",
+        values=None if pick.choice is None else values[pick.choice],
+        open_rivals=tuple(values[rival] for rival in pick.rivals),
+        is_decided=pick.is_decided and pick.has_ended,
+        skipped=progress.skipped,
+        saved_microusd=report.saved_microusd,
+        saved_uj=report.saved_uj,
+        statements=tuple(filter(None, statements)),
+    )
+
+
+def choice_lines(pick: Pick, labels: Sequence[str], *, uses_grades: bool) -> Iterator[str]:
+    """Names the pick with its goal, and then its rivals. `labels` has one for each variant."""
+    goal = _goal_text(pick, uses_grades=uses_grades)
+    if pick.choice is None:
+        yield f"no pick: too few runs have a score to find {goal}"
+        return
+    title = "pick" if pick.is_decided and pick.has_ended else "pick so far"
+    yield f"{title}: {labels[pick.choice]}, as {goal}"
+    yield f"open rivals: {_listed(pick.rivals, labels) or 'none'}"
+    if pick.unscored:
+        yield f"not considered, with too few scored runs: {_listed(pick.unscored, labels)}"
+
+
+def _margin(pick: Pick) -> float | None:
+    if pick.goal == "best":
+        return None
+    return MARGIN_POINTS if pick.margin is None else pick.margin
+
+
+def _goal_text(pick: Pick, *, uses_grades: bool) -> str:
+    if (margin := _margin(pick)) is None:
+        return "the best by mean grade" if uses_grades else "the best by share solved"
+    cheapest = f"the cheapest in {'dollars' if pick.is_priced else 'joules'}"
+    if uses_grades:
+        return f"{cheapest} within {margin:g} of the best mean grade"
+    return f"{cheapest} within {margin:g} {'point' if margin == 1 else 'points'} of the best"
+
+
+def _listed(chosen: Sequence[int], labels: Sequence[str]) -> str:
+    named = [labels[variant] for variant in chosen[:_NAMED_RIVALS_MAX]]
+    if more := len(chosen) - len(named):
+        named.append(f"and {more:,} more")
+    return "; ".join(named)
+
+
+def _doubts(batch: Process, pick: Pick, report: PickReport) -> Iterator[str]:
+    progress = progress_of(batch)
+    if pick.choice is None:
+        return
+    if batch.outcome is not None and not pick.has_ended:
+        yield f"the batch stopped {'with rivals still open' if pick.rivals else 'before its end'}"
+    elif batch.outcome is not None and pick.rivals:
+        tasks = "the pilot's tasks" if progress.outside_pilot else "the tasks"
+        yield f"{tasks} ran out with rivals still open, so more tasks could change the pick"
+    if not progress.succeeded:
+        yield "no run has solved its task, so the pick says little"
+    if progress.is_graded and not report.uses_grades:
+        yield "the pick ignores the grades, because they need --pick-margin"
+    yield CAN_BE_WRONG
+
+
+def _saving(progress: BatchProgress, report: PickReport) -> str:
+    if not is_partial(progress):
+        return "no run was skipped, so the pick saved nothing"
+    runs = format_count(progress.count, "run")
+    if not progress.skipped:
+        ended = progress.succeeded + progress.failed
+        return f"the table is partial, with {ended:,} of {runs}"
+    saved = joules(report.saved_uj)
+    if report.saved_microusd:
+        saved = f"{format_cost(report.saved_microusd)} and {saved}"
+    skipped = f"skipping {progress.skipped:,} of {runs}"
+    return f"the table is partial: {skipped} saved an estimated {saved}"
+
+
+def _completion(batch: Process) -> str:
+    progress = progress_of(batch)
+    if batch.outcome is None or not (is_partial(progress) and progress.can_run_again):
+        return ""
+    command = f"maxwell resume {shlex.quote(batch.name)} --pick none"
+    rows = progress.count - progress.succeeded - progress.failed
+    if (higher := higher_total_microusd(batch, rows, is_exhausted=False)) is not None:
+        command += f" --total-spend-max {cost_argument(higher)}"
+    return f"to complete the table, run `{command}`"

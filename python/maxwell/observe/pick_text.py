@@ -1,0 +1,61 @@
+"""Describes the pick of a batch with `--pick`, from the batch's status alone."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.config.variants import combinations, variants, varied_names
+from maxwell.observe.comparison_format import group_labels
+from maxwell.units import format_count
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from maxwell.api.models import BatchProgress
+    from maxwell.config.variants import Vary
+    from maxwell.records.comparison import PickState
+    from maxwell.records.pick import Pick
+
+
+def is_partial(progress: BatchProgress) -> bool:
+    """Returns whether a batch picks a variant, and has not run all of its rows."""
+    return progress.pick is not None and progress.succeeded + progress.failed < progress.count
+
+
+def variant_state(pick: Pick, variant: int) -> PickState:
+    """Returns the state of a variant, given its position in `config.variants.variants`."""
+    if variant == pick.choice:
+        return "pick"
+    if variant in pick.unscored:
+        return "unscored"
+    return "open" if pick.choice is None or variant in pick.rivals else "closed"
+
+
+def row_states(progress: BatchProgress) -> tuple[PickState, ...]:
+    """Returns the state of the variant in each row of one task; empty without a pick."""
+    if progress.pick is None:
+        return ()
+    names = varied_names(progress.vary)
+    states = {
+        tuple(values[name] for name in names): variant_state(progress.pick, variant)
+        for variant, values in enumerate(variants(progress.vary))
+    }
+    return tuple(states[tuple(row[name] for name in names)] for row in combinations(progress.vary))
+
+
+def variant_labels(vary: Vary) -> Sequence[str]:
+    """Names each variant, as in `model=a, style=brief`."""
+    names = varied_names(vary)
+    return group_labels([[f"{name}={one[name]}" for name in names] for one in variants(vary)])
+
+
+def pick_clause(progress: BatchProgress) -> str:
+    """Names the pick and counts its open rivals, for a line of status. Empty without a pick."""
+    if (pick := progress.pick) is None:
+        return ""
+    if pick.choice is None:
+        return "no pick yet"
+    choice = variant_labels(progress.vary)[pick.choice]
+    if pick.is_decided and pick.has_ended:
+        return f"pick: {choice}"
+    return f"pick so far: {choice} ({format_count(len(pick.rivals), 'open rival')})"
