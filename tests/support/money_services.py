@@ -38,6 +38,7 @@ class MoneyServices:
             journal=SimpleNamespace(event=_ignore),
             clock=RunClock(SYSTEM_CLOCK),
             preload=None,
+            batch_weights=SimpleNamespace(pool_of=_ignore),
         )
         self.store = Store(state / "node.db")
         persistent = PersistentState(self.store, SimpleNamespace(written_s=0.0))

@@ -147,6 +147,10 @@ class LocalStarts:
         if not self._gate.total_has_room(batch):
             self._gate.wait_or_stop_at_total(batch)
             return False
+        if self._pacing.weighted_starts(batch.name, active) == 0:
+            batch.wait = None
+            batch.hold("weight")
+            return False
         if is_held:
             batch.wait = None
             batch.hold("provider")

@@ -79,6 +79,7 @@ class BatchServices:
         tasks = persistent.tasks
         archive = BatchArchive(persistent, engine.economy.ledger.batch_totals, publish_batch)
         registry = BatchRegistry(engine, persistent, archive, sponsors, publish_batch)
+        engine.batch_weights.held = registry.active
         self.archive: Final = archive
         self.queries: Final = BatchQueries(registry.active, archive.statuses, tasks)
         self.retries: Final = RetryChecks(archive.statuses, tasks)
