@@ -6,7 +6,8 @@ As with daily limits, a cost is counted when it is reserved, so a crash cannot c
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -22,6 +23,23 @@ class TotalSpend(msgspec.Struct):
     spent_microusd: int = 0
 
 
+@dataclass(slots=True)
+class CostMeter:
+    """The cost of a batch's calls on every node, whether or not it has a total. It is not stored.
+
+    Attributes:
+        earlier_microusd: the cost of the tasks that had ended when this node took up the batch.
+        paid_microusd: the cost of the calls that were settled since, also by running tasks.
+        payments: the number of those calls, or of the reports in which other nodes stated them.
+        runaway_microusd: the cost from which a task's calls wait; see `daily_plan`.
+    """
+
+    earlier_microusd: int
+    paid_microusd: int = 0
+    payments: int = 0
+    runaway_microusd: int | None = None
+
+
 class BatchTotals:
     """The totals of the unfinished batches that have one, by name. Other names are unlimited.
 
@@ -29,6 +47,7 @@ class BatchTotals:
 
     Attributes:
         withheld_microusd: what an adopted batch leaves for calls that only its home knows of.
+        meters: those of all the unfinished batches, which their owner adds and removes.
     """
 
     def __init__(self) -> None:
@@ -38,6 +57,7 @@ class BatchTotals:
         self._held_remotely: Counter[str] = Counter()
         self._changed: set[str] = set()
         self.withheld_microusd: dict[str, int] = {}
+        self.meters: Final[dict[str, CostMeter]] = {}
 
     def restore(self, rows: Mapping[str, TotalSpend]) -> None:
         """Loads the spending of a previous boot, whose open reservations count as spent.
@@ -105,7 +125,7 @@ class BatchTotals:
 
     def reserve(self, batch: str, microusd: int) -> None:
         """Counts a reservation, or frees one if it is negative."""
-        self.spend(batch, -microusd)
+        self._count_reserved(batch, microusd)
         if microusd and (row := self._by_batch.get(batch)) is not None:
             row.spent_microusd += microusd
             self._changed.add(batch)
@@ -117,7 +137,20 @@ class BatchTotals:
 
     def spend(self, batch: str, microusd: int) -> None:
         """Makes a part of a reservation final."""
+        self._count_reserved(batch, -microusd)
+        if microusd and (meter := self.meters.get(batch)) is not None:
+            meter.paid_microusd += microusd
+            meter.payments += 1
+
+    def is_runaway(self, batch: str, task_microusd: int) -> bool:
+        """Returns whether a task has cost so much that its calls wait for other batches."""
+        meter = self.meters.get(batch)
+        if meter is None or meter.runaway_microusd is None:
+            return False
+        return task_microusd >= meter.runaway_microusd
+
+    def _count_reserved(self, batch: str, microusd: int) -> None:
         if batch:
-            self._reserved[batch] -= microusd
+            self._reserved[batch] += microusd
             if not self._reserved[batch]:
                 del self._reserved[batch]

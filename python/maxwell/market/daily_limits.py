@@ -114,6 +114,19 @@ class DailyLimits:
         left = limit - self._current(account).spent_microusd - self.held_remotely[account]
         return without_withheld(left, self.withheld_microusd.get(account, 0))
 
+    def unspent_microusd(self, account: str) -> int:
+        """Returns the rest of an account's limit, including what calls and leases hold."""
+        held = self._reserved[account] + self.held_remotely[account]
+        return max(0, (self.remaining_microusd(account) or 0) + held)
+
+    def day(self, account: str) -> int:
+        """Returns the day towards which an account's calls count; see `DailySpend.day`."""
+        return self._current(account).day
+
+    def resets_in_s(self, account: str) -> float:
+        """Returns the time until `resets_at`."""
+        return (self.day(account) + 1) * DAY_S - self.clock()
+
     def resets_at(self, account: str) -> datetime:
         """Returns when an account's spending next returns to zero."""
         return datetime.fromtimestamp((self._current(account).day + 1) * DAY_S, UTC)

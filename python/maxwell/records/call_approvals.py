@@ -77,6 +77,8 @@ class CallAsk(msgspec.Struct, frozen=True, array_like=True):
     """A payer of 0.4.0 ignores this, and approves the offer if it fits."""
     expected_microusd: int | None = None
     """Under a soft limit, the dollars to hold once `most` has been approved."""
+    patience_ms: int = 0
+    """How long the payer may delay it if its task is a runaway. Earlier releases allow no delay."""
 
 
 class CallReport(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -123,6 +123,11 @@ class Batch:
         return not self._has_ready_job()
 
     @property
+    def is_judge_next(self) -> bool:
+        """Whether the next job runs only the judge of an earlier attempt."""
+        return self._agenda.has_judge
+
+    @property
     def has_delayed(self) -> bool:
         """Whether a repeat waits for `advance`."""
         return self.queued > 0 and self._agenda.has_delayed

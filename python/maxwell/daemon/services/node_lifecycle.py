@@ -52,6 +52,7 @@ class NodeLifecycle:
         if not services.shutdown.has_begun:  # The rows of stopped jobs wait for the next boot.
             services.late_usage.poll()
         is_moving = services.ledgers.is_moving(ledger_messages.OWN)
+        services.batches.gate.daily_dollars.poll()
         services.batches.starts.poll(may_start=not (services.storage.problem or is_moving))
         if not services.shutdown.has_begun:  # The next boot needs the models of resumed jobs.
             services.resources.remove_unused_models(services.submissions.is_active)

@@ -18,12 +18,14 @@ from maxwell.market.payer_limits import LedgerLimits
 from maxwell.records.call_approvals import CallAnswer, PayerLimit
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import CallRecord
+from maxwell.units import NS_PER_MS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.daemon.storage.state import RemoteCallsRow
     from maxwell.engine.drivers.model_calls.scheduler import CallScheduler
+    from maxwell.gateway.engine.call_state import Call
     from maxwell.market.ledger import Ledger
     from maxwell.records.call_approvals import CallReport, CallUsage
     from maxwell.util.clock import Clock
@@ -87,6 +89,9 @@ class RemoteCallQueue(PurseOwner):
         self._own_credits = self._sent_calls = self._discarded_microusd = 0
         self._amounts: dict[int, Amount | None] = {}
         self._is_soft = False
+        self._spent_microusd = row.used.cost_microusd
+        self._patience_ms: dict[int, int] = {}
+        """That of each call in the latest report."""
         members = [
             LimitMember.of_dollars(scheduler.limit(name, COST), remaining)
             for name, remaining in self._limits.queues().items()
@@ -115,8 +120,17 @@ class RemoteCallQueue(PurseOwner):
 
     @property
     def may_renew(self) -> bool:
-        """Whether the attempt needs no answer to learn that its calls must be bounded."""
-        return not (self._is_soft and self.requires_bounds())
+        """Whether the attempt needs no answer to learn that its calls must be bounded or wait."""
+        return not (self._is_runaway or (self._is_soft and self.requires_bounds()))
+
+    @property
+    def _is_runaway(self) -> bool:
+        return self._ledger.batch_totals.is_runaway(self._batch, self._spent_microusd)
+
+    def holds_runaway(self, call: Call, now_ns: int) -> bool:
+        """Returns whether a call waits because other batches need the account's daily dollars."""
+        patience_ns = self._patience_ms.get(call.request.id, 0) * NS_PER_MS
+        return self._is_runaway and call.waited_ns(now_ns) < patience_ns
 
     def requires_bounds(self) -> bool:
         """Returns whether the account has a daily limit, which is never soft."""
@@ -156,6 +170,8 @@ class RemoteCallQueue(PurseOwner):
         for call in [call for number, call in calls.waiting.items() if number not in asks]:
             calls.cancel(call)
         self._own_credits = report.own_credits
+        self._spent_microusd = report.used.cost_microusd
+        self._patience_ms = {ask.id: ask.patience_ms for ask in report.asks}
         self.set_in_flight(report.held, report.in_flight)
         for ask in report.asks:
             if ask.id not in self._amounts and ask.id not in calls.waiting:
@@ -223,7 +239,7 @@ class RemoteCallQueue(PurseOwner):
 
     def _lease(self, wanted: Amount) -> Amount | None:
         """Holds as much of `wanted` as no other call needs. Only a report can lower the hold."""
-        if self.calls.waiting or None in self._amounts.values():
+        if self.calls.waiting or None in self._amounts.values() or self._is_runaway:
             return None
         lease = (most := self.lease_max(self.held)) and wanted.at_most(most)
         if lease is None or (self._amounts and not fits(self.held, astuple(lease))):

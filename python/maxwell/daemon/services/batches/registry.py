@@ -11,6 +11,8 @@ from maxwell.daemon.services.batches.change_log import ChangeLog
 from maxwell.daemon.services.batches.directories import TaskDirectories
 from maxwell.daemon.storage.cursor_store import CursorStore
 from maxwell.daemon.storage.task_store import StoredResults
+from maxwell.market.batch_totals import CostMeter
+from maxwell.records.model_bill import total
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -69,6 +71,7 @@ class BatchRegistry:
 
     def _core(self, template: BatchTemplate, cursor: BatchCursor) -> Batch:
         results = StoredResults(self._persistent.tasks, template.config.name, template.submitted_s)
+        self._totals.meters[template.config.name] = CostMeter(total(cursor.models).cost_microusd)
         return Batch(template, cursor, results)
 
     def _enforce_total(self, batch: ActiveBatch) -> None:
@@ -145,6 +148,7 @@ class BatchRegistry:
         del self._persistent.batches[batch.number]
         self._cursors.delete(batch.number, batch.core.config, batch.core.cursor)
         self._totals.close(batch.name)
+        del self._totals.meters[batch.name]
         self.changes.remove(batch)
         if self._preload is not None:
             self._preload.end_batch(batch.name)

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.batch.core.total import describe_wait
 from maxwell.daemon.services.batches.active_batch import Wait
+from maxwell.daemon.services.batches.daily_dollars import DailyDollars
 from maxwell.records.exit_causes import Cancellation
 
 if TYPE_CHECKING:
@@ -19,7 +20,11 @@ QUIESCE_TIMEOUT_S: Final = 2.0
 
 
 class BatchGate:
-    """Applies the node's shutdown, and a batch's start delay, grant and total."""
+    """Applies the node's shutdown, and a batch's start delay, grant, total and daily dollars.
+
+    Attributes:
+        daily_dollars: divides those among an account's judged batches. It must be polled.
+    """
 
     def __init__(
         self, engine: AuctionEngine, persistent: PersistentState, registry: BatchRegistry
@@ -27,6 +32,7 @@ class BatchGate:
         self._engine = engine
         self._persistent = persistent
         self._registry = registry
+        self.daily_dollars: Final = DailyDollars(engine, registry)
         self._quiesce_deadline_s: float | None = None
 
     def quiesce(self) -> bool:
@@ -50,14 +56,21 @@ class BatchGate:
         return self._has_next(batch) and not batch.is_delayed
 
     def total_has_room(self, batch: ActiveBatch) -> bool:
-        """Returns whether the total covers the next job of a batch that `is_due`."""
+        """Returns whether a batch that `is_due` has the dollars for its next job.
+
+        Both its total and its part of a daily limit must cover the job.
+        """
+        if self.daily_dollars.wait_reason(batch):
+            return False
         return batch.core.total_has_room(self._registry.spending(batch))
 
     def wait_or_stop_at_total(self, batch: ActiveBatch) -> None:
-        """Has a batch whose total has no room wait for its active jobs, or ends it without any."""
+        """Has a batch that lacks dollars wait, or ends it if its total is spent for good."""
         core = batch.core
         spending = self._registry.spending(batch)
-        if core.cursor.active or core.has_delayed:
+        if core.total_has_room(spending):
+            batch.wait = Wait("total", self.daily_dollars.wait_reason(batch))
+        elif core.cursor.active or core.has_delayed:
             batch.wait = Wait("total", describe_wait(core.config, core.cursor, spending))
         else:
             core.stop_at_total(spending)

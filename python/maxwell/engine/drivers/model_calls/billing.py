@@ -17,6 +17,7 @@ from maxwell.engine.drivers.model_calls.hindered_calls import HinderedCalls
 from maxwell.engine.drivers.model_calls.hold import CallHold
 from maxwell.engine.drivers.model_calls.monitor import CallMonitor, WaitMonitor, success_warning
 from maxwell.engine.drivers.model_calls.remote_payer import RemotePayer
+from maxwell.engine.drivers.model_calls.runaway_calls import WAITING_AS_RUNAWAY, RunawayCalls
 from maxwell.engine.drivers.model_calls.takeover_gate import GatedCalls
 from maxwell.engine.drivers.model_calls.warnings import exit_warnings
 from maxwell.errors import ConfigError
@@ -183,6 +184,7 @@ class ModelCalls(PurseOwner):
         self._hindered = HinderedCalls(self.energy, self.dollars, self.may_soften)
         gate = context.scheduler.takeover_gate
         self._gated = None if gate is None else GatedCalls(gate, entry, self.energy)
+        self._runaway_calls = RunawayCalls()
         self._blocker = ""
         self._largest_call_microusd = 0
         self._is_expected = config.expects_model_calls or runs_models
@@ -228,6 +230,8 @@ class ModelCalls(PurseOwner):
         """Describes an unusual wait for a provider or for funds, if there is one."""
         if self.gateway.calls.postponed and not self._monitor.silence:
             return _FINISHING
+        if self._runaway_calls.has_calls:
+            return WAITING_AS_RUNAWAY
         has_unsent_calls = self.gateway.calls.waiting or self.gateway.awaits_commit
         if has_unsent_calls and self._gated is not None and self._gated.is_cut_off:
             return AWAITING_CLUSTER
@@ -385,6 +389,14 @@ class ModelCalls(PurseOwner):
             wanted_microusd = request.most.cost_microusd
             self._largest_call_microusd = max(self._largest_call_microusd, wanted_microusd)
         return self.hold.begin_if_needed(request)
+
+    def holds_runaway(self, call: Call, now_ns: int) -> bool:
+        """Returns whether a call waits because other batches need the account's daily dollars."""
+        turns, batch = self.gateway.calls.policy.turns, self._entry.config.batch_name
+        if not batch or turns is None or self._payer is not None:  # A remote payer decides itself.
+            return False
+        is_runaway = self._context.ledger.batch_totals.is_runaway(batch, self.dollars.spent)
+        return self._runaway_calls.holds(call, turns.bidder, now_ns, is_runaway=is_runaway)
 
     def is_committed(self) -> bool:
         """Returns whether call reservations are debited from the balance and persisted."""

@@ -82,6 +82,11 @@ class PurseOwner:
         del request
         return False
 
+    def holds_runaway(self, call: Call, now_ns: int) -> bool:
+        """Returns whether a call waits because other batches need the account's daily dollars."""
+        del call, now_ns
+        return False
+
     def awaits_cluster(self, request: Reserve, purse: Purse) -> bool:
         """Returns whether a call must wait for funds that another node may have taken over."""
         del request, purse

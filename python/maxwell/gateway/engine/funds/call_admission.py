@@ -172,6 +172,8 @@ class CallAdmission:
         if self._owner.awaits_cluster(request, self._purses[request.purse]):
             call.has_awaited_cluster = True
             return _wait_if_final(request, _FOR_OWNER)
+        if self._owner.holds_runaway(call, now_ns):
+            return _wait_if_final(request, _FOR_OWNER)
         if not is_soft and not self.totals.budgets[request.purse].conversations.admits(request):
             return _wait_if_final(request, _FOR_CONVERSATIONS)
         return self.policy.reserve(call, ticket, now_ns)

@@ -36,6 +36,7 @@ class Approval:
         turn: the turn at a rate limit that the call took before it asked again.
         trial: the trial that the call is if the payer approves that amount.
         expected_microusd: the payer's part of the call's expected cost, under a soft limit.
+        patience_ms: see `CallAsk`.
         asked_ns: when it was made, unless the payer has had it wait.
         round_trips_ns: the part of the call's delay that was no wait.
     """
@@ -51,6 +52,7 @@ class Approval:
         self.turn: Clearance | None = None
         self.trial: Trial | None = None
         self.expected_microusd: int | None = None
+        self.patience_ms = 0
         self.asked_ns: int | None = None
         self.round_trips_ns = 0
 
@@ -116,6 +118,7 @@ class Approvals:
             trial,
             is_optional=request.is_optional,
             expected_microusd=expected,
+            patience_ms=approval.patience_ms,
         )
         self.ask(approval, ask, now_ns)
 

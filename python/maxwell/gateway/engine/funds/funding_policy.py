@@ -272,6 +272,7 @@ class FundingPolicy:
             if request.forecast is not None:
                 expected = Amount(0, self._expected_microusd(request))
                 approval.expected_microusd = self._totals.from_payer(purse, expected).cost_microusd
+            approval.patience_ms = self._patience_ms(call)
             approvals.ask_for_call(approval, request, most, enough, now_ns)
         if approval.state == "unasked":
             return "offer_again"
@@ -280,6 +281,14 @@ class FundingPolicy:
         is_denied = approval.state == "denied"
         approvals.use_answer(approval, now_ns)
         return denial(request) if is_denied else self._approved_amount(request, purse, approval)
+
+    def _patience_ms(self, call: Call) -> int:
+        """Returns how long the payer may delay a call. It cannot watch a job's time limit."""
+        demand = call.request.demand
+        if demand is None or self.turns is None or call.place is not None:
+            return 0
+        bidder = self.turns.bidder
+        return demand.patience_ms if bidder.may_be_slowed and bidder.excused_ns is None else 0
 
     def _approved_amount(self, request: Reserve, purse: Purse, approval: Approval) -> Amount:
         """Returns the payer's part of a reservation, plus the part that a sub-budget pays."""
