@@ -9,6 +9,7 @@ from maxwell.config.batches import member_name
 from maxwell.observe.batch_estimates import payable_tasks, seconds_per_task
 from maxwell.observe.batch_format import task_counts
 from maxwell.observe.batch_scores import judge_error_text, progress_of, shown_scores
+from maxwell.observe.batch_shares import confirmed_energy_uj, share_lines
 from maxwell.observe.call_table import label
 from maxwell.observe.limit_advice import limit_suffix
 from maxwell.observe.model_call_format import confirmed_split, own_max_text, uncounted_text
@@ -69,9 +70,8 @@ def detail_lines(batch: Process) -> list[str]:
     if progress.succeeded:
         lines.append(_cost_of_success(batch))
     lines += step_lines(progress)
-    if batch.results and (energy_uj := _energy_uj(batch)):
-        lines.append(f"results per joule: {significant(batch.results / (energy_uj / 1e6))}")
-    if batch.bits_q32 and (energy_uj := _energy_uj(batch)):
+    lines += share_lines(batch)
+    if batch.bits_q32 and (energy_uj := confirmed_energy_uj(batch)):
         rate = significant(batch.bits_q32 / 2**32 / (energy_uj / 1e6))
         lines.append(f"verified {bits(batch.bits_q32)} bits, or {rate} bits per joule")
     for kind, delay_ns in sorted(progress.delays_ns.items(), key=lambda item: -item[1]):
@@ -109,7 +109,7 @@ def excess_lines(batch: Process) -> list[str]:
 
 def _cost_of_success(batch: Process) -> str:
     solved, bill = progress_of(batch).succeeded, total(batch.models)
-    text = joules(_energy_uj(batch) // solved)
+    text = joules(confirmed_energy_uj(batch) // solved)
     if batch.models:
         cost = format_cost((bill.cost_microusd - bill.unconfirmed_microusd) // solved)
         is_modelled = all(is_local_server(model.energy_kind) for model in batch.models)
@@ -186,10 +186,3 @@ def _spending(batch: Process) -> str:
     limit = progress_of(batch).total_spend_max_microusd
     text = spent + limit_suffix(limit, is_soft=batch.has_soft_limit)
     return text + confirmed_split(total(batch.models))
-
-
-def _energy_uj(batch: Process) -> int:
-    """Includes the estimate for model calls, except for the reservations of unconfirmed ones."""
-    if not batch.used_uj:
-        return batch.energy_uj
-    return max(0, batch.used_uj - total(batch.models).unconfirmed_uj)

@@ -75,6 +75,9 @@ def command(*, json: bool, node: str | None) -> int:
     or w to explain its status. Press P, E, M, T, U, B or N to sort by power, energy, memory, time,
     balance, time until the balance is empty, or name. Press / to filter, ? for help and q to quit.
 
+    Each batch with a judge has a row with its solved tasks per joule, its share of a scarce
+    resource, and why it waits.
+
     With --json, or without a terminal, prints one snapshot and exits.
     """
     with connect(node) as client:
@@ -85,13 +88,21 @@ def command(*, json: bool, node: str | None) -> int:
             if json:
                 print_json(sample)
             else:
-                from maxwell.observe.process_list_format import process_lines
-
-                lines = process_lines(sample.processes, terminal_width(sys.stdout))
-                sys.stdout.writelines(f"{line}\n" for line in lines)
+                _print_snapshot(sample)
             return 0
         Top(client).run()
     return 0
+
+
+def _print_snapshot(sample: Sample) -> None:
+    from maxwell.observe.batch_shares import share_table
+    from maxwell.observe.process_list_format import process_lines
+
+    width = terminal_width(sys.stdout)
+    lines = process_lines(sample.processes, width)
+    if shares := share_table(sample.processes, width):
+        lines += ["", *shares]
+    sys.stdout.writelines(f"{line}\n" for line in lines)
 
 
 class Top:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
+from maxwell.observe.batch_shares import share_table
 from maxwell.observe.column_fitting import Column, build_table
 from maxwell.observe.number_format import joules, seconds, watts
 from maxwell.observe.process_list_format import payer
@@ -31,6 +32,8 @@ PRICES_MAX: Final = 240
 """Length of the price history in seconds."""
 FRAME_ROWS: Final = 5
 """Terminal rows reserved for the header and footer."""
+BATCH_ROWS_PART: Final = 4
+"""The judged batches take at most one in this many terminal rows, without their notes."""
 
 
 class SortOrder(NamedTuple):
@@ -76,6 +79,7 @@ class TopView:
         self._totals: list[tuple[str, str]] = []
         """Header fields that apply only to clusters and batches."""
         self._processes: list[Process] = []
+        self._batches: list[Process] = []
         self._shown: list[Process] = []
         self._prices: deque[int] = deque(maxlen=PRICES_MAX)
 
@@ -88,6 +92,7 @@ class TopView:
             for p in sample.processes
             if not p.batch
         ]
+        self._batches = [p for p in sample.processes if p.batch]
         self._totals = []
         if queued := sum(p.batch.queued for p in sample.processes if p.batch):
             self._totals.append(("queued", f"{queued:,}"))
@@ -133,7 +138,8 @@ class TopView:
 
         if self._node is None:
             return Text("waiting for metrics from the node …")
-        rows = max(1, height - FRAME_ROWS)
+        batch_lines = self._batch_lines(width, height)
+        rows = max(1, height - FRAME_ROWS - len(batch_lines))
         first = max(0, min(self._row() - rows // 2, len(self._shown) - rows))
         shown = self._shown[first : first + rows]
         styles = [
@@ -145,9 +151,18 @@ class TopView:
         return Group(
             head_line(self._head(self._node, width), width=width),
             "",
+            *(Text(line, no_wrap=True) for line in batch_lines),
             build_table(_columns(shown, self._processes), styles=styles, width=width),
             Text(footer, style="dim", no_wrap=True, overflow="ellipsis"),
         )
+
+    def _batch_lines(self, width: int, height: int) -> list[str]:
+        """Returns the table of the judged batches, which leaves half the screen to the jobs."""
+        word = self.filter.casefold()
+        batches = [p for p in self._batches if word in _search_text(p)]
+        lines = share_table(batches, width, rows_max=max(1, height // BATCH_ROWS_PART))
+        lines = lines[: height // 2]
+        return [*lines, ""] if lines else []
 
     def _head(self, node: Node, width: int) -> list[tuple[str, str]]:
         cap = "" if node.power_cap_mw is None else f" of {watts(node.power_cap_mw)}"

@@ -36,7 +36,7 @@ class TaskView {
     }
     this.batch = batch;
     const progress = batch.batch, score = scoreText(progress);
-    const details = [...score ? [`Score: ${score}`] : [], ...batchDetails(batch)];
+    const details = [...score ? [`Score: ${score}`] : [], ...shareDetails(batch), ...batchDetails(batch)];
     if (this.details !== details.join()) $("batch-details").replaceChildren(...details.map(line => make("li", "", line)));
     this.details = details.join();
     paintSteps(progress);

@@ -8,6 +8,7 @@ from typing import Final
 from starlette.responses import Response
 
 from maxwell.daemon.http.routes import HTML_TYPE
+from maxwell.observe.batch_shares import OVERRIDE_HINT, RESOURCE_WORDS, UNNAMED_LEADER
 from maxwell.observe.pages.assembly import assembled_page, content_policy, script_json
 from maxwell.observe.status_text import LABELS
 
@@ -27,6 +28,8 @@ def page_response() -> Response:
     """Returns the web UI. It must contain no data, because browsers get it without a login."""
     text = assembled_page("maxwell.daemon.http", "page.html")
     text = text.replace("__LABELS__", script_json(LABELS))
+    words = {"resources": RESOURCE_WORDS, "unnamed": UNNAMED_LEADER, "override": OVERRIDE_HINT}
+    text = text.replace("__SHARE_WORDS__", script_json(words))
     return _html_response(text, "no-cache")
 
 

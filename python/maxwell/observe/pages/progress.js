@@ -33,11 +33,13 @@ function energyParts(batch) {
   return total ? `Used ${energy(total)}: ${texts.join(", ")}` : "";
 }
 
+const confirmedEnergy = batch => batch.used_uj ? Math.max(0, Number(batch.used_uj) - modelTotal(batch, "unconfirmed_uj")) : Number(batch.energy_uj);
+
 // This follows maxwell/observe/batch_explanation.py.
 function batchDetails(batch) {
   const progress = batch.batch, spent = modelTotal(batch, "cost_microusd");
   const confirmed = spent - modelTotal(batch, "unconfirmed_microusd");
-  const used = batch.used_uj ? Math.max(0, Number(batch.used_uj) - modelTotal(batch, "unconfirmed_uj")) : Number(batch.energy_uj);
+  const used = confirmedEnergy(batch);
   const cancelled = progress.cancelled - (progress.omitted ?? 0);
   const limit = progress.total_spend_max_microusd, bits = Number(batch.bits_q32) / 2 ** 32;
   const largestFirst = groups => Object.entries(groups ?? {}).sort((a, b) => b[1] - a[1]);
