@@ -22,8 +22,14 @@ def _with_jobs(batch: Process, jobs: Iterable[Process]) -> Process:
     waits = [part.call_wait for part in parts if part.call_wait is not None]
     oldest = max(waits, key=lambda wait: wait.waited_ms, default=None)
     bill = Bill(model for part in parts for model in part.models)
+    progress = batch.batch
+    if progress is not None and progress.standing is None:
+        standings = (wait.standing for wait in waits if wait.standing is not None)
+        if standing := min(standings, key=lambda one: one.weight_ppm, default=None):
+            progress = replace(progress, standing=standing)
     return replace(
         batch,
+        batch=progress,
         call_wait=oldest and replace(oldest, calls=sum(wait.calls for wait in waits)),
         energy_uj=sum(part.energy_uj for part in parts),
         used_uj=sum(part.used_uj for part in parts),

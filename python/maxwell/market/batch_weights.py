@@ -5,8 +5,9 @@ A batch has the full weight until the evidence shows that a rival solves more fo
     weight = clip((its rate / the best rate * a margin for luck)^4, 1/16, 1)
 
 A rate is the share of tasks solved, divided by the cost of a task. The margin is one and a half
-standard errors of the ratio, from the verdicts and the costs of both batches. Luck therefore seldom
-separates equal batches, and a new batch has the full weight.
+standard errors of the ratio, from the verdicts and the costs of both batches. A batch keeps a
+weight of 0.6 until it trails by two and a half. Luck therefore seldom separates equal batches, and
+a new batch has the full weight.
 
 The usage of running tasks counts, so a batch that never finishes one falls behind. It has the
 benefit of the doubt: they are presumed to be about to end, and most of them to be solved. Time is
@@ -29,6 +30,10 @@ _EXPONENT: Final = 4
 """A batch that is shown to be a sixth worse has half the weight, and at half the rate the least."""
 _ERRORS_PPM: Final = 1_500_000
 """The standard errors by which a batch may trail without losing weight."""
+_CLEAR_ERRORS_PPM: Final = 2_500_000
+"""Those by which it must trail to get less than `_DOUBTFUL_WEIGHT_PPM`."""
+_DOUBTFUL_WEIGHT_PPM: Final = 600_000
+"""It leaves one of two batches three eighths, so that luck seldom costs it much."""
 _COST_VARIANCE_PPM: Final = PPM // 2
 """The variance of a task's cost, relative to the squared mean. It is typical of recorded agents."""
 
@@ -77,12 +82,15 @@ def weigh(rivals: Mapping[K, Evidence]) -> dict[K, int]:
     >>> weigh({"good": Evidence(90, 100, 500), "poor": Evidence(9, 100, 500), "new": Evidence()})
     {'good': 1000000, 'poor': 62500, 'new': 1000000}
     """
-    best = _Rate(0, 1, 0)
+    best, leader = _Rate(0, 1, 0), None
     for evidence in rivals.values():
         # A batch that has cost nothing takes nothing from the others.
         if evidence.cost > 0 and (rate := _proven_rate(evidence)).exceeds(best):
-            best = rate
-    return {key: _weight_ppm(evidence, best) for key, evidence in rivals.items()}
+            best, leader = rate, evidence
+    return {
+        key: PPM if evidence == leader else _weight_ppm(evidence, best)
+        for key, evidence in rivals.items()
+    }
 
 
 def shares_ppm(weights_ppm: Mapping[K, int]) -> dict[K, int]:
@@ -113,9 +121,9 @@ def _least_cost(evidence: Evidence) -> int:
     return max(1, ended_mean, PPM * evidence.cost // max(1, evidence.ended + evidence.running))
 
 
-def _margin_ppm(variance_ppm: int) -> int:
+def _margin_ppm(variance_ppm: int, errors_ppm: int = _ERRORS_PPM) -> int:
     """Returns the factor by which luck may change a rate: three terms of the exponential series."""
-    exponent_ppm = _ERRORS_PPM * isqrt(variance_ppm * PPM) // PPM
+    exponent_ppm = errors_ppm * isqrt(variance_ppm * PPM) // PPM
     return PPM + exponent_ppm + exponent_ppm**2 // (2 * PPM)
 
 
@@ -123,8 +131,16 @@ def _weight_ppm(evidence: Evidence, best: _Rate) -> int:
     if evidence.cost <= 0:
         return PPM
     rate = _hoped_rate(evidence)
-    plausible = rate.solved_ppm * best.cost * _margin_ppm(rate.variance_ppm + best.variance_ppm)
+    likely_ppm = _ratio_ppm(rate, best, _ERRORS_PPM)
+    certain_ppm = _ratio_ppm(rate, best, _CLEAR_ERRORS_PPM)
+    return max(WEIGHT_PPM_MIN, likely_ppm, _DOUBTFUL_WEIGHT_PPM * certain_ppm // PPM)
+
+
+def _ratio_ppm(rate: _Rate, best: _Rate, errors_ppm: int) -> int:
+    """Returns the ratio of two rates, with a margin for luck, to the power of `_EXPONENT`."""
+    margin_ppm = _margin_ppm(rate.variance_ppm + best.variance_ppm, errors_ppm)
+    plausible = rate.solved_ppm * best.cost * margin_ppm
     expected = best.solved_ppm * rate.cost * PPM
     if plausible >= expected:
         return PPM
-    return max(WEIGHT_PPM_MIN, PPM * plausible**_EXPONENT // expected**_EXPONENT)
+    return PPM * plausible**_EXPONENT // expected**_EXPONENT

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Literal, TypeAlias
+from typing import Final, Literal, TypeAlias
 
 import msgspec
 
 Resource: TypeAlias = Literal["rate_limit", "model_power", "cpu", "dollars"]
+
+STANDING_S: Final = 5
+"""How long a batch's status shows the result of its latest weighing."""
 
 
 class Standing(msgspec.Struct, frozen=True, kw_only=True):

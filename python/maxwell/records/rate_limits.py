@@ -6,6 +6,8 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
+from maxwell.records.batch_standing import Standing
+
 LimitKind: TypeAlias = Literal[
     "requests", "tokens", "input_tokens", "output_tokens", "slots", "overload", "power"
 ]
@@ -61,3 +63,5 @@ class CallWait(msgspec.Struct, frozen=True, kw_only=True):
     """Its bid."""
     limit: RateLimit
     """The limit at which it waits."""
+    standing: Standing | None = None
+    """That of the job's batch on the node that runs the job, if another node holds the batch."""

@@ -11,7 +11,7 @@ from maxwell.engine.core.judged_exits import judging_of
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.market import batch_weights as policy
 from maxwell.market.batch_weights import Evidence
-from maxwell.records.batch_standing import Standing
+from maxwell.records.batch_standing import STANDING_S, Standing
 from maxwell.records.model_bill import total
 from maxwell.units import NS_PER_S, PPM
 
@@ -103,6 +103,8 @@ class BatchWeights(Subsystem):
         """Those of the cluster's batches, ordered by their latest exit."""
         self._running: dict[str, dict[ProcessEntry, None]] = {}
         """The jobs that have started, by batch."""
+        self._guest_standings: dict[str, tuple[Standing, int]] = {}
+        """Those of running batches that this node does not hold, each with its time."""
 
     def pool_of(self, config: ProcessConfig) -> str | None:
         """Returns a name that a batch or its job shares with its rivals; None if it has none."""
@@ -152,8 +154,6 @@ class BatchWeights(Subsystem):
         weights_ppm = policy.weigh(records)
         leader = _leader(records, weights_ppm)
         for name, share_ppm in (shares_ppm or policy.shares_ppm(weights_ppm)).items():
-            if (batch := self.held.get(name)) is None:
-                continue
             is_behind = weights_ppm[name] < PPM
             standing = Standing(
                 resource=resource,
@@ -162,10 +162,19 @@ class BatchWeights(Subsystem):
                 rivals=len(records) - 1,
                 solved=records[name].solved,
                 used=records[name].cost,
-                leader=leader if is_behind and self._may_name(leader, batch) else "",
+                leader=leader if is_behind and self._may_name(leader, name) else "",
             )
-            batch.on_weighed(standing)
+            if (batch := self.held.get(name)) is not None:
+                batch.on_weighed(standing)
+            elif name in self._running:
+                self._guest_standings[name] = standing, self._engine.clock.elapsed_ns
         return weights_ppm
+
+    def guest_standing(self, name: str) -> Standing | None:
+        """Returns the present standing of a batch that another node holds, if it has one."""
+        standing, weighed_ns = self._guest_standings.get(name, (None, 0))
+        is_current = self._engine.clock.elapsed_ns - weighed_ns < STANDING_S * NS_PER_S
+        return standing if is_current else None
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
         """Notes a judged batch's job that starts."""
@@ -186,6 +195,7 @@ class BatchWeights(Subsystem):
         del jobs[entry]
         if not jobs:
             del self._running[name]
+            self._guest_standings.pop(name, None)
         if entry.config.cluster_batch:
             self._count_exit(name, entry)
 
@@ -213,9 +223,10 @@ class BatchWeights(Subsystem):
         name = split_account(account).name
         return name if name == self._engine.economy.common_account else account
 
-    def _may_name(self, rival: str, batch: HeldBatch) -> bool:
+    def _may_name(self, rival: str, name: str) -> bool:
         """Returns whether a rival has a batch's account, so that its owner may know of it."""
-        if (other := self.held.get(rival)) is None:
+        batch, other = self.held.get(name), self.held.get(rival)
+        if batch is None or other is None:
             return self._engine.config.verdict_weights == "account"
         return self._account_of(other.core.config) == self._account_of(batch.core.config)
 

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.economy import Economy
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.drivers.model_calls.funds import CallEnergy
+    from maxwell.records.batch_standing import Standing
 
 _BID_CAP_FACTOR: Final = 256
 _BALANCE_DIVISOR: Final = 32
@@ -79,6 +80,11 @@ class CallBids:
         if has_bid or task.bid.urgency_millis != task.config.urgency_millis:
             return None  # The program has set its own.
         return Rival(pool, task.config.batch_name)
+
+    @property
+    def standing(self) -> Standing | None:
+        weights = self._weights
+        return None if weights is None else weights.guest_standing(self._task.config.batch_name)
 
     @property
     def may_be_slowed(self) -> bool:

@@ -215,6 +215,7 @@ class JobCalls:
             waited_ms=(now_ns - oldest.since_ns) // NS_PER_MS,
             bid_ppm=oldest.offer().bid_ppm,
             limit=self._scheduler.status(oldest.limit, now_ns),
+            standing=None if self._scheduler.contests is None else self.bidder.standing,
         )
 
     def refresh(self, now_ns: int) -> None:

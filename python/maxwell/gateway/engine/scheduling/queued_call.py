@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.engine.scheduling.provider_limit import Sent
     from maxwell.gateway.engine.scheduling.start_window import StartWindow
     from maxwell.gateway.shared.rate_limit_ipc import Demand
+    from maxwell.records.batch_standing import Standing
 
 _QUALITY_PPM_MIN: Final = PPM // 8
 LOOP_DIVISOR: Final = 8
@@ -54,6 +55,11 @@ class CallBidder(Protocol):
     @property
     def rival(self) -> Rival | None:
         """The batch whose weight applies to its calls, if any does."""
+        ...
+
+    @property
+    def standing(self) -> Standing | None:
+        """See `CallWait.standing`."""
         ...
 
     @property
