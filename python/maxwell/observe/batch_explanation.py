@@ -14,6 +14,7 @@ from maxwell.observe.call_table import label
 from maxwell.observe.limit_advice import limit_suffix
 from maxwell.observe.model_call_format import confirmed_split, own_max_text, uncounted_text
 from maxwell.observe.number_format import bits, joules, seconds, significant
+from maxwell.observe.pick_text import pick_clause
 from maxwell.observe.rate_limit_format import delay_cause
 from maxwell.observe.request_change_format import change_lines
 from maxwell.records.energy_kind import is_local_server
@@ -62,6 +63,8 @@ def detail_lines(batch: Process) -> list[str]:
     lines += avoided_lines(progress)
     if cancelled := progress.cancelled - progress.omitted:
         lines.append(f"{cancelled:,} cancelled: {batch.reason or 'the batch is ending'}")
+    if progress.skipped:
+        lines.append(f"{progress.skipped:,} skipped: not needed for the pick, which can be wrong")
     if progress.total_spend_max_microusd is not None:
         lines.append(f"spent {_spending(batch)}")
         if uncounted := uncounted_text(batch.models):  # Without a total, `bill_text` has both.
@@ -148,7 +151,10 @@ def progress_line(batch: Process) -> str:
     """Describes a running batch's progress, its spending and the time left."""
     progress = progress_of(batch)
     ended = progress.succeeded + progress.failed
-    parts = [f"{batch.name}: {ended:,} of {progress.count - progress.omitted:,} done"]
+    planned = progress.count - progress.omitted - progress.skipped
+    may_end_early = progress.pick is not None and not progress.pick.has_ended
+    parts = [f"{batch.name}: {ended:,} of {'at most ' if may_end_early else ''}{planned:,} done"]
+    parts += filter(None, [pick_clause(progress)])
     counts = task_counts(progress)
     if (scores := shown_scores(progress)) is None:
         failures = {key: counts[key] for key in ("failed", "stopped")}
@@ -161,7 +167,7 @@ def progress_line(batch: Process) -> str:
     if (pace_s := seconds_per_task(batch)) is not None:
         left = progress.queued + progress.active
         payable = payable_tasks(batch)
-        parts.append(f"about {seconds(pace_s * payable)} left")
+        parts.append(f"{'at most' if may_end_early else 'about'} {seconds(pace_s * payable)} left")
         parts += [f"the total covers about {payable:,} more"] if payable < left else []
     return ", ".join(parts)
 

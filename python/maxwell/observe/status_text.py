@@ -71,6 +71,7 @@ def wait_notices(processes: Iterable[Process]) -> dict[str, str]:
     """Returns a sentence for each reason for which jobs wait, unless their state shows it."""
     from maxwell.observe.rate_limit_format import queue_text, sized_limit_text
     from maxwell.records.batch_holds import HOLD_REASONS
+    from maxwell.records.pick import AWAITS_RESULTS
     from maxwell.records.rate_limits import limit_text
 
     names: dict[str, list[str]] = {}
@@ -81,6 +82,7 @@ def wait_notices(processes: Iterable[Process]) -> dict[str, str]:
             continue
         reasons = {job.reason: job.age_ms} if job.reason else {}
         reasons.pop(HOLD_REASONS["cores"], None)  # Most batches do, so it deserves no warning.
+        reasons.pop(AWAITS_RESULTS, None)  # So does every pick.
         if (wait := job.call_wait) is not None:
             limit = wait.limit
             reason = f"waiting for {limit_text(limit.binding, limit.provider, limit.model)}"

@@ -15,6 +15,7 @@ VARIANTS_MAX: Final = 1_000
 MARGIN_POINTS: Final = 5.0
 WARM_UP_TASKS: Final = 12
 """Every variant gets this many tasks."""
+AWAITS_RESULTS: Final = "waiting for the results from which --pick chooses the next attempts"
 
 
 class Pick(msgspec.Struct, frozen=True, kw_only=True):

@@ -175,8 +175,9 @@ class SavedProcess:
         if self._jobs:
             return self._jobs[-1]
         if (task := self._own_task) is not None and task.result.outcome == "cancelled":
+            event = "skipped" if task.result.is_skipped else "cancelled before it started"
             raise NodeError(
-                f"job {self.name!r} was cancelled before it started: {task.result.reason}",
+                f"job {self.name!r} was {event}: {task.result.reason}",
                 code="MX2002",
                 hint=f"run `maxwell why {self.node.name}` for details",
             )

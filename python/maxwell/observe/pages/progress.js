@@ -50,6 +50,7 @@ function batchDetails(batch) {
     ...largestFirst(progress.avoided_nodes).map(([node, count]) => `${integer(count)} in a row failed on node ${node}, which the batch avoids if it can`),
     progress.omitted && `${integer(progress.omitted)} left for maxwell resume`,
     cancelled && `${integer(cancelled)} cancelled: ${batch.reason ?? "the batch is ending"}`,
+    progress.skipped && `${integer(progress.skipped)} skipped: not needed for the pick, which can be wrong`,
     (spent || limit) && `Spent ${money(spent)}${limit ? ` of ${money(Number(limit))}${batch.has_soft_limit ? " (soft limit)" : ""}` : ""}${confirmedSplit(batch)}`,
     energyParts(batch),
     progress.succeeded && `Per successful task: ${spent ? `${money(confirmed / progress.succeeded)} and ` : ""}${energy(used / progress.succeeded)}`,

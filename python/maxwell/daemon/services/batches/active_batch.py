@@ -10,6 +10,7 @@ from maxwell.api.abridged_text import TEXT_BYTES_MAX
 from maxwell.config.account_names import split_account
 from maxwell.daemon.services.batches.status import batch_status
 from maxwell.records.batch_holds import HOLD_REASONS, Hold
+from maxwell.records.pick import AWAITS_RESULTS
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
@@ -119,7 +120,7 @@ class ActiveBatch:
         if self.core.has_delayed and not self.core.cursor.active:
             return "waiting to repeat a command or judge that was not scored"
         if self.core.awaits_results:
-            return "--pick waits for results before it starts more attempts"
+            return AWAITS_RESULTS
         # A cluster job may also wait after it has left the queue.
         if not (self.core.has_next or self.core.template.is_portable):
             return ""

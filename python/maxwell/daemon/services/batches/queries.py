@@ -155,8 +155,9 @@ class BatchQueries:
             return
         for task in self.tasks(status, index - 1, 1):
             if task.result.outcome == "cancelled":
+                event = "skipped" if task.result.is_skipped else "cancelled before it started"
                 raise NodeError(
-                    f"job {name!r} was cancelled before it started: {task.result.reason}",
+                    f"job {name!r} was {event}: {task.result.reason}",
                     code="MX2002",
                     hint=f"run `maxwell why {owner}` for details",
                 )
