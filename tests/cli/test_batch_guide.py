@@ -47,8 +47,9 @@ def test_guide_runs_judges_compares_and_escalates(tmp_path):
     assert "c,What is 9 plus 4?" in (tmp_path / "results.csv").read_text()
     assert "on 3 model calls" in follow("--run my-run --judge", 1), "no answer is paid for again"
     follow("--run my-run --total-spend-max", 1)
-    assert re.search(r"gpt-4.1-nano +8/12", follow("--vary model=", 1))
+    assert re.search(r"gpt-4.1-nano +8/12", follow("--name sums", 1))
     assert "gpt-4.1-mini" in follow("--by model", 0)
+    assert "pick: model=gpt-4.1-mini, as the cheapest in dollars" in follow("--pick cheapest", 0)
     assert "12 succeeded" in follow("--escalate model=", 0)
 
 

@@ -1,0 +1,84 @@
+"""The comparison and the status of a batch with `--pick`."""
+
+import pytest
+
+from maxwell.api.models import BatchProgress, Process
+from maxwell.observe.batch_advice import ending_hint
+from maxwell.observe.batch_explanation import progress_line
+from maxwell.records.pick import Pick
+from maxwell.records.task_results import Scores, TaskGroup
+from observe.compared_batch import compare, record, text
+
+THREE = {"m": ["a", "b", "c"]}
+TASKS = ["s u s", "u u s", "s x s", "s x u", "s x x"]
+
+
+def picked(tasks=TASKS, vary=THREE, by=(), **fields):
+    pick = Pick(**{"goal": "best", "choice": 0, "has_ended": True, "is_priced": True} | fields)
+    skipped = " ".join(tasks).count("x")
+    return compare(tasks, vary, by=by, pick=pick, skipped=skipped, succeeded=1, outcome="finished")
+
+
+def test_each_variant_keeps_its_tasks_and_differences_use_the_shared_ones():
+    comparison = picked()
+    figures = [(*g.values, g.pick_state, g.tasks, g.solved) for g in comparison.groups]
+    assert figures == [("a", "pick", 5, 4), ("c", "closed", 4, 3), ("b", "closed", 2, 0)]
+    assert [group.difference.value for group in comparison.groups[1:]] == [0, -0.5]
+    assert (comparison.is_partial, comparison.is_paired) == (True, False)
+    assert not any(group.possible_share for group in comparison.groups)
+    assert "left out" not in text(comparison)
+
+
+def test_saving_counts_each_skipped_run_at_its_mean():
+    pick = picked().pick
+    assert (pick.skipped, pick.saved_microusd, pick.saved_uj) == (4, 40, 400)
+
+
+def test_cheapest_comes_first_although_another_scores_higher():
+    comparison = picked(["u s"] * 20 + ["s x"], {"m": ["a", "b"]}, goal="cheapest", margin=2.5)
+    _, better = comparison.groups
+    assert (better.values, better.difference.value, better.is_within_noise) == (("b",), 1, False)
+    assert "pick: m=a, as the cheapest in dollars within 2.5 points of the best" in text(comparison)
+
+
+def test_grade_difference_uses_the_shared_tasks():
+    pick = Pick(goal="best", choice=0)
+    comparison = compare(["s2 s1", "s10 x"], pick=pick, is_graded=True)
+    assert comparison.groups[1].grade_difference.value == -1
+
+
+def test_variants_are_never_pooled():
+    comparison = picked(by=["odd"])
+    assert comparison.columns == ("odd", "m")
+    assert sum(group.runs for group in comparison.groups) == 11
+
+
+@pytest.mark.parametrize(
+    ("has_ended", "words"),
+    [(True, "the tasks ran out with rivals still open"), (False, "stopped with rivals still open")],
+)
+def test_open_rivals_are_named(has_ended, words):
+    comparison = picked(rivals=(2,), has_ended=has_ended)
+    assert not comparison.pick.is_decided
+    for expected in ("pick so far: m=a", "open rivals: m=c", "can be wrong", words):
+        assert expected in text(comparison)
+
+
+def status(outcome, pick, **counts):
+    progress = record(BatchProgress, count=30, vary=THREE, columns=("m",), pick=pick, **counts)
+    return record(Process, name="b", what="", batch=progress, outcome=outcome)
+
+
+def test_progress_gives_an_upper_bound_and_the_pick_so_far():
+    running = status(None, Pick(goal="best", choice=1, rivals=(0, 2)), succeeded=9, queued=21)
+    assert "9 of at most 30 done, pick so far: m=b (2 open rivals)" in progress_line(running)
+
+
+def test_only_unscored_runs_get_advice():
+    pick = Pick(goal="best", choice=1, has_ended=True)
+    counts = {"succeeded": 10, "failed": 5, "skipped": 15}
+    unsolved = TaskGroup(5, causes={"exited": 5})
+    assert not ending_hint(status("finished", pick, scores=Scores(unsolved=unsolved), **counts))
+    scores = Scores(unsolved=TaskGroup(4), unscored=TaskGroup(1))
+    hint = ending_hint(status("finished", pick, scores=scores, **counts))
+    assert hint.endswith("and 1 of them is unscored; to continue, run `maxwell resume b`")
