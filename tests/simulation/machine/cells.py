@@ -1,6 +1,7 @@
 """Cells that run scripts. They keep the counters and the protocol of `crates/kernel`.
 
-There is no auction: runnable jobs share the cores equally, at the reserve price.
+There is no auction: runnable jobs share the cores equally, at the reserve price, except that those
+with the lowest bid multiplier get only what the others leave.
 """
 
 from functools import cache
@@ -17,12 +18,13 @@ from maxwell.engine.core.worker_protocol import (
     UnknownProcess,
     Withdrawn,
 )
+from maxwell.market.bid_multiplier import QUALITY_PPM_MIN
 from maxwell.rent import rent_per_second
 from simulation.machine.memory import kill_until_it_fits
 
 SLICE_S = 0.1
 READY, BLOCKED, DEAD, BROKE, PAUSED = 2, 4, 5, 6, 7
-_WITHOUT_EFFECT = {"bid", "quality", "rewards", "tree_power"}
+_WITHOUT_EFFECT = {"bid", "rewards", "tree_power"}
 
 Slot = msgspec.defstruct(
     "Slot", [(name, int, 0) for name in dir(NativeSlot) if not name.startswith("_")], gc=False
@@ -84,6 +86,7 @@ class _Job:
         self.deadline_ns = deadline_ns
         self.pause_reserve = 0
         self.may_owe_rent = False
+        self.bidder = 0
 
     @property
     def runway(self):
@@ -119,6 +122,7 @@ class ScriptedCells(CellPool):
         self.process = node.new_process("cells")
         self._jobs = {}
         self._exited = []
+        self._multipliers_ppm = {}
         self._timer = None
         self._ticked_s = 0.0
         self.cpu_ns = 0
@@ -186,6 +190,8 @@ class ScriptedCells(CellPool):
         elif op == "stop":
             for job in [job for job in self._jobs.values() if job.cell is cell]:
                 self._exit(job, message["outcome"], message["cause"], message["reason"])
+        elif op == "quality":
+            self._multipliers_ppm[message["account"]] = message["ppm"]
         elif op in _WITHOUT_EFFECT:
             pass
         elif job is None:
@@ -234,6 +240,7 @@ class ScriptedCells(CellPool):
             cell, message["slot"], attempt, supervisor, deadline_ns
         )
         job.pause_reserve = message.get("pause_reserve") or 0
+        job.bidder = message["account"]
         self._publish(job)
         self._emit(cell, Started(attempt.pid, now_ns))
         if self._timer is None:
@@ -262,8 +269,11 @@ class ScriptedCells(CellPool):
                 runnable.append(job)
             else:
                 slot.state = BLOCKED
-        for job in runnable:
-            self._run(job, int(SLICE_S * 1e9 * min(1, len(self.cpus) / len(runnable))))
+        outbid = [j for j in runnable if self._multipliers_ppm.get(j.bidder) == QUALITY_PPM_MIN]
+        winners = [job for job in runnable if job not in outbid]
+        for jobs, cores in (winners, len(self.cpus)), (outbid, len(self.cpus) - len(winners)):
+            for job in jobs if cores > 0 else ():
+                self._run(job, int(SLICE_S * 1e9 * min(1, cores / len(jobs))))
         if any(job.supervisor and job.supervisor.memory_bytes for job in runnable):
             kill_until_it_fits(self._node)
         for job in self._jobs.values():

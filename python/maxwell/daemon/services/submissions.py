@@ -277,7 +277,7 @@ class SubmissionManager:
                 self._engine.gpus.check(process)
             self._check_soft_limit(process, operation)
             process = self._sandboxes.with_model_access(process)
-            (as_started,) = with_unique_rewards(replace(operation, processes=[process]))
+            (as_started,) = with_unique_rewards(replace(operation, processes=(process,)))
             self._payers.accounts.check_funds(as_started, operation.accounts)
             if operation.job.kept is not None:
                 process = with_remaining_limits(process, operation.job.kept)

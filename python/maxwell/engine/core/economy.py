@@ -78,6 +78,7 @@ class Economy:
             advantage.
         forward_rewards: subscribes a process to the rewards that the cluster verifies, and returns
             their names.
+        keeps_little: returns whether a job's balance must not be filled beyond its needs.
         on_basic_income: called with the live processes and the credits paid to each account.
         recent_income: the new credits of each account since the caller last cleared this.
         remote_jobs: verifier keys of cluster jobs, whose state survives a restart.
@@ -101,6 +102,7 @@ class Economy:
         self.has_default_cap = False
         self.rent_mw = 0
         self.forward_rewards: Callable[[ProcessEntry], Collection[str]] = lambda _: ()
+        self.keeps_little: Callable[[ProcessEntry], bool] = lambda _: False
         self.on_basic_income: Callable[[Sequence[ProcessEntry], int], None] | None = None
         self.recent_income: Final = Counter[str]()
         self.rent_reserves: Final = RentReserves()
@@ -167,7 +169,8 @@ class Economy:
         Raises:
             InsufficientEnergy: MX1301 if the account or the process's funds are insufficient.
         """
-        entry.funds.open(self.ledger, self.free_credits(entry.config.account), jobs)
+        spare_credits = 0 if self.keeps_little(entry) else self.free_credits(entry.config.account)
+        entry.funds.open(self.ledger, spare_credits, jobs)
         try:
             self.ledger.admission(entry.pid, entry.admitted.admission_credits)
         except InsufficientEnergy:

@@ -45,6 +45,8 @@ class JobFunds:
         """The credits that the account paid to start the process."""
         self.needed_credits = 0
         """The balance that a daemon's latest top-up aimed for, before anything to spare."""
+        self.gets_only_rent = False
+        """Whether top-ups leave out CPU time, because the job's batch is beyond its share."""
         self.may_owe_rent = False
         """Whether the engine, and not the cell, ends the process for unpaid rent.
 

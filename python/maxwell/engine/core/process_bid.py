@@ -25,6 +25,8 @@ class ProcessBid:
         """The full balance, from which the default horizon is derived."""
         self.quality: Quality | None = None
         """Shared by the processes of a bidder, if `quality_bits_per_joule` is set."""
+        self.has_least_multiplier = False
+        """Whether it yields the cores, because its batch is beyond its share."""
         self.thermal_quota_ppm = PPM
         """The share of each core that the node's temperature leaves to automatic bidders."""
 

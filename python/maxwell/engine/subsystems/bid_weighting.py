@@ -233,6 +233,8 @@ class BidWeighting(Subsystem):
         return _BidderKey(account, entry.name if account == economy.common_account else "")
 
     def _send(self, entry: ProcessEntry, ppm: int) -> None:
+        if entry.bid.has_least_multiplier:
+            return  # `CpuShares` will restore the multiplier.
         number = self._engine.economy.bidder_number(entry)
         self._engine.broadcast({"op": "quality", "account": number, "ppm": ppm})
 

@@ -34,8 +34,12 @@ class ProviderPacing:
 
     def weighted_starts(self, name: str, active: int) -> int | None:
         """Returns how many more jobs a batch's weight lets it start; None if it sets no limit."""
-        calls = self._engine.model_calls
-        return None if calls is None else calls.weighted_starts(name, active)
+        calls, cpu_shares = self._engine.model_calls, self._engine.cpu_shares
+        limits = (
+            None if calls is None else calls.weighted_starts(name, active),
+            None if cpu_shares is None else cpu_shares.starts(name),
+        )
+        return min((starts for starts in limits if starts is not None), default=None)
 
     def refused_batches(self) -> list[str]:
         """Returns the batches, paced or not, whose credit at the provider may be exhausted."""

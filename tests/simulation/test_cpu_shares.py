@@ -1,0 +1,148 @@
+"""Verdicts decide how judged batches share a power cap, or full cores."""
+
+import asyncio
+
+import pytest
+
+from maxwell.records.batch_holds import HOLD_REASONS
+from simulation.machine.programs import Compute, Script, Sleep
+from simulation.rivals import submit_judged
+from simulation.scenario import simulated
+from simulation.steps import SPIN, drain, open_unaudited
+
+pytestmark = pytest.mark.slow
+
+CAP = {"power": "3.5 W", "idle_power": "2 W"}
+"""It pays for 0.3 of a core."""
+SUPPLIES = [pytest.param(CAP, id="cap"), pytest.param({}, id="cores")]
+
+
+async def standalone(world, **settings):
+    return (await world.cluster("a", is_member=False, **settings))[0]
+
+
+async def useful(world, node, name="useful", count=200, exit_code=0, **options):
+    """Submits tasks of unequal length, so that some always want a core."""
+    unit_s = 0.05 if node.config.power_mw else 0.4
+    scripts = [Script((Compute(unit_s * (2 + n % 5)),), (exit_code,)) for n in range(count)]
+    return await submit_judged(world, node, name, scripts, parallel=4, **options)
+
+
+async def spin(world, node, **options):
+    return await submit_judged(world, node, "spin", [SPIN] * 4, **options)
+
+
+def cpu_s(batch):
+    return sum(one.cpu_ns for job in batch.members.values() for one in job.attempts) / 1e9
+
+
+async def shares(*batches, after_s=30, duration_s=20):
+    """Returns each batch's part of the CPU time in an interval."""
+    await asyncio.sleep(after_s)
+    before = [cpu_s(batch) for batch in batches]
+    await asyncio.sleep(duration_s)
+    used = [cpu_s(batch) - start for batch, start in zip(batches, before, strict=True)]
+    return [one / sum(used) for one in used]
+
+
+@pytest.mark.parametrize("supply", SUPPLIES)
+@pytest.mark.parametrize("account", ["default", "lab"])
+@simulated
+async def test_batch_that_spins_falls_behind_but_keeps_its_share(world, supply, account):
+    node = await standalone(world, **supply)
+    await open_unaudited(node, "lab", "0 J", spend_max="1 USD/day")
+    spinning = await spin(world, node, account=account)
+    share, _ = await shares(spinning, await useful(world, node, account=account), duration_s=60)
+    assert 1 / 32 < share < 1 / 6  # A seventeenth, in bursts.
+    assert all(job.attempts[0].is_running for job in spinning.members.values())
+
+
+@simulated
+async def test_batch_that_spins_does_not_use_up_the_savings_before_the_first_verdict(world):
+    node = await standalone(world, **CAP)
+    spinning = await spin(world, node)
+    agent = Script((Compute(0.03), Sleep(3)))
+    agents = await submit_judged(world, node, "agents", [agent] * 300, parallel=16)
+    await asyncio.sleep(30)
+    assert cpu_s(spinning) < cpu_s(agents)
+    assert (await world.status(agents)).batch.succeeded > 100
+
+
+@pytest.mark.parametrize("supply", SUPPLIES)
+@simulated
+async def test_batch_that_solves_nothing_starts_fewer_tasks(world, supply):
+    node = await standalone(world, **supply)
+    poor = await useful(world, node, "poor", exit_code=1)
+    share, _ = await shares(poor, await useful(world, node), duration_s=60)
+    assert 1 / 20 < share < 1 / 6
+    status = await world.status(poor)
+    assert status.reason == HOLD_REASONS["weight"]
+    assert (status.batch.standing.resource, status.batch.standing.leader) == ("cpu", "useful")
+    assert not any(job.funds.gets_only_rent for job in node.daemon.engine.processes)
+
+
+@pytest.mark.parametrize("supply", SUPPLIES)
+@pytest.mark.parametrize(
+    ("settings", "options"),
+    [
+        ({}, {"deadline": "1 h"}),
+        ({}, {"judge": None}),
+        ({}, {"urgency": 0.5}),
+        ({"verdict_weights": "off"}, {}),
+    ],
+    ids=["timeout", "no judge", "urgency", "off"],
+)
+@simulated
+async def test_weights_leave_some_jobs_their_share(world, supply, settings, options):
+    node = await standalone(world, **supply, **settings)
+    share, _ = await shares(await spin(world, node, **options), await useful(world, node))
+    assert share > 1 / 3
+
+
+@pytest.mark.parametrize("supply", SUPPLIES)
+@simulated
+async def test_equal_batches_get_equal_shares(world, supply):
+    node = await standalone(world, **supply)
+    share, _ = await shares(await useful(world, node, "x"), await useful(world, node, "y"))
+    assert 0.4 < share < 0.6
+
+
+@pytest.mark.parametrize("supply", SUPPLIES)
+@simulated
+async def test_losing_only_delays(world, supply):
+    node = await standalone(world, **supply)
+    slow = await submit_judged(world, node, "slow", [Script((Compute(5),))] * 3)
+    await world.wait(await useful(world, node, count=60))
+    assert (await world.wait(slow)).batch.succeeded == 3
+
+
+@simulated
+async def test_loser_uses_the_cores_that_the_winner_leaves_idle(world):
+    node = await standalone(world)
+    spinning = await spin(world, node)
+    agent = Script((Compute(0.01), Sleep(1)))
+    await submit_judged(world, node, "agents", [agent] * 300, parallel=2)
+    await asyncio.sleep(30)
+    assert cpu_s(spinning) > 0.8 * 2 * 30
+
+
+@pytest.mark.parametrize("supply", SUPPLIES)
+@simulated
+async def test_batch_that_runs_alone_is_no_slower(world, supply):
+    nodes = [
+        world.add_node(name, is_member=False, verdict_weights=name, **supply)
+        for name in ("account", "off")
+    ]
+    await asyncio.gather(*(node.start() for node in nodes))
+    weighted, plain = [await useful(world, node, node.name) for node in nodes]
+    await asyncio.sleep(30)
+    assert cpu_s(weighted) > 0.98 * cpu_s(plain)
+
+
+@simulated
+async def test_node_weighs_the_batches_that_it_runs_for_another(world):
+    a, _ = await world.cluster("a", "b")
+    await drain(a)
+    spinning = await submit_judged(world, a, "spin", [SPIN], kind="carried")
+    share, _ = await shares(spinning, await useful(world, a, kind="carried"))
+    assert 1 / 20 < share < 1 / 4
