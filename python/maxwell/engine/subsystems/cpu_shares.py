@@ -128,7 +128,7 @@ class CpuShares(Subsystem):
     def keeps_little(self, entry: ProcessEntry) -> bool:
         """Returns whether a job gets no more than it needs, because it could not give it back."""
         names = self._rival_names(entry)
-        if not names or _is_protected(entry):
+        if not names or self._is_protected(entry):
             return False
         if self._lacks_credits(entry.config.account):
             return not self._has_busy_outsider  # A small balance would lose every auction.
@@ -309,7 +309,7 @@ class CpuShares(Subsystem):
     def _set_pace(self, job: _Job, slowed: _Rival | None) -> None:
         """Slows a job on account of one of its rivals, or restores its pace."""
         entry = job.entry
-        if slowed is not None and (_is_protected(entry) or not self._rival_names(entry)):
+        if slowed is not None and (self._is_protected(entry) or not self._rival_names(entry)):
             slowed = None
         is_outbid = slowed is not None and not slowed.lacks_credits and self._bids_alone(entry)
         entry.funds.gets_only_rent = slowed is not None and not is_outbid
@@ -322,6 +322,19 @@ class CpuShares(Subsystem):
             ppm = QUALITY_PPM_MIN if is_outbid else entry.bid.quality_ppm
             bidder = self._economy.bidder_number(entry)
             self._engine.broadcast({"op": "quality", "account": bidder, "ppm": ppm})
+
+    def _is_protected(self, entry: ProcessEntry) -> bool:
+        """Returns whether slowing a job could change its verdict, or waste more than it saves."""
+        config = entry.config
+        if config.deadline_ns is not None or entry.job.judged_exit is not None:
+            return True
+        if entry.is_stopping or config.vm:  # A shutdown and a VM's copies have time limits too.
+            return True
+        if config.on_broke == "pause" or config.gpus:
+            return True
+        # An empty balance would refuse a module's memory, a fee or a stake.
+        has_fees = config.models or config.requests or self._economy.takes_stakes(config.rewards)
+        return not config.command or bool(has_fees)
 
     def _bids_alone(self, entry: ProcessEntry) -> bool:
         return self._economy.bidding_account(entry.config.account) == self._economy.common_account
@@ -347,10 +360,3 @@ class CpuShares(Subsystem):
 
 def _quality_ppm(rival: _Rival) -> int:
     return PPM if rival.quality is None else rival.quality.ppm
-
-
-def _is_protected(entry: ProcessEntry) -> bool:
-    """Returns whether slowing a job could change its verdict, pause it or leave its GPUs idle."""
-    config = entry.config
-    is_timed = config.deadline_ns is not None or entry.job.judged_exit is not None
-    return is_timed or entry.is_stopping or config.on_broke == "pause" or bool(config.gpus)
