@@ -198,10 +198,11 @@ lint-verifier: ## Checks the formatting and lints of crates/verifier.
 RUN_FLEET = PATH="$(CURDIR)/$(BIN):$$PATH" maxwell run $(FLEET) $$(test -t 2 || echo --no-progress) $(RUN_ARGS) \
 	$(if $(filter $(FLEET),$(FULL_FLEET)),&& $(PY) tools/compare_metering.py)
 
-run: ## Runs an escalation, some agents, a fleet and a race: FLEET=examples/fleet.toml RUN_ARGS='--seed 7'.
+run: ## Runs an escalation, competing agents, a fleet and a race: FLEET=examples/fleet.toml RUN_ARGS='--seed 7'.
 ifneq ($(filter $(FLEET),$(FIRST_FLEET) $(FULL_FLEET)),)
 	@PATH="$(CURDIR)/$(BIN):$$PATH" examples/agents/escalate.sh --no-progress
 	@echo; PATH="$(CURDIR)/$(BIN):$$PATH" examples/agents/run.sh
+	@echo; $(PY) examples/agents/compete.py
 	@printf '\nPrograms bid for CPU time. Those that earn no rewards go bankrupt.\n'
 	@$(RUN_FLEET)
 	@printf '\nEight training runs race for one energy budget.\n'

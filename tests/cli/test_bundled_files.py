@@ -126,6 +126,7 @@ def test_sdk_prints_header_directory(maxwell: Maxwell) -> None:
 def test_examples_never_overwrite_files(maxwell: Maxwell, here: Path) -> None:
     listed = maxwell("examples").out
     assert [line.split()[0] for line in listed.splitlines()] == [
+        "agents/compete.py",
         "agents/crowd.toml",
         "agents/escalate.sh",
         "agents/run.sh",

@@ -85,7 +85,7 @@ def test_example_prints_what_readme_shows_and_signs_receipts(checkout: Path) -> 
 
 AUDIT = "maxwell audit runs/sums-1"
 """The first law's command, which reads the example's run."""
-TABLE_COMMANDS = re.findall(r"\| `(maxwell .*)` \|$", README.read_text("utf-8"), re.MULTILINE)
+TABLE_COMMANDS = re.findall(r"`(maxwell [^`]*)` \|$", README.read_text("utf-8"), re.MULTILINE)
 
 
 POINTS = {
@@ -111,6 +111,8 @@ POINTS = {
 
 def test_every_command_of_the_readmes_tables_has_a_tested_point() -> None:
     assert set(TABLE_COMMANDS) == {AUDIT, *POINTS}
+    # runner/test_agents_example.py tests this one.
+    assert "| `python examples/agents/compete.py`" in README.read_text("utf-8")
 
 
 @pytest.mark.slow

@@ -1,10 +1,12 @@
 """Tests the scripts in `examples/agents`, which `make run` runs."""
 
 import csv
+import importlib
 import os
 import re
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -24,6 +26,47 @@ def test_whole_crowd_finishes_and_the_high_bidder_pays_at_most_its_bid(tmp_path)
     # On a busy machine, the agents are too slow to reach the limit and nobody pays a premium.
     # simulation/test_call_auction.py and conformance/test_rate_limits.py test the premium.
     assert 1 <= float(urgent[1]) <= 8
+
+
+@pytest.mark.slow  # CI runs this example in `make run`.
+def test_batches_compete_for_the_same_calls_with_and_without_weights(tmp_path):
+    environ = {"PATH": os.environ["PATH"], "HOME": str(tmp_path)}
+    command = [sys.executable, SCRIPT.with_name("compete.py")]
+    out = subprocess.check_output(command, cwd=tmp_path, env=environ, text=True, timeout=HANG_S)
+    rows = re.findall(r"^(\w+) +(\d+) +\d+ % +(\d+) +(\d+) +\d+ % +(\d+)$", out, re.MULTILINE)
+    table = {name: [int(figure) for figure in figures] for name, *figures in rows}
+    calls, before, weighted_calls, after = total = table.pop("total")
+    assert total == [sum(column) for column in zip(*table.values(), strict=True)]
+    assert calls == weighted_calls
+    assert table["cheap"][1::2] == table["cheap"][::2], "each call solves a task"
+    assert table["looping"][1::2] == [0, 0]
+    # The gain depends on how quickly this machine starts tasks. The simulation tests its size.
+    assert f"solved {after} tasks instead of {before}" in out or "is chance" in out
+    assert not list(tmp_path.glob("runs"))
+
+
+@pytest.mark.parametrize(
+    ("cheap", "behind", "is_complete", "expected"),
+    [
+        (60, {"looping"}, True, "The same 90 calls solved 60 tasks instead of 30: 30 more."),
+        (30, {"looping"}, True, "The same 90 calls solved 30 tasks instead of 30: no gain."),
+        (20, {"looping"}, True, "The same 90 calls solved 20 tasks instead of 30: no gain."),
+        (60, set(), True, "so any difference is chance."),
+        (60, {"looping"}, False, "so the results cannot be compared."),
+    ],
+)
+def test_competition_claims_only_a_gain_that_it_measured(
+    monkeypatch, cheap, behind, is_complete, expected
+):
+    monkeypatch.syspath_prepend(SCRIPT.parent)
+    compete = importlib.import_module("compete")
+
+    def result(cheap, behind, is_complete):
+        calls = Counter(cheap=cheap, looping=90 - cheap)
+        return compete.Result(calls, Counter(cheap=cheap), frozenset(behind), is_complete)
+
+    *_, last = compete.conclusion(result(30, (), True), result(cheap, behind, is_complete))
+    assert last.endswith(expected)
 
 
 @pytest.mark.slow

@@ -219,6 +219,7 @@ def sandbox_options(hosts: Sequence[str]) -> list[str]:
 
 def local_node(
     *,
+    config: str | os.PathLike[str] | None = None,
     power: str | None = None,
     budget: str | None = None,
     model_power: str | None = None,
@@ -236,6 +237,7 @@ def local_node(
     It keeps no results afterwards. For a batch, use `maxwell.run_batch`, which saves them.
 
     Args:
+        config: a node's configuration file, as for `maxwell up`. The other arguments override it.
         power: the power cap, such as `12 W`.
         budget: a fixed energy budget, instead of a power cap.
         model_power: a cap on the estimated average power of model calls, such as `2 kW`.
@@ -259,6 +261,8 @@ def local_node(
         "--image-cache-max": image_cache_max,
     }
     options = [[name, str(value)] for name, value in settings.items() if value is not None]
+    if config is not None:
+        options.append([str(Path(config).absolute())])
     if sandboxes:
         options.append(["--cancel-batches", *sandbox_options(allow_hosts)])
     return LocalNode([word for pair in options for word in pair])

@@ -5,8 +5,6 @@ import os
 import shlex
 import subprocess
 import sys
-import threading
-from http.server import ThreadingHTTPServer
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[3] / "examples/agents"))
@@ -28,8 +26,5 @@ def next_message(request):
 
 
 scripted_provider.next_message = next_message
-server = ThreadingHTTPServer(("127.0.0.1", 0), scripted_provider.Handler)
-threading.Thread(target=server.serve_forever, daemon=True).start()
-os.environ["OPENAI_BASE_URL"] = f"http://127.0.0.1:{server.server_port}/v1"
-os.environ["OPENAI_API_KEY"] = "none"
-sys.exit(subprocess.call(sys.argv[1:]))
+with scripted_provider.Provider(None) as server:
+    sys.exit(subprocess.call(sys.argv[1:], env=os.environ | server.variables))

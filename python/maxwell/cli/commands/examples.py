@@ -39,8 +39,8 @@ def command(settings: Settings, *, directory: Path | None, inputs: bool) -> int:
             script = shlex.quote(str(directory / "agents/escalate.sh"))
             print_note(f"copied the examples to {directory}; try `sh {script}`")
     elif not inputs:
-        patterns = ("agents/*.toml", "agents/*.sh", "*.toml", "harbor/run.py", "race/*.sh", "*.py")
-        for pattern in patterns:
+        agents = ("agents/compete.py", "agents/crowd.toml", "agents/*.sh")
+        for pattern in (*agents, "*.toml", "harbor/run.py", "race/*.sh", "*.py"):
             for example in sorted(source.glob(pattern)):
                 click.echo(f"{example.relative_to(source)!s:18} {headline(example)}")
     if inputs:
