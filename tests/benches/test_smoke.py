@@ -28,7 +28,7 @@ def test_expected_benchmarks_exist() -> None:
     names += ["cluster_simulation", "discounts", "heat_cost", "heat_scenarios", "local_models"]
     names += ["information", "market_cost", "metering", "microvm", "multicore", "node"]
     names += ["onnx_agreement", "proofs", "proofs_vs_ezkl", "receipts", "schedulers"]
-    names += ["evaluation", "node_loss", "rate_limits", "sandboxes", "scientist_vs_leech"]
+    names += ["evaluation", "node_loss", "rate_limits", "sandboxes", "scientist_vs_leech", "pick"]
     names += ["secret_vectors", "startup", "streams", "transformer_accuracy"]
     names += ["transformer_proofs", "verifier_page", "wakeup", "escalation", "remote_agents"]
     assert [path.stem for path in BENCHES] == sorted(names)
