@@ -86,4 +86,16 @@ def test_long_names_and_many_batches_fit():
     assert lines[1].startswith("a-leader")
     assert lines[1].endswith("…")
     assert lines[7] == "and 95 more"
-    assert "2 more yield today's dollars to a-leader-with…ng-name-indeed" in " ".join(lines[8:])
+    assert f"2 more yield today's dollars to {leader}," in " ".join(lines[8:])
+
+
+def test_names_of_a_grant_are_unambiguous():
+    """The API removes only a whole suffix from its responses to the holder."""
+    suffix = "@0123456789abcdef"
+    status = judged(
+        "dear", replace(BEHIND, leader=f"cheap{suffix}"), qualified_name=f"dear{suffix}"
+    )
+    assert f"to cheap{suffix}, which" in share_lines(status)[2]
+    row = share_table([status], 80)[1]
+    assert row.startswith("dear@01234567 ")
+    assert row.endswith("yields to cheap@01234567")

@@ -95,7 +95,7 @@ def _order(batch: Process) -> tuple[int, str]:
 
 
 def _columns(batches: Sequence[Process], width: int | None) -> list[Column]:
-    names = [short_name(batch.name, _NAME_WIDTH_MAX) for batch in batches]
+    names = [short_name(_name(batch), _NAME_WIDTH_MAX) for batch in batches]
     columns = [Column(title="judged batch", cells=names, rank=0, justify="left")]
     figures = {
         "solved/J": [_per_million(*_solved_and_energy(batch)) for batch in batches],
@@ -120,7 +120,7 @@ def _yield_sentences(batches: Sequence[Process]) -> list[str]:
     for batch in batches:
         standing = progress_of(batch).standing
         if standing is not None and _is_behind(standing):
-            groups[_yield_text(standing)].append(short_name(batch.name))
+            groups[_yield_text(standing)].append(short_name(_name(batch)))
     sentences = [
         f"{_enumeration(names)} {'yields' if len(names) == 1 else 'yield'} {text}"
         for text, names in groups.items()
@@ -143,7 +143,7 @@ def _enumeration(names: Sequence[str]) -> str:
 def _wait(batch: Process) -> str:
     standing = progress_of(batch).standing
     if standing is not None and _is_behind(standing) and not batch.paused_by_user:
-        return f"yields to {_leader(standing)}"
+        return f"yields to {short_name(standing.leader) or UNNAMED_LEADER}"
     if batch.call_wait is not None:
         limit = batch.call_wait.limit
         return limit_text(limit.binding, limit.provider, limit.model)
@@ -183,10 +183,11 @@ def _resource(standing: Standing) -> str:
     return RESOURCE_WORDS[standing.resource]
 
 
-def _leader(standing: Standing) -> str:
-    return short_name(standing.leader) or UNNAMED_LEADER
+def _name(batch: Process) -> str:
+    return batch.qualified_name or batch.name
 
 
 def _yield_text(standing: Standing) -> str:
     unit = "dollar" if standing.resource == "dollars" else "joule"
-    return f"{_resource(standing)} to {_leader(standing)}, which solves more per {unit}"
+    leader = standing.leader or UNNAMED_LEADER
+    return f"{_resource(standing)} to {leader}, which solves more per {unit}"
