@@ -36,7 +36,7 @@ def row_states(progress: BatchProgress) -> tuple[PickState, ...]:
     if progress.pick is None:
         return ()
     names = varied_names(progress.vary)
-    states = {
+    states: dict[tuple[str, ...], PickState] = {
         tuple(values[name] for name in names): variant_state(progress.pick, variant)
         for variant, values in enumerate(variants(progress.vary))
     }

@@ -25,12 +25,13 @@ def score_rows(score: SignedScore) -> Iterator[tuple[str, str]]:
     for label, variant in zip(labels, score.variants, strict=True):
         yield "", f"{label}: {_score_text(variant)}; {_cost_text(variant)}"
     if score.is_partial:
-        yield "partial", "the table is partial: under --pick, the variants ran different tasks"
+        yield "partial", "the table is partial: under --pick, not every variant ran every task"
     if (pick := score.pick) is not None:
         takes_grades = pick.goal == "best" or pick.margin is not None
         uses_grades = takes_grades and total.mean_grade is not None
         choice, *rivals = choice_lines(pick, labels, uses_grades=uses_grades)
-        yield "pick", choice.removeprefix("pick: ")
+        title, _, text = choice.partition(": ")
+        yield title, text
         yield from (("", line) for line in (*rivals, CAN_BE_WRONG))
     cost = _cost_text(total)
     if score.billed_microusd != total.cost_microusd:
