@@ -55,6 +55,15 @@ def test_job_that_waits_for_credits_outlasts_a_stalled_node(private_mode, progra
     await_true("the job has run again", lambda: status()["paid_credits"] > paid_credits + 500_000)
 
 
+@only("node")
+def test_module_that_may_owe_rent_still_ends_at_its_limit(private_mode):
+    node = private_mode(CAP).home
+    flags = ("--wait", "--top-up", "--funds", "100mJ", "--energy-max", "500mJ")
+    cli("submit", "--node", node.state, *flags, "samples:spin.wasm")
+    (job,) = json.loads(node.request("ps", "--all", "--json"))
+    assert (job["outcome"], job["cause"]) == ("bankrupt", "energy_max")
+
+
 @only("fleet")
 def test_fleet_pays_a_large_rent_before_it_divides_the_income(mode, tmp_path):
     lab = {"account": "lab", "top_up": True}
