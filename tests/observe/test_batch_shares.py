@@ -60,6 +60,13 @@ def test_dollars_are_shown_when_they_decide():
     )
 
 
+def test_shares_of_different_resources_are_named():
+    listed = [judged("cheap", replace(AHEAD, resource="cpu")), judged("dear", BEHIND)]
+    _, cheap, dear, *_ = share_table(listed, 80)
+    assert "89 % of CPU time" in cheap
+    assert dear.endswith("5.6 % of model power  yields to cheap")
+
+
 def test_batch_that_runs_alone_shows_no_share():
     assert share_lines(judged("alone")) == ["results per joule: 0.00250"]
     assert share_table([judged("alone")], 80) == [
@@ -80,7 +87,8 @@ def test_long_names_and_many_batches_fit():
     leader = "a-leader-with-a-very-long-name-indeed"
     standing = replace(BEHIND, leader=leader, resource="dollars")
     listed = [judged(f"{'x' * 40}{number}", standing) for number in range(100)]
-    listed.append(judged(leader, AHEAD, reason=HOLD_REASONS["provider"]))
+    ahead = replace(AHEAD, resource="dollars")
+    listed.append(judged(leader, ahead, reason=HOLD_REASONS["provider"]))
     lines = share_table(listed, 80, rows_max=6)
     assert max(map(len, lines)) <= 80
     assert lines[1].startswith("a-leader")

@@ -61,7 +61,7 @@ def share_lines(batch: Process) -> list[str]:
         cost = format_cost(standing.used)
         lines.append(f"results per dollar: {rate} ({standing.solved:,} solved for {cost})")
     rivals = f"{standing.rivals + 1:,} judged batches"
-    lines.append(f"share of {_resource(standing)}: {_share(batch)}, among {rivals}")
+    lines.append(f"share of {_resource(standing)}: {_share(standing)}, among {rivals}")
     if _is_behind(standing):
         lines += [f"its tasks wait because it yields {_yield_text(standing)}", OVERRIDE_HINT]
     return lines
@@ -100,7 +100,7 @@ def _columns(batches: Sequence[Process], width: int | None) -> list[Column]:
     figures = {
         "solved/J": [_per_million(*_solved_and_energy(batch)) for batch in batches],
         "solved/USD": [_per_dollar(batch) for batch in batches],
-        "share": [_share(batch) for batch in batches],
+        "share": _share_cells(batches),
     }
     for title, cells in figures.items():
         if any(cells) or title == "solved/J":
@@ -113,6 +113,14 @@ def _columns(batches: Sequence[Process], width: int | None) -> list[Column]:
         waits = [text if len(text) <= room else f"{text[: room - 1]}…" for text in waits]
     cells = [text or "–" for text in waits]
     return [*columns, Column(title="why it waits", cells=cells, rank=1, justify="left")]
+
+
+def _share_cells(batches: Sequence[Process]) -> list[str]:
+    """Names the resource of each share, unless all are of the same."""
+    standings = [progress_of(batch).standing for batch in batches]
+    if len({standing.resource for standing in standings if standing}) > 1:
+        return [f"{_share(one)} of {_resource(one)}" if one else "" for one in standings]
+    return [_share(one) if one else "" for one in standings]
 
 
 def _yield_sentences(batches: Sequence[Process]) -> list[str]:
@@ -170,9 +178,8 @@ def _per_million(solved: int, used: int) -> str:
     return significant(solved * 1e6 / used) if used else ""
 
 
-def _share(batch: Process) -> str:
-    standing = progress_of(batch).standing
-    return "" if standing is None else share(standing.share_ppm / PPM)
+def _share(standing: Standing) -> str:
+    return share(standing.share_ppm / PPM)
 
 
 def _is_behind(standing: Standing) -> bool:

@@ -101,7 +101,7 @@ class ActiveBatch:
     def _standing(self) -> Standing | None:
         now_s = self._clock.monotonic_s()
         current = (standing for standing, until_s in self._standings.values() if now_s < until_s)
-        return min(current, key=lambda standing: standing.weight_ppm, default=None)
+        return min(current, key=_relevance, default=None)
 
     def status(self, bytes_max: int = TEXT_BYTES_MAX) -> Process:
         """Returns its `batch_status`, with the reason for any wait."""
@@ -133,6 +133,11 @@ class ActiveBatch:
             if is_held and now_s >= self._held_from_s[hold] + notice_s:
                 return HOLD_REASONS[hold]
         return ""
+
+
+def _relevance(standing: Standing) -> tuple[int, int, bool]:
+    """Sorts first the contest that a batch loses or leads most clearly, so that rivals agree."""
+    return standing.weight_ppm, -standing.share_ppm, standing.resource == "cpu"
 
 
 def _delay_left_s(core: Batch, clock: Clock) -> float:
