@@ -108,7 +108,7 @@ class Contest:
         judged = 0
         for name, batch in self._batches.items():
             status = batch.info().batch
-            assert status is not None
+            assert status
             solved[name] = status.score_counts.get("solved", 0)
             judged += solved[name] + status.score_counts.get("unsolved", 0)
             if status.standing is not None and status.standing.weight_ppm < FULL_WEIGHT_PPM:

@@ -23,6 +23,9 @@ def test_whole_crowd_finishes_and_the_high_bidder_pays_at_most_its_bid(tmp_path)
     assert re.search(r"^patient +7 +35 ", out, re.MULTILINE)
     urgent = re.search(r"^urgent +1 +5 +\S+ s +(\S+)$", out, re.MULTILINE)
     assert urgent
+    waits = dict(re.findall(r"^(\w+) +\d+ +\d+ +(\S+ s) ", out, re.MULTILINE))
+    assert f"An urgent call waited {waits['urgent']}, and a patient one {waits['patient']}." in out
+    assert "Agents stopped for looping: 2." in out
     # On a busy machine, the agents are too slow to reach the limit and nobody pays a premium.
     # simulation/test_call_auction.py and conformance/test_rate_limits.py test the premium.
     assert 1 <= float(urgent[1]) <= 8
