@@ -23,7 +23,7 @@ def _with_jobs(batch: Process, jobs: Iterable[Process]) -> Process:
     oldest = max(waits, key=lambda wait: wait.waited_ms, default=None)
     bill = Bill(model for part in parts for model in part.models)
     progress = batch.batch
-    if progress is not None and progress.standing is None:
+    if progress and progress.standing is None:
         standings = (wait.standing for wait in waits if wait.standing is not None)
         if standing := min(standings, key=lambda one: one.weight_ppm, default=None):
             progress = replace(progress, standing=standing)

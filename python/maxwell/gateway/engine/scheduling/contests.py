@@ -131,10 +131,12 @@ class BatchContests:
         """Lowers `_jobs_max`. The batches that were `limited` before grow only gradually."""
         leading = [waiting.calls[name] for name, ppm in weights_ppm.items() if ppm == PPM]
         most, fewest = max(leading), min(leading)
+        backlog = waiting.calls.total()
         for batch, weight_ppm in weights_ppm.items():
             calls = waiting.calls[batch]
             if weight_ppm < PPM:
-                spare = max(1, most * weight_ppm // PPM, _BACKLOG_MIN - most) - calls
+                spare = max(1, most * weight_ppm // PPM) - calls
+                spare = max(spare, _BACKLOG_MIN - backlog)
             elif batch in waiting.impatient and fewest > 1 and calls > _CROWDING_FACTOR * fewest:
                 # Calls that run out of patience take the turns of an equal that has fewer jobs.
                 spare = _CROWDING_FACTOR * fewest - calls
@@ -143,7 +145,7 @@ class BatchContests:
             else:
                 continue
             running = self._rater.running_count(batch)
-            if not calls:
+            if not calls and (weight_ppm == PPM or backlog < _BACKLOG_MIN):
                 spare = max(spare, running // _GROWTH_DIVISOR)
             jobs_max = max(1, running + spare)
             self._jobs_max[batch] = min(jobs_max, self._jobs_max.get(batch, jobs_max))
