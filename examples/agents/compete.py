@@ -83,12 +83,13 @@ class Contest:
         stack.callback(self._provider.release)  # The node waits for its calls before it stops.
         self._batches = {
             name: node.submit(
-                [sys.executable, "-S", *agent.arguments],
+                [sys.executable, *agent.arguments],
                 name=name,
                 tasks=TASKS,
                 judge="grep -qx {answer}",
                 judge_only=["answer"],
                 parallel=PARALLEL,
+                preload=True,
             )
             for name, agent in AGENTS.items()
         }
@@ -179,4 +180,7 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    try:
+        main()
+    except KeyboardInterrupt:
+        sys.exit(130)
