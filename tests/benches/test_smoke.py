@@ -29,7 +29,7 @@ def test_expected_benchmarks_exist() -> None:
     names += ["information", "market_cost", "metering", "microvm", "multicore", "node"]
     names += ["onnx_agreement", "proofs", "proofs_vs_ezkl", "receipts", "schedulers"]
     names += ["evaluation", "node_loss", "rate_limits", "sandboxes", "scientist_vs_leech", "pick"]
-    names += ["secret_vectors", "startup", "streams", "transformer_accuracy"]
+    names += ["secret_vectors", "startup", "streams", "transformer_accuracy", "daily_dollars"]
     names += ["transformer_proofs", "verifier_page", "wakeup", "escalation", "remote_agents"]
     assert [path.stem for path in BENCHES] == sorted(names)
 

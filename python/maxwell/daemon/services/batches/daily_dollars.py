@@ -32,7 +32,7 @@ LEARNING: Final = (
 )
 _PLAN_INTERVAL_S: Final = 0.25
 _BATCHES_PER_INTERVAL: Final = 50
-"""More batches lengthen the interval, so that planning takes about a hundredth of a core."""
+"""More batches lengthen the interval, so that planning takes a few hundredths of a core."""
 FIRST_JOBS_MIN: Final = 4
 FIRST_JOBS_MIN_WITH_PARALLEL: Final = 8
 """How many jobs a batch may run before their cost is known, by default and with `--parallel`."""
