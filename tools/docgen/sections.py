@@ -21,6 +21,7 @@ from docgen.headline_figures import (
     solved_per_joule,
     solved_within_budget,
 )
+from docgen.pick_table import pick_costs
 from docgen.python_reference import python_api
 from docgen.report_schema import report_schema
 
@@ -44,6 +45,7 @@ GENERATORS: Final[Mapping[str, Callable[..., Iterable[str]]]] = {
     "error-codes": error_codes,
     "headline-figures": headline_figures,
     "include": include,
+    "pick-costs": pick_costs,
     "python": python_api,
     "report-schema": report_schema,
     "solved-per-joule": solved_per_joule,
