@@ -141,6 +141,7 @@ COMMON = {
     "--discount": Option("cache,flex", "command", None),
     "--fallback-price": Option("15USD,75USD", "command", None),
     "--model-wait-max": Option("0", "command", None),
+    "--transcripts": Option(None, "command", None),
     "--cores": Option("1", "command", None),
     "--gpus": Option("1", "command", None),
     "--allow-host": Option("example.org", "", None),

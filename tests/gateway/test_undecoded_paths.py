@@ -293,9 +293,9 @@ def test_any_split_of_a_stream_gives_the_result_of_decoding_every_event(name, mo
     error = sse({"error": {"message": "bad secret-key"}})
     total = 0
 
-    def counting(self, event):
+    def counting(self, event, *rest):
         decoded.append(event)
-        return event_data(self, event)
+        return event_data(self, event, *rest)
 
     async def compare():
         nonlocal total

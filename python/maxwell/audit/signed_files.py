@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import stat
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Self
 
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.receipts.score_statement import SCORE_BYTES_MAX, SignedFile, read_score
@@ -36,9 +36,14 @@ _CHUNK_BYTES: Final = 1 << 16
 class ChangedFile(BadReceipt):
     """A file that is not as it was signed."""
 
-    def __init__(self, path: str, problem: str) -> None:
-        super().__init__(f"{_encodable(path)} {problem}", code=MISMATCH_CODE)
-        self.path: Final = path
+    path: str = ""
+
+    @classmethod
+    def at(cls, path: str, problem: str) -> Self:
+        """Returns the error for a path, whose `problem` completes a sentence."""
+        error = cls(f"{_encodable(path)} {problem}", code=MISMATCH_CODE)
+        error.path = path
+        return error
 
 
 def read_score_file(files: RunFiles) -> ScoreStatement | None:
@@ -59,22 +64,22 @@ def check_files(files: RunFiles, signed: Sequence[SignedFile], roots: Iterable[s
     found = set(files_below(files.path, roots))
     for file in signed:
         if file.path not in found:
-            raise ChangedFile(file.path, "is missing")
+            raise ChangedFile.at(file.path, "is missing")
     if added := found.difference(file.path for file in signed):
-        raise ChangedFile(min(added), "was added after the score was signed")
+        raise ChangedFile.at(min(added), "was added after the score was signed")
     for file in signed:
         try:
             actual = describe_file(files, file.path, bytes_max=file.size)
         except (ConfigError, OSError) as error:
-            raise ChangedFile(file.path, f"cannot be checked: {error}") from error
+            raise ChangedFile.at(file.path, f"cannot be checked: {error}") from error
         if actual != file:
-            raise ChangedFile(file.path, "has changed since the score was signed")
+            raise ChangedFile.at(file.path, "has changed since the score was signed")
 
 
 def files_below(directory: Path, roots: Iterable[str]) -> Iterator[str]:
     """Yields the regular files at or below some relative paths. Any other is a `ChangedFile`."""
     if (directory / NODE_DIR).is_symlink():
-        raise ChangedFile(NODE_DIR, "is a symbolic link")
+        raise ChangedFile.at(NODE_DIR, "is a symbolic link")
     pending = list(roots)
     while pending:
         path = pending.pop()
@@ -84,14 +89,14 @@ def files_below(directory: Path, roots: Iterable[str]) -> Iterator[str]:
         except FileNotFoundError:
             continue
         except OSError as error:
-            raise ChangedFile(path, f"cannot be read: {error.strerror}") from error
+            raise ChangedFile.at(path, f"cannot be read: {error.strerror}") from error
         if names is not None:
             # File managers add files such as `.DS_Store`, which nothing reads.
             pending += [f"{path}/{name}" for name in names if not name.startswith(".")]
         elif stat.S_ISREG(mode):
             yield path
         else:
-            raise ChangedFile(path, "is not a regular file")
+            raise ChangedFile.at(path, "is not a regular file")
 
 
 def describe_file(files: RunFiles, path: str, *, bytes_max: int | None = None) -> SignedFile:

@@ -96,7 +96,7 @@ def audit_batch(path: Path, audit: Audit, *, key: bytes | None, since: Checkpoin
         BadReceipt: on the first violation.
     """
     if not list(files_below(path, [RECORDS_PATH])):  # This also refuses links and special files.
-        raise ChangedFile(RECORDS_PATH, "is missing")
+        raise ChangedFile.at(RECORDS_PATH, "is missing")
     has_score = audit_records(path / RECORDS_PATH, audit, key=key, since=since)
     with RunFiles(path) as files:
         if (statement := read_score_file(files)) is not None:
@@ -122,7 +122,7 @@ def _audit_score(files: RunFiles, statement: ScoreStatement, audit: Audit) -> No
 
 
 def missing_score() -> BadReceipt:
-    return ChangedFile(SCORE_FILE, "is missing, but the receipts show that the score was signed")
+    return ChangedFile.at(SCORE_FILE, "is missing, but the receipts show that the score was signed")
 
 
 def check_signed_run(files: RunFiles, statement: ScoreStatement) -> None:
@@ -137,7 +137,9 @@ def check_signed_run(files: RunFiles, statement: ScoreStatement) -> None:
             message += f"; {BATCH_FILE} says that the run is active, or has yet to be saved"
         raise BadReceipt(message, code=error.code) from error
     if marker.name != statement.name:
-        raise ChangedFile(BATCH_FILE, f"names {marker.name!r}, but {statement.name!r} was signed")
+        raise ChangedFile.at(
+            BATCH_FILE, f"names {marker.name!r}, but {statement.name!r} was signed"
+        )
 
 
 def _check_origin(files: RunFiles, statement: ScoreStatement) -> None:
@@ -228,7 +230,7 @@ def _tasks(files: RunFiles) -> Iterator[Task]:
             while line := file.readline(_RECORD_BYTES_MAX):
                 yield decoder.decode(line)
     except _READ_ERRORS as error:
-        raise ChangedFile(TASKS_FILE, f"cannot be checked: {error}") from error
+        raise ChangedFile.at(TASKS_FILE, f"cannot be checked: {error}") from error
 
 
 def _decoded(files: RunFiles, name: str, kind: type[_T]) -> _T:
@@ -236,4 +238,4 @@ def _decoded(files: RunFiles, name: str, kind: type[_T]) -> _T:
         with files.require(name, _RECORD_BYTES_MAX) as file:
             return msgspec.json.decode(file.read(), type=kind)
     except _READ_ERRORS as error:
-        raise ChangedFile(name, f"cannot be checked: {error}") from error
+        raise ChangedFile.at(name, f"cannot be checked: {error}") from error

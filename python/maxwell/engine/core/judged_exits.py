@@ -11,7 +11,7 @@ from maxwell.engine.core.exit_facts import job_facts
 from maxwell.engine.core.host_kills import blamed_on_host, is_killed_outright
 from maxwell.records.exit_policy import ExitFacts, after_exit
 from maxwell.records.exit_status import ExitStatus
-from maxwell.records.function_command import function_of, requires_grade
+from maxwell.records.function_command import requires_grade
 from maxwell.records.judging import Judging
 
 if TYPE_CHECKING:
@@ -51,15 +51,12 @@ class JudgeState:
         """Whether the command lacked memory and was not accepted, so that it must run again."""
 
 
-def watch_output(entry: ProcessEntry, stream: str, data: bytes) -> None:
-    """Reads what the verdict and its reason need from a process's output."""
-    if entry.judge.output is not None:
-        entry.judge.output.add(data)
-    elif stream == "stderr" and function_of(entry.config.command):
-        from maxwell.engine.core.judge_crashes import function_error
+def watch_function_errors(entry: ProcessEntry, stderr: bytes) -> None:
+    """Notes the exception that a job's Python function has raised, if this output names one."""
+    from maxwell.engine.core.judge_crashes import function_error
 
-        if name := function_error(data.decode(errors="replace")):
-            entry.judge.function_error = name
+    if name := function_error(stderr.decode(errors="replace")):
+        entry.judge.function_error = name
 
 
 def is_judged_next(entry: ProcessEntry, status: ExitStatus) -> bool:

@@ -19,10 +19,10 @@ if TYPE_CHECKING:
 SECRET_BYTES_MAX: Final = 4_096
 """Longer than any key, including an AWS session token."""
 _GATEWAY_KEY: Final = re.compile(rb"(?<=%b)[0-9a-f]++" % re.escape(KEY_PREFIX).encode())
-_STRING: Final = rb'"(?:[^"\\]++|\\.)*+"'
+_STRING: Final = rb'"(?>[^"\\]++|\\.)*+"'
 _TOKEN_FIELD: Final = re.compile(rb'("(?:authorization(?:_token)?|api_key)"\s*+:\s*+)' + _STRING)
 _HEADERS_FIELD: Final = re.compile(
-    rb'("(?:extra_)?headers"\s*+:\s*+)\{(?:\s*+%b\s*+:\s*+%b\s*+,?)++\s*+\}' % (_STRING, _STRING)
+    rb'("(?:extra_)?headers"\s*+:\s*+)\{(?>\s*+%b\s*+:\s*+%b\s*+,?)++\s*+\}' % (_STRING, _STRING)
 )
 """A request passes the credentials of a remote tool, such as an MCP server, in these fields."""
 _SCHEMA_TYPE: Final = re.compile(
