@@ -91,6 +91,8 @@ def run(scenario, resource, place="node", **settings):
     async def in_world(world):
         names = "a" if place == "node" else "ab"
         terms = SCARCE[resource] | settings | {"is_member": place != "node"}
+        if place != "node":  # With one core, a node claims jobs too slowly to reach any limit.
+            terms["cells"] = 8
         nodes = await funded_cluster(world, names, **terms)
         if place == "drained home":
             await drain(nodes[0])
