@@ -1,6 +1,7 @@
 """Verdicts decide how judged batches share a power cap, or full cores."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
@@ -9,6 +10,7 @@ from simulation.machine.programs import Compute, Script, Sleep
 from simulation.rivals import submit_judged
 from simulation.scenario import simulated
 from simulation.steps import SPIN, drain, open_unaudited
+from simulation.world import World
 
 pytestmark = pytest.mark.slow
 
@@ -21,11 +23,11 @@ async def standalone(world, **settings):
     return (await world.cluster("a", is_member=False, **settings))[0]
 
 
-async def useful(world, node, name="useful", count=200, exit_code=0, **options):
+async def useful(world, node, name="useful", count=200, exit_code=0, unit_s=0, **options):
     """Submits tasks of unequal length, so that some always want a core."""
-    unit_s = 0.05 if node.config.power_mw else 0.4
+    unit_s = unit_s or (0.05 if node.config.power_mw else 0.4)
     scripts = [Script((Compute(unit_s * (2 + n % 5)),), (exit_code,)) for n in range(count)]
-    return await submit_judged(world, node, name, scripts, parallel=4, **options)
+    return await submit_judged(world, node, name, scripts, **{"parallel": 4} | options)
 
 
 async def spin(world, node, **options):
@@ -127,22 +129,23 @@ async def test_loser_uses_the_cores_that_the_winner_leaves_idle(world):
 
 
 @pytest.mark.parametrize("supply", SUPPLIES)
-@simulated
-async def test_batch_that_runs_alone_is_no_slower(world, supply):
-    nodes = [
-        world.add_node(name, is_member=False, verdict_weights=name, **supply)
-        for name in ("account", "off")
-    ]
-    await asyncio.gather(*(node.start() for node in nodes))
-    weighted, plain = [await useful(world, node, node.name) for node in nodes]
-    await asyncio.sleep(30)
-    assert cpu_s(weighted) > 0.98 * cpu_s(plain)
+def test_batch_that_runs_alone_is_no_slower(supply):
+    async def progress_s(world, setting):
+        batch = await useful(world, await standalone(world, verdict_weights=setting, **supply))
+        await asyncio.sleep(20)
+        return cpu_s(batch)
+
+    weighted_s, plain_s = (
+        World().run(partial(progress_s, setting=setting)) for setting in ("account", "off")
+    )
+    assert weighted_s > 0.98 * plain_s
 
 
 @simulated
-async def test_node_weighs_the_batches_that_it_runs_for_another(world):
-    a, _ = await world.cluster("a", "b")
+async def test_node_claims_fewer_tasks_of_a_batch_that_solves_nothing(world):
+    a, _ = await world.cluster("a", "b", cells=6)
     await drain(a)
-    spinning = await submit_judged(world, a, "spin", [SPIN], kind="carried")
-    share, _ = await shares(spinning, await useful(world, a, kind="carried"))
-    assert 1 / 20 < share < 1 / 4
+    options = {"kind": "carried", "count": 60, "parallel": 8, "unit_s": 1}
+    poor = await useful(world, a, "poor", exit_code=1, **options)
+    share, _ = await shares(poor, await useful(world, a, **options), duration_s=15)
+    assert 1 / 20 < share < 1 / 3

@@ -14,7 +14,7 @@ from maxwell.units import PPM
 SAVED_MS: Final = 1_000
 """The time for which a rival may save its share, and by which it may exceed it before it slows."""
 DEBT_MS: Final = 60_000
-"""The longest time for which a rival's running tasks stay slowed."""
+"""The time in which a rival's share repays the largest debt."""
 
 
 class CpuAllowance:

@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_table import ProcessTable
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Message
-    from maxwell.market.bid_multiplier import Quality
 
 AMPLE_SAVINGS_S: Final = 120
 """An account that has saved this much income has no scarce credits, so that none go unused."""
@@ -38,6 +37,8 @@ DRAINED_S: Final = 2
 WEIGHING_NS: Final = NS_PER_S // 2
 MEMORY_NS: Final = 5 * NS_PER_S
 """For this long, a rival counts as wanting CPU time, and the cores count as full."""
+CLAIM_NS: Final = NS_PER_S
+"""The time in which a job from the cluster's queue takes a core that has become free."""
 _RUNNABLE: Final = frozenset({"ready", "running"})
 
 
@@ -53,9 +54,10 @@ class _Prize(NamedTuple):
 class _Rival:
     """A judged batch, or a dollar-only payer."""
 
-    def __init__(self, account: str, quality: Quality | None) -> None:
-        self.account = account
-        self.quality = quality
+    def __init__(self, first_job: ProcessEntry) -> None:
+        self.account = first_job.config.account
+        self.quality = first_job.bid.quality
+        self.is_portable = bool(first_job.config.cluster_batch)
         self.allowance: Final = CpuAllowance()
         self.share_ppm = 0
         self.is_behind = False
@@ -112,7 +114,8 @@ class CpuShares(Subsystem):
         """The rivals that each batch's starts count against."""
         self._updated_ns = 0
         self._weighed_ns = 0
-        self._full_until_ns = 0
+        self._full_ns = -MEMORY_NS
+        """When the cores were last full."""
         self._has_busy_outsider = False
         """Whether a job that is no rival's wanted a core at the last settlement."""
 
@@ -145,7 +148,7 @@ class CpuShares(Subsystem):
         for prize, name in names.items():
             contest = self._contests.setdefault(prize, {})
             if (rival := contest.get(name)) is None:
-                rival = contest[name] = _Rival(entry.config.account, entry.bid.quality)
+                rival = contest[name] = _Rival(entry)
                 self._weighed_ns = 0
             rival.jobs += 1
             rival.wanted_ns = self._engine.clock.elapsed_ns
@@ -214,7 +217,7 @@ class CpuShares(Subsystem):
         active += [job for pid, job in self._slowed.items() if pid not in self._processes.awake]
         busy_cores = self._survey(active, now_ns)
         if busy_cores >= self._engine.config.cells:
-            self._full_until_ns = now_ns + MEMORY_NS
+            self._full_ns = now_ns
         must_weigh = not self._weighed_ns or now_ns >= self._weighed_ns + WEIGHING_NS
         if must_weigh:
             self._weighed_ns = now_ns
@@ -259,7 +262,7 @@ class CpuShares(Subsystem):
         lacks_credits = bool(prize.source) and all(
             self._lacks_credits(rival.account) for rival in rivals.values()
         )
-        lacks_cores = prize.pool is not None and now_ns < self._full_until_ns
+        lacks_cores = prize.pool is not None and now_ns < self._full_ns + MEMORY_NS
         if len(rivals) < 2 or not (lacks_credits or lacks_cores):
             rivals = {}
         for name, rival in contest.items():
@@ -289,17 +292,22 @@ class CpuShares(Subsystem):
     def _share(self, rivals: list[_Rival], income: int, busy_cores: int, elapsed_ns: int) -> None:
         """Gives each rival its share of what they have spent together, and of what went unused."""
         spent_uj = sum(rival.spent_uj for rival in rivals)
+        # The cluster queues a job until a core is free, so its demand does not show here.
+        may_be_queued = self._updated_ns < self._full_ns + CLAIM_NS and any(
+            rival.is_portable and not rival.is_behind for rival in rivals
+        )
         for rival in rivals:
             share_ppm = rival.share_ppm
             if rival.lacks_credits and not rival.is_proven:
                 # A rival without results must not use up the savings before the first verdicts.
-                unspent = income if self._has_saved(rival.account, DRAINED_S) else 0
+                may_use_income = not rival.is_behind and self._has_saved(rival.account, DRAINED_S)
+                unspent = income if may_use_income else 0
                 earned_uj = max(spent_uj, unspent) * share_ppm // PPM
                 capacity_mw = self._income_mw(rival.account)
             elif rival.is_behind:
                 free_cores = self._engine.config.cells - (busy_cores - rival.busy_cores)
                 free_uj = free_cores * self._engine.model.core_power_mw * elapsed_ns // PPM
-                earned_uj = max(spent_uj * share_ppm // PPM, free_uj)
+                earned_uj = max(spent_uj * share_ppm // PPM, 0 if may_be_queued else free_uj)
                 capacity_mw = self._full_mw
             else:
                 rival.allowance.lift()
