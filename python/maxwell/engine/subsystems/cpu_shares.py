@@ -336,13 +336,14 @@ class CpuShares(Subsystem):
         config = entry.config
         if config.deadline_ns is not None or entry.job.judged_exit is not None:
             return True
-        if entry.is_stopping or config.vm:  # A shutdown and a VM's copies have time limits too.
+        capabilities = entry.capabilities
+        if entry.is_stopping or capabilities.copies_files_back:  # These have time limits too.
             return True
         if config.on_broke == "pause" or config.gpus:
             return True
         # An empty balance would refuse a module's memory, a fee or a stake.
         has_fees = config.models or config.requests or self._economy.takes_stakes(config.rewards)
-        return not config.command or bool(has_fees)
+        return capabilities.always_taxed or not capabilities.needs_cell or bool(has_fees)
 
     def _bids_alone(self, entry: ProcessEntry) -> bool:
         return self._economy.bidding_account(entry.config.account) == self._economy.common_account
