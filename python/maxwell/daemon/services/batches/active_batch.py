@@ -10,6 +10,7 @@ from maxwell.api.abridged_text import TEXT_BYTES_MAX
 from maxwell.config.account_names import split_account
 from maxwell.daemon.services.batches.status import batch_status
 from maxwell.records.batch_holds import HOLD_REASONS, Hold
+from maxwell.records.batch_standing import STANDING_S
 from maxwell.records.pick import AWAITS_RESULTS
 from maxwell.units import NS_PER_S
 
@@ -30,8 +31,6 @@ HELD_NOTICE_S: Final[dict[Hold, float]] = {
 """How long a batch must be held before its status says so."""
 HELD_GAP_S: Final = 2.0
 """The wait is over once no job has been held back for this long."""
-STANDING_S: Final = 5.0
-"""How long a batch's status shows the result of its latest weighing."""
 
 
 class Wait(NamedTuple):
