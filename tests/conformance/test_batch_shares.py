@@ -100,8 +100,9 @@ def await_view(render, *expected):
 
 @pytest.mark.parametrize("mode_name", DAEMON_MODES)
 def test_top_and_why_name_the_batch_that_another_yields_to(start, submit, mode_name):
-    home, node = start()
     carry = mode_name == "cluster"
+    # A cluster node with one core claims too few jobs a second to reach the usual cap.
+    home, node = start(model_power="80 W" if carry else MODEL_POWER)
     cheap = submit(node, "cheap", 5_000, joules=50, period=1, carry=carry)
     await_true("a task is solved", lambda: cheap.info().batch.succeeded)
     for text in (home.request("top"), screen(node)):
