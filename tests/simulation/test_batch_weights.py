@@ -1,0 +1,243 @@
+"""Verdicts decide how judged batches share a provider's one slot, or a cap on model power."""
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from maxwell.client import requests
+from maxwell.records.batch_holds import HOLD_REASONS
+from maxwell.records.energy_cost_pair import Amount
+from simulation.machine.programs import Call, Compute, Script, Sleep
+from simulation.rivals import submit_judged
+from simulation.scenario import simulated
+from simulation.steps import drain, funded_cluster
+from simulation.world import J
+
+pytestmark = pytest.mark.slow
+
+
+def call(joules=100, **terms):
+    """Returns a call of which a node can make four in a second."""
+    amount = Amount(joules * J, 10)
+    return Call(amount, amount, 0.25, **{"slots": 1} | terms)
+
+
+async def submit(world, node, name, steps, solved_of_ten, count=400, **options):
+    """Submits a batch whose judge accepts some tasks of every ten."""
+    codes = [int((index + 6) % 10 >= solved_of_ten) for index in range(count)]
+    scripts = [Script(tuple(steps), (code,)) for code in codes]
+    return await submit_judged(world, node, name, scripts, **{"parallel": 8} | options)
+
+
+async def cheap(world, node, name="cheap", **options):
+    return await submit(world, node, name, [call()] * 2, 9, **options)
+
+
+async def dear(world, node, **options):
+    return await submit(world, node, "dear", [call(400)] * 4, 1, **options)
+
+
+async def loop(world, node, **options):
+    return await submit(world, node, "loop", [call()] * 2_000, 0, **options)
+
+
+def calls(batch):
+    return sum(len(one.calls) for job in batch.members.values() for one in job.attempts)
+
+
+async def shares(batches, duration_s):
+    """Returns each batch's part of the calls of the next seconds."""
+    before = [calls(batch) for batch in batches]
+    await asyncio.sleep(duration_s)
+    made = [calls(batch) - count for batch, count in zip(batches, before, strict=True)]
+    return [count / sum(made) for count in made]
+
+
+async def one_node(world, **settings):
+    (node,) = await world.cluster("a", is_member=False, **settings)
+    return node
+
+
+@pytest.mark.parametrize("resource", ["rate_limit", "model_power"])
+@simulated
+async def test_batch_that_solves_most_gets_the_resource(world, resource):
+    is_power = resource == "model_power"
+    node = await one_node(world, **({"model_power": "600 W"} if is_power else {}))
+    small, large = call(slots=int(not is_power)), call(400, slots=int(not is_power))
+    batches = (
+        await submit(world, node, "cheap", [small] * 2, 9),
+        await submit(world, node, "dear", [large] * 4, 1),
+        await submit(world, node, "loop", [small] * 2_000, 0),
+    )
+    await asyncio.sleep(90)
+    best, poor, looping = [await world.status(batch) for batch in batches]
+    sizes = (1, 4 if is_power else 1, 1)
+    used = sum(calls(batch) * size for batch, size in zip(batches, sizes, strict=True))
+    solved_by_equal_shares = used / 3 * (0.9 / 2 + 0.1 / 4 / sizes[1])
+    assert best.results + poor.results >= 1.5 * solved_by_equal_shares
+    assert (best.batch.standing.resource, best.batch.standing.share_ppm) == (resource, 888_888)
+    assert (looping.batch.standing.leader, looping.batch.standing.weight_ppm) == ("cheap", 62_500)
+    await asyncio.sleep(30)
+    poor = await world.status(batches[1])
+    assert poor.batch.active <= 2
+    assert poor.reason == HOLD_REASONS["weight"]
+    assert min(await shares(batches, 60)) > 0.01
+
+
+@simulated
+async def test_loser_gets_everything_once_it_is_alone(world):
+    node = await one_node(world)
+    best, poor = await cheap(world, node, count=100), await dear(world, node)
+    await world.wait(best)
+    before = calls(poor)
+    await asyncio.sleep(20)
+    assert calls(poor) - before >= 0.95 * 4 * 20
+    status = await world.status(poor)
+    assert (status.batch.active, status.batch.standing, status.reason) == (8, None, None)
+
+
+@simulated
+async def test_loser_gets_what_the_best_batch_leaves(world):
+    node = await one_node(world)
+    best = await submit(world, node, "cheap", [call(), Sleep(1), call()], 10, parallel=1)
+    poor = await submit(world, node, "dear", [Sleep(2), call(400)] * 2, 1, parallel=16)
+    await asyncio.sleep(90)
+    before = calls(best) + calls(poor)
+    await asyncio.sleep(60)
+    assert (await world.status(poor)).batch.standing.weight_ppm == 62_500
+    assert calls(best) + calls(poor) - before >= 0.9 * 4 * 60
+
+
+@pytest.mark.parametrize("jobs", [40, 100])
+@simulated
+async def test_equal_batches_share_equally_whatever_their_jobs(world, jobs):
+    node = await one_node(world)
+    batches = await cheap(world, node), await cheap(world, node, "wide", parallel=jobs)
+    await asyncio.sleep(0 if jobs == 40 else 60)  # Until its first tasks end, calls are overdue.
+    assert await shares(batches, 40) == pytest.approx([0.5, 0.5], abs=0.07)
+
+
+@simulated
+async def test_slow_tasks_of_the_same_cost_keep_their_share(world):
+    node = await one_node(world)
+    quick = await cheap(world, node)
+    slow = await submit(world, node, "slow", [call(), Sleep(36), call()], 9, parallel=60)
+    found = await shares((quick, slow), 100)
+    assert min(found) > 1 / 3
+    assert (await world.status(slow)).batch.standing.weight_ppm == 1_000_000
+
+
+@pytest.mark.parametrize("options", [{"judge": None}, {"urgency": 0.5}], ids=str)
+@simulated
+async def test_work_without_a_weight_keeps_its_share(world, options):
+    node = await one_node(world)
+    batches = await cheap(world, node), await loop(world, node)
+    other = await submit(world, node, "other", [call()] * 2_000, 0, **options)
+    await asyncio.sleep(60)
+    best, looping, rest = await shares((*batches, other), 60)
+    assert rest == pytest.approx(1 / 3, abs=0.05)
+    assert best > 3 * looping
+    assert (await world.status(other)).batch.standing is None
+
+
+@pytest.mark.parametrize(
+    ("scope", "payer", "is_weighted"),
+    [
+        ("off", "default", False),
+        ("account", "one account", True),
+        ("account", "accounts", False),
+        ("account", "grants", False),
+        ("node", "accounts", True),
+        ("node", "grants", True),
+    ],
+)
+@simulated
+async def test_setting_decides_which_batches_are_rivals(world, scope, payer, is_weighted):
+    (node,) = await funded_cluster(world, "a", is_member=False, verdict_weights=scope)
+    terms = [{}, {}]
+    if payer == "grants":
+        terms = [{"grant": await world.make_grant(node, "1 kJ")} for _ in range(2)]
+    elif payer != "default":
+        for name in "xy":
+            await world.open_account(node, name, 1_000 * J)
+        terms = [{"account": "x"}, {"account": "y" if payer == "accounts" else "x"}]
+    small = [call(1)]
+    batches = (
+        await submit(world, node, "cheap", small * 2, 9, **terms[0]),
+        await submit(world, node, "loop", small * 2_000, 0, **terms[1]),
+    )
+    await asyncio.sleep(40)
+    best, _ = await shares(batches, 30)
+    assert best == pytest.approx(0.88 if is_weighted else 0.5, abs=0.07)
+    if is_weighted:
+        leader = (await world.status(batches[1])).batch.standing.leader
+        assert leader == ("cheap" if payer == "one account" else "")
+
+
+@simulated
+async def test_weights_keep_no_call_waiting_past_its_patience(world):
+    node = await one_node(world)
+    _, looping = await cheap(world, node), await loop(world, node, parallel=20)
+    longest_ms = 0
+    for _ in range(100):
+        await asyncio.sleep(1)
+        if wait := (await world.status(looping)).call_wait:
+            longest_ms = max(longest_ms, wait.waited_ms)
+    assert 15_000 < longest_ms < 25_000
+
+
+@simulated
+async def test_time_limit_that_a_loser_would_meet_alone_is_met(world):
+    node = await one_node(world)
+    await cheap(world, node, count=150)
+    poor = await dear(world, node, count=14, deadline="4 s")
+    progress = (await world.wait(poor)).batch
+    assert (progress.succeeded, progress.scores.unsolved.count) == (1, 13)
+    assert all(len(job.attempts[0].calls) == 4 for job in poor.members.values())
+
+
+@pytest.mark.parametrize("harm", ["rent", "clock"])
+@simulated
+async def test_job_that_a_wait_could_harm_keeps_its_turns(world, harm):
+    node = await one_node(world)
+    best = await cheap(world, node)
+    if harm == "rent":
+        poor = await loop(world, node, funds="5 J")
+    else:
+        steps = [call(is_awaited=False, is_ignored=True), Compute(0.05), Sleep(0.3)] * 8
+        poor = await submit(world, node, "busy", steps * 100, 0, deadline="1 h", parallel=1)
+    await asyncio.sleep(50)
+    assert (await world.status(poor)).batch.standing.weight_ppm == 62_500
+    found = await shares((best, poor), 30)
+    assert found[1] > (0.45 if harm == "rent" else 0.09)
+
+
+@simulated
+async def test_weights_survive_a_restart(world):
+    node = await one_node(world)
+    batches = await cheap(world, node), await dear(world, node)
+    await asyncio.sleep(60)
+    node.crash()
+    await node.start()
+    await asyncio.sleep(3)
+    assert (await world.status(batches[1])).batch.standing.weight_ppm == 62_500
+
+
+@simulated
+async def test_node_weighs_the_batches_of_another_node(world):
+    a, _ = await world.cluster("a", "b")
+    await drain(a)
+    batches = await cheap(world, a, kind="carried"), await dear(world, a, kind="carried")
+    await asyncio.sleep(60)
+    best, _ = await shares(batches, 30)
+    running = Counter(
+        job.batch.name
+        for batch in batches
+        for job in batch.members.values()
+        if job.attempts and job.attempts[-1].is_running
+    )
+    assert best > 0.8
+    assert running["dear"] <= 2
+    listed = {one.name: one for one in await a.client.ask(requests.processes())}
+    assert listed["dear"].batch.standing.leader == "cheap"
