@@ -132,7 +132,7 @@ def test_top_and_why_name_the_batch_that_another_yields_to(start, submit, mode_n
 @pytest.mark.parametrize("mode_name", DAEMON_MODES)
 def test_weights_change_no_verdict(start, submit, mode_name, setting):
     _, node = start(verdict_weights=setting)
-    terms = {"carry": mode_name == "cluster", "timeout": "30s"}
+    terms = {"carry": mode_name == "cluster", "deadline": "30s"}
     cheap = submit(node, "cheap", 40, joules=50, period=1, **terms)
     dear = submit(node, "dear", 12, joules=200, period=6, **terms)
     for batch, expected in ((cheap, ["solved"] * 40), (dear, (["unsolved"] * 5 + ["solved"]) * 2)):
