@@ -25,8 +25,8 @@ def test_dollars_that_just_suffice_hold_no_task():
     assert {(one.starts, one.runaway_microusd) for one in plan.values()} == {(None, None)}
 
 
-def test_poor_batch_gets_what_the_good_one_does_not_need():
-    plan = plan_day({"good": claim(90, 100, queued=500), "poor": claim(1, 100)}, 800 * TASK)
+def test_poor_batch_gets_what_the_good_one_does_not_need_but_for_one_task():
+    plan = plan_day({"good": claim(90, 100, queued=500), "poor": claim(1, 100)}, 801 * TASK)
     assert (plan["good"].share_ppm, plan["good"].starts) == (600_000, None)
     assert plan["poor"].share_ppm == 400_000
 

@@ -81,8 +81,7 @@ async def test_fast_poor_batch_leaves_dollars_for_a_slow_good_one(world):
     assert (standing.resource, standing.leader) == ("dollars", "good")
     assert standing.share_ppm == pytest.approx(400_000, abs=50_000)
     assert (await solved(world, [good])) == [54]
-    status = await world.wait(poor)
-    assert (status.cause, status.batch.succeeded) == ("spend_max", 2)
+    assert (await solved(world, [poor])) == [2]
 
 
 @simulated

@@ -214,6 +214,8 @@ def _divide(
             break
         for name in covered:
             microusd -= parts[name]
+            if needs[name].most > claims[name].today_microusd:
+                microusd -= needs[name].task  # Its last calls reserve more than they cost.
             del rivals[name]
     return parts
 
