@@ -20,6 +20,7 @@ from maxwell.batch.core.pick_table import PickTable
 from maxwell.config.tasks import TaskTemplate
 from maxwell.config.variants import combinations, pilot_rows, rows_per_task, with_repeat
 from maxwell.daemon.services.batches.status import batch_status
+from maxwell.observe.pick_summary import pick_summary
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.judging import CLEAN_EXIT, Judging
 from maxwell.records.pick import WARM_UP_TASKS, Pick
@@ -228,6 +229,37 @@ def test_variant_that_is_never_scored_is_left_out_until_a_resume():
     batch = resumed(batch)
     drive(batch, working)
     assert (choice(batch), status(batch).exit_code) == ("misspelt", 0)
+
+
+@pytest.mark.parametrize("grade", [None, "(.*)"])
+@pytest.mark.parametrize("repeat", [None, 2])
+def test_variant_gains_nothing_by_leaving_its_failures_unscored(grade, repeat):
+    def exit_of(batch, index):
+        is_evasive = model_of(batch, index) == "evasive"
+        is_solved = Random(index).random() < (0.5 if is_evasive else 0.8)
+        if is_evasive and not is_solved:
+            return judged(False, code=75)
+        return judged(is_solved, grade and float(is_solved))
+
+    batch = picking(["evasive", "honest"], goal="best", repeat=repeat, judge="check", grade=grade)
+    drive(batch, exit_of)
+    assert (choice(batch), status(batch).exit_code) == ("honest", 1)
+    check_consistent(batch)
+    unscored = status(batch).batch.score_counts["unscored"]
+    statements = " ".join(pick_summary(status(batch), report(batch)).statements)
+    assert f"the pick counts {unscored} unscored runs as unsolved" in statements
+    batch = resumed(batch)
+    drive(batch, lambda *_: judged(True, grade and 1.0))
+    assert choice(batch) == "evasive"
+
+
+def test_killed_runs_do_not_count_against_their_variants():
+    batch = picking(["fair", "dear"], goal="best", parallel=64)
+    drive(batch, lambda *_: SOLVED, ends_max=60)
+    assert batch.cursor.active
+    batch.cursor.cancel(Cancellation("killed", "killed", "kill_requested"))
+    drive(batch, lambda *_: KILLED)
+    assert [(one.mean, one.errors) for one in report(batch).variants] == [(1, 0), (1, 0)]
 
 
 def test_nothing_is_picked_if_nothing_is_scored():

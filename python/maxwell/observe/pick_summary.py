@@ -101,6 +101,10 @@ def _doubts(batch: Process, pick: Pick, report: PickReport) -> Iterator[str]:
         yield "no run has solved its task, so the pick says little"
     if progress.is_graded and not report.uses_grades:
         yield "the pick ignores the grades, because they need --pick-margin"
+    compared = (one for number, one in enumerate(report.variants) if number not in pick.unscored)
+    if errors := sum(variant.errors for variant in compared):
+        runs = format_count(errors, "unscored run")
+        yield f"the pick counts {runs} as unsolved, so it can change after a resume"
     yield CAN_BE_WRONG
 
 

@@ -27,8 +27,7 @@ def score_rows(score: SignedScore) -> Iterator[tuple[str, str]]:
     if score.is_partial:
         yield "partial", "the table is partial: under --pick, not every variant ran every task"
     if (pick := score.pick) is not None:
-        takes_grades = pick.goal == "best" or pick.margin is not None
-        uses_grades = takes_grades and total.mean_grade is not None
+        uses_grades = pick.takes_grades and total.mean_grade is not None
         choice, *rivals = choice_lines(pick, labels, uses_grades=uses_grades)
         title, _, text = choice.partition(": ")
         yield title, text

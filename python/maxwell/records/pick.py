@@ -40,19 +40,22 @@ class Pick(msgspec.Struct, frozen=True, kw_only=True):
         """Whether no rival is open. The choice can still be wrong."""
         return self.choice is not None and not self.rivals
 
+    @property
+    def takes_grades(self) -> bool:
+        """Whether it compares grades, if there are any. The default margin is not one of grades."""
+        return self.goal == "best" or self.margin is not None
+
 
 class PickVariant(msgspec.Struct, frozen=True, kw_only=True):
     """A variant's results, up to its first task in the batch's order that has not ended."""
 
     values: dict[str, str]
     tasks: int
-    """The scored tasks. The repetitions of a task count as one, with their mean."""
-    unscored_tasks: int
+    """The tasks that count. The repetitions of a task count as one, with their mean."""
+    errors: int
+    """Its runs that an error has left unscored, which count as unsolved."""
     mean: float | None
-    """Its share solved, or its mean grade. None without a scored task."""
-    estimate: float | None
-    """The mean that the rule compares: corrected for how easy its tasks were, and drawn towards
-    that of all variants. None if it is not compared."""
+    """Its share solved, or its mean grade. None without a task."""
     cost_microusd: int
     energy_uj: int
     """The means over its scored runs."""

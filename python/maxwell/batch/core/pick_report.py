@@ -29,9 +29,9 @@ def pick_report(progress: BatchProgress, results: Iterable[tuple[int, TaskResult
             skipped[table.variant_of(index)] += 1
         else:
             table.record(progress.shuffle.turn_of(index) if progress.shuffle else index, result)
-    pick, estimates, _ = assess(progress.pick, table, progress.count // table.rows_per_task)
+    pick = assess(progress.pick, table, progress.count // table.rows_per_task).pick
     rows = tuple(
-        _variant(values, table.columns[number], estimates.get(number), skipped[number])
+        _variant(values, table.columns[number], skipped[number])
         for number, values in enumerate(variants(progress.vary))
     )
     return PickReport(
@@ -43,17 +43,14 @@ def pick_report(progress: BatchProgress, results: Iterable[tuple[int, TaskResult
     )
 
 
-def _variant(
-    values: dict[str, str], column: Column, estimate: float | None, skipped: int
-) -> PickVariant:
+def _variant(values: dict[str, str], column: Column, skipped: int) -> PickVariant:
     """Rounds the mean costs down, so that the saving errs low."""
     totals = column.totals[-1]
     return PickVariant(
         values=values,
         tasks=totals.tasks,
-        unscored_tasks=len(column.scores) - totals.tasks,
+        errors=totals.errors,
         mean=totals.mean if totals.tasks else None,
-        estimate=estimate,
         cost_microusd=totals.cost_microusd // max(1, totals.runs),
         energy_uj=totals.energy_uj // max(1, totals.runs),
         skipped=skipped,

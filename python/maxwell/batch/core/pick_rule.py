@@ -73,9 +73,8 @@ class _Belief(NamedTuple):
 
 
 def compared_grade_floor(pick: Pick, scores: Scores | None) -> float | None:
-    """Returns the argument of `PickTable.use_grades`. The default margin is not one of grades."""
-    has_margin = pick.goal == "best" or pick.margin is not None
-    return scores.grade_floor if scores and scores.has_grades and has_margin else None
+    """Returns the argument of `PickTable.use_grades`."""
+    return scores.grade_floor if scores and scores.has_grades and pick.takes_grades else None
 
 
 def assess(pick: Pick, table: PickTable, tasks: int) -> Assessment:
@@ -84,7 +83,7 @@ def assess(pick: Pick, table: PickTable, tasks: int) -> Assessment:
     columns = dict(enumerate(table.columns))
     early = {n for n, column in columns.items() if len(column.scores) < warm_up}
     unscored = {n for n, column in columns.items() if n not in early and _lacks_scores(column)}
-    compared = {n: one for n, one in columns.items() if one.totals[-1].tasks and n not in unscored}
+    compared = {n: one for n, one in columns.items() if one.totals[-1].runs and n not in unscored}
     pick = replace(pick, unscored=tuple(sorted(unscored)))
     if not compared:
         return Assessment(replace(pick, choice=None, rivals=tuple(sorted(early))), {}, {})
@@ -120,7 +119,7 @@ def assess(pick: Pick, table: PickTable, tasks: int) -> Assessment:
 
 
 def _lacks_scores(column: Column) -> bool:
-    return column.totals[-1].tasks * _TASKS_PER_SCORE_MAX < len(column.scores)
+    return column.totals[-1].scored_tasks * _TASKS_PER_SCORE_MAX < len(column.scores)
 
 
 def _margin(pick: Pick, *, uses_grades: bool) -> float:

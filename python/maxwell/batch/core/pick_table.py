@@ -2,6 +2,10 @@
 
 A result counts only once its variant's earlier tasks have ended. Failures often take longer than
 successes, so the first results to arrive are not a fair sample.
+
+A run that an error of its model, command or judge has left unscored counts as unsolved here. Such
+errors may strike the hard tasks, and the variant would gain if those were left out. A run that was
+stopped from outside, as by a kill or a shared limit, is left out.
 """
 
 from __future__ import annotations
@@ -9,6 +13,7 @@ from __future__ import annotations
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from maxwell.batch.core.verdicts import ANSWERS
 from maxwell.config.variants import variant_numbers
 from maxwell.records.scored_runs import scored_run
 
@@ -19,17 +24,22 @@ if TYPE_CHECKING:
 
 _GRADE_MAX: Final = 1e100
 """Larger grades are cut to this, so that their squares are finite."""
+_ERROR_CAUSES: Final = ANSWERS | {"judge_failed"}
 
 
 class Totals(NamedTuple):
-    """Sums over the scored tasks at the start of a variant's list."""
+    """Sums over the tasks at the start of a variant's list, except those that are left out."""
 
     tasks: int = 0
     score: float = 0.0
     squares: float = 0.0
     lowest: float = inf
     highest: float = -inf
+    scored_tasks: int = 0
+    errors: int = 0
+    """The unscored runs that count as unsolved."""
     runs: int = 0
+    """The scored ones, whose costs follow."""
     cost_microusd: int = 0
     energy_uj: int = 0
 
@@ -37,7 +47,7 @@ class Totals(NamedTuple):
     def mean(self) -> float:
         return self.score / self.tasks
 
-    def plus(self, score: float, runs: list[ScoredRun]) -> Totals:
+    def plus(self, score: float, runs: list[ScoredRun], errors: int) -> Totals:
         """Adds a task."""
         return Totals(
             self.tasks + 1,
@@ -45,6 +55,8 @@ class Totals(NamedTuple):
             self.squares + score * score,
             min(self.lowest, score),
             max(self.highest, score),
+            self.scored_tasks + bool(runs),
+            self.errors + errors,
             self.runs + len(runs),
             self.cost_microusd + sum(run.cost_microusd for run in runs),
             self.energy_uj + sum(run.energy_uj for run in runs),
@@ -56,7 +68,7 @@ class Column:
 
     Attributes:
         offsets: the places of its rows among those of a task, from 0.
-        scores: each counted task's mean over its repetitions, or None if none was scored.
+        scores: each counted task's mean over its repetitions, or None if it is left out.
         totals: the sums over the first 0, 1, 2, … of those tasks.
     """
 
@@ -88,6 +100,8 @@ class PickTable:
         self.grade_floor: float | None = None
         self._ended: dict[int, ScoredRun | None] = {}
         """The rows that have ended, by turn. None stands for an unscored one."""
+        self._errors: set[int] = set()
+        """Those of them that an error has left unscored."""
 
     def variant_of(self, turn: int) -> int:
         """Returns the variant of the row that has a turn, or an index."""
@@ -100,6 +114,10 @@ class PickTable:
             self._ended[turn] = run
         else:
             self._ended.pop(turn, None)
+        if run is None and result.outcome == "failed" and result.cause in _ERROR_CAUSES:
+            self._errors.add(turn)
+        else:
+            self._errors.discard(turn)
         column = self.columns[self.variant_of(turn)]
         task = (turn - 1) // self.rows_per_task
         if task > len(column.scores):
@@ -127,19 +145,21 @@ class PickTable:
             turns = [first_turn + offset for offset in column.offsets]
             if not all(turn in self._ended for turn in turns):
                 return
-            self._count_task(column, [self._ended[turn] for turn in turns])
+            self._count_task(column, turns)
 
-    def _count_task(self, column: Column, repetitions: list[ScoredRun | None]) -> None:
+    def _count_task(self, column: Column, turns: list[int]) -> None:
         runs: list[ScoredRun] = []
-        total = 0.0
-        for run in repetitions:
+        errors = len(self._errors.intersection(turns))
+        total = errors * _bounded(self.grade_floor or 0.0)
+        for turn in turns:
+            run = self._ended[turn]
             if run is not None and (score := self._score(run)) is not None:
                 runs.append(run)
                 total += score
-        if runs:
-            mean = total / len(runs)
+        if runs or errors:
+            mean = total / (len(runs) + errors)
             column.scores.append(mean)
-            column.totals.append(column.totals[-1].plus(mean, runs))
+            column.totals.append(column.totals[-1].plus(mean, runs, errors))
         else:
             column.scores.append(None)
             column.totals.append(column.totals[-1])
@@ -149,4 +169,8 @@ class PickTable:
             return float(run.is_solved)
         if run.grade is None:
             return None
-        return max(-_GRADE_MAX, min(run.grade.value(self.grade_floor), _GRADE_MAX))
+        return _bounded(run.grade.value(self.grade_floor))
+
+
+def _bounded(grade: float) -> float:
+    return max(-_GRADE_MAX, min(grade, _GRADE_MAX))
