@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from maxwell.records.batch_holds import HOLD_REASONS
-from simulation.machine.programs import Compute, Script, Sleep
+from simulation.machine.programs import Allocate, Compute, Script, Sleep
 from simulation.rivals import submit_judged
 from simulation.scenario import simulated
 from simulation.steps import SPIN, drain, open_unaudited
@@ -149,3 +149,24 @@ async def test_node_claims_fewer_tasks_of_a_batch_that_solves_nothing(world):
     poor = await useful(world, a, "poor", exit_code=1, **options)
     share, _ = await shares(poor, await useful(world, a, **options), duration_s=15)
     assert 1 / 20 < share < 1 / 3
+
+
+@pytest.mark.parametrize(("supply", "least"), [(CAP, 1 / 25), ({}, 1 / 3)], ids=["cap", "cores"])
+@simulated
+async def test_loser_does_not_yield_to_other_work_while_the_winner_sleeps(world, supply, least):
+    node = await standalone(world, **supply)
+    spinning = await spin(world, node)
+    agent = Script((Compute(0.002), Sleep(1)))
+    await submit_judged(world, node, "agents", [agent] * 300, parallel=2)
+    other = await submit_judged(world, node, "other", [SPIN] * 4, judge=None)
+    share, _ = await shares(spinning, other, after_s=80, duration_s=40)
+    assert share > least
+
+
+@simulated
+async def test_rent_of_a_delay_does_not_take_a_task_to_its_limit(world):
+    node = await standalone(world)
+    await useful(world, node, count=400)
+    large = Script((Allocate(1_000), Compute(15)))  # It needs 75 J, and 0.4 W for its rent.
+    limited = await submit_judged(world, node, "limited", [large] * 4, energy_max="115 J")
+    assert (await world.wait(limited)).batch.succeeded == 4

@@ -26,6 +26,10 @@ SHUTDOWN_DIVISOR: Final = 10
 """A command gets SIGTERM with a tenth of its energy left. Model calls cannot use that tenth."""
 COSTLY_SHUTDOWN_DIVISOR: Final = 3
 """A workload whose shutdown costs more, as copying back a VM's files does, keeps up to a third."""
+_LIMIT_DELAY_DIVISOR: Final = 100
+"""The weight of its batch may delay a job until rent has taken this part of its `energy_max`."""
+_BUDGET_DELAY_DIVISOR: Final = 2
+"""The same for the default budget, which only a runaway is meant to reach."""
 
 
 class JobFunds:
@@ -100,6 +104,17 @@ class JobFunds:
     def budget_used_uj(self) -> int:
         """The charges that count against the default budget."""
         return self._entry.job.carried_uj + self._entry.bill.local_uj
+
+    @property
+    def can_afford_delay(self) -> bool:
+        """Whether rent has taken so little of the job's limit that it may be made to wait."""
+        config, slot = self._entry.config, self._entry.slot
+        funding, rent_uj = config.funding, 0 if slot is None else slot.rent
+        if not funding.is_refilled:
+            return False
+        if config.energy_max_uj is not None:
+            return rent_uj * _LIMIT_DELAY_DIVISOR < config.energy_max_uj
+        return funding.budget_uj is None or rent_uj * _BUDGET_DELAY_DIVISOR < funding.budget_uj
 
     def is_low(self, slot: Slot) -> bool:
         """Returns whether `slot` shows that rent will soon use up the process's balance."""

@@ -118,6 +118,8 @@ class CpuShares(Subsystem):
         """When the cores were last full."""
         self._has_busy_outsider = False
         """Whether a job that is no rival's wanted a core at the last settlement."""
+        self._outsider_ns = -MEMORY_NS
+        """When one last wanted a core, or the credits for it."""
 
     def starts(self, batch: str) -> int | None:
         """Returns how many more jobs a batch's share lets it start; None if it sets no limit."""
@@ -234,9 +236,11 @@ class CpuShares(Subsystem):
 
     def _survey(self, active: list[_Job], now_ns: int) -> int:
         """Counts the usage of the rivals' jobs, and returns the cores that all jobs want."""
-        others = (entry for pid, entry in self._processes.awake.items() if pid not in self._jobs)
+        others = [entry for pid, entry in self._processes.awake.items() if pid not in self._jobs]
         busy_cores = sum(map(self._busy_cores, others))
         self._has_busy_outsider = busy_cores > 0
+        if busy_cores or any(_state(entry) == "broke" for entry in others):
+            self._outsider_ns = now_ns
         for job in active:
             if job.entry.slot is None:
                 continue
@@ -249,7 +253,7 @@ class CpuShares(Subsystem):
         return busy_cores
 
     def _busy_cores(self, entry: ProcessEntry) -> int:
-        state = None if entry.slot is None else STATES.get(entry.slot.state)
+        state = _state(entry)
         if state not in _RUNNABLE and not (state == "broke" and entry.funds.gets_only_rent):
             return 0
         return self._engine.config.cells if entry.config.cores == ALL_CORES else entry.config.cores
@@ -296,12 +300,17 @@ class CpuShares(Subsystem):
         may_be_queued = self._updated_ns < self._full_ns + CLAIM_NS and any(
             rival.is_portable and not rival.is_behind for rival in rivals
         )
+        # Other work would take whatever a rival that is behind leaves to one that sleeps.
+        has_outsider = self._updated_ns < self._outsider_ns + MEMORY_NS
+        is_leader_busy = any(rival.busy_cores for rival in rivals if not rival.is_behind)
+        if not is_leader_busy:
+            busy_cores = sum(rival.busy_cores for rival in rivals)
         for rival in rivals:
             share_ppm = rival.share_ppm
             if rival.lacks_credits and not rival.is_proven:
                 # A rival without results must not use up the savings before the first verdicts.
                 may_use_income = not rival.is_behind and self._has_saved(rival.account, DRAINED_S)
-                unspent = income if may_use_income else 0
+                unspent = income if may_use_income or has_outsider else 0
                 earned_uj = max(spent_uj, unspent) * share_ppm // PPM
                 capacity_mw = self._income_mw(rival.account)
             elif rival.is_behind:
@@ -339,7 +348,7 @@ class CpuShares(Subsystem):
         capabilities = entry.capabilities
         if entry.is_stopping or capabilities.copies_files_back:  # These have time limits too.
             return True
-        if config.on_broke == "pause" or config.gpus:
+        if config.on_broke == "pause" or config.gpus or not entry.funds.can_afford_delay:
             return True
         # An empty balance would refuse a module's memory, a fee or a stake.
         has_fees = config.models or config.requests or self._economy.takes_stakes(config.rewards)
@@ -365,6 +374,10 @@ class CpuShares(Subsystem):
                 for name, rivals in self._batches.items()
                 if not any(rival in gone for rival in rivals)
             }
+
+
+def _state(entry: ProcessEntry) -> str | None:
+    return None if entry.slot is None else STATES.get(entry.slot.state)
 
 
 def _quality_ppm(rival: _Rival) -> int:

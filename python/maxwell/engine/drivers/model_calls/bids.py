@@ -88,11 +88,11 @@ class CallBids:
 
     @property
     def may_be_slowed(self) -> bool:
-        """False for a judge, for fixed funds, which rent uses up, and if sandboxes may expire."""
+        """False for a judge, if rent could use up the job's limit, and if sandboxes may expire."""
         task = self._task
         if task.job.judged_exit is not None or task.sandboxes.active:
             return False
-        return task.config.funding.is_refilled
+        return task.funds.can_afford_delay
 
     @property
     def excused_ns(self) -> int | None:
