@@ -123,6 +123,8 @@ class CpuShares(Subsystem):
 
     def starts(self, batch: str) -> int | None:
         """Returns how many more jobs a batch's share lets it start; None if it sets no limit."""
+        if not self._jobs:  # No rival is running, and an idle node does not update the allowances.
+            return None
         limits: list[int] = []
         for rival in self._batches.get(batch, ()):
             rival.wanted_ns = self._engine.clock.elapsed_ns
