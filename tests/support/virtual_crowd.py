@@ -44,6 +44,8 @@ class Agent:
     """If it is set, the agent's client gives up after two retries, like the SDKs."""
     demand: dict = field(default_factory=dict)
     yields_in_loops = True
+    may_be_slowed = True
+    rival = standing = excused_ns = None
 
     def __post_init__(self):
         self.waits_s, self.premium_credits, self.limit_text = [], 0, ""

@@ -39,13 +39,17 @@ def include(path: str) -> list[str]:
     return (DOCS / path).read_text(encoding="utf-8").splitlines()
 
 
+def benchmark(name: str) -> Iterable[str]:
+    """Returns a benchmark's table. That of `pick` has several figures in each row."""
+    return pick_costs() if name == "pick" else render_benchmark(name)
+
+
 GENERATORS: Final[Mapping[str, Callable[..., Iterable[str]]]] = {
-    "bench": render_benchmark,
+    "bench": benchmark,
     "discounted-invoices": discounted_invoices,
     "error-codes": error_codes,
     "headline-figures": headline_figures,
     "include": include,
-    "pick-costs": pick_costs,
     "python": python_api,
     "report-schema": report_schema,
     "solved-per-joule": solved_per_joule,

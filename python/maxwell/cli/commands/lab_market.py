@@ -141,7 +141,7 @@ def economy(settings: Settings, *, seeds: str, out: Path | None, json: bool, **k
 @common_options
 @click.pass_obj
 def auction(settings: Settings, *, seeds: str, out: Path | None, json: bool, **keys: object) -> int:
-    """Measure how an auction decision slows as bidders are added.
+    """Time an auction decision among more and more bidders.
 
     Times the node's auction on this machine. Takes a few seconds.
     """
