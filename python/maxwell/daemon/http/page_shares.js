@@ -21,7 +21,7 @@ function shareText({ batch: { standing } }) {
   return standing ? `${percent.toFixed(percent && percent < 9.95 ? 1 : 0)} %` : "";
 }
 
-const shareCell = process => process.batch.standing ? `${shareText(process)} of ${SHARE_WORDS.resources[process.batch.standing.resource]}` : "";
+const resourceShareText = process => process.batch.standing ? `${shareText(process)} of ${SHARE_WORDS.resources[process.batch.standing.resource]}` : "";
 
 function yieldText(process) {
   const { standing } = process.batch, unit = isWeighedInDollars(process) ? "dollar" : "joule";
@@ -41,7 +41,7 @@ const overrideHint = `${SHARE_WORDS.override[0].toUpperCase()}${SHARE_WORDS.over
 
 // These columns appear only while a listed batch has a value.
 const SHARE_COLUMNS = [
-  ["Solved/J", "number", perJoule], ["Solved/$", "number", perDollar], ["Share", "share", shareCell], ["Why it waits", "reason wait", batchWait],
+  ["Solved/J", "number", perJoule], ["Solved/$", "number", perDollar], ["Share", "share", resourceShareText], ["Why it waits", "reason wait", batchWait],
 ].map(([title, style, value]) => ({ title, style, text: process => value(process) || "–", isNeeded: value }));
 
 function shareDetails(process) {
