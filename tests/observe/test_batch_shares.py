@@ -64,6 +64,7 @@ def test_shares_of_different_resources_are_named():
     listed = [judged("cheap", replace(AHEAD, resource="cpu")), judged("dear", BEHIND)]
     _, cheap, dear, *_ = share_table(listed, 80)
     assert "89 % of CPU time" in cheap
+    assert cheap.split()[1] == "0.00250"  # With its model calls, like the other row.
     assert dear.endswith("5.6 % of model power  yields to cheap")
 
 

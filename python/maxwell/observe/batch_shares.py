@@ -98,7 +98,7 @@ def _columns(batches: Sequence[Process], width: int | None) -> list[Column]:
     names = [short_name(_name(batch), _NAME_WIDTH_MAX) for batch in batches]
     columns = [Column(title="judged batch", cells=names, rank=0, justify="left")]
     figures = {
-        "solved/J": [_per_million(*_solved_and_energy(batch)) for batch in batches],
+        "solved/J": _per_joule_cells(batches),
         "solved/USD": [_per_dollar(batch) for batch in batches],
         "share": _share_cells(batches),
     }
@@ -113,6 +113,23 @@ def _columns(batches: Sequence[Process], width: int | None) -> list[Column]:
         waits = [text if len(text) <= room else f"{text[: room - 1]}…" for text in waits]
     cells = [text or "–" for text in waits]
     return [*columns, Column(title="why it waits", cells=cells, rank=1, justify="left")]
+
+
+def _per_joule_cells(batches: Sequence[Process]) -> list[str]:
+    """Leaves out the energy of model calls only if all rows do, so that they can be compared."""
+    are_local = [_competes_for_cpu(batch) for batch in batches]
+    cells: list[str] = []
+    for batch, is_local in zip(batches, are_local, strict=True):
+        if is_local and not all(are_local):
+            cells.append(_per_million(batch.results, confirmed_energy_uj(batch)))
+        else:
+            cells.append(_per_million(*_solved_and_energy(batch)))
+    return cells
+
+
+def _competes_for_cpu(batch: Process) -> bool:
+    standing = progress_of(batch).standing
+    return standing is not None and standing.resource == "cpu"
 
 
 def _share_cells(batches: Sequence[Process]) -> list[str]:
