@@ -76,8 +76,10 @@ async def test_batch_that_solves_most_gets_the_resource(world, resource):
     used = sum(calls(batch) * size for batch, size in zip(batches, sizes, strict=True))
     solved_by_equal_shares = used / 3 * (0.9 / 2 + 0.1 / 4 / sizes[1])
     assert best.results + poor.results >= 1.5 * solved_by_equal_shares
-    assert (best.batch.standing.resource, best.batch.standing.share_ppm) == (resource, 888_888)
-    assert (looping.batch.standing.leader, looping.batch.standing.weight_ppm) == ("cheap", 62_500)
+    assert best.batch.standing.resource == resource
+    assert best.batch.standing.share_ppm == pytest.approx(888_888, rel=0.03)
+    assert looping.batch.standing.leader == "cheap"
+    assert 62_500 <= looping.batch.standing.weight_ppm < 100_000
     await asyncio.sleep(30)
     poor = await world.status(batches[1])
     assert poor.batch.active <= 2

@@ -16,7 +16,7 @@ from maxwell.records.model_bill import total
 from maxwell.units import NS_PER_S, PPM
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Mapping
 
     from maxwell.batch.core.batch import Batch
     from maxwell.config import ProcessConfig
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.records.batch_standing import Resource
-    from maxwell.records.model_bill import ModelBill
 
 Measure: TypeAlias = Literal["energy", "local_energy", "cost"]
 
@@ -51,19 +50,16 @@ class HeldBatch(Protocol):
 
 class _Usage(NamedTuple):
     used_uj: int = 0
-    model_uj: int = 0
+    metered_uj: int = 0
+    """The part without model calls, and without rent, which would count against slow tasks."""
     cost_microusd: int = 0
 
-    @classmethod
-    def of(cls, used_uj: int, models: Sequence[ModelBill]) -> _Usage:
-        bill = total(models)
-        return cls(used_uj, bill.energy_uj, bill.cost_microusd)
-
     def plus(self, job: ProcessEntry) -> _Usage:
-        usage = job.bill.usage
+        usage, earlier = job.bill.usage, job.job.earlier_usage
+        metered_uj = job.energy_uj + (0 if earlier is None else earlier.energy_uj)
         return _Usage(
             self.used_uj + usage.used_uj,
-            self.model_uj + sum(model.energy_uj for model in usage.models),
+            self.metered_uj + metered_uj + job.sandboxes.bill().energy_uj,
             self.cost_microusd + sum(model.cost_microusd for model in usage.models),
         )
 
@@ -72,7 +68,7 @@ class _Usage(NamedTuple):
             case "energy":
                 return self.used_uj
             case "local_energy":
-                return max(0, self.used_uj - self.model_uj)
+                return self.metered_uj
             case "cost":
                 return self.cost_microusd
 
@@ -215,7 +211,8 @@ class BatchWeights(Subsystem):
             return self._tallies.get(name, _Tally())
         cursor = batch.core.cursor
         ended = cursor.succeeded + cursor.failed + cursor.requeued
-        return _Tally(cursor.succeeded, ended, _Usage.of(cursor.used_uj, cursor.models))
+        usage = _Usage(cursor.used_uj, cursor.energy_uj, total(cursor.models).cost_microusd)
+        return _Tally(cursor.succeeded, ended, usage)
 
     def _account_of(self, config: ProcessConfig) -> str:
         """Returns the account or grant that pays. All nodes' default accounts count as one."""

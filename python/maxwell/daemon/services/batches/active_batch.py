@@ -134,9 +134,9 @@ class ActiveBatch:
         return ""
 
 
-def _relevance(standing: Standing) -> tuple[int, int, bool]:
-    """Sorts first the contest that a batch loses or leads most clearly, so that rivals agree."""
-    return standing.weight_ppm, -standing.share_ppm, standing.resource == "cpu"
+def _relevance(standing: Standing) -> tuple[int, bool, int]:
+    """Sorts first the contest that a batch loses most clearly, and CPU time last among equals."""
+    return standing.weight_ppm, standing.resource == "cpu", -standing.share_ppm
 
 
 def _delay_left_s(core: Batch, clock: Clock) -> float:
