@@ -10,7 +10,7 @@ import pytest
 
 from arm64.guest import CHECKOUT, HOME, boot, build_disk
 from arm64.prepare import KERNELS
-from cli.shell import README, README_SETUP, parse_steps
+from cli.shell import README, README_SETUP, parse_steps, saved_files
 from conformance.deployment import output_of
 from support.guests import REPOSITORY, program, write
 
@@ -66,8 +66,13 @@ def test_binary_loads_with_64_kib_pages_and_glibc_2_28(name, tmp_path):
 
 
 def test_readme_example(machine):
-    (step,) = (step for step in parse_steps(README) if step.command not in README_SETUP)
-    assert step._replace(output=machine.output(step.command)).missing_lines == []
+    for name, text in saved_files(README).items():
+        machine.output(f"cat > {name}", stdin=text.encode())
+    for step in parse_steps(README):
+        if step.command not in README_SETUP:
+            status, output = machine.run(step.command)
+            assert status == step.expected_code, (step.command, output)
+            assert step._replace(output=output).missing_lines == []
     machine.output("test -s runs/sums-1/solved.svg")
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import re
 import subprocess
-from collections.abc import Collection, Mapping
+import sys
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -16,8 +17,11 @@ C_PAGE = "guides/wasm-guests.md"
 ACCEPTED_RUN_CODES = {0, 120, 124}
 """Exit codes accepted from `maxwell run`: success, bankruptcy and deadline."""
 README = REPOSITORY / "README.md"
-README_SETUP = ["make run", "make test", "source .venv/bin/activate"]
+README_SETUP = ["make run", "make test"]
 """The README's commands that install Maxwell. The others are its example."""
+TUTORIAL = "getting-started.md"
+MOCK = (sys.executable, str(REPOSITORY / "examples/agents/scripted_provider.py"))
+"""Runs the words that follow against the examples' mock of OpenAI."""
 MARK = "\x1e"
 
 
@@ -25,6 +29,12 @@ def blocks(page: str | Path, language: str) -> list[str]:
     """Returns the code blocks of a page in one language."""
     text = (DOCS / page).read_text(encoding="utf-8")
     return re.findall(rf"^```{language}\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
+
+
+def saved_files(page: str | Path) -> dict[str, str]:
+    """Returns the text of each file that a page asks the reader to save."""
+    text = (DOCS / page).read_text(encoding="utf-8")
+    return dict(re.findall(r"[Ss]ave this as\s`(.+?)`.*\n\n```\w+\n((?s:.*?))```", text))
 
 
 C_PAGE_FILES = {"agent.c": blocks(C_PAGE, "c")[0], "fleet.toml": blocks(C_PAGE, "toml")[0]}
@@ -48,6 +58,11 @@ class ShellStep(NamedTuple):
         if "error: " in self.expected_output or "did not succeed" in self.expected_output:
             return self.code != 1
         return self.code not in (ACCEPTED_RUN_CODES if "maxwell run " in self.command else {0})
+
+    @property
+    def expected_code(self) -> int:
+        """The exit code of a batch's command that has run to its end."""
+        return 1 if "did not succeed" in self.expected_output else 0
 
     @property
     def missing_lines(self) -> list[str]:
@@ -96,7 +111,11 @@ def user_environment(binaries: Path, home: Path | None = None) -> dict[str, str]
 
 
 def run_page(
-    page: str | Path, directory: Path, environment: Mapping[str, str], without: Collection[str] = ()
+    page: str | Path,
+    directory: Path,
+    environment: Mapping[str, str],
+    without: Collection[str] = (),
+    wrapper: Sequence[str] = (),
 ) -> list[ShellStep]:
     """Runs a page's commands in order in one shell and returns their results."""
     steps = [step for step in parse_steps(page) if step.command not in without]
@@ -104,7 +123,7 @@ def run_page(
         f"{step.command}\ncode=$?; printf '{MARK}%d{MARK}' $code; (exit $code)" for step in steps
     ]
     result = subprocess.run(
-        ["bash", "-c", "\n".join(lines)],
+        [*wrapper, "bash", "-c", "\n".join(lines)],
         cwd=directory,
         env=dict(environment),
         stdin=subprocess.DEVNULL,
@@ -124,8 +143,12 @@ def run_page(
 
 def check_readme_example(directory: Path, environment: Mapping[str, str]) -> None:
     """Runs the README's example beside `examples`, and compares its output with the page."""
+    for name, text in saved_files(README).items():
+        (directory / name).write_text(text, encoding="utf-8")
     steps = run_page(README, directory, environment, README_SETUP)
     assert steps
     for step in steps:
-        assert (step.code, step.missing_lines) == (0, []), (step.command, step.output)
+        assert step.code == step.expected_code, (step.command, step.output)
+        assert step.missing_lines == [], (step.command, step.output)
     assert (directory / "runs/sums-1/solved.svg").is_file()
+    assert (directory / "sums.html").is_file()

@@ -8,25 +8,24 @@ from pathlib import Path
 import pytest
 
 from cli.conftest import REPOSITORY
-from cli.shell import DOCS, blocks, user_environment
+from cli.shell import DOCS, MOCK, TUTORIAL, blocks, commands, saved_files, user_environment
 from support.program import HANG_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 PAGE = "guides/batches.md"
-MOCK = (sys.executable, "examples/agents/scripted_provider.py")
 
 
 def test_guide_runs_judges_compares_and_escalates(tmp_path):
-    guide = (DOCS / PAGE).read_text()
-    for name, text in re.findall(r"Save this as `(.+?)`.*\n\n```\w+\n((?s:.*?))```", guide):
+    for name, text in saved_files(TUTORIAL).items():
         (tmp_path / name).write_text(text)
     (tmp_path / "examples").symlink_to(REPOSITORY / "examples")
     environment = user_environment(Path(sys.executable).parent, tmp_path)
     del environment["MAXWELL_NODE"]
 
     def follow(words, exit_code):
-        block = next(block for block in blocks(PAGE, "sh") if words in block)
+        scripts = [*blocks(PAGE, "sh"), *commands(TUTORIAL)]
+        block = next(script for script in scripts if words in script)
         done = subprocess.run(
             [*MOCK, "bash", "-ec", block],
             cwd=tmp_path,

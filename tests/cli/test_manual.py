@@ -15,7 +15,18 @@ from pathlib import Path
 import pytest
 
 from cli.conftest import REPOSITORY
-from cli.shell import C_PAGE, C_PAGE_FILES, DOCS, blocks, commands, run_page, user_environment
+from cli.shell import (
+    C_PAGE,
+    C_PAGE_FILES,
+    DOCS,
+    MOCK,
+    TUTORIAL,
+    blocks,
+    commands,
+    run_page,
+    saved_files,
+    user_environment,
+)
 from executor.sandbox import sandbox_error
 from gateway.provider import serving
 from maxwell.api.state_dir import read_connection_info
@@ -23,10 +34,11 @@ from support.program import HANG_S, await_true, started
 
 pytestmark = pytest.mark.native
 
-TUTORIAL = "getting-started.md"
-"""The page's outputs are compared too."""
+AGENTS_PAGE = "guides/agents.md"
+MOCKED_PAGES = {TUTORIAL, AGENTS_PAGE}
+"""The pages that call the examples' mock. Their outputs are compared too."""
 TUTORIAL_SANDBOX = "python box.py"
-"""The page's only command that needs a daemon. It boots a VM."""
+"""The tutorial's only command that needs a daemon. It boots a VM."""
 PAGES = [
     str(page.relative_to(DOCS))
     for page in [DOCS / TUTORIAL, *sorted(DOCS.glob("guides/*.md"))]
@@ -49,13 +61,9 @@ LONG_PAGES = {C_PAGE: "compiles the C library, the first time"}
 SAMPLES = REPOSITORY / "python/maxwell/samples"
 AGENT = {"agent.py": "import sys\nprint('thinking …', *sys.argv[1:])\n"}
 PAGE_FILES: dict[str, dict[str, str | Path]] = {
-    TUTORIAL: {
-        "mine.csv": blocks(TUTORIAL, "text")[0],
-        "limited.py": blocks(TUTORIAL, "python")[0],
-        "box.py": blocks(TUTORIAL, "python")[1],
-    },
+    TUTORIAL: {**saved_files(TUTORIAL)},
     C_PAGE: {**C_PAGE_FILES},
-    "guides/agents.md": {**AGENT},
+    AGENTS_PAGE: {**AGENT, **saved_files(AGENTS_PAGE)},
     "guides/commands.md": {**AGENT},
     GRANT_PAGE: {
         "agent.py": blocks(GRANT_PAGE, "python")[0],
@@ -106,7 +114,7 @@ def check(page: str, directory: Path, without: dict[str, str]) -> None:
     environment = user_environment(Path(sys.executable).parent, home)
     # Packages that a page installs are already present, so pip needs no index.
     environment |= {"PIP_NO_INDEX": "1", "OPENAI_API_KEY": "none"}
-    if page in {RACE_PAGE, TUTORIAL}:
+    if page in {RACE_PAGE, *MOCKED_PAGES}:
         del environment["MAXWELL_NODE"]
     if page == TUTORIAL:
         del environment["OPENAI_API_KEY"]
@@ -115,11 +123,12 @@ def check(page: str, directory: Path, without: dict[str, str]) -> None:
         if page == GRANT_PAGE:
             provider = stack.enter_context(serving())
             environment |= provider.environ
-        if page == TUTORIAL:  # It uses the default node, whose socket needs a short path.
+        if page in MOCKED_PAGES:  # They use the default node, whose socket needs a short path.
             environment["XDG_STATE_HOME"] = stack.enter_context(tempfile.TemporaryDirectory())
         if page in OPTIONS:
             stack.enter_context(node(environment, *OPTIONS[page]))
-        result = run_page(page, here, environment, {*without, TUTORIAL_SANDBOX})
+        wrapper = MOCK if page in MOCKED_PAGES else ()
+        result = run_page(page, here, environment, {*without, TUTORIAL_SANDBOX}, wrapper)
         if page == TUTORIAL:
             stack.enter_context(node(environment))
             result += run_page(page, here, environment, set(commands(page)) - {TUTORIAL_SANDBOX})
@@ -131,7 +140,7 @@ def check(page: str, directory: Path, without: dict[str, str]) -> None:
         if refused is not None and refused.message in step.output:
             continue  # The kernel does not support sandboxing.
         assert not step.failed, (step.command, step.code, step.output[-3_000:])
-        if page == TUTORIAL:
+        if page in MOCKED_PAGES:
             assert step.missing_lines == [], (step.command, step.output[-3_000:])
 
 

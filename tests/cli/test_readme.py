@@ -13,27 +13,16 @@ from pathlib import Path
 import pytest
 
 from cli.conftest import REPOSITORY
-from cli.shell import DOCS, README, README_SETUP, check_readme_example, commands, user_environment
+from cli.shell import README, README_SETUP, check_readme_example, commands, user_environment
 
 pytestmark = pytest.mark.native
 
 
-def test_readme_starts_with_setup_commands_and_one_example() -> None:
-    *setup, example = commands(README)
-    assert setup == README_SETUP
-    assert " maxwell run " in example
-    first_screen = README.read_text(encoding="utf-8").splitlines()[:30]
-    assert f"$ {README_SETUP[-1]}" in first_screen
-
-
-def test_getting_started_opens_with_the_same_command() -> None:
-    assert commands("getting-started.md")[0] == commands(README)[-1]
-
-
-@pytest.mark.parametrize("page", [README, DOCS / "getting-started.md"], ids=lambda page: page.name)
-def test_harness_command_is_the_tested_recipe(page: Path) -> None:
-    (command,) = re.findall(r"maxwell run [^`\n]* claude [^`\n]*", page.read_text("utf-8"))
-    assert command in (DOCS / "guides/agents.md").read_text("utf-8").splitlines()
+def test_first_screen_has_the_setup_commands_and_a_dollar_limit() -> None:
+    assert commands(README)[: len(README_SETUP)] == README_SETUP
+    first_screen = "\n".join(README.read_text(encoding="utf-8").splitlines()[:30])
+    assert "source .venv/bin/activate" in first_screen
+    assert "maxwell run --spend-max " in first_screen
 
 
 def run_here(words: list[str], cwd: Path) -> subprocess.CompletedProcess[str]:
@@ -75,7 +64,7 @@ def test_example_prints_what_readme_shows_and_signs_receipts(checkout: Path) -> 
     assert AUDIT in TABLE_COMMANDS
     audit = run_here(shlex.split(AUDIT), checkout)
     assert audit.returncode == 0, audit.stderr
-    assert "receipts of 34 processes" in audit.stdout  # 17 attempts and their judges
+    assert "receipts of 72 processes" in audit.stdout  # 36 attempts and their judges
     text = " ".join(audit.stdout.split())
     assert re.search(r"The audit passed\. Signed receipts .* \S+ m?J for their own energy", text)
     bill = re.search(r" cost (\S+ USD), (\S+ kJ) ", text)

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from cli.shell import TUTORIAL, saved_files
 from frameworks.project import PROGRAMS
 from support.guests import REPOSITORY
 from support.node_process import NodeProcess
@@ -18,7 +19,7 @@ pytestmark = pytest.mark.slow
 GUIDE = "".join(
     (REPOSITORY / f"docs/guides/{page}.md").read_text() for page in ("batches", "recipes")
 )
-FILES = dict(re.findall(r"Save this as `(.+?)`.*\n\n```\w+\n((?s:.*?))```", GUIDE))
+FILES = saved_files(TUTORIAL) | saved_files("guides/recipes.md")
 SCRIPTED = (sys.executable, REPOSITORY / "examples/agents/scripted_provider.py")
 
 

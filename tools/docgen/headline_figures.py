@@ -1,133 +1,150 @@
-"""Renders the README's tables of figures from the recorded benchmark results."""
+"""Renders the README's table of results from the recorded benchmarks."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from docgen.benchmark_tables import RESULTS_FILE, Measurement, quantity, read_results
+from docgen.escalation_table import REPLAYS, runs_within_budget, spent_usd
+from docgen.pick_table import pick_replays
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-ROWS: Final = (
-    ("500 short tasks with OpenAI's SDK and `--preload`", "real_agents",
-     {"real_agents.wall.thread_pool": "with a thread pool",
-      "real_agents.wall.inspect_eval": "with Inspect"}),
-    ("Latency added to a model call, p50", "gateway",
-     {"gateway.adds_to_call_p50": "for the direct call"}),
-    ("Streaming agents with a median first byte under 250 ms", "active_agents",
-     {"active_agents.capacity": "with nginx"}),
-    ("CPU time of a streamed Anthropic call", "active_agents",
-     {"active_agents.anthropic.cpu": "with nginx"}),
-    ("Auction decision among a million bidders", "market/decision",
-     {"auction_decide_n1000000_fenwick": "with a Fenwick sampler",
-      "auction_decide_n1000000": "with a `BTreeMap`"}),
-)  # fmt: skip
-"""Each row's label and benchmark, and a measurement and description for each of its baselines."""
-
-REPLAYS: Final = (
-    ("oh-swe", "SWE-bench Verified", 261),
-    ("oh-swt", "SWT-bench", 219),
-    ("oh-gaia", "GAIA", 92),
-)
-"""The name, label and number of tasks of each data set in `benches/escalation.py`."""
-POLICIES: Final = {
-    "escalate": "`--escalate`",
-    "affordable": "Best affordable model",
-    "chain": "All models in turn, task by task",
-}
-MICROUSD_PER_RECORDED_USD: Final = 100_000
-"""The replay pays its mock a tenth of each recorded cost."""
-
-LOCAL_RUNS: Final = {
-    "smol_135m": "SmolLM2-135M alone",
-    "smol_360m": "SmolLM2-360M alone (baseline)",
-    "escalation": "`--escalate` through both",
-}
-"""The label of each run in `benches/local_models.py`."""
-
-DISCOUNTS: Final = {
-    "unmarked": "`cache`, for Claude",
-    "marked": "`cache`, if the agent already sets cache markers",
-    "refusals": "`flex`, OpenAI's slower tier",
-}
-"""The label of each selected case in `benches/discounts.py`."""
+LOCAL_MODELS: Final = {"smol_135m": "SmolLM2-135M", "smol_360m": "SmolLM2-360M"}
+"""The label of each model in `benches/local_models.py`."""
 
 
-def _measurement(benchmark: str, name: str) -> Measurement:
-    (result,) = (one for one in read_results(benchmark, RESULTS_FILE)[1] if one.bench == name)
-    return result
-
-
-def _value(benchmark: str, name: str) -> float:
-    value = _measurement(benchmark, f"{benchmark}.{name}").value
-    assert value is not None
-    return value
-
-
-def solved_per_joule() -> Iterator[str]:
-    """Yields the lines of the table of real models."""
-    yield from ("| Models | Solved | Solved per kJ |", "|---|---|---|")
-    for name, label in LOCAL_RUNS.items():
-        solved = _value("local_models", f"{name}.solved")
-        energy_kj = _value("local_models", f"{name}.energy") / 1_000
-        yield f"| {label} | {solved:.0f} | {solved / energy_kj:.1f} |"
-
-
-def discounted_invoices() -> Iterator[str]:
-    """Yields the lines of the table of discounts."""
-    yield from ("| Discount | Share of the baseline |", "|---|---|")
-    for name, label in DISCOUNTS.items():
-        yield f"| {label} | {100 * _value('discounts', name):.0f} % |"
-
-
-def solved_within_budget() -> Iterator[str]:
-    """Yields the lines of the table of replays, in the dollars of the original runs."""
-    results = {one.bench: one for one in read_results("escalation", RESULTS_FILE)[1]}
-    yield f"| Benchmark | Tasks | Budget | {' | '.join(POLICIES.values())} |"
-    yield "|---" * (3 + len(POLICIES)) + "|"
-    for name, label, tasks in REPLAYS:
-        runs = [results[f"escalation.{name}.quarter_{policy}"] for policy in POLICIES]
-        assert runs[0].total_microusd is not None
-        budget_usd = runs[0].total_microusd / MICROUSD_PER_RECORDED_USD
-        cells = " | ".join(_replay_cell(run, tasks) for run in runs)
-        yield f"| {label} | {tasks} | {budget_usd:.0f} USD | {cells} |"
-
-
-def _replay_cell(run: Measurement, tasks: int) -> str:
-    assert run.value is not None
-    assert run.invoice_microusd is not None
-    solved = tasks * run.value / 100
-    assert abs(solved - round(solved)) < 0.01, f"BUG: {run.bench} did not have {tasks} tasks"
-    spent_usd = run.invoice_microusd / MICROUSD_PER_RECORDED_USD
-    cell = f"{run.value:.0f} % for {spent_usd:.0f} USD"
-    return cell if run.model is None else f"{cell} ({run.model})"
+class _Row(NamedTuple):
+    case: str
+    maxwell: str
+    baseline: str
+    evidence: str
+    section: str
+    """The anchor of the method in `measurements.md`."""
 
 
 def headline_figures() -> Iterator[str]:
-    """Yields the performance table's lines."""
-    yield from ("| Benchmark | Maxwell | Baseline |", "|---|---|---|")
-    for label, benchmark, baselines in ROWS:
-        results = {text: _measurement(benchmark, name) for name, text in baselines.items()}
-        peers = "; ".join(f"{_peer_figure(result)} {text}" for text, result in results.items())
-        yield f"| {label} | {_figure(*results.values())} | {peers} |"
-    prove = _measurement("transformer_proofs", "prove.gpt2.cpu_ms")
-    verify = _measurement("transformer_proofs", "verify.gpt2.ms")
-    yield (
-        "| Proof of a GPT-2 reply, 32 + 32 tokens "
-        f"| {_figure(prove)} of CPU time to prove; {_figure(verify)} to verify "
-        f"| {_peer_figure(verify)} to run it again with NumPy |"
+    """Yields the table's lines."""
+    yield "| Case | Maxwell | Best baseline measured | Models |"
+    yield "|---|---|---|---|"
+    rows = (_main_job(), _verdicts(), _pick(), *_escalations(), _local_models(), *_discounts())
+    for row in rows:
+        evidence = f"[{row.evidence}](docs/measurements.md#{row.section})"
+        yield f"| {row.case} | {row.maxwell} | {row.baseline} | {evidence} |"
+
+
+def _main_job() -> _Row:
+    script = _measurement("real_agents", "wall.thread_pool")
+    inspect = _measurement("real_agents", "wall.inspect_eval")
+    return _Row(
+        "500 short tasks with OpenAI's SDK and `--preload`",
+        quantity(_value(script), script.unit) + _missed(script.ok and inspect.ok),
+        f"{_peer_figure(script)} with a plain script's threads; "
+        f"{_peer_figure(inspect)} with Inspect",
+        "mocked",
+        "agents-with-real-sdks",
     )
 
 
-def _figure(*comparisons: Measurement) -> str:
-    """Formats one of Maxwell's figures, given its comparison with each baseline."""
-    first = comparisons[0]
-    assert first.value is not None
-    text = quantity(first.value, first.unit)
-    return text if all(one.ok for one in comparisons) else f"{text} (target missed)"
+def _verdicts() -> _Row:
+    """Gives the range over the data sets, against the stronger of the two equal divisions."""
+    results = read_results("daily_dollars", RESULTS_FILE)[1]
+    gains = [_value(one) for one in results if one.bench.endswith(".leftovers")]
+    low, high = f"{min(gains):.2f}", f"{max(gains):.2f}"
+    gain = low if low == high else f"{low} to {high}"
+    return _Row(
+        "Scheduling four batches by their verdicts, under a daily limit",
+        f"{gain} times the solved tasks" + _missed(all(one.ok for one in results)),
+        "Equal dollars for each batch, with leftovers passed on",
+        "replayed",
+        "daily-dollars",
+    )
+
+
+def _pick() -> _Row:
+    (replay,) = (one for one in pick_replays() if (one.goal, one.variants) == ("cheapest", 8))
+    return _Row(
+        f"`--pick cheapest` among {replay.variants} models",
+        f"{_percent(replay.value)} of the cost of an equally reliable comparison; "
+        f"{_percent(replay.wrong)} of picks are wrong" + _missed(replay.ok),
+        f"{_percent(replay.pilot)} of that cost with a pilot by hand",
+        "replayed",
+        "picking-a-variant",
+    )
+
+
+def _escalations() -> Iterator[_Row]:
+    for name, label, _ in REPLAYS:
+        runs = runs_within_budget(name)
+        escalation = runs.pop("escalate")
+        best = max(runs.values(), key=_value)
+        policy = "all models in turn, task by task" if best.model is None else f"{best.model} alone"
+        yield _Row(
+            f"`--escalate` on {label}",
+            f"{_value(escalation):.0f} % solved for {spent_usd(escalation):.0f} USD"
+            + _missed(escalation.ok),
+            f"{_value(best):.0f} % for {spent_usd(best):.0f} USD with {policy}",
+            "replayed",
+            "escalation",
+        )
+
+
+def _local_models() -> _Row:
+    def outcome(run: str) -> str:
+        solved = _value(_measurement("local_models", f"{run}.solved"))
+        energy_j = _value(_measurement("local_models", f"{run}.energy"))
+        return f"{solved:.0f} solved for {energy_j:,.0f} J"
+
+    return _Row(
+        "`--escalate` on 200 questions, in modelled joules",
+        outcome("escalation"),
+        "; ".join(f"{outcome(run)} with {label}" for run, label in LOCAL_MODELS.items()),
+        "real, local",
+        "local-models",
+    )
+
+
+def _discounts() -> Iterator[_Row]:
+    cache = _measurement("discounts", "unmarked")
+    marked = _measurement("discounts", "marked")
+    flex = _measurement("discounts", "refusals")
+    yield _Row(
+        "`--discount cache` with Claude",
+        f"{_percent(_value(cache))} of the invoice, or {_percent(_value(marked))} if the agent "
+        "already caches" + _missed(cache.ok and marked.ok),
+        "The same calls without it",
+        "mocked",
+        "discounts",
+    )
+    yield _Row(
+        "`--discount flex` with gpt-5",
+        f"{_percent(_value(flex))} of the invoice" + _missed(flex.ok),
+        "The same calls without it",
+        "mocked",
+        "discounts",
+    )
+
+
+def _measurement(benchmark: str, name: str) -> Measurement:
+    results = read_results(benchmark, RESULTS_FILE)[1]
+    (result,) = (one for one in results if one.bench == f"{benchmark}.{name}")
+    return result
+
+
+def _value(result: Measurement) -> float:
+    assert result.value is not None
+    return result.value
 
 
 def _peer_figure(result: Measurement) -> str:
     assert result.peer_value is not None
     return quantity(result.peer_value, result.unit)
+
+
+def _percent(share: float) -> str:
+    return f"{100 * share:.0f} %"
+
+
+def _missed(is_met: bool) -> str:
+    return "" if is_met else " (target missed)"

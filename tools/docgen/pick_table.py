@@ -12,19 +12,28 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-class _Replay(msgspec.Struct, frozen=True):
+class PickReplay(msgspec.Struct, frozen=True):
     """The results of one setting. All figures are fractions."""
 
     goal: str
     variants: int
     parallel: int
     value: float
+    ok: bool
     interval: tuple[float, float]
     target: float | None
     pilot: float
     share_of_table: float
     wrong: float
     wrong_by_2_points: float
+
+
+def pick_replays() -> Iterator[PickReplay]:
+    """Yields the recorded results."""
+    for line in RESULTS_FILE.read_bytes().splitlines():
+        record = msgspec.json.decode(line)
+        if record["of"] == "pick" and record["bench"] != MACHINE:
+            yield msgspec.convert(record, PickReplay)
 
 
 def pick_costs() -> Iterator[str]:
@@ -34,17 +43,14 @@ def pick_costs() -> Iterator[str]:
         "| Share of the whole table's cost | Wrong | By over 2 points |"
     )
     yield "|---" * 9 + "|"
-    for line in RESULTS_FILE.read_bytes().splitlines():
-        record = msgspec.json.decode(line)
-        if record["of"] == "pick" and record["bench"] != MACHINE:
-            yield _row(msgspec.convert(record, _Replay))
+    yield from map(_row, pick_replays())
 
 
-def _row(replay: _Replay) -> str:
+def _row(replay: PickReplay) -> str:
     low, high = replay.interval
     target = ""
     if replay.target is not None:
-        target = f"≤ {replay.target}" + ("" if replay.value <= replay.target else " (missed)")
+        target = f"≤ {replay.target}" + ("" if replay.ok else " (missed)")
     shares = (replay.share_of_table, replay.wrong, replay.wrong_by_2_points)
     cells = (
         f"`{replay.goal}`",

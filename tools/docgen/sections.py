@@ -15,12 +15,8 @@ from typing import TYPE_CHECKING, Final
 from docgen import DOCS, REPOSITORY
 from docgen.benchmark_tables import render_benchmark
 from docgen.cli_reference import error_codes, subcommands
-from docgen.headline_figures import (
-    discounted_invoices,
-    headline_figures,
-    solved_per_joule,
-    solved_within_budget,
-)
+from docgen.escalation_table import solved_within_budget
+from docgen.headline_figures import headline_figures
 from docgen.pick_table import pick_costs
 from docgen.python_reference import python_api
 from docgen.report_schema import report_schema
@@ -46,13 +42,11 @@ def benchmark(name: str) -> Iterable[str]:
 
 GENERATORS: Final[Mapping[str, Callable[..., Iterable[str]]]] = {
     "bench": benchmark,
-    "discounted-invoices": discounted_invoices,
     "error-codes": error_codes,
     "headline-figures": headline_figures,
     "include": include,
     "python": python_api,
     "report-schema": report_schema,
-    "solved-per-joule": solved_per_joule,
     "solved-within-budget": solved_within_budget,
     "subcommands": subcommands,
 }
