@@ -20,9 +20,11 @@ from maxwell.batch.core.pick_table import PickTable
 from maxwell.config.tasks import TaskTemplate
 from maxwell.config.variants import combinations, pilot_rows, rows_per_task, with_repeat
 from maxwell.daemon.services.batches.status import batch_status
+from maxwell.observe.batch_advice import ending_hint
 from maxwell.observe.pick_summary import pick_summary
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.judging import CLEAN_EXIT, Judging
+from maxwell.records.model_bill import ModelBill
 from maxwell.records.pick import WARM_UP_TASKS, Pick
 from maxwell.records.run_order import Shuffle
 from maxwell.records.task_results import TaskResult
@@ -231,6 +233,63 @@ def test_variant_that_is_never_scored_is_left_out_until_a_resume():
     assert (choice(batch), status(batch).exit_code) == ("misspelt", 0)
 
 
+def failed_call(**bill):
+    model = ModelBill(provider="p", model="broken", **bill)
+    return replace(WRONG, models=(model,))
+
+
+def model_error(error, **bill):
+    return failed_call(calls=1, failed=1, error=error, last_error=error, **bill)
+
+
+MISSPELT = "if broken is misspelt, run only the right value on the pick's tasks"
+BROKEN = {
+    "not found": (model_error("404 model_not_found"), "404 model_not_found", MISSPELT),
+    "no price": (failed_call(refused=1, refusal="no price. Add one"), "(no price);", MISSPELT),
+    "down": (model_error("503"), "the model error 503", "to continue, run"),
+    "key": (model_error("401", blocker="key"), "rejected the key", "export a valid key"),
+    "declines": (billed(replace(WRONG, exit_code=75)), "exit code 75", "to continue, run"),
+}
+"""How every attempt of a variant ends, and the cause and the advice that the user gets."""
+
+
+@pytest.mark.parametrize("working_tasks", [0, 4])
+@pytest.mark.parametrize("fault", BROKEN)
+def test_broken_variant_is_named_and_leaves_the_pick_undecided_until_a_repair(fault, working_tasks):
+    exited, cause, advice = BROKEN[fault]
+    models = MODELS | {"broken": (1, CENT)}
+    working = agent(models)
+
+    def exit_of(batch, index):
+        is_broken = model_of(batch, index) == "broken" and place_of(batch, index) >= working_tasks
+        return exited if is_broken else working(batch, index)
+
+    batch = picking(models, judge="check")
+    drive(batch, exit_of)
+    check_consistent(batch)
+    ended, summary = status(batch), pick_summary(status(batch), report(batch))
+    assert ended.exit_code != 0
+    assert not summary.is_decided
+    hint = ending_hint(ended)
+    assert hint.startswith(f"model=broken has {ended.batch.scores.unscored.count} unscored run")
+    assert (cause in hint, advice in hint, "did not succeed" in hint) == (True, True, False)
+    assert hint.endswith("run `maxwell resume b`")
+    assert not any("maxwell resume" in statement for statement in summary.statements)
+
+    scored = {index for index, row in rows(batch).items() if row.score != "unscored"}
+    batch = resumed(batch)
+    assert scored.isdisjoint(drive(batch, working))
+    assert (choice(batch), status(batch).exit_code) == ("broken", 0)
+    assert report(batch).variants[3].cost_microusd == CENT
+    assert batch.cursor.pick.is_decided
+
+
+def test_variant_without_grades_is_no_success():
+    batch = picking(["a", "b"], 20, "best", judge="check")
+    drive(batch, lambda b, n: judged(True, 1.0 if model_of(b, n) == "a" else None))
+    assert (batch.cursor.pick.unscored, status(batch).exit_code) == ((1,), 1)
+
+
 @pytest.mark.parametrize("grade", [None, "(.*)"])
 @pytest.mark.parametrize("repeat", [None, 2])
 def test_variant_gains_nothing_by_leaving_its_failures_unscored(grade, repeat):
@@ -266,6 +325,7 @@ def test_nothing_is_picked_if_nothing_is_scored():
     batch = picking(MODELS)
     assert len(drive(batch, lambda *_: UNSCORED)) == 3 * WARM_UP_TASKS
     assert (batch.cursor.pick.choice, status(batch).exit_code) == (None, 1)
+    assert "saved" not in " ".join(pick_summary(status(batch), report(batch)).statements)
 
 
 def test_repetitions_of_a_task_run_together_and_count_as_one():
@@ -276,6 +336,23 @@ def test_repetitions_of_a_task_run_together_and_count_as_one():
         (WARM_UP_TASKS, 2 * CENT),
         (WARM_UP_TASKS, CENT),
     ]
+
+
+def test_closed_rival_can_reopen():
+    def reopens(seed):
+        batch, closed = picking("abcd", 60, "best"), set()
+        drive(batch, lambda _, n: coin(seed, n), ends_max=4 * WARM_UP_TASKS)
+        while batch.has_work:
+            closed |= {0, 1, 2, 3} - {batch.cursor.pick.choice, *batch.cursor.pick.rivals}
+            (index,) = drive(batch, lambda _, n: coin(seed, n), ends_max=1)
+            if (index - 1) % 4 in closed:
+                return True
+        return False
+
+    def coin(seed, index):
+        return Random(f"{seed} {index}").choice((SOLVED, WRONG))
+
+    assert any(map(reopens, range(10)))
 
 
 def test_pilot_bounds_every_variant_and_a_resume_goes_on():

@@ -53,6 +53,33 @@ def test_variants_are_never_pooled():
     assert sum(group.runs for group in comparison.groups) == 11
 
 
+def test_each_value_of_another_column_has_the_pick_first_and_its_own_differences():
+    comparison = picked(["u s", "s u", "u s", "s x"], {"m": ["a", "b"]}, by=["odd"])
+    groups = [(*g.values, g.difference and g.difference.value) for g in comparison.groups]
+    assert groups == [("0", "a", None), ("0", "b", 1), ("1", "a", None), ("1", "b", -1)]
+    assert "points from pick" in text(comparison)
+
+
+def test_each_repetition_has_the_pick_first():
+    vary = {"m": ["a", "b"], "repetition": ["1", "2"]}
+    comparison = picked(["u s s u", "u s x x"], vary, by=["repetition"])
+    groups = [(*g.values, g.difference and g.difference.value) for g in comparison.groups]
+    assert groups == [("1", "a", None), ("1", "b", 1), ("2", "a", None), ("2", "b", -1)]
+
+
+def test_rows_that_the_pick_lacks_have_no_difference():
+    comparison = picked(["s s s", "x s u"], by=["odd"])
+    groups = [(*g.values, g.difference) for g in comparison.groups[3:]]
+    assert groups == [("1", "b", None), ("1", "c", None), ("1", "a", None)]
+
+
+def test_whole_table_with_unscored_runs_is_not_paired():
+    pick = Pick(goal="best", choice=0)
+    comparison = compare(["s s", "s i"], pick=pick, succeeded=3, failed=1)
+    assert (comparison.is_partial, comparison.is_paired) == (False, False)
+    assert "each variant has its own tasks" in text(comparison)
+
+
 @pytest.mark.parametrize(
     ("has_ended", "words"),
     [(True, "the tasks ran out with rivals still open"), (False, "stopped with rivals still open")],

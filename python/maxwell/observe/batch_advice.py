@@ -8,19 +8,22 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, Literal
 
 from maxwell.config.batches import member_name
+from maxwell.config.variants import variants
 from maxwell.observe.batch_estimates import higher_total_microusd
 from maxwell.observe.batch_explanation import avoided_lines, failure_lines, ranked_failures
 from maxwell.observe.batch_scores import progress_of, scores_of
 from maxwell.observe.call_table import escaped
 from maxwell.observe.limit_advice import cost_argument, cut_notice, cut_text, higher_limit
+from maxwell.observe.pick_text import failure_clauses
 from maxwell.observe.pilot_text import pilot_option
 from maxwell.records.model_bill import error_status, total
 from maxwell.units import format_count
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Collection, Iterator
 
     from maxwell.api.models import BatchProgress, Process
+    from maxwell.records.model_bill import ModelBill
 
 _UNREACHED_SERVICE: Final = re.compile(r"^its judge crashed with \S*(Timeout|Connect|RateLimit)")
 _FAILURES_SHOWN: Final = 3
@@ -52,7 +55,8 @@ def ending_hint(batch: Process) -> str:
         return ""
     if progress.pick is not None and not _unscored(progress):
         return "; ".join(_judge_advice(batch))  # Unsolved runs are what tells variants apart.
-    parts = [_failure_text(batch), *_failures_before_stop(batch), *avoided_lines(progress)]
+    parts = _pick_failures(progress) or [_failure_text(batch), *_failures_before_stop(batch)]
+    parts += avoided_lines(progress)
     if progress.omitted:
         subject = "the pilot" if progress.tasks_max else "the retry"
         parts.append(f"{subject} left out {format_count(progress.omitted, row_noun(progress))}")
@@ -133,6 +137,17 @@ def _is_total_exhausted(batch: Process, causes: Collection[str]) -> bool:
         return True
     # While most of the total is left, it was another limit, such as the account's energy.
     return "other_limit" in causes and 2 * total(batch.models).cost_microusd >= limit
+
+
+def _pick_failures(progress: BatchProgress) -> list[str]:
+    """Gives a pick's errors by variant, and counts the failed runs that this leaves out."""
+    if progress.pick is None or not progress.pick.failures:
+        return []
+    parts = failure_clauses(progress)
+    named = sum(failure.runs for failure in progress.pick.failures)
+    if (more := scores_of(progress).unscored.count - named) > 0:
+        parts.append(f"{more:,} more {'is' if more == 1 else 'are'} unscored")
+    return parts
 
 
 def _failure_text(batch: Process) -> str:
@@ -229,7 +244,10 @@ def _resume_advice(batch: Process) -> str:
             "where they are kept; to repeat the tasks instead, remove such nodes and "
             f"run `{command}`"
         )
-    text = "to continue, " + "".join(f"{step}, and then " for step in _remedies(batch))
+    text = "to continue, "
+    if (bill := _unknown_variant_model(batch)) is not None:
+        text = f"{_misspelling_advice(progress, bill)}; otherwise, make it available, and then "
+    text += "".join(f"{step}, and then " for step in _remedies(batch))
     new_judge = f"run `{command} --judge COMMAND` with a corrected judge"
     if progress.is_judge_suspect:
         text += f"{new_judge}; if the judge is right, `{command}` overrules the stop"
@@ -255,11 +273,44 @@ def _resume_advice(batch: Process) -> str:
 def _unknown_step(batch: Process) -> str:
     """Returns a value of `--escalate` that names a model which has never been found."""
     values = {step.value for step in progress_of(batch).steps}
+    models = (bill.model for bill in _unknown_models(batch))
+    return next((escaped(model) for model in models if model in values), "")
+
+
+def _unknown_variant_model(batch: Process) -> ModelBill | None:
+    """Finds a model that has never been found, if it keeps only some variants out of a pick."""
+    progress = progress_of(batch)
+    pick = progress.pick
+    if pick is None or pick.choice is None:
+        return None
+    all_values = variants(progress.vary)
+    values = {value for failure in pick.failures for value in all_values[failure.variant].values()}
+    for bill in _unknown_models(batch):
+        # A value may add a provider's prefix to the name, or be only a part of it.
+        if any(value in bill.model or bill.model in value for value in values):
+            return bill
+    return None
+
+
+def _unknown_models(batch: Process) -> Iterator[ModelBill]:
     for bill in batch.models:
         is_unknown = bool(bill.refusal) or error_status(bill.error) == HTTPStatus.NOT_FOUND
-        if is_unknown and bill.calls == bill.failed and bill.model in values:
-            return escaped(bill.model)
-    return ""
+        if is_unknown and bill.calls == bill.failed:
+            yield bill
+
+
+def _misspelling_advice(progress: BatchProgress, bill: ModelBill) -> str:
+    """Says how to try the right model without paying again, since `resume` keeps all values."""
+    pick, shuffle = progress.pick, progress.shuffle
+    assert pick is not None, "BUG: the batch picks nothing"
+    assert shuffle is not None, "BUG: a pick shuffles"
+    text = (
+        f"if {escaped(bill.model)} is misspelt, run only the right value on the pick's tasks, in a "
+        f"new batch with `--shuffle {shuffle.seed} --tasks-max {pick.choice_tasks}` and no --pick"
+    )
+    if cause := bill.refusal.partition(". ")[0]:  # The job's warning has the rest.
+        return f"its calls were refused ({escaped(cause)}); {text}"
+    return text
 
 
 def _remedies(batch: Process) -> list[str]:

@@ -21,6 +21,7 @@ from maxwell.observe.possible_scores import is_best_unknown
 from maxwell.records.comparison import Comparison, ScoreWithExtraTries
 from maxwell.records.energy_kind import UNCERTAINTY_FACTORS, is_local_server
 from maxwell.records.judging import NO_JUDGE_COST
+from maxwell.records.scored_runs import with_first_verdict
 from maxwell.units import format_count
 
 if TYPE_CHECKING:
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 
     from maxwell.api.models import Process
     from maxwell.observe.comparison_counts import Group, Row, Value
+    from maxwell.observe.group_ranking import GroupTally
     from maxwell.records.comparison import ComparedGroup, PickSummary
     from maxwell.records.task_results import Task, TaskResult
 
@@ -63,9 +65,10 @@ class ComparisonBuilder:
         variant = self._variants[len(self._rows) % len(self._variants)]
         steps = len(self._progress.steps)
         group, is_graded = self._group_of(row), self._progress.is_graded
-        self._rows.append(kept_row(group, variant, row.result, steps, is_graded=is_graded))
+        result = with_first_verdict(row.result) if self._has_pick else row.result
+        self._rows.append(kept_row(group, variant, result, steps, is_graded=is_graded))
         if self._has_pick:
-            self._pick_results.append(row.result)
+            self._pick_results.append(result)
 
     def comparison(self, *, has_energy_meter: bool = False) -> Comparison:
         """Compares the rows that have been added.
@@ -74,13 +77,18 @@ class ComparisonBuilder:
         """
         counts = self._counts(self._rows)
         scale = self._grade_scale(counts)
-        groups = ranked_groups(counts.tallies.values(), scale, first=self._picked_group())
+        if self._has_pick:
+            groups = self._groups_after_pick(counts, scale)
+        else:
+            groups = ranked_groups(counts.tallies.values(), scale)
         is_unknown = is_best_unknown([counts.attempted[group.values] for group in groups], scale)
         if any(counts.attempted[group.values].runs > group.runs for group in groups):
             groups = [_with_possible_scores(group, counts, scale) for group in groups]
         estimates = list(self._estimated_energy(has_energy_meter))
         omissions = list(self._uncounted_calls(counts))
-        notes = [*self._value_notes(counts.left_out), *self._exclusion_notes(counts)]
+        notes: list[str] = []
+        if not self._has_pick:  # A pick's statements name its unscored runs.
+            notes += [*self._value_notes(counts.left_out), *self._exclusion_notes(counts)]
         if counts.compared_tasks:
             if is_unknown and not self._has_pick:
                 notes.append("no value is named as the winner: unscored runs could change the lead")
@@ -90,7 +98,7 @@ class ComparisonBuilder:
         return Comparison(
             columns=self._columns,
             groups=tuple(self._with_pick_states(self._with_extra_tries(groups))),
-            is_paired=not (self._ordinary_columns() or is_partial(self._progress)),
+            is_paired=not (self._ordinary_columns() or self._has_own_tasks(counts)),
             compared_tasks=counts.compared_tasks,
             excluded_tasks=counts.excluded_tasks,
             is_energy_estimated=bool(estimates),
@@ -107,12 +115,29 @@ class ComparisonBuilder:
         report = pick_report(self._progress, enumerate(self._pick_results, 1))
         return pick_summary(self._batch, report)
 
-    def _picked_group(self) -> Group | None:
-        pick = self._progress.pick
-        if pick is None or pick.choice is None or self._ordinary_columns():
-            return None
-        values = variants(self._progress.vary)[pick.choice]
-        return tuple(values.get(column, "") for column in self._columns)
+    def _groups_after_pick(self, counts: Counts, scale: GradeScale | None) -> list[ComparedGroup]:
+        """Ranks the variants apart for each value of the other columns, with the pick first."""
+        pick, vary = self._progress.pick, self._progress.vary
+        assert pick is not None, "BUG: the batch picks nothing"
+        # Without a choice, any one variant stands for its part of the table.
+        chosen = variants(vary)[pick.choice or 0]
+        parts: dict[Group, list[GroupTally]] = {}
+        for values, tally in counts.tallies.items():
+            first = tuple(map(chosen.get, self._columns, values))
+            parts.setdefault(first, []).append(tally)
+        groups: list[ComparedGroup] = []
+        for first, tallies in parts.items():
+            if pick.choice is None:
+                groups += ranked_groups(tallies, scale)
+            elif counts.tallies[first].runs:
+                groups += ranked_groups(tallies, scale, first=first)
+            else:  # The others have nothing to differ from.
+                groups += map(_without_difference, ranked_groups(tallies, scale))
+        return sorted(groups, key=lambda group: not group.runs)
+
+    def _has_own_tasks(self, counts: Counts) -> bool:
+        """Returns whether the variants of a pick may be compared on different tasks."""
+        return is_partial(self._progress) or (self._has_pick and bool(counts.unscored_runs))
 
     def _with_pick_states(self, groups: list[ComparedGroup]) -> list[ComparedGroup]:
         if (pick := self._progress.pick) is None:
@@ -190,7 +215,7 @@ class ComparisonBuilder:
         progress = self._progress
         outside_pilot = min(counts.unattempted_tasks, progress.outside_pilot // len(self._variants))
         excluded = counts.excluded_tasks - outside_pilot
-        if excluded and not self._has_pick:
+        if excluded:
             tasks = format_count(excluded, "task")
             where = " under every compared value and repetition" if progress.vary else ""
             yield f"{tasks} left out: not scored{where}, or only by an extra try"
@@ -209,7 +234,7 @@ class ComparisonBuilder:
             yield f"runs that ended without a score: {'; '.join(parts)}"
 
     def _method_notes(self, counts: Counts) -> Iterator[str]:
-        if is_partial(self._progress):
+        if self._has_own_tasks(counts):
             yield "each variant has its own tasks, and a difference uses those that both have run"
         if counts.has_extra_tries:
             yield "the ranking and the costs leave out extra tries"
@@ -221,7 +246,11 @@ class ComparisonBuilder:
             yield f"the cost of {attempts} is left out"
         if (scores := self._progress.scores) and scores.replaced_judge_cost != NO_JUDGE_COST:
             yield "the costs include the model calls of only the latest judging of each answer"
-        if ordinary := self._ordinary_columns():
+        if self._has_pick:
+            varied = varied_names(self._progress.vary)
+            if others := [column for column in self._columns if column not in varied]:
+                yield f"each difference is between rows with the same {', '.join(others)}"
+        elif ordinary := self._ordinary_columns():
             names = ", ".join(ordinary)
             if len(ordinary) < len(self._columns):
                 yield f"differences are paired only in rows with the same {names} as the best"
@@ -257,6 +286,10 @@ class ComparisonBuilder:
         if counts.runs_without_calls:
             runs = format_count(sum(tally.runs for tally in counts.tallies.values()), "run")
             yield f"no model call was counted in {counts.runs_without_calls:,} of {runs}"
+
+
+def _without_difference(group: ComparedGroup) -> ComparedGroup:
+    return replace(group, difference=None, grade_difference=None, is_within_noise=None)
 
 
 def _with_possible_scores(

@@ -136,7 +136,7 @@ def _difference_columns(comparison: Comparison, groups: Sequence[ComparedGroup])
         return []
     unit = "grade" if groups[0].grade else "points"
     leader = "first" if comparison.is_best_unknown else "best"
-    if groups[0].pick_state == "pick":
+    if comparison.pick is not None and comparison.pick.values is not None:
         leader = "pick"
     title = f"{unit} from {leader}"
     cells = [_difference_text(comparison, group) for group in groups]

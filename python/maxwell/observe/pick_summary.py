@@ -10,7 +10,7 @@ from maxwell.observe.batch_estimates import higher_total_microusd
 from maxwell.observe.batch_scores import progress_of
 from maxwell.observe.limit_advice import cost_argument
 from maxwell.observe.number_format import joules
-from maxwell.observe.pick_text import is_partial, variant_labels
+from maxwell.observe.pick_text import failure_clauses, is_partial, variant_labels
 from maxwell.records.comparison import PickSummary
 from maxwell.records.pick import MARGIN_POINTS
 from maxwell.units import format_cost, format_count
@@ -35,8 +35,9 @@ def pick_summary(batch: Process, report: PickReport) -> PickSummary:
     values = variants(progress.vary)
     statements = [
         *choice_lines(pick, variant_labels(progress.vary), uses_grades=report.uses_grades),
+        *(f"errors: {clause}" for clause in failure_clauses(progress)),
         *_doubts(batch, pick, report),
-        _saving(progress, report),
+        _saving(progress, pick, report),
         _completion(batch),
     ]
     return PickSummary(
@@ -45,7 +46,7 @@ def pick_summary(batch: Process, report: PickReport) -> PickSummary:
         cost_unit="usd" if pick.is_priced else "joule",
         values=None if pick.choice is None else values[pick.choice],
         open_rivals=tuple(values[rival] for rival in pick.rivals),
-        is_decided=pick.is_decided and pick.has_ended,
+        is_decided=pick.is_decided,
         skipped=progress.skipped,
         saved_microusd=report.saved_microusd,
         saved_uj=report.saved_uj,
@@ -59,7 +60,7 @@ def choice_lines(pick: Pick, labels: Sequence[str], *, uses_grades: bool) -> Ite
     if pick.choice is None:
         yield f"no pick: too few runs have a score to find {goal}"
         return
-    title = "pick" if pick.is_decided and pick.has_ended else "pick so far"
+    title = "pick" if pick.is_decided else "pick so far"
     yield f"{title}: {labels[pick.choice]}, as {goal}"
     yield f"open rivals: {_listed(pick.rivals, labels) or 'none'}"
     if pick.unscored:
@@ -108,11 +109,11 @@ def _doubts(batch: Process, pick: Pick, report: PickReport) -> Iterator[str]:
     yield CAN_BE_WRONG
 
 
-def _saving(progress: BatchProgress, report: PickReport) -> str:
+def _saving(progress: BatchProgress, pick: Pick, report: PickReport) -> str:
     if not is_partial(progress):
         return "no run was skipped, so the pick saved nothing"
     runs = format_count(progress.count, "run")
-    if not progress.skipped:
+    if not progress.skipped or pick.choice is None:
         ended = progress.succeeded + progress.failed
         return f"the table is partial, with {ended:,} of {runs}"
     saved = joules(report.saved_uj)
@@ -126,6 +127,8 @@ def _completion(batch: Process) -> str:
     progress = progress_of(batch)
     if batch.outcome is None or not (is_partial(progress) and progress.can_run_again):
         return ""
+    if progress.pick is not None and progress.pick.failures:
+        return ""  # Until their cause is repaired, more runs would fail.
     command = f"maxwell resume {shlex.quote(batch.name)} --pick none"
     rows = progress.count - progress.succeeded - progress.failed
     if (higher := higher_total_microusd(batch, rows, is_exhausted=False)) is not None:

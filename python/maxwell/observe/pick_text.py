@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.config.variants import combinations, variants, varied_names
+from maxwell.observe.call_table import escaped
 from maxwell.observe.comparison_format import group_labels
 from maxwell.units import format_count
 
@@ -54,8 +55,25 @@ def pick_clause(progress: BatchProgress) -> str:
     if (pick := progress.pick) is None:
         return ""
     if pick.choice is None:
-        return "no pick yet"
+        return "no pick" if pick.has_ended else "no pick yet"
     choice = variant_labels(progress.vary)[pick.choice]
-    if pick.is_decided and pick.has_ended:
+    if pick.is_decided:
         return f"pick: {choice}"
-    return f"pick so far: {choice} ({format_count(len(pick.rivals), 'open rival')})"
+    doubts: list[str] = []
+    if pick.rivals:
+        doubts.append(format_count(len(pick.rivals), "open rival"))
+    if pick.unscored:
+        doubts.append(f"{format_count(len(pick.unscored), 'variant')} not considered")
+    return f"pick so far: {choice}" + (f" ({', '.join(doubts)})" if doubts else "")
+
+
+def failure_clauses(progress: BatchProgress) -> list[str]:
+    """Names the variants of a pick whose runs an error has left unscored, and says why."""
+    if progress.pick is None:
+        return []
+    labels = variant_labels(progress.vary)
+    return [
+        f"{labels[one.variant]} has {format_count(one.runs, 'unscored run')} "
+        f"({escaped(one.reason)})"
+        for one in progress.pick.failures
+    ]

@@ -47,7 +47,8 @@ class ComparedGroup(msgspec.Struct, frozen=True, kw_only=True):
     share: Estimate | None
     """The mean over its tasks of their share of solved runs; None without tasks."""
     difference: Estimate | None
-    """Its share minus that of the first group; None for that group, and without tasks."""
+    """Its share minus that of the first group; None for that group, and without tasks. With a
+    pick, the first is the pick's group with the same values in the columns that are not varied."""
     is_within_noise: bool | None
     """Whether chance can explain `grade_difference`, or without grades `difference`, given that
     any group could have been the first."""
@@ -91,7 +92,8 @@ class PickSummary(msgspec.Struct, frozen=True, kw_only=True):
     open_rivals: tuple[dict[str, str], ...]
     """The variants that could still overturn it."""
     is_decided: bool
-    """Whether the batch has come to its end with no rival open."""
+    """Whether the batch has come to its end with no rival open, and no error has left a run
+    unscored."""
     skipped: int
     """The runs that the pick did not need."""
     saved_microusd: int
@@ -108,7 +110,7 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
     """Empty for a batch that has grades or repetitions, but varies nothing. It has one group."""
     groups: tuple[ComparedGroup, ...]
     """Ranked by the highest mean grade, then the highest share, and then the least energy. A
-    pick comes first."""
+    pick comes first, for each combination of values in the columns that are not varied."""
     is_paired: bool
     """Whether all groups that have tasks ran the same ones."""
     compared_tasks: int

@@ -15,7 +15,18 @@ VARIANTS_MAX: Final = 1_000
 MARGIN_POINTS: Final = 5.0
 WARM_UP_TASKS: Final = 12
 """Every variant gets this many tasks."""
+FAILURES_MAX: Final = 3
+"""The batch's cursor, which has the pick, is rewritten after every job."""
 AWAITS_RESULTS: Final = "waiting for the results from which --pick chooses the next attempts"
+
+
+class VariantFailure(msgspec.Struct, frozen=True, kw_only=True):
+    """The runs of a variant that an error has left unscored."""
+
+    variant: int
+    runs: int
+    reason: str
+    """That of the first in the batch's order."""
 
 
 class Pick(msgspec.Struct, frozen=True, kw_only=True):
@@ -28,17 +39,22 @@ class Pick(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the rule starts nothing more, because no rival is open or their tasks ran out."""
     choice: int | None = None
     """The variant that the results favour. None until one has a score."""
+    choice_tasks: int = 0
+    """How far the choice has come in the batch's order of tasks."""
     rivals: tuple[int, ...] = ()
     """The variants that could still overturn the choice."""
     unscored: tuple[int, ...] = ()
     """The variants that are left out, because under a quarter of their tasks were scored."""
     is_priced: bool = False
     """Whether costs are compared in dollars, instead of joules."""
+    failures: tuple[VariantFailure, ...] = ()
+    """Those of the three variants that have the most."""
 
     @property
     def is_decided(self) -> bool:
-        """Whether no rival is open. The choice can still be wrong."""
-        return self.choice is not None and not self.rivals
+        """Whether it has ended with every rival ruled out by scores. It can still be wrong."""
+        has_doubts = bool(self.rivals or self.unscored or self.failures)
+        return self.has_ended and self.choice is not None and not has_doubts
 
     @property
     def takes_grades(self) -> bool:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
+from msgspec.structs import replace
+
 from maxwell.records.grades import TaskGrade, attempt_grade, task_grade
 from maxwell.records.task_results import deciding_attempt
 
@@ -66,6 +68,18 @@ def scored_run(result: TaskResult, steps: int) -> ScoredRun | None:
         has_extra_tries=bool(extra),
         interruptions=len(interrupted),
     )
+
+
+def with_first_verdict(result: TaskResult) -> TaskResult:
+    """Returns a row for a pick, in which no attempt before its first verdict is a try.
+
+    Otherwise, a variant that has exited with "not scored" after its model's reply would stay
+    without scores, even after a repair.
+    """
+    if not any(attempt.is_discarded for attempt in result.history):
+        return result
+    history = tuple(replace(attempt, is_discarded=False) for attempt in result.history)
+    return replace(result, history=history, first_extra=0)
 
 
 def _has_failed_last_step(deciding: TaskAttempt, steps: int) -> bool:

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from maxwell.records.pick import MARGIN_POINTS, WARM_UP_TASKS
+from maxwell.records.pick import FAILURES_MAX, MARGIN_POINTS, WARM_UP_TASKS, VariantFailure
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -84,9 +84,10 @@ def assess(pick: Pick, table: PickTable, tasks: int) -> Assessment:
     early = {n for n, column in columns.items() if len(column.scores) < warm_up}
     unscored = {n for n, column in columns.items() if n not in early and _lacks_scores(column)}
     compared = {n: one for n, one in columns.items() if one.totals[-1].runs and n not in unscored}
-    pick = replace(pick, unscored=tuple(sorted(unscored)))
+    pick = replace(pick, unscored=tuple(sorted(unscored)), failures=_failures(columns))
     if not compared:
-        return Assessment(replace(pick, choice=None, rivals=tuple(sorted(early))), {}, {})
+        pick = replace(pick, choice=None, choice_tasks=0, rivals=tuple(sorted(early)))
+        return Assessment(pick, {}, {})
 
     uses_grades = table.grade_floor is not None
     margin = _margin(pick, uses_grades=uses_grades)
@@ -97,6 +98,7 @@ def assess(pick: Pick, table: PickTable, tasks: int) -> Assessment:
     leader = max(beliefs, key=lambda n: (beliefs[n].mean, -beliefs[n].cost))
     qualified = (n for n in beliefs if beliefs[n].mean >= beliefs[leader].mean - margin)
     choice = min(qualified, key=lambda n: (beliefs[n].cost, -beliefs[n].mean))
+    pick = replace(pick, choice=choice, choice_tasks=len(columns[choice].scores))
 
     rivals = early - {choice}
     doubts: dict[int, float] = {}
@@ -112,7 +114,7 @@ def assess(pick: Pick, table: PickTable, tasks: int) -> Assessment:
             for side in (number, other):
                 doubts[side] = doubts.get(side, 0) + exp(-_DOUBT_DECAY * errors**2) / variance
     return Assessment(
-        replace(pick, choice=choice, rivals=tuple(sorted(rivals)), is_priced=is_priced),
+        replace(pick, rivals=tuple(sorted(rivals)), is_priced=is_priced),
         {number: belief.mean for number, belief in beliefs.items()},
         {n: sqrt(doubt * beliefs[n].noise / beliefs[n].cost) for n, doubt in doubts.items()},
     )
@@ -120,6 +122,15 @@ def assess(pick: Pick, table: PickTable, tasks: int) -> Assessment:
 
 def _lacks_scores(column: Column) -> bool:
     return column.totals[-1].scored_tasks * _TASKS_PER_SCORE_MAX < len(column.scores)
+
+
+def _failures(columns: dict[int, Column]) -> tuple[VariantFailure, ...]:
+    failed = [(number, column.failures) for number, column in columns.items() if column.failures]
+    failed.sort(key=lambda item: -len(item[1]))
+    return tuple(
+        VariantFailure(variant=number, runs=len(reasons), reason=reasons[min(reasons)])
+        for number, reasons in failed[:FAILURES_MAX]
+    )
 
 
 def _margin(pick: Pick, *, uses_grades: bool) -> float:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.batch.core.verdicts import ANSWERS
 from maxwell.config.variants import variant_numbers
-from maxwell.records.scored_runs import scored_run
+from maxwell.records.scored_runs import scored_run, with_first_verdict
 
 if TYPE_CHECKING:
     from maxwell.config.variants import Vary
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 _GRADE_MAX: Final = 1e100
 """Larger grades are cut to this, so that their squares are finite."""
 _ERROR_CAUSES: Final = ANSWERS | {"judge_failed"}
+_FAILURE_CAUSES: Final = _ERROR_CAUSES | {"provider_key", "provider_credit", "start_failed"}
+"""The causes of an unscored run that may be peculiar to its variant."""
 
 
 class Totals(NamedTuple):
@@ -70,12 +72,14 @@ class Column:
         offsets: the places of its rows among those of a task, from 0.
         scores: each counted task's mean over its repetitions, or None if it is left out.
         totals: the sums over the first 0, 1, 2, … of those tasks.
+        failures: why an error has left a row unscored, by turn, even if it does not count yet.
     """
 
     def __init__(self) -> None:
         self.offsets: Final[list[int]] = []
         self.scores: Final[list[float | None]] = []
         self.totals: Final = [Totals()]
+        self.failures: Final[dict[int, str]] = {}
 
     def truncate(self, tasks: int) -> None:
         del self.scores[tasks:]
@@ -109,19 +113,23 @@ class PickTable:
 
     def record(self, turn: int, result: TaskResult) -> bool:
         """Takes up a row's latest result, and returns whether its column may have changed."""
-        run = scored_run(result, steps=0)
+        run = scored_run(with_first_verdict(result), steps=0)
         if run is not None or result.outcome in ("succeeded", "failed"):
             self._ended[turn] = run
         else:
             self._ended.pop(turn, None)
-        if run is None and result.outcome == "failed" and result.cause in _ERROR_CAUSES:
+        is_unscored = run is None and result.outcome == "failed"
+        if is_unscored and result.cause in _ERROR_CAUSES:
             self._errors.add(turn)
         else:
             self._errors.discard(turn)
         column = self.columns[self.variant_of(turn)]
+        had_failed = column.failures.pop(turn, None) is not None
+        if is_unscored and result.cause in _FAILURE_CAUSES:
+            column.failures[turn] = result.reason
         task = (turn - 1) // self.rows_per_task
         if task > len(column.scores):
-            return False
+            return had_failed or turn in column.failures
         column.truncate(task)
         self._extend(column)
         return True

@@ -104,7 +104,7 @@ class BatchSettings:
             pick,
             values=None if pick.values is None else shown(pick.values),
             open_rivals=tuple(map(shown, pick.open_rivals)),
-            statements=tuple(map(self._note, pick.statements)),
+            statements=tuple(self.redacted(self._note(text)) for text in pick.statements),
         )
 
     def _note(self, note: str) -> str:

@@ -87,10 +87,11 @@ def batch_status(
 
 
 def _has_succeeded(cursor: BatchCursor, count: int) -> bool:
-    """Returns whether every task was solved, or else a pick has ended with every attempt scored."""
+    """Returns whether every task was solved, or else a pick has ended with nothing unscored."""
     if cursor.succeeded >= (cursor.tasks_max or count):
         return True
-    if not (cursor.has_picked and cursor.succeeded):
+    pick = cursor.pick
+    if pick is None or not (pick.has_ended and cursor.succeeded) or pick.unscored:
         return False
     return cursor.scores is not None and not cursor.scores.unscored.count
 
