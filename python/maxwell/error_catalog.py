@@ -331,7 +331,7 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "The signed summary does not match the receipts. They differ in the number of batches or "
         "receipts, a process's last receipt or a total, or the summary's credits or energy do not "
         "balance. For a node, part of the audit log is missing or the ledger disagrees with the "
-        "receipts."
+        "receipts. For a batch, the signed counts or the pick do not follow from the attempts."
     ),
     "MX1613": (
         "`report.json` does not match the signed summary, or one of its values contradicts the "

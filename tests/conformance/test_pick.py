@@ -11,6 +11,7 @@ from contextlib import closing
 from pathlib import Path
 
 import httpx
+import msgspec
 import pytest
 
 import maxwell
@@ -18,8 +19,13 @@ from conformance.batch_interfaces import CommandLine
 from conformance.deployment import cli, output_of, spawn, terminate
 from daemon.browser import open_page
 from maxwell.api.state_dir import read_connection_info
+from maxwell.audit.run import audit_folder
+from maxwell.audit.signed_files import SCORE_FILE, describe_file
 from maxwell.errors import ConfigError
-from maxwell.records.run_directory import HISTORY_FILE
+from maxwell.receipts.key import node_signer
+from maxwell.receipts.score_statement import read_score, sign_score
+from maxwell.records.run_directory import HISTORY_FILE, STATUS_FILE
+from maxwell.records.run_files import RunFiles
 from support.program import await_true, started
 
 CHROMIUM = shutil.which("chromium")
@@ -181,6 +187,66 @@ def test_shared_copy_and_its_audit_are_marked_as_partial():
         ("bad", "closed", "1"),
         ("poor", "closed", "1"),
     }
+
+
+def test_audit_confirms_only_the_pick_that_follows_from_the_attempts(tmp_path):
+    keys = {"MAXWELL_DATA_DIR": str(tmp_path / "data")}
+    assert cli("run", "--out=out", *SIZE_FLAGS, "--pick=best", "--", *SIZES, environ=keys).code == 0
+    assert "pick" in [check.name for check in audit_folder(Path("out")).checks]
+    status_file, score_file = Path("out", STATUS_FILE), Path("out", SCORE_FILE)
+    saved, statement = status_file.read_text(), read_score(score_file.read_bytes(), what="")
+
+    def audit_with(pick=None, *, release=statement.maxwell, **progress):
+        """Edits the status, and signs it with the run's own key."""
+        status = json.loads(saved)
+        status["process"]["batch"] |= progress
+        status["process"]["batch"]["pick"] |= pick or {}
+        status_file.write_text(json.dumps(status))
+        assert audit_folder(Path("out")).violation.code == "MX1613"
+        with RunFiles(Path("out")) as files:
+            signed = [describe_file(files, file.path) for file in statement.files]
+        edited = msgspec.structs.replace(statement, files=signed, maxwell=release)
+        score_file.write_bytes(sign_score(edited, node_signer(tmp_path / "data/node.key")))
+        return audit_folder(Path("out"))
+
+    for edit in (
+        {"pick": {"choice": 0}},
+        {"pick": {"rivals": [2]}},
+        {"pick": {"goal": "cheapest", "margin": -1}},
+        {"vary": {"size": ["good", "bad", "poor"]}},
+        {"vary": {"size": []}},
+        {"shuffle": {"seed": 1, "tasks": TASKS, "rows_per_task": 3}},
+        {"shuffle": {"seed": 0, "tasks": 10**12, "rows_per_task": 3}},
+    ):
+        assert audit_with(**edit).violation.code == "MX1612", edit
+    for edit in (
+        {"pick": {"choice": 0, "has_ended": False}},
+        {"pick": {"choice": 2}, "release": "9.0"},
+    ):
+        audit = audit_with(**edit)
+        assert audit.score.pick.choice == 1
+        assert "pick" not in [check.name for check in audit.checks]
+        assert "this audit does not confirm" in audit.notes[0]
+
+
+def test_misspelt_model_gets_one_hint_which_pays_for_nothing_twice(provider):
+    def run(out, *options):
+        words = ("run", f"--out={out}", "--tasks=tasks.csv", "--judge=grep -qx right", *options)
+        return cli(*words, "--", *COMMAND, environ=provider.environ("openai"))
+
+    def tasks_of(out, model):
+        rows = maxwell.open_run(out).rows()
+        return {row["id"] for row in rows if row["model"] == model and row["score"] == "solved"}
+
+    first = run("first", "--vary=model=gpt-4o-mini,gpt-4.1-mini,gtp-4o", "--pick=best")
+    assert first.code == 1
+    (hint,) = (line for line in first.err.splitlines() if "maxwell resume" in line)
+    assert re.search(r"model=gtp-4o has 12 unscored runs \(.* 404", hint)
+    assert "pick so far: model=gpt-4.1-mini" in first.err
+    assert audit_folder(Path("first")).score.pick.failures[0].variant == 2
+    options = re.search(r"new batch with `(.*?)`", hint)[1].split()
+    assert run("second", "--vary=model=gpt-4o", *options).code == 0
+    assert tasks_of("second", "gpt-4o") == tasks_of("first", "gpt-4.1-mini")
 
 
 def test_pick_through_plain_http(daemon):

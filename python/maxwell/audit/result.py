@@ -49,7 +49,7 @@ class SignedScore(msgspec.Struct, frozen=True, kw_only=True):
     total: Tally
     variants: list[Tally]
     pick: Pick | None = None
-    """The pick in the signed status. Its numbers are positions in `variants`."""
+    """The pick that follows from the attempts. Its numbers are positions in `variants`."""
     is_partial: bool = False
     """Whether a pick has left tasks without a run, so that the variants ran different ones."""
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
+from functools import partial
 from itertools import groupby
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
 
+from maxwell.api.models import BatchProgress
 from maxwell.audit.node import audit_records
 from maxwell.audit.result import Check, SignedScore
 from maxwell.audit.score_tally import tally_tasks
@@ -21,15 +23,16 @@ from maxwell.audit.signed_files import (
     other_paths,
     read_score_file,
 )
+from maxwell.audit.verify_pick import recomputed_pick
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.receipts.key import format_public_key
 from maxwell.records.batch_run import BatchRunFile
-from maxwell.records.pick import Pick
 from maxwell.records.run_directory import BATCH_FILE, HISTORY_FILE, STATUS_FILE, TASKS_FILE
 from maxwell.records.run_files import RunFiles
 from maxwell.records.segments import list_segments
 from maxwell.records.task_results import Task
 from maxwell.units import NS_PER_S
+from maxwell.version import __version__
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -38,6 +41,7 @@ if TYPE_CHECKING:
     from maxwell.audit.result import Audit
     from maxwell.receipts.checkpoint import Checkpoint
     from maxwell.receipts.score_statement import BatchTotals, ScoreStatement
+    from maxwell.records.pick import Pick
 
 LIMIT_NOTE: Final = (
     "this shows what the key's owner signed; it proves neither an honest operator nor a right judge"
@@ -45,6 +49,10 @@ LIMIT_NOTE: Final = (
 UNSIGNED_NOTE: Final = (
     "the score is unsigned, as in any run of a release up to 0.5.0, so results, answers and judges "
     "were not checked"
+)
+OTHER_PICK_NOTE: Final = (
+    "the saved status has another pick, which reports show and this audit does not confirm; the "
+    "one above follows from the attempts"
 )
 _RECORD_BYTES_MAX: Final = 16 << 20
 """The limit of a saved run's reader, for a file's only record and for each line."""
@@ -70,12 +78,8 @@ class _History(msgspec.Struct, frozen=True):
     runs: list[_Run] = []
 
 
-class _Progress(msgspec.Struct, frozen=True):
-    pick: Pick | None = None
-
-
 class _Batch(msgspec.Struct, frozen=True):
-    batch: _Progress
+    batch: BatchProgress
 
 
 class _Status(msgspec.Struct, frozen=True):
@@ -116,7 +120,7 @@ def _audit_score(files: RunFiles, statement: ScoreStatement, audit: Audit) -> No
         Check("files", f"{len(statement.files):,} results, logs and records match {SCORE_FILE}")
     )
     if statement.totals is not None:
-        audit.score = _recomputed(files, statement, statement.totals)
+        audit.score = _recomputed(files, statement, statement.totals, audit)
     audit.unchecked = other_paths(files.path, [SCORE_FILE, *COVERED_PATHS])
     audit.notes.append(LIMIT_NOTE)
 
@@ -167,7 +171,9 @@ def _owner_text(files: RunFiles, path: str) -> str:
     return ""
 
 
-def _recomputed(files: RunFiles, statement: ScoreStatement, totals: BatchTotals) -> SignedScore:
+def _recomputed(
+    files: RunFiles, statement: ScoreStatement, totals: BatchTotals, audit: Audit
+) -> SignedScore:
     whole, variants = tally_tasks(_tasks(files), totals.varied)
     for name, signed, counted in (
         ("tasks", totals.tasks, whole.tasks),
@@ -183,7 +189,7 @@ def _recomputed(files: RunFiles, statement: ScoreStatement, totals: BatchTotals)
     if any(file.path == HISTORY_FILE for file in statement.files):  # Release 0.4.0 kept none.
         runs = _decoded(files, HISTORY_FILE, _History).runs
     judges = _judges(runs)
-    pick = _signed_pick(files, len(variants))
+    pick = _checked_pick(files, statement, totals, audit)
     signed_at = datetime.fromtimestamp(statement.signed_unix_ns // NS_PER_S, UTC)
     return SignedScore(
         name=statement.name,
@@ -204,13 +210,23 @@ def _recomputed(files: RunFiles, statement: ScoreStatement, totals: BatchTotals)
     )
 
 
-def _signed_pick(files: RunFiles, variant_count: int) -> Pick | None:
-    pick = _decoded(files, STATUS_FILE, _Status).process.batch.pick
-    if pick is None:
+def _checked_pick(
+    files: RunFiles, statement: ScoreStatement, totals: BatchTotals, audit: Audit
+) -> Pick | None:
+    """Returns the pick that follows from the attempts, and compares the status's with it."""
+    progress = _decoded(files, STATUS_FILE, _Status).process.batch
+    if progress.pick is None:
         return None
-    named = [*pick.rivals, *pick.unscored, *([] if pick.choice is None else [pick.choice])]
-    if not all(0 <= variant < variant_count for variant in named):
-        raise BadReceipt(f"{STATUS_FILE} picks a variant that {TASKS_FILE} lacks", code="MX1612")
+    pick = recomputed_pick(progress, totals, partial(_tasks, files))
+    if pick == progress.pick:
+        audit.checks.append(Check("pick", f"follows from the attempts in {TASKS_FILE}"))
+    elif pick.has_ended and statement.maxwell == __version__:
+        raise BadReceipt(
+            f"the pick in {STATUS_FILE} does not follow from the attempts in {TASKS_FILE}",
+            code="MX1612",
+        )
+    else:  # A crash can leave the status behind its tasks, and a release may change the rule.
+        audit.notes.append(OTHER_PICK_NOTE)
     return pick
 
 
