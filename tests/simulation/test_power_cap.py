@@ -6,7 +6,7 @@ import pytest
 
 from simulation.machine.programs import Allocate, Compute, Script, Sleep
 from simulation.scenario import simulated
-from simulation.steps import IDLE, SHORT, SPIN, drain, join, open_unaudited, running
+from simulation.steps import IDLE, SHORT, SPIN, drain, join, open_unaudited, reserved, running
 from simulation.world import J
 
 pytestmark = pytest.mark.slow
@@ -124,3 +124,50 @@ async def test_first_dollar_only_accounts_leave_savings_for_the_others(world):
         await world.submit(node, name, IDLE, count=8, parallel=8, kind="command", account=name)
     await asyncio.sleep(2)
     assert len(running(world)) == 32
+
+
+async def capped_home_and_peer(world):
+    """Returns a node with a small cap whose jobs all run on a peer."""
+    (a,) = await world.cluster("a", **CAP)
+    await join(world.add_node("b", cells=16))
+    await asyncio.sleep(10)
+    await drain(a)
+    return a
+
+
+@pytest.mark.parametrize("restart", ["never", "lost"])
+@pytest.mark.parametrize("account", ["default", "lab"])
+@simulated
+async def test_small_jobs_start_together_on_another_node(world, account, restart):
+    a = await capped_home_and_peer(world)
+    await open_unaudited(a, "lab", "0 J", spend_max="1 USD/day")
+    agent = Script((Compute(0.02), Sleep(30), Compute(0.02)))
+    options = {"kind": "carried", "account": account, "restart": restart}
+    batch = await world.submit(a, "agents", agent, count=16, parallel=16, **options)
+    await asyncio.sleep(10)
+    assert list(running(world).values()) == ["b"] * 16
+    assert (await world.wait(batch)).batch.succeeded == 16
+
+
+@pytest.mark.parametrize(
+    "script",
+    [Script((Sleep(5), Compute(10))), Script((Sleep(5), Allocate(1_700), Sleep(60)))],
+    ids=["cpu", "memory"],
+)
+@simulated
+async def test_job_on_another_node_outgrows_its_small_reservation(world, script):
+    a = await capped_home_and_peer(world)
+    await open_unaudited(a, "lab", f"{a.ledger.balance('default') - 2 * J} uJ")
+    job = await world.submit(a, "job", script, kind="carried")
+    assert (await world.wait(job)).exit_code == 0
+    assert [attempt.node.name for attempt in job.attempts] == ["b"]
+
+
+@simulated
+async def test_job_on_another_node_spends_only_what_its_account_has_reserved(world):
+    a = await capped_home_and_peer(world)
+    await open_unaudited(a, "lab", f"{a.ledger.balance('default') - 5 * J} uJ")
+    await world.submit(a, "busy", SPIN, count=4, parallel=4, kind="carried")
+    await asyncio.sleep(20)
+    assert len(running(world)) == 4
+    assert cpu_s(world) * 5 * J <= await reserved(a)

@@ -357,7 +357,7 @@ class SubmissionRouter:
             home=home or self._member.name,
             work=msgspec.json.encode(stored).decode(),
             account=account,
-            funds=config.funds_uj,
+            funds=await billing.share_credits(config),
             result_streams=result_streams,
             cores=config.cores,
             gpus=config.gpus,

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from maxwell.cluster.core.assignment import TOO_HOT
 from maxwell.cluster.core.job_status import encode_error, lost_row
+from maxwell.cluster.core.state_schema import SCHEMA_VERSION
 from maxwell.cluster.jobs.bill_delivery import BillSender, bills_of, without_attempt
 from maxwell.cluster.jobs.reservation_client import INSUFFICIENT_FUNDS, ReservationClient
 from maxwell.config.account_names import join_account, split_account
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.core.actions import Amendment
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
+    from maxwell.config import ProcessConfig
     from maxwell.daemon.http.engine_client import EngineClient
     from maxwell.daemon.rpc.batch_messages import Bill, ExtendGrant, ReportCalls
     from maxwell.util.clock import Clock
@@ -141,6 +143,14 @@ class RemoteBilling:
         if split_account(account).home in self._member.reconciler.members:
             return True
         return any(item.share_ppm for item in await self._sources(account))
+
+    async def share_credits(self, job: ProcessConfig) -> int:
+        """Returns the credits to reserve for each attempt of a job on another node."""
+        # An earlier release gives a job its full funds, whatever has been reserved.
+        has_earlier_release = self._member.reconciler.membership.ring.schema < SCHEMA_VERSION
+        if has_earlier_release or not job.funding.has_working_balance:
+            return job.funds_uj
+        return (await self._engine.request(messages.SizeShare(job), messages.ShareSize)).credits
 
     async def reserve(self, account: str, credits: int) -> str:
         """Reserves energy for one run of a job on another node, and returns the share's ID.

@@ -13,11 +13,13 @@ from maxwell.daemon.storage.process_status_views import (
     process_status,
 )
 from maxwell.daemon.storage.usage import final_usage
+from maxwell.engine.core.working_balance import NEEDED_CPU_MS
 from maxwell.records.call_approvals import call_counts
 from maxwell.records.model_bill import total, unpaid_credits
 
 if TYPE_CHECKING:
     from maxwell.api import models as api
+    from maxwell.config import ProcessConfig
     from maxwell.daemon.replication.service import LedgerService
     from maxwell.daemon.services.job_queries import JobQueries
     from maxwell.daemon.services.late_usage import LateUsage
@@ -62,6 +64,20 @@ class ClusterAttempts:
         """Confirms a usage checkpoint, and releases the calls that waited for it."""
         self._checkpoints.confirm(pid, version)
         self._engine.poll_subsystems()
+
+    def share_credits(self, process: ProcessConfig) -> int:
+        """Returns the credits to reserve before a job starts on another node.
+
+        Its full funds save a short job the extensions, but a low power cap cannot spare them.
+        A module needs them, because only the node that compiles it knows its fee and its bond.
+        """
+        economy = self._engine.economy
+        is_capped = economy.has_chosen_cap and economy.has_income(process.account)
+        if not is_capped or process.module:
+            return process.funds_uj
+        source = economy.ledger.dollar_payers.source_of(process.account)
+        affordable = min(process.funds_uj, economy.income_mw(source) * NEEDED_CPU_MS)
+        return max(self._engine.start_credits(process), affordable)
 
     def set_reserved(self, request: messages.SetReserved) -> messages.ProcessList:
         entry = self._queries.require_active(request.name)

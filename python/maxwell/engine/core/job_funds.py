@@ -90,8 +90,11 @@ class JobFunds:
     @property
     def start_credits(self) -> int:
         """The least that the account must have for the process to start."""
-        sizes = self.working_balance
-        return self.full_credits if sizes is None else min(self.full_credits, sizes.needed())
+        if (sizes := self.working_balance) is None:
+            return self.full_credits
+        credits = min(self.full_credits, sizes.needed())
+        reserved_uj = self._entry.config.reserved_uj
+        return credits if reserved_uj is None else min(credits, reserved_uj)
 
     @property
     def initial_credits(self) -> int:
@@ -153,7 +156,7 @@ class JobFunds:
         """Funds the start of one of an account's `jobs`, and returns the amount."""
         credits, account = self.start_credits, self._entry.config.account
         if (sizes := self.working_balance) is not None and account not in ledger.dollar_payers:
-            spare = sizes.affordable(spare_credits, jobs)
+            spare = self.within_reservation(sizes.affordable(spare_credits, jobs))
             credits = max(credits, min(spare, self.full_credits))
         ledger.lease(self._entry.pid, account, credits)
         self.opening_credits = credits
