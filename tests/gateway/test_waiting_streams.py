@@ -12,7 +12,7 @@ from openai.lib.streaming.chat import ChatCompletionStreamState
 
 from maxwell.gateway.engine.funds.budget_hooks import PurseOwner
 from maxwell.gateway.engine.scheduling import job_calls
-from maxwell.gateway.worker.calls import stream_signs, waiting_client
+from maxwell.gateway.worker.calls import call_wait, stream_signs, waiting_client
 from maxwell.gateway.worker.serving.client_stream import ClientStream
 from maxwell.gateway.worker.serving.routes import Route
 from support.program import HANG_S
@@ -22,6 +22,7 @@ from support.provider.server import KEYS, Handler
 
 from .conftest import wait_until
 from .session import APIS, session
+from .test_flex_discount import raw_call
 from .test_trials import MODELS, contended
 
 NO_TRIAL_MICROUSD = 500_000
@@ -275,6 +276,18 @@ def test_429_names_the_soft_limit_only_if_the_job_may_have_one(monkeypatch, may_
         s.http.headers.update(NODE)
         reply = s.call("chat", model="gpt-5")
     assert (reply.status_code, "--soft-limit" in reply.text) == (429, may_soften)
+
+
+def test_held_call_of_urllib_is_kept_alive_while_better_batches_may_delay_it(monkeypatch):
+    monkeypatch.setattr(waiting_client, "_INTERIM_INTERVAL_S", 0.01)
+    monkeypatch.setattr(call_wait, "UNKNOWN_PATIENCE_MS", HANG_S * 1_000)
+    with (
+        contended(NO_TRIAL_MICROUSD) as (s, _),
+        raw_call(s, "x-unknown", stream=False, agent="Python-urllib/3.12") as lines,
+    ):
+        assert lines.readline() == b"HTTP/1.1 100 Continue\r\n"
+        s.provider.release.set()
+        assert b"four." in lines.read()
 
 
 def test_error_page_becomes_an_error_event():

@@ -2,6 +2,7 @@
 
 from maxwell.api.models import Submission
 from maxwell.config.batches import INDEX_VARIABLE, member_name
+from maxwell.executor.judge import EXIT_CODE_VARIABLE
 from maxwell.units import parse_cost_microusd, parse_energy_uj
 
 PROVIDER_KEY = {"OPENAI_API_KEY": "sk-simulated"}
@@ -91,7 +92,13 @@ class Job:
 
     def member_with(self, environ):
         """Returns the job of a batch whose program has these variables."""
-        return self.member(int(environ[INDEX_VARIABLE]))
+        index = int(environ[INDEX_VARIABLE])
+        job = self.member(index)
+        if EXIT_CODE_VARIABLE not in environ and any(one.has_timed_out for one in job.attempts):
+            # The batch repeats such an attempt as a new job, which has a row of its own.
+            self.members[index, len(self.members)] = self.members.pop(index)
+            job.row_id = "replaced"
+        return self.member(index)
 
     def member(self, index):
         if index not in self.members:

@@ -6,8 +6,10 @@ from collections import Counter
 import pytest
 
 from maxwell.client import requests
+from maxwell.engine.drivers.model_calls.runaway_calls import WAITING_AS_RUNAWAY
 from maxwell.records.batch_holds import HOLD_REASONS
 from maxwell.records.energy_cost_pair import Amount
+from simulation import daily_rivals
 from simulation.machine.programs import Call, Compute, Script, Sleep
 from simulation.rivals import submit_judged
 from simulation.scenario import simulated
@@ -71,17 +73,15 @@ async def test_batch_that_solves_most_gets_the_resource(world, resource):
         await submit(world, node, "loop", [small] * 2_000, 0),
     )
     await asyncio.sleep(90)
-    best, poor, looping = [await world.status(batch) for batch in batches]
+    best, poor = [await world.status(batch) for batch in batches[:2]]
     sizes = (1, 4 if is_power else 1, 1)
     used = sum(calls(batch) * size for batch, size in zip(batches, sizes, strict=True))
     solved_by_equal_shares = used / 3 * (0.9 / 2 + 0.1 / 4 / sizes[1])
     assert best.results + poor.results >= 1.5 * solved_by_equal_shares
-    assert best.batch.standing.resource == resource
-    assert best.batch.standing.share_ppm == pytest.approx(888_888, rel=0.03)
-    assert looping.batch.standing.leader == "cheap"
-    assert 62_500 <= looping.batch.standing.weight_ppm < 100_000
     await asyncio.sleep(30)
-    poor = await world.status(batches[1])
+    best, poor, looping = [await world.status(batch) for batch in batches]
+    assert (best.batch.standing.resource, best.batch.standing.share_ppm) == (resource, 888_888)
+    assert (looping.batch.standing.leader, looping.batch.standing.weight_ppm) == ("cheap", 62_500)
     assert poor.batch.active <= 2
     assert poor.reason == HOLD_REASONS["weight"]
     assert min(await shares(batches, 60)) > 0.01
@@ -118,6 +118,16 @@ async def test_equal_batches_share_equally_whatever_their_jobs(world, jobs):
     batches = await cheap(world, node), await cheap(world, node, "wide", parallel=jobs)
     await asyncio.sleep(0 if jobs == 40 else 60)  # Until its first tasks end, calls are overdue.
     assert await shares(batches, 40) == pytest.approx([0.5, 0.5], abs=0.07)
+
+
+@pytest.mark.parametrize(("scope", "least"), [("off", 0.03), ("account", 0.1)])
+@simulated
+async def test_very_wide_batch_takes_less_than_without_weights(world, scope, least):
+    """Its 200 jobs cannot all wait for equal shares within the patience of their clients."""
+    node = await one_node(world, verdict_weights=scope)
+    batches = await cheap(world, node), await cheap(world, node, "wide", parallel=200)
+    narrow, _ = await shares(batches, 100)
+    assert least < narrow < 2.5 * least
 
 
 @simulated
@@ -187,6 +197,58 @@ async def test_weights_keep_no_call_waiting_past_its_patience(world):
         if wait := (await world.status(looping)).call_wait:
             longest_ms = max(longest_ms, wait.waited_ms)
     assert 15_000 < longest_ms < 25_000
+
+
+@pytest.mark.parametrize("kind", ["command", "carried"])
+@pytest.mark.parametrize("scope", ["off", "account"])
+@simulated
+async def test_client_with_a_short_unstated_timeout_gets_the_same_verdicts(world, scope, kind):
+    nodes = await world.cluster("a", "b", verdict_weights=scope)
+    if kind == "carried":
+        await drain(nodes[0])
+    await cheap(world, nodes[0], count=100, kind=kind)
+    steps = [call(400, timeout_s=7)] * 4
+    poor = await submit(world, nodes[0], "dear", steps, 1, count=20, kind=kind)
+    progress = (await world.wait(poor)).batch
+    scores = progress.scores
+    assert (progress.succeeded, scores.unsolved.count, scores.extra_tries) == (2, 18, 0)
+    attempts = [one for job in poor.members.values() for one in job.attempts]
+    given_up = sum(one.has_timed_out for one in attempts)
+    # Only jobs that are waiting when the first client gives up can lose their work.
+    assert given_up == 0 if scope == "off" else 1 <= given_up <= 8
+
+
+@pytest.mark.parametrize("names", ["a", "ab"])
+@simulated
+async def test_impatient_runaway_under_a_daily_limit_gets_its_verdict(world, names):
+    home = await daily_rivals.open_lab(world, 1_000_000, names)
+    if home.is_member:
+        await drain(home)  # Every call is paid from another node.
+    good = daily_rivals.script(daily_rivals.Outcome(True, 10_000))
+    long = Script((daily_rivals.call(5_000)._replace(timeout_s=12),) * 24)
+    tasks = {"good": [good] * 60, "long": [long] * 12}
+    batches = await daily_rivals.submit_rivals(world, home, tasks, parallel=4)
+    await asyncio.sleep(5)
+    runaway = batches[1].members[1]
+    while (await world.status(runaway)).reason != WAITING_AS_RUNAWAY:
+        assert not runaway.attempts[0].has_timed_out
+        await asyncio.sleep(1)
+    await asyncio.sleep(14)
+    assert runaway.attempts[0].has_timed_out
+    await home.client.ask(requests.limit_account(daily_rivals.ACCOUNT, "10 USD/day"))
+    assert await daily_rivals.solved(world, batches) == [60, 12]
+
+
+@simulated
+async def test_killing_a_job_whose_call_has_yielded_neither_repeats_it_nor_ends_the_waits(world):
+    node = await one_node(world)
+    best, looping = await cheap(world, node), await loop(world, node)
+    await asyncio.sleep(60)
+    for job in list(looping.members.values())[:3]:
+        await world.kill(job)
+    await asyncio.sleep(20)
+    assert (await world.status(looping)).batch.failed == 3
+    assert (await shares((best, looping), 30))[0] > 0.8
 
 
 @simulated

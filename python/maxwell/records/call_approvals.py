@@ -136,6 +136,8 @@ class CallAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
     """The `total_spend_max` of the attempt's batch."""
     daily_microusd: int | None = None
     """The account's daily limit. A payer of 0.4.0 does not state it."""
+    delayed: tuple[int, ...] = ()
+    """The calls that wait because their task is a runaway."""
 
 
 Report: TypeAlias = CallReport | Renewal

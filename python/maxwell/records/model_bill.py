@@ -23,6 +23,8 @@ REGISTERED_PROVIDER: Final = "maxwell"
 """The `provider` of calls to registered transformers, which the gateway runs itself."""
 UNCOUNTED: Final = "uncounted"
 """The `operation` of a request whose cost is unknown. Its `model` names the endpoint."""
+YIELDED_ERROR: Final = "the job gave up on a call that was waiting for better batches"
+"""A `ModelBill.last_error` after which a batch repeats the attempt."""
 PRICE_AGE_DAYS_MAX: Final = 60
 OLD_PRICES_LABEL: Final = f"over {PRICE_AGE_DAYS_MAX} days old"
 _STATUS_DIGITS: Final = 3

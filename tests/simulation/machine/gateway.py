@@ -15,6 +15,7 @@ from maxwell.gateway.shared.billing_ipc import (
     Granted,
     Reserve,
     Settle,
+    Withdraw,
     write,
 )
 from maxwell.gateway.shared.environment import gateway_key
@@ -116,6 +117,15 @@ class ScriptedGateway(GatewayProcess):
         if turn is not None:
             self._turns[id_], request.call = turn, turn.annotate(record)
         self._to_engine(number, request)
+        if call.timeout_s is not None:
+            self._node.cells.process.call_later(call.timeout_s, self._give_up, id_)
+
+    def _give_up(self, id_):
+        if id_ in self._unsent:
+            number, attempt, _ = self._unsent[id_]
+            attempt.has_timed_out = True
+            self._to_engine(number, Withdraw(id_))
+            self._to_engine(number, Withdraw(id_, is_final=True))
 
     def _refuse(self, id_, caller, call):
         if turn := self._turns.pop(id_, None):
@@ -149,7 +159,7 @@ class ScriptedGateway(GatewayProcess):
                 return
             if message.outcome != "granted":
                 self._node.world.note(f"{attempt} is refused a call")
-                if not isinstance(attempt, Key):
+                if not isinstance(attempt, Key) and message.outcome != "overdue":
                     self._node.world.audit.on_refusal(attempt, call)
                 self._refuse(message.id, attempt, call)
                 return

@@ -30,6 +30,7 @@ class Call(NamedTuple):
     The provider first gives each `Verdict` in `answers`, free of charge. `rejected` is final,
     has `error_status`, and is blamed on `blocker`. Under a soft limit, it offers its `forecast`.
     It offers `optional` before `bound`. If it `is_ignored`, its outcome does not affect the steps.
+    Its client gives up if it has not been sent within `timeout_s`, which Maxwell is not told.
     """
 
     price: Amount = Amount(2_000_000, 10_000)
@@ -48,6 +49,7 @@ class Call(NamedTuple):
     optional: Amount | None = None
     conversation: str = ""
     is_flex: bool = False
+    timeout_s: float | None = None
 
 
 class Write(NamedTuple):
@@ -90,6 +92,7 @@ class Attempt:
         is_recorded: whether the engine has committed since, or after recovering from a crash.
         has_crashed: whether its daemon crashed before `is_recorded`.
         has_lost_cell: whether its cell crashed under it, which cuts its calls off.
+        has_timed_out: whether its client has given up on a call.
         lacked_memory: whether its machine has killed it to free memory.
         has_lost_meter: whether its machine lost power before `is_recorded`.
     """
@@ -105,7 +108,7 @@ class Attempt:
         self.is_running, self.is_superseded = True, False
         self.is_reported = self.is_recorded = self.has_crashed = self.has_lost_meter = False
         self._steps = list(job.script_on(node).steps)
-        self.lacked_memory = False
+        self.lacked_memory = self.has_timed_out = False
         self._progress_s = 0.0
         self._is_calling = self.has_lost_cell = False
 

@@ -17,7 +17,7 @@ from maxwell.batch.core.judge import RAISED, provider_error
 from maxwell.batch.core.obstacles import obstacle_of
 from maxwell.records.exit_policy import is_declined
 from maxwell.records.judging import Judgement
-from maxwell.records.model_bill import error_status, total, unrecovered_error
+from maxwell.records.model_bill import YIELDED_ERROR, error_status, total, unrecovered_error
 
 if TYPE_CHECKING:
     from maxwell.api.models import Process
@@ -129,6 +129,14 @@ def declines_score(config: ProcessConfig, exited: Process) -> bool:
     if not (config.judge or config.escalate):
         return False
     return is_declined(exited.cause, exited.exit_code)
+
+
+def failed_by_yielding(exited: Process) -> bool:
+    """Returns whether a command has failed because its batch's weight kept a call waiting."""
+    models = exited.judging.command_models if exited.judging else exited.models
+    if exited.cause not in ANSWERS or blocker_of(exited):
+        return False
+    return provider_error(models) == YIELDED_ERROR
 
 
 def was_answered(exited: Process) -> bool:

@@ -219,7 +219,10 @@ class RemoteCallQueue(PurseOwner):
         total = self._ledger.batch_totals.limit_microusd(self._batch)
         warning = self._limits.take_warning()
         daily = self._ledger.daily_limits.limit_microusd(self.payer)
-        return CallAnswer(dict(self._amounts), ceiling, limits, warning, lease, total, daily)
+        now_ns, waiting = self._clock.monotonic_ns(), self.calls.waiting.items()
+        delayed = tuple(number for number, call in waiting if self.holds_runaway(call, now_ns))
+        amounts = dict(self._amounts)
+        return CallAnswer(amounts, ceiling, limits, warning, lease, total, daily, delayed)
 
     def lease_max(self, held: Amount = NOTHING) -> Amount | None:
         """Returns the largest lease for a job with `held`, or None if other calls need the funds.

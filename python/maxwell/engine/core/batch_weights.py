@@ -37,7 +37,8 @@ _NODE_POOL: Final = "*"
 """No account has this name."""
 _TALLY_LIFE_NS: Final = 60 * NS_PER_S
 """A cluster batch that has had no job here for this long may have been replaced by a namesake."""
-_TALLIES_MAX: Final = 1_024
+_BATCHES_MAX: Final = 1_024
+"""Bounds each record that outlasts the jobs of a batch."""
 
 
 class HeldBatch(Protocol):
@@ -101,6 +102,8 @@ class BatchWeights(Subsystem):
         """The jobs that have started, by batch."""
         self._guest_standings: dict[str, tuple[Standing, int]] = {}
         """Those of running batches that this node does not hold, each with its time."""
+        self._impatient: dict[str, None] = {}
+        """See `is_impatient`. A namesake probably has the same client, so it stays listed."""
 
     def pool_of(self, config: ProcessConfig) -> str | None:
         """Returns a name that a batch or its job shares with its rivals; None if it has none."""
@@ -172,6 +175,16 @@ class BatchWeights(Subsystem):
         is_current = self._engine.clock.elapsed_ns - weighed_ns < STANDING_S * NS_PER_S
         return standing if is_current else None
 
+    def is_impatient(self, name: str) -> bool:
+        """Returns whether a batch's client has given up on a call that its weight had delayed."""
+        return name in self._impatient
+
+    def note_impatience(self, name: str) -> None:
+        """Keeps the weight of a batch from delaying any more of its calls."""
+        self._impatient[name] = None
+        if len(self._impatient) > _BATCHES_MAX:
+            del self._impatient[next(iter(self._impatient))]
+
     def spawn_fields(self, entry: ProcessEntry) -> Message:
         """Notes a judged batch's job that starts."""
         if not (entry.config.judge and (name := entry.config.batch_name)):
@@ -203,7 +216,7 @@ class BatchWeights(Subsystem):
             ended += 1
             usage = usage.plus(entry)
         self._tallies[name] = _Tally(solved, ended, usage, self._engine.clock.elapsed_ns)
-        if len(self._tallies) > _TALLIES_MAX:
+        if len(self._tallies) > _BATCHES_MAX:
             del self._tallies[next(iter(self._tallies))]
 
     def _tally(self, name: str) -> _Tally:

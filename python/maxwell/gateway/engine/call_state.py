@@ -58,6 +58,7 @@ class Call:
         approval: its request to a payer on another node, until it is granted or denied.
         has_awaited_cluster: whether it has waited because its node was cut off.
         place: its place at a rate limit.
+        has_yielded: whether it has waited for the sake of a better batch.
         is_in_conversation: whether the finishing order counts it.
         purse: the budget that pays for it, once it is `RESERVED`.
         funds: its reservation, from then on.
@@ -82,6 +83,7 @@ class Call:
         self.approval: Approval | None = None
         self.has_awaited_cluster = False
         self.place: QueuedCall | None = None
+        self.has_yielded = False
         self.is_in_conversation = False
         self.trial: Trial | None = None
         self.step: CallStep | None = None
@@ -91,6 +93,12 @@ class Call:
     def waited_ns(self, now_ns: int) -> int:
         """Returns the time since the call was first considered."""
         return 0 if self.ticket is None else now_ns - self.considered_ns
+
+    def use_up_patience(self) -> None:
+        """Notes a wait for the sake of better batches. A rate limit must not add a second one."""
+        self.has_yielded = True
+        if self.request.demand is not None:
+            self.request.demand.patience_ms = 0
 
 
 class CallTable:

@@ -643,7 +643,7 @@ class Gateway:
     def _reply(self, decision: Decision) -> Granted:
         call = decision.call
         if decision.outcome == "overdue":
-            self._unanswered.on_overdue(call.request.call)
+            self._unanswered.on_overdue(call)
         return Granted(
             call.request.id,
             decision.outcome,

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.gateway.engine.call_state import Phase
-from maxwell.records.model_bill import UNCOUNTED, last_errors
+from maxwell.records.model_bill import UNCOUNTED, YIELDED_ERROR, last_errors
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
@@ -28,28 +28,30 @@ class UnansweredCall:
 
     def __init__(self) -> None:
         self._call: CallRecord | None = None
+        self._error = _ERROR
 
-    def on_overdue(self, call: CallRecord) -> None:
+    def on_overdue(self, call: Call) -> None:
         """Takes in a call that waits no longer."""
-        if call.operation != UNCOUNTED:
-            self._call = call
+        if call.request.call.operation != UNCOUNTED:
+            self._call = call.request.call
+            self._error = YIELDED_ERROR if call.has_yielded else _ERROR
 
     def on_dropped(self, calls: Iterable[Call], now_ns: int) -> None:
         """Takes in the calls that still wait when their job or their worker ends."""
         for call in calls:
             if call.phase is Phase.RATE_LIMITED or call.waited_ns(now_ns) > _USUAL_WAIT_NS:
-                self.on_overdue(call.request.call)
+                self.on_overdue(call)
 
     def on_settled(self, call: CallRecord) -> None:
         """Takes in the end of one attempt to send a call."""
         if call.refused or call.operation == UNCOUNTED:
             return
         if call.is_deferred:
-            self._call = call
+            self._call, self._error = call, _ERROR
         elif call.status or not (call.failed or call.estimated):
             self._call = None
 
     def report(self, bill: Bill) -> None:
         """Adds the error to an ended job's bill, unless that has a more specific one."""
         if self._call is not None and not last_errors(bill.models()):
-            bill.add_error(self._call, _ERROR)
+            bill.add_error(self._call, self._error)

@@ -88,9 +88,11 @@ class CallBids:
 
     @property
     def may_be_slowed(self) -> bool:
-        """False for a judge, if rent could use up the job's limit, and if sandboxes may expire."""
+        """False for a judge, and if its funds, its sandboxes or its client may not last."""
         task = self._task
         if task.job.judged_exit is not None or task.sandboxes.active:
+            return False
+        if self._weights is not None and self._weights.is_impatient(task.config.batch_name):
             return False
         return task.funds.can_afford_delay
 
@@ -116,6 +118,11 @@ class CallBids:
     def on_wait(self, limit_text: str) -> None:
         self._entry.call_status.wait = limit_text and f"waiting for {limit_text}"
         self._on_change()
+
+    def on_impatience(self) -> None:
+        task = self._task
+        if self._weights is not None and task.job.kill_reason is None:
+            self._weights.note_impatience(task.config.batch_name)
 
     @property
     def _balance(self) -> int:

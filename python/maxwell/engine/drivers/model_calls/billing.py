@@ -230,7 +230,7 @@ class ModelCalls(PurseOwner):
         """Describes an unusual wait for a provider or for funds, if there is one."""
         if self.gateway.calls.postponed and not self._monitor.silence:
             return _FINISHING
-        if self._runaway_calls.has_calls:
+        if self._runaway_calls.has_calls or (self._payer is not None and self._payer.delayed):
             return WAITING_AS_RUNAWAY
         has_unsent_calls = self.gateway.calls.waiting or self.gateway.awaits_commit
         if has_unsent_calls and self._gated is not None and self._gated.is_cut_off:

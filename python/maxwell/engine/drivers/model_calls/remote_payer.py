@@ -47,6 +47,7 @@ class RemotePayer:
         number: the process's number, by which answers find it.
         job: the process, or the job that owns it if it is a sandbox.
         home: the name of the payer's node.
+        delayed: see `CallAnswer`.
     """
 
     def __init__(
@@ -75,6 +76,7 @@ class RemotePayer:
         """The lease's ceiling when `PayerReports.on_lease` was last called."""
         self._has_asked_for_lease = False
         self._renewable: CallReport | None = None
+        self.delayed: tuple[int, ...] = ()
         """The latest report, if it got all the lease that it requested and a renewal may follow."""
         reports.add(self)
         self.on_change()  # The job's part of a limit must not depend on who calls first.
@@ -227,6 +229,10 @@ class RemotePayer:
         self._schedule.retry_soon(now_ns, has_progressed=bool(answer.amounts or not sent.asks))
         self._outage_warning.clear()
         self._approvals.on_answer(sent.asks, answer.amounts)
+        self.delayed = answer.delayed
+        for number in answer.delayed:
+            if call := self._gateway.calls.waiting.get(number):
+                call.use_up_patience()
         self._share.apply_limits(answer)
         self.job.call_status.remote_total_microusd = answer.total_microusd
         self._daily_warning.on_answer(answer)

@@ -49,7 +49,7 @@ class RunawayCalls:
         if demand.patience_ms and call.place is None:
             self._delays = {c: d for c, d in self._delays.items() if c.phase is Phase.WAITING}
             self._delays[call] = _Delay(now_ns + demand.patience_ms * NS_PER_MS, clock_ns)
-            demand.patience_ms = 0  # A rate limit must not add a second such wait.
+            call.use_up_patience()
         if (delay := self._delays.get(call)) is None:
             return False
         has_time_limit = bidder.excused_ns is not None

@@ -249,13 +249,15 @@ class CallAdmission:
         """Ends a call's wait for a rate limit, and if `is_final`, also a wait for funds."""
         now_ns = self._clock.monotonic_ns()
         call = self.waiting.get(number) or self.postponed.get(number)
-        if call is None:
-            call = self.table.rate_limited.get(number)
-        elif is_final and not self._owner.hold_if_needed(call.request):
-            yield self._end_wait_for_funds(call, now_ns)
+        awaits_funds, turns = call is not None, self.policy.turns
+        if (call := call or self.table.rate_limited.get(number)) is None:
             return
-        if call is not None and self.policy.turns is not None:
-            self.policy.turns.withdraw(call, now_ns)
+        if turns is not None:
+            turns.on_given_up(call)
+        if awaits_funds and is_final and not self._owner.hold_if_needed(call.request):
+            yield self._end_wait_for_funds(call, now_ns)
+        elif turns is not None:
+            turns.withdraw(call, now_ns)
 
     def _end_wait_for_funds(self, call: Call, now_ns: int) -> Decision:
         clearance = _NO_CLUSTER if self._lacks_cluster(call) else _NO_FUNDS

@@ -64,6 +64,12 @@ class BatchTurns:
         """Returns the call that gets the turn of `winner`, which must then be served."""
         if not winner.may_yield(now_ns):
             return winner
+        call = self._next_call(now_ns)
+        if call is not winner:
+            winner.holder.has_yielded = True
+        return call
+
+    def _next_call(self, now_ns: int) -> QueuedCall:
         while self._deadlines and self._deadlines[0][0] <= now_ns:
             due_ns, _, call = heappop(self._deadlines)
             if call in self.bidders and call.due_ns == due_ns:

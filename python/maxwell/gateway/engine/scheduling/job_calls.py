@@ -115,6 +115,11 @@ class JobCalls:
         assert place is not None
         place.has_won, place.price_ppm = False, 0
 
+    def on_given_up(self, call: Call) -> None:
+        """Notes a request whose client will not wait for it any longer."""
+        if call.has_yielded:
+            self.bidder.on_impatience()
+
     def withdraw(self, call: Call, now_ns: int) -> None:
         """Makes a request `overdue` if it is held, or as soon as it would be."""
         is_unseen = call.place is None and call.phase in {Phase.WAITING, Phase.POSTPONED}
@@ -232,6 +237,7 @@ class JobCalls:
     def drop_waiting(self, calls: Iterable[Call]) -> None:
         """Forgets calls that have ended without an answer."""
         for call in calls:
+            self.on_given_up(call)
             if (place := self._vacate(call)) is None:
                 continue
             if place in self._held:

@@ -80,6 +80,10 @@ class CallBidder(Protocol):
         """Called when the limit for which its calls wait changes; empty if none waits."""
         ...
 
+    def on_impatience(self) -> None:
+        """Called when its client gives up on a call that `has_yielded`."""
+        ...
+
 
 class QueuedCall:
     """The place of one call, its `holder`, from its reservation request to its settlement.

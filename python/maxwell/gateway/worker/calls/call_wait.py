@@ -273,10 +273,21 @@ class CallWait:
     async def _sleep_until(self, due_s: float) -> None:
         """Keeps the client waiting, and returns early if it goes."""
         client = self._client
-        step_s = client.sign_interval_s if client.is_patient else math.inf
         while (left_s := due_s - time.monotonic()) > 0 and not is_disconnected(self._request):
+            needs_continue = self._needs_continue
+            step_s = client.sign_interval_s if client.is_patient or needs_continue else math.inf
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(left_s, step_s, _SLEEP_S_MAX)):
                     await connection_of(self._request).lost.wait()
                     return
             client.keep_alive()
+            if needs_continue:
+                client.send_continue()
+
+    @property
+    def _needs_continue(self) -> bool:
+        """Whether a wait that may be for better batches would count towards an unknown timeout."""
+        client = self._client
+        if not client.takes_continue or math.isfinite(client.timeout_s):
+            return False
+        return (time.monotonic() - self._started_s) * 1_000 < self._patience_ms()
