@@ -46,13 +46,25 @@ def test_running_tasks_of_a_poor_batch_precede_new_tasks_of_a_good_one():
     poor = claim(1, 100, running=10, running_cost=5 * TASK)
     plan = plan_day({"good": claim(90, 100), "poor": poor}, 10 * TASK)
     assert plan["good"].starts == plan["poor"].starts == 0
-    assert plan["poor"].runaway_microusd >= 10 * TASK
+    assert plan["poor"].runaway_microusd >= 5 * TASK
 
 
-def test_loop_is_a_runaway_after_half_of_an_equal_share():
+def test_loop_is_a_runaway_after_a_quarter_of_an_equal_share():
     loop = claim(0, 0, running=8, running_cost=100 * TASK)
     plan = plan_day({"good": claim(90, 100), "loop": loop}, 200 * TASK)
-    assert (plan["loop"].starts, plan["loop"].runaway_microusd) == (0, 100 * TASK // 8)
+    assert (plan["loop"].starts, plan["loop"].runaway_microusd) == (0, 50 * TASK // 8)
+
+
+def test_loop_gets_one_chance_for_all_its_jobs_before_any_verdict():
+    slow = claim(0, 0, running=3, running_cost=TASK)
+    loop = claim(0, 0, running=3, running_cost=19 * TASK)
+    plan = plan_day({"slow": slow, "loop": loop}, 100 * TASK)
+    assert plan["loop"].runaway_microusd == 15 * TASK // 3
+
+
+def test_batch_whose_share_covers_little_begins_with_one_job():
+    plan = plan_day({"one": claim(0, 0), "two": claim(0, 0)}, 30 * TASK)
+    assert plan["one"].jobs_max == 1
 
 
 def random_claim(rng):
@@ -69,7 +81,7 @@ def test_plans_neither_overspend_nor_stand_still():
         claims = {str(n): random_claim(rng) for n in range(rng.randint(2, 6))}
         left = rng.choice((0, 1, 50 * TASK, 10**12))
         plan = plan_day(claims, left)
-        assert all(one.jobs_max >= 4 and (one.starts or 0) >= 0 for one in plan.values())
+        assert all(one.jobs_max >= 1 and (one.starts or 0) >= 0 for one in plan.values())
         # Each batch may try one task for its minimum share, or to end a standstill.
         further = {name: max(0, (one.starts or 0) - 1) for name, one in plan.items()}
         assert sum(n * task_microusd(claims[name].evidence) for name, n in further.items()) <= left

@@ -10,6 +10,7 @@ from maxwell.daemon.services.batches.batch_pace import STALL_S_MIN
 from maxwell.daemon.services.batches.daily_dollars import LEAVING
 from maxwell.engine.drivers.model_calls.runaway_calls import WAITING_AS_RUNAWAY
 from maxwell.market.daily_limits import DAY_S
+from simulation import faults
 from simulation.daily_rivals import (
     ACCOUNT,
     Outcome,
@@ -25,7 +26,7 @@ from simulation.daily_rivals import (
 )
 from simulation.machine.programs import Script, Sleep
 from simulation.scenario import simulated
-from simulation.steps import drain
+from simulation.steps import drain, why
 from simulation.world import MIDDAY_S, World
 
 pytestmark = pytest.mark.slow
@@ -51,6 +52,38 @@ def drawn(rng, count, chance, mean_microusd):
 async def good_and_poor(world, home, good_call_s=1.0, **options):
     tasks = {"good": scripts(GOOD, good_call_s), "poor": scripts(POOR)}
     return await submit_rivals(world, home, tasks, parallel=4, **options)
+
+
+async def three_with_three_cents(world, call_s):
+    """Returns a dear batch, a rapid loop, and a cheap batch that needs most of the limit."""
+    home = await open_lab(world, 3 * CENT)
+    tasks = {
+        "dear": scripts([Outcome(n % 10 == 5, 2_640) for n in range(60)], call_s),
+        "loop": [Script((call(180, 0.05),) * 200)] * 12,
+        "cheap": scripts([Outcome(n % 10 != 5, 360) for n in range(60)], call_s),
+    }
+    return await submit_rivals(world, home, tasks, parallel=3)
+
+
+@pytest.mark.parametrize("call_s", [0.05, 0.5, 2])
+@simulated
+async def test_rapid_loop_takes_little_of_a_tiny_limit(world, call_s):
+    _, loop, cheap = await three_with_three_cents(world, call_s)
+    await asyncio.sleep(8)
+    assert invoice_microusd(loop) < 3 * CENT // 4
+    (count,) = await solved(world, [cheap])
+    assert count >= 1.5 * 25  # A third of the limit solves 25.
+
+
+@pytest.mark.parametrize("fault", [faults.restart, faults.crash])
+@simulated
+async def test_restart_gives_a_loop_no_fresh_allowance(world, fault):
+    _, loop, cheap = await three_with_three_cents(world, 0.5)
+    for _ in range(2):
+        await asyncio.sleep(8)
+        await fault(loop.home, 1)
+    await solved(world, [cheap])
+    assert invoice_microusd(loop) < 3 * CENT // 4
 
 
 @pytest.mark.parametrize("names", ["a", "ab"])
@@ -197,6 +230,7 @@ async def test_runaway_waits_without_losing_its_time_or_its_verdict(world):
     good, runaway = await submit_rivals(world, home, tasks, parallel=4, deadline="20 s")
     await asyncio.sleep(15)
     assert (await world.status(runaway.members[1])).reason == WAITING_AS_RUNAWAY
+    assert WAITING_AS_RUNAWAY in await why(runaway.members[1])
     await asyncio.sleep(25)
     await home.client.ask(requests.limit_account(ACCOUNT, "10 USD/day"))
     assert await solved(world, [good, runaway]) == [54, 12]

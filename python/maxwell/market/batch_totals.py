@@ -28,7 +28,7 @@ class CostMeter:
     """The cost of a batch's calls on every node, whether or not it has a total. It is not stored.
 
     Attributes:
-        earlier_microusd: the cost of the tasks that had ended when this node took up the batch.
+        earlier_microusd: what the batch had cost when this node took it up, as far as is known.
         paid_microusd: the cost of the calls that were settled since, also by running tasks.
         payments: the number of those calls, or of the reports in which other nodes stated them.
         runaway_microusd: the cost from which a task's calls wait; see `daily_plan`.
@@ -38,6 +38,14 @@ class CostMeter:
     paid_microusd: int = 0
     payments: int = 0
     runaway_microusd: int | None = None
+
+    @property
+    def cost_microusd(self) -> int:
+        return self.earlier_microusd + self.paid_microusd
+
+    def include(self, ended_microusd: int) -> None:
+        """Catches up with the batch's bill, which gains the tasks that a crash has interrupted."""
+        self.earlier_microusd = max(self.earlier_microusd, ended_microusd - self.paid_microusd)
 
 
 class BatchTotals:

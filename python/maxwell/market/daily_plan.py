@@ -24,14 +24,18 @@ _SAMPLES_MIN: Final = 8
 """This many ended tasks show what one costs, however many are still running."""
 _FIRST_JOBS_DIVISOR: Final = 4
 """A batch may begin with as many jobs as a quarter of an equal share is assumed to cover."""
+_FEW_JOBS_PER_TASK: Final = 8
+"""Up to its `jobs_min`, it may begin with this many for each task that the whole share covers."""
 _ENDED_PER_JOB: Final = 2
 """It may run one more for every two that have ended."""
 _RELEASE_DIVISOR: Final = 5
 """A plan releases a fifth of the dollars that no running task needs."""
-_CHANCE_DIVISOR: Final = 2
-"""A runaway has cost half of an equal share, or its part of that if its batch is behind."""
-_RUNAWAY_FACTOR: Final = 10
+_CHANCE_DIVISOR: Final = 4
+"""A runaway has cost a quarter of an equal share; see `_chance_microusd`."""
+_RUNAWAY_FACTOR: Final = 5
 """It has also cost this many times the mean of its batch's ended tasks."""
+_TYPICAL_FACTOR: Final = 2
+"""A batch's first tasks may cost this many times as much as those of the other batches."""
 _BEHIND_PPM: Final = PPM // 2
 _ROUNDS_MAX: Final = 8
 """Bounds the time for many batches. The last round's weights decide among those that are left."""
@@ -45,7 +49,7 @@ class Claim(NamedTuple):
         queued: the tasks that it could still start today.
         today_microusd: what it has spent today.
         assumed_microusd: what a task may cost, until that is known. It is positive.
-        jobs_min: how many jobs it may run at once, whatever they are assumed to cost.
+        jobs_min: how many jobs it may run at once, unless its share is very small.
     """
 
     evidence: Evidence
@@ -77,6 +81,7 @@ class _Need(NamedTuple):
     Attributes:
         task: the cost of one task.
         runaway: the cost at which a task is no longer paid for first.
+        has_runaways: whether its running tasks have reached that cost on average.
         finishing: what is kept for its running tasks.
         least: the day's sum if it starts no more tasks.
         most: the day's sum if it starts all of them.
@@ -84,6 +89,7 @@ class _Need(NamedTuple):
 
     task: int
     runaway: int
+    has_runaways: bool
     finishing: int
     least: int
     most: int
@@ -110,9 +116,7 @@ def plan_day(claims: Mapping[str, Claim], left_microusd: int) -> dict[str, Allow
     released = _divide(claims, needs, _released_microusd(needs, day_microusd))
     least_share_microusd = max(parts.values()) * WEIGHT_PPM_MIN // PPM
     planned_microusd = max(1, sum(parts.values()))
-    healthy = {
-        name for name in claims if needs[name].finishing or not claims[name].evidence.running
-    }
+    healthy = {name for name, need in needs.items() if not need.has_runaways}
     for name, claim in claims.items():
         starts = _starts(needs[name], parts[name], released[name])
         is_owed = claim.today_microusd < least_share_microusd
@@ -168,27 +172,45 @@ def _need(claim: Claim, weight_ppm: int, typical_microusd: int, equal_microusd: 
     task = task_microusd(evidence)
     if not _is_cost_known(evidence):
         task = max(task, typical_microusd)
-    chance = equal_microusd // _CHANCE_DIVISOR
-    if weight_ppm < _BEHIND_PPM:
-        chance //= max(1, evidence.running)
+    chance = _chance_microusd(evidence, weight_ppm, typical_microusd, equal_microusd)
     runaway = max(1, chance, _RUNAWAY_FACTOR * evidence.ended_cost // max(1, evidence.ended))
+    has_runaways = evidence.running > 0 and evidence.running_cost >= runaway * evidence.running
     # Dear tasks accumulate among those that are running, so each may need a whole task's cost.
-    finishing = task * evidence.running
-    if evidence.running_cost >= runaway * evidence.running:
-        finishing = 0
+    finishing = 0 if has_runaways else task * evidence.running
     least = claim.today_microusd + finishing
-    return _Need(task, runaway, finishing, least, least + task * claim.queued)
+    return _Need(task, runaway, has_runaways, finishing, least, least + task * claim.queued)
+
+
+def _chance_microusd(
+    evidence: Evidence, weight_ppm: int, typical_microusd: int, equal_microusd: int
+) -> int:
+    """Returns what a task may cost without being a runaway, however cheap its batch's others are.
+
+    The running tasks divide one such amount if their batch is behind, or none of its tasks has
+    ended. Otherwise, a loop would get it once for each job.
+    """
+    whole = equal_microusd // _CHANCE_DIVISOR
+    part = whole // max(1, evidence.running)
+    if weight_ppm < _BEHIND_PPM:
+        return part
+    if evidence.ended:
+        return whole
+    return max(part, min(whole, _TYPICAL_FACTOR * typical_microusd))
 
 
 def _rest_microusd(claim: Claim, need: _Need) -> int:
     """Returns what all of a batch's tasks are expected to add, without any margin."""
-    running_microusd = need.task * claim.evidence.running - claim.evidence.running_cost
-    return max(0, running_microusd) + need.task * claim.queued
+    evidence = claim.evidence
+    running_microusd = max(0, need.task * evidence.running - evidence.running_cost)
+    if need.has_runaways:
+        running_microusd = evidence.running_cost  # They are as likely as not to double it.
+    return running_microusd + need.task * claim.queued
 
 
 def _jobs_max(claim: Claim, equal_microusd: int) -> int:
     affordable = equal_microusd // (_FIRST_JOBS_DIVISOR * claim.assumed_microusd)
-    return max(claim.jobs_min, affordable) + claim.evidence.ended // _ENDED_PER_JOB
+    few = min(claim.jobs_min, _FEW_JOBS_PER_TASK * equal_microusd // claim.assumed_microusd)
+    return max(1, few, affordable) + claim.evidence.ended // _ENDED_PER_JOB
 
 
 # The division. Amounts round down, and a later plan hands out the remainder.
@@ -222,21 +244,33 @@ def _divide(
 
 def _fill(needs: Mapping[str, _Need], weights: Mapping[str, int], microusd: int) -> dict[str, int]:
     """Divides an amount in proportion to `weights`, as far as each batch's need allows."""
+    level = _level(needs, weights, microusd)
+    return {
+        name: min(needs[name].most, max(needs[name].least, level * weight_ppm // PPM))
+        for name, weight_ppm in weights.items()
+    }
 
-    def parts_at(level: int) -> dict[str, int]:
-        return {
-            name: min(needs[name].most, max(needs[name].least, level * weight_ppm // PPM))
-            for name, weight_ppm in weights.items()
-        }
 
-    low, high = 0, max(0, microusd) * PPM // WEIGHT_PPM_MIN
-    while low < high:
-        level = (low + high + 1) // 2
-        if sum(parts_at(level).values()) <= microusd:
-            low = level
-        else:
-            high = level - 1
-    return parts_at(low)
+def _level(needs: Mapping[str, _Need], weights: Mapping[str, int], microusd: int) -> int:
+    """Returns the part of a batch with the full weight at which all parts add up to an amount.
+
+    As the level rises, each part grows with its weight from the batch's `least` to its `most`.
+    """
+    bends: list[tuple[int, int, int]] = []
+    for name, weight_ppm in weights.items():
+        least, most = needs[name].least, needs[name].most
+        if least < most:
+            bends.append((least * PPM // weight_ppm, weight_ppm, -least))
+            bends.append((most * PPM // weight_ppm + 1, -weight_ppm, most))
+    fixed_microusd = sum(needs[name].least for name in weights)
+    level = growing_ppm = 0
+    for next_level, added_ppm, added_microusd in sorted(bends):
+        if fixed_microusd + next_level * growing_ppm // PPM > microusd:
+            break
+        level = next_level
+        growing_ppm += added_ppm
+        fixed_microusd += added_microusd
+    return (microusd - fixed_microusd) * PPM // growing_ppm if growing_ppm else level
 
 
 def _starts(need: _Need, part_microusd: int, released_microusd: int) -> int | None:

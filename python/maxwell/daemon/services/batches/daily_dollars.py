@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.batch.core.total import ASSUMED_COST_MICROUSD
 from maxwell.daemon.services.batches.batch_pace import BatchPace
 from maxwell.market.batch_weights import Evidence
+from maxwell.market.daily_limits import DAY_S
 from maxwell.market.daily_plan import Claim, plan_day, task_microusd
 from maxwell.records.model_bill import total
 
@@ -33,9 +34,14 @@ LEARNING: Final = (
 _PLAN_INTERVAL_S: Final = 0.25
 _BATCHES_PER_INTERVAL: Final = 50
 """More batches lengthen the interval, so that planning takes a few hundredths of a core."""
+_SPENT_DIVISOR: Final = 32
+"""A plan is also outdated once this part of the rest is spent, which a fast loop does at once."""
 FIRST_JOBS_MIN: Final = 4
 FIRST_JOBS_MIN_WITH_PARALLEL: Final = 8
-"""How many jobs a batch may run before their cost is known, by default and with `--parallel`."""
+"""How many jobs a batch may run before their cost is known.
+
+The second applies with `--parallel`, once a call has been paid for.
+"""
 _ASSUMED_CALLS: Final = 100
 """A task is assumed to cost this many of its batch's calls, until its cost is known."""
 
@@ -44,7 +50,7 @@ class _Rival:
     """A batch that shares a daily limit.
 
     Attributes:
-        day_began_microusd: the reading of its meter when `day` began.
+        day_began_microusd: what it had cost when `day` began.
         position_max: the position of its cursor up to which its `allowance` lets tasks start.
     """
 
@@ -67,6 +73,8 @@ class DailyDollars:
         self._rivals: dict[ActiveBatch, _Rival] = {}
         self._batch_count = 0
         self._plan_at_s = 0.0
+        self._plan_below_microusd: dict[str, int] = {}
+        """The rest of each account's limit at which its plan is outdated."""
 
     def wait_reason(self, batch: ActiveBatch) -> str:
         """Returns why a batch's next job must wait, or an empty string. A judge never waits."""
@@ -81,7 +89,9 @@ class DailyDollars:
     def poll(self) -> None:
         """Plans again if that is due, or before a new batch starts its first jobs."""
         count = len(self._registry.active)
-        has_changed = count != self._batch_count and count <= _BATCHES_PER_INTERVAL
+        has_changed = count <= _BATCHES_PER_INTERVAL and (
+            count != self._batch_count or self._is_outspent()
+        )
         self._batch_count = count
         if count <= 1 and not self._rivals:
             return
@@ -89,6 +99,7 @@ class DailyDollars:
         if not has_changed and now_s < self._plan_at_s:
             return
         self._plan_at_s = now_s + _PLAN_INTERVAL_S * max(1, count / _BATCHES_PER_INTERVAL)
+        self._plan_below_microusd.clear()
         earlier, self._rivals = self._rivals, {}
         for (payer, _), batches in self._groups().items():
             if len(batches) > 1:
@@ -99,6 +110,12 @@ class DailyDollars:
             if self._registry.active.get(batch.name) is batch:
                 self._meters[batch.name].runaway_microusd = None
                 self._registry.changes.mark(batch)
+
+    def _is_outspent(self) -> bool:
+        return any(
+            self._ledger.daily_limits.unspent_microusd(payer) < microusd
+            for payer, microusd in self._plan_below_microusd.items()
+        )
 
     def _groups(self) -> dict[tuple[str, str], list[ActiveBatch]]:
         """Returns the weighted batches that have a daily limit, by its account and their pool."""
@@ -114,6 +131,7 @@ class DailyDollars:
     def _plan(self, payer: str, batches: list[ActiveBatch], now_s: float) -> None:
         claims = {batch.name: self._claim(payer, batch, now_s) for batch in batches}
         left_microusd = self._ledger.daily_limits.unspent_microusd(payer)
+        self._plan_below_microusd[payer] = left_microusd - left_microusd // _SPENT_DIVISOR
         plan = plan_day(claims, left_microusd)
         if plan and (stalled := self._stalled(batches, now_s)):
             # Nothing is set aside for those. They keep their allowances, in case they go on.
@@ -128,12 +146,12 @@ class DailyDollars:
 
     def _claim(self, payer: str, batch: ActiveBatch, now_s: float) -> Claim:
         rival, meter, cursor = self._rivals[batch], self._meters[batch.name], batch.core.cursor
-        daily = self._ledger.daily_limits
-        if rival.day != (day := daily.day(payer)):
-            rival.day = day
-            rival.day_began_microusd = max(0, meter.paid_microusd - daily.spent_microusd(payer))
         ended_microusd = total(cursor.models).cost_microusd
-        running_microusd = meter.earlier_microusd + meter.paid_microusd - ended_microusd
+        if rival.day != (day := self._ledger.daily_limits.day(payer)):
+            meter.include(ended_microusd)
+            rival.day = day
+            rival.day_began_microusd = meter.cost_microusd - self._today_microusd(payer, batch)
+        running_microusd = meter.cost_microusd - ended_microusd
         evidence = Evidence(
             solved=cursor.succeeded,
             ended=max(cursor.succeeded + cursor.failed, cursor.paying_tasks),
@@ -143,14 +161,21 @@ class DailyDollars:
         )
         is_held = not cursor.active and bool(self.wait_reason(batch))
         rival.pace.observe(now_s, evidence, cursor.position, is_held=is_held)
-        is_default = batch.core.config.has_default_parallel
+        is_wide = not batch.core.config.has_default_parallel and meter.payments > 0
         return Claim(
             evidence=evidence,
             queued=self._startable_today(payer, batch, evidence),
-            today_microusd=max(0, meter.paid_microusd - rival.day_began_microusd),
+            today_microusd=max(0, meter.cost_microusd - rival.day_began_microusd),
             assumed_microusd=self._assumed_microusd(batch),
-            jobs_min=FIRST_JOBS_MIN if is_default else FIRST_JOBS_MIN_WITH_PARALLEL,
+            jobs_min=FIRST_JOBS_MIN_WITH_PARALLEL if is_wide else FIRST_JOBS_MIN,
         )
+
+    def _today_microusd(self, payer: str, batch: ActiveBatch) -> int:
+        """Estimates what a batch has spent today, before it had a rival or the node restarted."""
+        daily, meter = self._ledger.daily_limits, self._meters[batch.name]
+        is_new = batch.core.template.submitted_s >= daily.day(payer) * DAY_S
+        microusd = meter.cost_microusd if is_new else meter.paid_microusd
+        return min(microusd, daily.spent_microusd(payer))
 
     def _startable_today(self, payer: str, batch: ActiveBatch, evidence: Evidence) -> int:
         """Returns the queued tasks for which a batch's total and the rest of the day suffice."""
