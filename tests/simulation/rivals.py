@@ -4,8 +4,8 @@ from simulation.jobs import PROVIDER_KEY
 from simulation.tasks import BATCH_VARIABLE
 
 
-async def submit_judged(world, node, name, scripts, *, kind="command", **options):
-    """Submits a batch with one task for each script. `judge=None` omits the judge."""
+def define_judged(world, node, name, scripts, *, kind="command", **options):
+    """Returns a batch with one task for each script. `judge=None` omits the judge."""
     terms = {
         "count": len(scripts),
         "parallel": len(scripts),
@@ -15,4 +15,9 @@ async def submit_judged(world, node, name, scripts, *, kind="command", **options
     terms = {key: value for key, value in (terms | options).items() if value is not None}
     batch = world.define(node, name, None, kind=kind, **terms)
     batch.scripts = dict(enumerate(scripts, start=1))
-    return await world.send(batch)
+    return batch
+
+
+async def submit_judged(world, node, name, scripts, **options):
+    """Submits the batch of `define_judged`."""
+    return await world.send(define_judged(world, node, name, scripts, **options))

@@ -7,9 +7,9 @@ import pytest
 
 from maxwell.records.batch_holds import HOLD_REASONS
 from simulation.machine.programs import Allocate, Compute, Script, Sleep
-from simulation.rivals import submit_judged
+from simulation.rivals import define_judged, submit_judged
 from simulation.scenario import simulated
-from simulation.steps import SPIN, drain, open_unaudited
+from simulation.steps import IDLE, SPIN, drain, open_unaudited, submit_as
 from simulation.world import World
 
 pytestmark = pytest.mark.slow
@@ -141,6 +141,27 @@ def test_batch_that_runs_alone_is_no_slower(supply):
     assert weighted_s > 0.98 * plain_s
 
 
+@pytest.mark.parametrize("supply", SUPPLIES)
+@pytest.mark.parametrize(
+    "loser", [spin, partial(useful, name="poor", exit_code=1)], ids=["spin", "poor"]
+)
+def test_work_without_a_judge_gets_no_less_than_without_weights(supply, loser):
+    """It gets more, because its jobs also divide what the losing batch leaves."""
+
+    async def progress_s(world, setting):
+        node = await standalone(world, verdict_weights=setting, **supply)
+        await loser(world, node)
+        await useful(world, node)
+        plain = await useful(world, node, "plain", judge=None)
+        await asyncio.sleep(40)
+        return cpu_s(plain)
+
+    weighted_s, plain_s = (
+        World().run(partial(progress_s, setting=setting)) for setting in ("account", "off")
+    )
+    assert weighted_s >= plain_s
+
+
 @simulated
 async def test_node_claims_fewer_tasks_of_a_batch_that_solves_nothing(world):
     a, _ = await world.cluster("a", "b", cells=6)
@@ -170,3 +191,33 @@ async def test_rent_of_a_delay_does_not_take_a_task_to_its_limit(world):
     large = Script((Allocate(1_000), Compute(15)))  # It needs 75 J, and 0.4 W for its rent.
     limited = await submit_judged(world, node, "limited", [large] * 4, energy_max="115 J")
     assert (await world.wait(limited)).batch.succeeded == 4
+
+
+async def replace_debtor(world, node, kind="command", **options):
+    """Ends the batch `again` far beyond its share, and returns a new batch with that name."""
+    await useful(world, node, count=400, kind=kind)
+    long = Script((Compute(3),), (1,))
+    debtor = await submit_judged(world, node, "again", [long] * 2, deadline="1 h", kind=kind)
+    await world.wait(debtor)
+    for job in debtor.members.values():
+        job.row_id = "replaced"
+    namesake = define_judged(world, node, "namesake", [IDLE] * 2, kind=kind, **options)
+    await submit_as(namesake, "again")
+    return namesake
+
+
+@pytest.mark.parametrize("options", [{}, {"judge": None}], ids=["judged", "no judge"])
+@simulated
+async def test_batch_inherits_no_debt_from_its_namesake(world, options):
+    namesake = await replace_debtor(world, await standalone(world, **CAP), **options)
+    await asyncio.sleep(1)
+    assert len(namesake.members) == 2
+
+
+@simulated
+async def test_peer_does_not_take_a_batch_without_a_judge_for_its_namesake(world):
+    a, b = await world.cluster("a", "b", **CAP)
+    await drain(a)
+    namesake = await replace_debtor(world, a, "carried", judge=None)
+    await world.until(lambda: namesake.members, timeout_s=60)
+    assert b.daemon.engine.cpu_shares.starts("again") is None

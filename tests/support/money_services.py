@@ -38,6 +38,7 @@ class MoneyServices:
             journal=SimpleNamespace(event=_ignore),
             clock=RunClock(SYSTEM_CLOCK),
             preload=None,
+            cpu_shares=None,
             batch_weights=SimpleNamespace(pool_of=_ignore),
         )
         self.store = Store(state / "node.db")

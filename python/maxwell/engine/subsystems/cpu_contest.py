@@ -78,6 +78,11 @@ class CpuContest:
         for rival in self.rivals.values():
             rival.spent_uj = rival.busy_cores = 0
 
+    def forget(self, name: str) -> None:
+        """Drops a rival, and frees any of its jobs that still run."""
+        if (rival := self.rivals.pop(name, None)) is not None:
+            rival.allowance.lift()
+
     def forget_absent(self, now_ns: int) -> list[Rival]:
         """Drops and returns the rivals that have had no job for a while."""
         absent = [

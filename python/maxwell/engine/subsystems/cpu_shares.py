@@ -100,11 +100,22 @@ class CpuShares(Subsystem):
         rivals = self._batches.get(entry.config.batch_name, ())
         return any(rival.allowance.is_limited for rival in rivals)
 
+    def end_batch(self, name: str) -> None:
+        """Forgets a batch, so that a later one with its name inherits no debt."""
+        self._batches.pop(name, None)
+        for prize, contest in self._contests.items():
+            if prize.pool is not None:
+                contest.forget(name)
+
     # Jobs.
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
         """Counts a job that starts."""
-        if entry.pid in self._jobs or not (names := self._rival_names(entry)):
+        if entry.pid in self._jobs:
+            return {}
+        if not (names := self._rival_names(entry)):
+            # Only the node that holds a batch sees it end, so this may be a namesake.
+            self._batches.pop(entry.config.batch_name, None)
             return {}
         rivals = [self._join(prize, name, entry) for prize, name in names.items()]
         job = self._jobs[entry.pid] = _Job(entry, rivals)

@@ -55,6 +55,7 @@ class BatchRegistry:
         self._processes = engine.processes
         self._totals = engine.economy.ledger.batch_totals
         self._preload = engine.preload
+        self._cpu_shares = engine.cpu_shares
         self._persistent = persistent
         self._cursors = CursorStore(persistent)
         self._archive = archive
@@ -152,3 +153,5 @@ class BatchRegistry:
         self.changes.remove(batch)
         if self._preload is not None:
             self._preload.end_batch(batch.name)
+        if self._cpu_shares is not None:
+            self._cpu_shares.end_batch(batch.name)
