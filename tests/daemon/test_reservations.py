@@ -2,13 +2,15 @@
 
 import sqlite3
 import time
+from collections import UserDict
 from contextlib import closing
 
 import pytest
 
 from maxwell.daemon.rpc.batch_messages import Bill, ExtendGrant, ListShares, Reserve, Settle
-from maxwell.daemon.services.grants import REVOKED_KEPT
+from maxwell.daemon.services.grants import REVOKED_KEPT, GrantManager
 from maxwell.daemon.storage.state import GrantRow
+from maxwell.engine.core.economy import Economy
 from maxwell.errors import InsufficientEnergy, NodeError
 from maxwell.market.grant_limits import Allowance
 from maxwell.util.clock import SYSTEM_CLOCK
@@ -19,6 +21,11 @@ from support.money_services import J, MoneyServices
 def node(tmp_path):
     with closing(MoneyServices(tmp_path, 10_000 * J)) as services:
         yield services
+
+
+class Unlisted(UserDict):
+    def __iter__(self):
+        raise AssertionError("every grant is read")
 
 
 def ask(node, operation):
@@ -57,6 +64,16 @@ def test_extension_belongs_to_one_share(node):
     ask(node, Settle([Bill(first, 3 * J)]))
     assert ask(node, ExtendGrant(first, 9 * J, 9 * J)) == {}
     assert (ask(node, ListShares()), node.balance) == ({second: J}, 9_996 * J)
+
+
+def test_short_account_divides_its_credits_without_reading_other_reservations(node, monkeypatch):
+    """Under a power cap, each running attempt asks twice a second."""
+    shares = [share for _ in range(3) for share in ask(node, Reserve("default", J, count=2))]
+    ask(node, Settle([Bill(share, 0) for share in shares[:3]]))
+    monkeypatch.setattr(Economy, "has_income", lambda *_: True)
+    monkeypatch.setattr(GrantManager, "rows", property(lambda grants: Unlisted(grants._active)))
+    extended = ask(node, ExtendGrant(shares[3], 10**6 * J, 10**6 * J))
+    assert extended == {shares[3]: J + 9_997 * J // 3}
 
 
 def test_revoked_reservation_is_not_extended_before_it_is_closed(node):

@@ -108,6 +108,8 @@ class GrantManager:
         self._revoked = persistent.revoked
         self._active: dict[str, GrantRow] = self._rows.load()
         usage.grants = self._active
+        self._share_counts = Counter[str]()
+        """The number of open shares in each payer's reservations."""
         # A database from 0.1.0 can be over the limit: it lists settled reservations for a year.
         self._revoked.keep_smallest(REVOKED_KEPT)
         self._revocations: dict[str, tuple[str, int]] = {
@@ -121,6 +123,7 @@ class GrantManager:
         self.adopted_issuers: set[str] = set()
         """The public keys that signed the grants of imported ledgers."""
         for name, row in self._active.items():
+            self._count_shares(row, 1)
             engine.economy.payers[name] = row.payer
             self._ledger.dollar_payers.put(name, row.payer, row.floor_credits)
         self.add_unreached: Callable[[api.Grant], api.Grant] = lambda grant: grant
@@ -261,6 +264,10 @@ class GrantManager:
         """The active grants and reservations, by account name."""
         return self._active
 
+    def share_count(self, payer: str) -> int:
+        """Returns the number of attempts for which an account has reserved credits."""
+        return self._share_counts[payer]
+
     def open(self, name: str, row: GrantRow, allowance: Allowance) -> None:
         """Moves the allowance's energy from the payer to a new grant."""
         self._ledger.open_grant(name, row.payer, allowance)
@@ -269,7 +276,15 @@ class GrantManager:
 
     def update(self, name: str, row: GrantRow) -> None:
         """Stores a grant's row."""
+        if (before := self._active.get(name)) is not None:
+            self._count_shares(before, -1)
+        self._count_shares(row, 1)
         self._active[name] = self._rows[name] = row
+
+    def _count_shares(self, row: GrantRow, sign: int) -> None:
+        self._share_counts[row.payer] += sign * len(row.shares)
+        if not self._share_counts[row.payer]:
+            del self._share_counts[row.payer]
 
     def close(self, name: str) -> None:
         """Refunds and deletes a grant that no process uses."""
@@ -285,6 +300,7 @@ class GrantManager:
     def put(self, name: str, row: GrantRow | None) -> None:
         """Registers or forgets a grant without moving credits."""
         if row is None:
+            self._count_shares(self._active[name], -1)
             del self._active[name], self._rows[name], self._engine.economy.payers[name]
             self._ledger.dollar_payers.put(name, "", None)
         else:

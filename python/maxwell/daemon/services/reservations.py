@@ -180,9 +180,6 @@ class ReservationManager:
         within_spare = (spare // SPARE_DIVISOR - held) // credits_each
         return max(required, min(required + request.ahead, within_spare))
 
-    def _share_count(self, payer: str) -> int:
-        return sum(len(row.shares) for row in self._grants.rows.values() if row.payer == payer)
-
     def _extend(self, request: ExtendGrant) -> Shares:
         self._migrate(request.grant)
         share = self._find(request.grant)
@@ -196,7 +193,7 @@ class ReservationManager:
         free = self._economy.cover(row.payer, missing)
         has_income = self._economy.has_income(row.payer)
         if has_income and free < missing:  # The first job to ask would take all income.
-            free //= self._share_count(row.payer)
+            free //= self._grants.share_count(row.payer)
         available = reserved + free
         spare = max(0, available - required)
         total = min(available, request.preferred_credits, required + spare // SPARE_DIVISOR)
