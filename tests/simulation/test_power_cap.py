@@ -4,6 +4,8 @@ import asyncio
 
 import pytest
 
+from maxwell.config.schema import MEMORY_MAX_BYTES_DEFAULT
+from maxwell.rent import TAX_PER_KIB
 from simulation.machine.programs import Allocate, Compute, Script, Sleep
 from simulation.scenario import simulated
 from simulation.steps import IDLE, SHORT, SPIN, drain, join, open_unaudited, reserved, running
@@ -171,3 +173,19 @@ async def test_job_on_another_node_spends_only_what_its_account_has_reserved(wor
     await asyncio.sleep(20)
     assert len(running(world)) == 4
     assert cpu_s(world) * 5 * J <= await reserved(a)
+
+
+@pytest.mark.parametrize("is_remote", [False, True], ids=["local", "remote"])
+@simulated
+async def test_busy_modules_keep_the_bond_for_their_largest_memory(world, is_remote):
+    node = await (capped_home_and_peer if is_remote else capped)(world)
+    script = Script((Compute(15),))
+    jobs = [await world.submit(node, name, script, top_up=True) for name in "xy"]
+    await asyncio.sleep(20)
+    assert len(running(world)) == 2
+    for _ in range(50):
+        await asyncio.sleep(0.1)
+        for job in jobs:
+            assert job.attempts[0].slot.purse >= TAX_PER_KIB * (MEMORY_MAX_BYTES_DEFAULT >> 10)
+    for job in jobs:
+        assert (await world.wait(job)).exit_code == 0

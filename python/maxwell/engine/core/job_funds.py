@@ -73,6 +73,8 @@ class JobFunds:
         """Whether a warning has named the default budget."""
         self.pause_reserve_credits = 0
         """The part of the balance that is reserved for rent while paused; 0 disables pausing."""
+        self.memory_reserve_credits = 0
+        """The part of a module's balance that CPU time leaves for the bond and the erasure tax."""
         self.warning_conditions: dict[str, Callable[[], bool]] = {}
         """For each warning about a limit that can be lifted, a test of whether it still holds."""
 
@@ -120,15 +122,17 @@ class JobFunds:
         return funding.budget_uj is None or rent_uj * _BUDGET_DELAY_DIVISOR < funding.budget_uj
 
     def is_low(self, slot: Slot) -> bool:
-        """Returns whether `slot` shows that rent will soon use up the process's balance."""
+        """Returns whether `slot` shows that rent will soon use up what the process may spend."""
         rent_credits = LOW_BALANCE_RENT_S * rent_per_second(slot.memory_bytes)
-        return slot.pid == self._entry.pid and slot.purse < rent_credits
+        spendable = slot.purse - self.memory_reserve_credits
+        return slot.pid == self._entry.pid and spendable < rent_credits
 
     def needs_refill(self, slot: Slot) -> bool:
         """Returns whether `slot` shows that a top-up should not wait for a regular settlement."""
+        kept = self.memory_reserve_credits
+        is_half_spent = 2 * (slot.purse - kept) < self.needed_credits - kept
         return self._entry.config.funding.is_refilled and (
-            self.is_low(slot)
-            or (slot.pid == self._entry.pid and 2 * slot.purse < self.needed_credits)
+            self.is_low(slot) or (slot.pid == self._entry.pid and is_half_spent)
         )
 
     def allow_rent_debt(self) -> None:

@@ -38,6 +38,8 @@ class WorkingBalance(NamedTuple):
     """The amount that the job can spend before the engine reacts."""
     full_credits: int
     """The balance at which the job bids as one with unspent `funds` does."""
+    memory_credits: int = 0
+    """What a module needs to grow to its largest memory, or to erase that much."""
 
     def needed(self, memory_bytes: int = 0, expected_credits: int = 0) -> int:
         """Returns the balance needed with this memory, and this spending in the near future.
@@ -75,14 +77,19 @@ def working_balance(
     base = power_mw * NEEDED_CPU_MS
     if economy.has_chosen_cap:
         base = min(base, max(economy.net_mw * NEEDED_CPU_MS, core_power_mw * CAPPED_CPU_MS))
+    module = None if capabilities_of(config).tasks else admitted
+    memory = 0 if module is None else _memory_credits(config, module)
     if _spends_in_lumps(config, admitted) or economy.takes_stakes(config.rewards):
         base = max(base, config.funds_uj)
-    elif admitted is not None and not capabilities_of(config).tasks:
-        # A module's memory grows inside its cell, which refuses it without the bond and the rent.
-        memory_bytes = min(config.memory_max_bytes, admitted.info.memory_bytes_max or 1 << 32)
-        base += TAX_PER_KIB * (memory_bytes >> 10) + RENT_S_MIN * rent_per_second(memory_bytes)
-        base += admitted.admission_credits
-    return WorkingBalance(base, full)
+    elif module is not None:
+        base += memory + module.admission_credits
+    return WorkingBalance(base, full, memory)
+
+
+def _memory_credits(config: ProcessConfig, module: PreparedWorkload) -> int:
+    """Returns the bond and the rent without which a cell could refuse a module's memory."""
+    memory_bytes = min(config.memory_max_bytes, module.info.memory_bytes_max or 1 << 32)
+    return TAX_PER_KIB * (memory_bytes >> 10) + RENT_S_MIN * rent_per_second(memory_bytes)
 
 
 def _spends_in_lumps(config: ProcessConfig, admitted: PreparedWorkload | None) -> bool:

@@ -6,7 +6,8 @@ when only the reserve is left and resumes as soon as its balance exceeds the res
 A job that its user has paused (`UserPauses`), or whose model calls are held (`CallHold`), is frozen
 by reserving its whole balance. So is one that cannot pay for its cards (`GpuBilling`).
 
-The same message tells a cell to leave a job that misses rent to the engine (`may_owe_rent`).
+The same message tells a cell to leave a job that misses rent to the engine (`may_owe_rent`), and
+to keep the credits for a module's memory while the module waits for income (`memory_reserve`).
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from maxwell._native import Slot
+    from maxwell.engine.core.economy import Economy
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
     from maxwell.engine.core.subsystem_interface import EngineContext
@@ -54,6 +56,25 @@ def rent_reserve(engine: EngineContext, entry: ProcessEntry, memory_bytes: int) 
     if (reserve := entry.config.pause_reserve_uj) and reserve < entry.funds.initial_credits:
         return reserve
     return default_reserve(entry.funds.initial_credits, memory_bytes)
+
+
+def memory_reserve(economy: Economy, entry: ProcessEntry) -> int:
+    """Returns the credits that a module which may wait for income does not spend on CPU time.
+
+    It would spend all that it gets, and then be refused memory or die of the erasure tax.
+    """
+    config, funds = entry.config, entry.funds
+    if (sizes := funds.working_balance) is None or not sizes.memory_credits:
+        return 0
+    if config.reserved_uj is None:
+        expects_income = funds.may_owe_rent and economy.has_income(config.account)
+    else:
+        expects_income = entry.job.may_reserve_more
+    if not expects_income or funds.refill_max(economy.ledger) == 0:
+        return 0  # It would wait in vain.
+    # Another node reserves little more than the funds, which must leave some for CPU time.
+    bond = 0 if entry.slot is None else entry.slot.bond
+    return min(sizes.memory_credits, max(0, config.funds_uj - bond) // 2)
 
 
 class PauseReserves(Subsystem):
@@ -114,7 +135,9 @@ class PauseReserves(Subsystem):
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         for pid in slots:
             entry = self._processes.known[pid]
-            if entry.funds.may_owe_rent and entry.is_alive and pid not in self._entries:
+            if pid in self._entries or not entry.is_alive:
+                continue
+            if entry.funds.may_owe_rent or memory_reserve(self._engine.economy, entry):
                 self.update(entry)
         self._settled = [pid for pid in slots if pid in self._entries]
 
@@ -133,11 +156,17 @@ class PauseReserves(Subsystem):
 
     def _refresh(self, entry: ProcessEntry) -> int:
         """Updates a job's reserve, and returns the amount that its cell must not spend."""
-        entry.funds.pause_reserve_credits = self._reserve(entry)
+        funds = entry.funds
+        funds.pause_reserve_credits, funds.memory_reserve_credits = self._reserve(entry), 0
         is_frozen = entry.awaits_resume or (entry.is_held and entry.kill_status is None)
         if entry.gpu is not None and entry.gpu.is_throttled and not entry.is_stopping:
             return WHOLE_BALANCE
-        return WHOLE_BALANCE if is_frozen else entry.funds.pause_reserve_credits
+        if is_frozen:
+            return WHOLE_BALANCE
+        if entry.config.on_broke == "pause":
+            return funds.pause_reserve_credits
+        funds.memory_reserve_credits = memory_reserve(self._engine.economy, entry)
+        return funds.memory_reserve_credits
 
     def _reserve(self, entry: ProcessEntry) -> int:
         if entry.config.on_broke != "pause":

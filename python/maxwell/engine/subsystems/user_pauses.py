@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 from msgspec.structs import replace
 
 from maxwell.engine.core.clock import EPOCH_NS
-from maxwell.engine.core.process_state import PAUSED_STATE
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.errors import GrantError, InsufficientEnergy, MaxwellError, NodeError
 from maxwell.observe.limit_advice import fund_command
@@ -180,7 +179,7 @@ class UserPauses(Subsystem):
         if not self._engine.driver_of(entry.config).is_pause_applied(entry):
             return False
         slot = self._engine.settle(entry)
-        if (slot.state == PAUSED_STATE) != entry.job.is_paused_by_user:
+        if entry.shows_pause(slot) != entry.job.is_paused_by_user:
             return False
         entry.update_meter(self._engine.clock.elapsed_ns, slot)
         return True
