@@ -15,6 +15,7 @@ from maxwell.gateway.engine.scheduling import job_calls
 from maxwell.gateway.worker.calls import call_wait, stream_signs, waiting_client
 from maxwell.gateway.worker.serving.client_stream import ClientStream
 from maxwell.gateway.worker.serving.routes import Route
+from maxwell.records.model_bill import YIELDED_ERROR
 from support.program import HANG_S
 from support.provider import ANSWER, directive, openai_api
 from support.provider.request import Stream, data_event
@@ -288,6 +289,25 @@ def test_held_call_of_urllib_is_kept_alive_while_better_batches_may_delay_it(mon
         assert lines.readline() == b"HTTP/1.1 100 Continue\r\n"
         s.provider.release.set()
         assert b"four." in lines.read()
+
+
+@pytest.mark.parametrize("has_yielded", [False, True])
+@pytest.mark.parametrize("has_left", [False, True])
+def test_reply_is_too_late_if_its_call_has_yielded_and_its_client_has_left(has_yielded, has_left):
+    with session(None, wait_max_s=HANG_S, hold=True) as s:
+        with raw_call(s, "x-unknown", stream=False) as lines:
+            wait_until(lambda: s.invoice.lines)
+            (call,) = s.run.gateway.calls.in_flight.values()
+            call.has_yielded = has_yielded
+            if not has_left:
+                s.provider.release.set()
+                assert b"four." in lines.read()
+        # The worker has seen the disconnection once it has answered a later request.
+        s.http.get(s.run.variables["OPENAI_BASE_URL"] + "/unknown")
+        s.provider.release.set()
+        wait_until(s.records)
+        (bill,) = (bill for bill in s.run.close() if bill.calls)
+    assert bill.last_error == (YIELDED_ERROR if has_yielded and has_left else "")
 
 
 def test_error_page_becomes_an_error_event():

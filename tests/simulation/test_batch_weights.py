@@ -240,6 +240,21 @@ async def test_impatient_runaway_under_a_daily_limit_gets_its_verdict(world, nam
 
 
 @simulated
+async def test_client_that_gives_up_on_the_late_reply_to_a_yielded_call_gets_its_verdict(world):
+    home = await daily_rivals.open_lab(world, 1_000_000)
+    good = daily_rivals.script(daily_rivals.Outcome(True, 10_000))
+    # A runaway's call is sent after 20 s, so its reply comes half a second too late.
+    long = Script((daily_rivals.call(5_000)._replace(timeout_s=20.5),) * 24)
+    tasks = {"good": [good] * 60, "long": [long] * 12}
+    batches = await daily_rivals.submit_rivals(world, home, tasks, parallel=4)
+    await asyncio.sleep(5)
+    runaway = batches[1].members[1]
+    await world.until(lambda: runaway.attempts[0].has_timed_out)
+    await home.client.ask(requests.limit_account(daily_rivals.ACCOUNT, "10 USD/day"))
+    assert await daily_rivals.solved(world, batches) == [60, 12]
+
+
+@simulated
 async def test_killing_a_job_whose_call_has_yielded_neither_repeats_it_nor_ends_the_waits(world):
     node = await one_node(world)
     best, looping = await cheap(world, node), await loop(world, node)
@@ -259,6 +274,15 @@ async def test_time_limit_that_a_loser_would_meet_alone_is_met(world):
     progress = (await world.wait(poor)).batch
     assert (progress.succeeded, progress.scores.unsolved.count) == (1, 13)
     assert all(len(job.attempts[0].calls) == 4 for job in poor.members.values())
+
+
+@simulated
+async def test_loop_that_reaches_its_time_limit_during_a_yielded_call_is_not_repeated(world):
+    node = await one_node(world)
+    await cheap(world, node)
+    looping = await loop(world, node, count=12, deadline="2 s")
+    assert (await world.wait(looping)).batch.failed == 12
+    assert [len(job.attempts) for job in looping.members.values()] == [1] * 12
 
 
 @pytest.mark.parametrize("harm", ["rent", "clock"])

@@ -56,6 +56,9 @@ class Agent:
         self.premium_credits += credits
         return credits
 
+    def on_impatience(self):
+        return True
+
     def on_wait(self, limit_text):
         self.limit_text = limit_text
 

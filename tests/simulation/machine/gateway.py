@@ -126,6 +126,10 @@ class ScriptedGateway(GatewayProcess):
             attempt.has_timed_out = True
             self._to_engine(number, Withdraw(id_))
             self._to_engine(number, Withdraw(id_, is_final=True))
+        elif id_ in self._sent:
+            _, attempt, call = self._sent[id_]
+            attempt.has_timed_out = True
+            attempt.on_reply(call, is_refused=True)
 
     def _refuse(self, id_, caller, call):
         if turn := self._turns.pop(id_, None):
@@ -216,14 +220,17 @@ class ScriptedGateway(GatewayProcess):
             number, attempt, call = self._sent.pop(id_)
             attempt.margin_microusd = 0
             record = self._reply_record(id_, call)
-            message = Settle(id_, record, Answer("accepted"))
+            is_late = call.timeout_s is not None and attempt.has_timed_out
+            is_given_up = is_late or not (isinstance(attempt, Key) or attempt.is_running)
+            message = Settle(id_, record, Answer("accepted"), is_given_up=is_given_up)
             if turn := self._turns.pop(id_, None):
                 turn.settle(record, None)
                 message.call, message.conversation = turn.annotate(record), replace(turn.state)
             self._to_engine(number, message, can_wait=message.can_wait(self._reserved.pop(id_)))
             if call.is_flex:
                 self._to_engine(number, FlexWait(id_, is_waiting=False))
-            attempt.on_reply(call, is_refused=False)
+            if not is_late:
+                attempt.on_reply(call, is_refused=False)
             self._close_if_settled(number)
 
     def _reply_record(self, id_, call):

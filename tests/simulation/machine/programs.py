@@ -30,7 +30,7 @@ class Call(NamedTuple):
     The provider first gives each `Verdict` in `answers`, free of charge. `rejected` is final,
     has `error_status`, and is blamed on `blocker`. Under a soft limit, it offers its `forecast`.
     It offers `optional` before `bound`. If it `is_ignored`, its outcome does not affect the steps.
-    Its client gives up if it has not been sent within `timeout_s`, which Maxwell is not told.
+    Its client gives up if it has no reply within `timeout_s`, which Maxwell is not told.
     """
 
     price: Amount = Amount(2_000_000, 10_000)

@@ -460,6 +460,8 @@ class Gateway:
 
     def _drop_waiting(self) -> None:
         """Cancels, free of charge, the calls that were never sent to a provider."""
+        for call in self.calls.table.undecided():
+            self.calls.on_given_up(call)
         self._unanswered.on_dropped(self.calls.table.undecided(), self.process.clock.monotonic_ns())
         self.calls.drop_waiting()
         while self._unapproved and self.calls.policy.approvals is not None:
@@ -488,7 +490,7 @@ class Gateway:
 
     def _settle(self, call: Call, record: CallRecord, answer: Answer | None = None) -> None:
         request = call.request
-        self._unanswered.on_settled(record)
+        self._unanswered.on_settled(request.id, record)
         if record.prepaid_uj:
             self._owner.on_prepaid(record.prepaid_uj)
         overrun = self.calls.settle(call, record, answer)
@@ -515,7 +517,11 @@ class Gateway:
         match message:
             case Settle():
                 self.conversations.save(message.conversation)
-                self._settle(self.calls.in_flight[message.id], message.call, message.answer)
+                call = self.calls.in_flight[message.id]
+                self._settle(call, message.call, message.answer)
+                if message.is_given_up:
+                    self.calls.on_given_up(call)
+                    self._unanswered.on_late_reply(call)
             case TranscriptPart(data=data, is_last=is_last):
                 self._transcript_parts.append(data)
                 if is_last:

@@ -29,6 +29,7 @@ class UnansweredCall:
     def __init__(self) -> None:
         self._call: CallRecord | None = None
         self._error = _ERROR
+        self._last_answered_id = 0
 
     def on_overdue(self, call: Call) -> None:
         """Takes in a call that waits no longer."""
@@ -36,13 +37,19 @@ class UnansweredCall:
             self._call = call.request.call
             self._error = YIELDED_ERROR if call.has_yielded else _ERROR
 
+    def on_late_reply(self, call: Call) -> None:
+        """Takes in a settled call whose client had gone. Only a wait for rivals excuses that."""
+        has_tried_again = call.request.id < self._last_answered_id
+        if call.has_yielded and not has_tried_again:
+            self.on_overdue(call)
+
     def on_dropped(self, calls: Iterable[Call], now_ns: int) -> None:
         """Takes in the calls that still wait when their job or their worker ends."""
         for call in calls:
             if call.phase is Phase.RATE_LIMITED or call.waited_ns(now_ns) > _USUAL_WAIT_NS:
                 self.on_overdue(call)
 
-    def on_settled(self, call: CallRecord) -> None:
+    def on_settled(self, request_id: int, call: CallRecord) -> None:
         """Takes in the end of one attempt to send a call."""
         if call.refused or call.operation == UNCOUNTED:
             return
@@ -50,6 +57,7 @@ class UnansweredCall:
             self._call, self._error = call, _ERROR
         elif call.status or not (call.failed or call.estimated):
             self._call = None
+            self._last_answered_id = max(self._last_answered_id, request_id)
 
     def report(self, bill: Bill) -> None:
         """Adds the error to an ended job's bill, unless that has a more specific one."""

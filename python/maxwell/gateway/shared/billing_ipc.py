@@ -368,6 +368,8 @@ class Settle(msgspec.Struct, tag="settle"):
     call: CallRecord
     answer: Answer | None = None
     conversation: ConversationState | None = None
+    is_given_up: bool = False
+    """Whether the client went away before it had any of the reply."""
 
     def can_wait(self, reserved: Amount) -> bool:
         """Returns whether the reservation errs on the safe side until the engine has read this."""

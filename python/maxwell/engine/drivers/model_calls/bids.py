@@ -50,6 +50,7 @@ class CallBids:
         self._reserve_ppm = reserve_ppm
         self._on_change = on_change
         self._weights = weights
+        self._has_timed_out = False
         self.payers: Final = _payers(entry, economy)
         self.batch: Final = entry.config.batch_name
         self.yields_in_loops: Final = entry.config.on_loop != "ignore"
@@ -119,10 +120,17 @@ class CallBids:
         self._entry.call_status.wait = limit_text and f"waiting for {limit_text}"
         self._on_change()
 
-    def on_impatience(self) -> None:
+    def on_time_limit(self) -> None:
+        """Notes that the job is being killed. Its clock stood still while its calls yielded."""
+        self._has_timed_out = True
+
+    def on_impatience(self) -> bool:
         task = self._task
-        if self._weights is not None and task.job.kill_reason is None:
-            self._weights.note_impatience(task.config.batch_name)
+        is_killed = task.job.kill_reason is not None or task.kill_status is not None
+        if self._weights is None or is_killed or self._has_timed_out:
+            return False
+        self._weights.note_impatience(task.config.batch_name)
+        return True
 
     @property
     def _balance(self) -> int:

@@ -252,12 +252,16 @@ class CallAdmission:
         awaits_funds, turns = call is not None, self.policy.turns
         if (call := call or self.table.rate_limited.get(number)) is None:
             return
-        if turns is not None:
-            turns.on_given_up(call)
+        self.on_given_up(call)
         if awaits_funds and is_final and not self._owner.hold_if_needed(call.request):
             yield self._end_wait_for_funds(call, now_ns)
         elif turns is not None:
             turns.withdraw(call, now_ns)
+
+    def on_given_up(self, call: Call) -> None:
+        """Notes a call whose client waits no longer."""
+        if self.policy.turns is not None:
+            self.policy.turns.on_given_up(call)
 
     def _end_wait_for_funds(self, call: Call, now_ns: int) -> Decision:
         clearance = _NO_CLUSTER if self._lacks_cluster(call) else _NO_FUNDS

@@ -7,6 +7,7 @@ auction with its weight as the bid multiplier, and there to the call that has wa
 
 from __future__ import annotations
 
+from collections import defaultdict
 from heapq import heapify, heappop, heappush
 from itertools import count
 from math import isqrt
@@ -44,6 +45,8 @@ class BatchTurns:
         self._deadlines: list[tuple[int, int, QueuedCall]] = []
         """A heap of `QueuedCall.due_ns`. It may include calls that have left."""
         self._numbers = count()
+        self._undelayed: defaultdict[str, list[QueuedCall]] = defaultdict(list)
+        """By batch, those since it last gave up a turn. They may include calls that have left."""
 
     def set_weights(self, weights_ppm: Mapping[str, int]) -> None:
         """Replaces the weights. A batch that has none must have no call here."""
@@ -55,18 +58,24 @@ class BatchTurns:
             self.bidders.rebid(call, self._offer(call))
         self._deadlines = [entry for entry in self._deadlines if entry[2] in self.bidders]
         heapify(self._deadlines)
+        self._undelayed.clear()
+        for call in self.bidders:
+            self._undelayed[call.batch_path[0]].append(call)
 
     def add(self, call: QueuedCall) -> None:
         self.bidders.add(call, call.batch_path, self._offer(call))
         heappush(self._deadlines, (call.due_ns, next(self._numbers), call))
+        self._undelayed[call.batch_path[0]].append(call)
 
     def choose(self, winner: QueuedCall, now_ns: int) -> QueuedCall:
         """Returns the call that gets the turn of `winner`, which must then be served."""
         if not winner.may_yield(now_ns):
             return winner
         call = self._next_call(now_ns)
-        if call is not winner:
-            winner.holder.has_yielded = True
+        batch, _ = winner.batch_path
+        if call.batch_path[0] != batch:
+            for delayed in self._undelayed.pop(batch, ()):
+                delayed.holder.has_yielded |= delayed in self.bidders
         return call
 
     def _next_call(self, now_ns: int) -> QueuedCall:

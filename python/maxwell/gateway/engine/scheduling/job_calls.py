@@ -116,9 +116,9 @@ class JobCalls:
         place.has_won, place.price_ppm = False, 0
 
     def on_given_up(self, call: Call) -> None:
-        """Notes a request whose client will not wait for it any longer."""
+        """Notes a call whose client waits no longer. Weights are not to blame for a kill."""
         if call.has_yielded:
-            self.bidder.on_impatience()
+            call.has_yielded = self.bidder.on_impatience()
 
     def withdraw(self, call: Call, now_ns: int) -> None:
         """Makes a request `overdue` if it is held, or as soon as it would be."""
@@ -237,7 +237,6 @@ class JobCalls:
     def drop_waiting(self, calls: Iterable[Call]) -> None:
         """Forgets calls that have ended without an answer."""
         for call in calls:
-            self.on_given_up(call)
             if (place := self._vacate(call)) is None:
                 continue
             if place in self._held:

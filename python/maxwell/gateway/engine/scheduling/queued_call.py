@@ -80,8 +80,8 @@ class CallBidder(Protocol):
         """Called when the limit for which its calls wait changes; empty if none waits."""
         ...
 
-    def on_impatience(self) -> None:
-        """Called when its client gives up on a call that `has_yielded`."""
+    def on_impatience(self) -> bool:
+        """Called when a call that `has_yielded` is given up. Returns False after a kill."""
         ...
 
 

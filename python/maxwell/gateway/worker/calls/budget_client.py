@@ -134,12 +134,18 @@ class BudgetClient:
         self._send(Answered(number, answer))
 
     def settle(
-        self, number: int, call: CallRecord, answer: Answer | None, state: ConversationState | None
+        self,
+        number: int,
+        call: CallRecord,
+        answer: Answer | None,
+        state: ConversationState | None,
+        *,
+        is_given_up: bool = False,
     ) -> None:
         """Reports a reserved call's actual cost, and the answer that has not been reported yet."""
         open_call = self._calls.pop(number, None)
         reserved = NOTHING if open_call is None else open_call.reserved
-        message = Settle(number, call, answer, state)
+        message = Settle(number, call, answer, state, is_given_up)
         self._channel.send(self._job, message, can_wait=message.can_wait(reserved))
 
     def awaits_flex(self, number: int, *, is_waiting: bool) -> None:

@@ -785,5 +785,9 @@ class Call:
         is_withheld = record.is_deferred or record.is_discarded or self._falls_back
         self._record_attempt(record, is_withheld=is_withheld)
         self._budget_client.settle(
-            self._reserved.number, replace(record, duration_ns=duration_ns), answer, state
+            self._reserved.number,
+            replace(record, duration_ns=duration_ns),
+            answer,
+            state,
+            is_given_up=self._client is None and is_disconnected(self._request),
         )
