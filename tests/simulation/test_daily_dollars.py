@@ -144,6 +144,20 @@ async def test_equal_batches_get_over_a_third_each(world, seed, slowness, option
     assert 3 * min(invoices) > sum(invoices)
 
 
+@simulated
+async def test_few_dear_tasks_that_come_first_leave_an_equal_batch_a_third(world):
+    home = await open_lab(world, 120 * CENT)
+    dear, usual = [Outcome(True, 10 * CENT)], [Outcome(True, CENT)] * 5
+    tasks = {
+        "unlucky": scripts((usual + dear) * 3 + usual * 36),
+        "lucky": scripts(usual * 36 + (usual + dear) * 3),
+    }
+    batches = await submit_rivals(world, home, tasks, parallel=4)
+    await solved(world, batches)
+    invoices = [invoice_microusd(batch) for batch in batches]
+    assert 3 * min(invoices) > sum(invoices)
+
+
 @pytest.mark.parametrize("seed", range(2))
 @simulated
 async def test_four_models_solve_more_than_with_equal_dollars(world, seed):

@@ -34,8 +34,8 @@ _CLEAR_ERRORS_PPM: Final = 2_500_000
 """Those by which it must trail to get less than `_DOUBTFUL_WEIGHT_PPM`."""
 _DOUBTFUL_WEIGHT_PPM: Final = 600_000
 """It leaves one of two batches three eighths, so that luck seldom costs it much."""
-_COST_VARIANCE_PPM: Final = PPM // 2
-"""The variance of a task's cost, relative to the squared mean. It is typical of recorded agents."""
+_COST_VARIANCE_PPM_MIN: Final = PPM // 2
+"""It is typical of recorded agents. A batch's first tasks often understate its own."""
 
 K = TypeVar("K")
 
@@ -49,6 +49,7 @@ class Evidence(NamedTuple):
         ended_cost: their usage.
         running: the tasks that have started and not ended.
         running_cost: their usage so far.
+        cost_variance_ppm: the variance of a task's cost, relative to the squared mean, if measured.
     """
 
     solved: int = 0
@@ -56,6 +57,7 @@ class Evidence(NamedTuple):
     ended_cost: int = 0
     running: int = 0
     running_cost: int = 0
+    cost_variance_ppm: int = 0
 
     @property
     def cost(self) -> int:
@@ -111,7 +113,8 @@ def _hoped_rate(evidence: Evidence) -> _Rate:
     ended = max(evidence.ended, evidence.solved)
     solved_ppm = (2 * evidence.solved + 3) * PPM // (2 * ended + 4) or 1
     verdicts_ppm = (PPM - solved_ppm) * PPM // (solved_ppm * (ended + 2))
-    costs_ppm = 2 * _COST_VARIANCE_PPM // max(1, 2 * ended + evidence.running)
+    task_ppm = max(_COST_VARIANCE_PPM_MIN, evidence.cost_variance_ppm)
+    costs_ppm = 2 * task_ppm // max(1, 2 * ended + evidence.running)
     return _Rate(solved_ppm, _least_cost(evidence), verdicts_ppm + costs_ppm)
 
 

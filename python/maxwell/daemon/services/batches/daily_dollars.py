@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.batch.core.total import ASSUMED_COST_MICROUSD
 from maxwell.daemon.services.batches.batch_pace import BatchPace
+from maxwell.daemon.services.batches.cost_spread import CostSpread
 from maxwell.market.batch_weights import Evidence
 from maxwell.market.daily_limits import DAY_S
 from maxwell.market.daily_plan import Claim, plan_day, task_microusd
@@ -56,6 +57,7 @@ class _Rival:
 
     def __init__(self, now_s: float) -> None:
         self.pace: Final = BatchPace(now_s)
+        self.spread: Final = CostSpread()
         self.day = -1
         self.day_began_microusd = 0
         self.allowance: Allowance | None = None
@@ -152,12 +154,15 @@ class DailyDollars:
             rival.day = day
             rival.day_began_microusd = meter.cost_microusd - self._today_microusd(payer, batch)
         running_microusd = meter.cost_microusd - ended_microusd
+        ended = max(cursor.succeeded + cursor.failed, cursor.paying_tasks)
+        rival.spread.observe(ended, ended_microusd)
         evidence = Evidence(
             solved=cursor.succeeded,
-            ended=max(cursor.succeeded + cursor.failed, cursor.paying_tasks),
+            ended=ended,
             ended_cost=ended_microusd,
             running=len(cursor.active),
             running_cost=max(0, running_microusd) if cursor.active else 0,
+            cost_variance_ppm=rival.spread.variance_ppm,
         )
         is_held = not cursor.active and bool(self.wait_reason(batch))
         rival.pace.observe(now_s, evidence, cursor.position, is_held=is_held)
