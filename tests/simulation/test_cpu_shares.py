@@ -172,6 +172,17 @@ async def test_node_claims_fewer_tasks_of_a_batch_that_solves_nothing(world):
     assert 1 / 20 < share < 1 / 3
 
 
+@simulated
+async def test_queued_tasks_of_a_losing_batch_do_not_hold_up_the_winner(world):
+    a, _ = await world.cluster("a", "b", cells=12)
+    await drain(a)
+    options = {"kind": "carried", "count": 300, "parallel": 36, "unit_s": 1}
+    winner = await useful(world, a, **options)
+    poor = await useful(world, a, "poor", exit_code=1, **options)
+    share, _ = await shares(poor, winner, after_s=25, duration_s=25)
+    assert 1 / 20 < share < 1 / 5
+
+
 @pytest.mark.parametrize(("supply", "least"), [(CAP, 1 / 25), ({}, 1 / 3)], ids=["cap", "cores"])
 @simulated
 async def test_loser_does_not_yield_to_other_work_while_the_winner_sleeps(world, supply, least):

@@ -97,7 +97,10 @@ class JobQueue:
         if not self._capacity.pacing.has_room(row) and assignment.is_eligible(row, local):
             self._skip(name)
             # Peers get one chance, so that the jobs behind it do not wait long.
-            self.is_yielding = deliveries == 1 and len(self._members.ring.up) > 1
+            has_peers = len(self._members.ring.up) > 1
+            # Yielding idles this node, whose cores a batch that is behind must leave to its rivals.
+            is_behind = self._capacity.pacing.machine_hold(row.batch) == "weight"
+            self.is_yielding = deliveries == 1 and has_peers and not is_behind
             return None if self.is_yielding else []
         if may_pass:
             return None
