@@ -20,6 +20,7 @@ from maxwell.records import (
     comparison,
     exit_status,
     judging,
+    pick,
     rate_limits,
     run_order,
     task_results,
@@ -55,7 +56,7 @@ def openapi_document() -> dict[str, object]:
         kinds, schema_hook=_any_schema, ref_template=_REFERENCE
     )
     records = (call_list, rate_limits, exit_status, judging, task_results, comparison)
-    records += (run_order, threshold, transcript)
+    records += (pick, run_order, threshold, transcript)
     modules = (daily_usage, *records, api, exec_models, file_models, price_status)
     for name, schema in components.items():
         module = next(m for m in modules if hasattr(m, name))
