@@ -53,6 +53,7 @@ class Router(SubmissionRouter):
             billing=SimpleNamespace(
                 has_daily_limit=lambda account: returning(False),
                 check_account=returning,
+                share_credits=lambda job: returning(job.funds_uj),
                 balance=lambda _: returning(150_000_000),
             ),
         )

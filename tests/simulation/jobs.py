@@ -98,7 +98,8 @@ class Job:
             # The batch repeats such an attempt as a new job, which has a row of its own.
             self.members[index, len(self.members)] = self.members.pop(index)
             job.row_id = "replaced"
-        return self.member(index)
+            return self.member(index)
+        return job
 
     def member(self, index):
         if index not in self.members:

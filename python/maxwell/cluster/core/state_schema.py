@@ -18,6 +18,8 @@ from maxwell.records.preload_bill import PreloadBill, add_preload_bills
 
 JUDGING_SCHEMA: Final = 8
 """The first schema whose nodes keep an attempt's work apart from its verdict."""
+SMALL_SHARE_SCHEMA: Final = 9
+"""The first schema whose nodes give a job no more funds than have been reserved for it."""
 # No row holds an option that always pins its job.
 SCHEMA_VERSION: Final = max(
     JUDGING_SCHEMA, *(option.schema for option in JOB_OPTIONS if option.pins != "always")
