@@ -16,7 +16,7 @@ FINGERPRINTS = {
     3: "eac2f1cf242c8fa8",
     4: "c9c831a6ab405036",
     5: "8e00b95015359424",
-    6: "8d4d14e446b803a4",
+    6: "b071838574472aff",
 }
 """Never change the entry of a released version. Version 1 had several schemas."""
 

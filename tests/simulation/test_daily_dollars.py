@@ -27,6 +27,7 @@ from simulation.daily_rivals import (
 from simulation.machine.programs import Script, Sleep
 from simulation.scenario import simulated
 from simulation.steps import drain, why
+from simulation.tasks import send_resume
 from simulation.world import MIDDAY_S, World
 
 pytestmark = pytest.mark.slow
@@ -84,6 +85,25 @@ async def test_restart_gives_a_loop_no_fresh_allowance(world, fault):
         await fault(loop.home, 1)
     await solved(world, [cheap])
     assert invoice_microusd(loop) < 3 * CENT // 4
+
+
+@simulated
+async def test_batch_that_is_resumed_the_next_day_is_not_charged_for_the_first(world):
+    world.unix_s = MIDDAY_S + DAY_S // 2 - 90
+    home = await open_lab(world, 60 * CENT)
+    tasks = scripts([Outcome(True, CENT)] * 150, 0.5)
+    resumed = await submit_rival(world, home, "eval", tasks, parallel=4)
+    (yesterday,) = await solved(world, [resumed])
+    await asyncio.sleep(100)
+    for job in resumed.members.values():
+        job.row_id = "replaced"  # The audit must expect new jobs of these names.
+    resumed.members = {(index, 0): job for index, job in resumed.members.items()}
+    resumed.retries = 0
+    rival = await submit_rival(world, home, "rival", tasks, parallel=4)
+    await world.until(lambda: invoice_microusd(rival) >= 28 * CENT)
+    await send_resume(resumed, home)
+    in_total, by_rival = await solved(world, [resumed, rival])
+    assert in_total - yesterday == pytest.approx(by_rival, abs=6)
 
 
 @pytest.mark.parametrize("names", ["a", "ab"])

@@ -123,6 +123,8 @@ class BatchCursor(msgspec.Struct):
     pick: Pick | None = None
     is_pick_held: bool = False
     """Whether this run only retries chosen tasks of a pick that had ended."""
+    earlier_cost_microusd: int = 0
+    """The cost in `models` that precedes the latest retry."""
 
     def __post_init__(self) -> None:
         if self.is_stopped_by_total is None:
@@ -223,6 +225,7 @@ class BatchCursor(msgspec.Struct):
             pick=self.pick and replace(self.pick, has_ended=False),
             is_pick_held=False,
             earlier_truncated=total(self.models).truncated,
+            earlier_cost_microusd=total(self.models).cost_microusd,
             failed=0,
             failed_indexes=[],
             failures={},

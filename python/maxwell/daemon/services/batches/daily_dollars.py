@@ -178,8 +178,9 @@ class DailyDollars:
     def _today_microusd(self, payer: str, batch: ActiveBatch) -> int:
         """Estimates what a batch has spent today, before it had a rival or the node restarted."""
         daily, meter = self._ledger.daily_limits, self._meters[batch.name]
-        is_new = batch.core.template.submitted_s >= daily.day(payer) * DAY_S
-        microusd = meter.cost_microusd if is_new else meter.paid_microusd
+        microusd = meter.paid_microusd
+        if batch.core.template.submitted_s >= daily.day(payer) * DAY_S:  # A `resume` renews it.
+            microusd = max(microusd, meter.cost_microusd - batch.core.cursor.earlier_cost_microusd)
         return min(microusd, daily.spent_microusd(payer))
 
     def _startable_today(self, payer: str, batch: ActiveBatch, evidence: Evidence) -> int:
