@@ -254,6 +254,31 @@ async def test_client_that_gives_up_on_the_late_reply_to_a_yielded_call_gets_its
     assert await daily_rivals.solved(world, batches) == [60, 12]
 
 
+@pytest.mark.parametrize("status", [400, 503])
+@simulated
+async def test_earlier_model_error_does_not_hide_that_a_call_has_yielded(world, status):
+    node = await one_node(world)
+    await cheap(world, node, count=100)
+    failing = call(answers=("rejected",), error_status=status, slots=0)
+    failing = failing._replace(is_awaited=False, is_ignored=True)
+    steps = [call(400), *[failing, Sleep(0.3), call(400, timeout_s=11)] * 3]
+    poor = await submit(world, node, "dear", steps, 5, count=20)
+    assert (await world.wait(poor)).batch.succeeded == 10
+    assert any(one.has_timed_out for job in poor.members.values() for one in job.attempts)
+
+
+@simulated
+async def test_loop_that_goes_on_after_a_timeout_is_still_slowed(world):
+    home = await daily_rivals.open_lab(world, 300_000)
+    step = daily_rivals.call(180, 0.05)
+    impatient = step._replace(timeout_s=8, is_awaited=False, is_ignored=True)
+    good = daily_rivals.script(daily_rivals.Outcome(True, 3_600), 2)
+    tasks = {"loop": [Script((impatient, step) * 1_000)] * 12, "cheap": [good] * 30}
+    looping, best = await daily_rivals.submit_rivals(world, home, tasks, parallel=3)
+    assert await daily_rivals.solved(world, [best]) == [30]
+    assert looping.members[1].attempts[0].has_timed_out
+
+
 @simulated
 async def test_killing_a_job_whose_call_has_yielded_neither_repeats_it_nor_ends_the_waits(world):
     node = await one_node(world)

@@ -45,6 +45,7 @@ class Agent:
     demand: dict = field(default_factory=dict)
     yields_in_loops = True
     may_be_slowed = True
+    patience_ms_max = None
     rival = standing = excused_ns = None
 
     def __post_init__(self):
@@ -56,7 +57,7 @@ class Agent:
         self.premium_credits += credits
         return credits
 
-    def on_impatience(self):
+    def on_impatience(self, waited_ns, now_ns):
         return True
 
     def on_wait(self, limit_text):

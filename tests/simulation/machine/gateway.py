@@ -50,6 +50,7 @@ class ScriptedGateway(GatewayProcess):
         self._node = node
         self._call_ids = count(1)
         self._unsent, self._sent, self._closing, self._reserved = {}, {}, {}, {}
+        self._given_up = set()
         self._declined = {}
         """How often, and when last, the provider has declined each unsent call."""
         self._conversations, self._turns = {}, {}
@@ -128,6 +129,7 @@ class ScriptedGateway(GatewayProcess):
             self._to_engine(number, Withdraw(id_, is_final=True))
         elif id_ in self._sent:
             _, attempt, call = self._sent[id_]
+            self._given_up.add(id_)
             attempt.has_timed_out = True
             attempt.on_reply(call, is_refused=True)
 
@@ -220,7 +222,7 @@ class ScriptedGateway(GatewayProcess):
             number, attempt, call = self._sent.pop(id_)
             attempt.margin_microusd = 0
             record = self._reply_record(id_, call)
-            is_late = call.timeout_s is not None and attempt.has_timed_out
+            is_late = id_ in self._given_up
             is_given_up = is_late or not (isinstance(attempt, Key) or attempt.is_running)
             message = Settle(id_, record, Answer("accepted"), is_given_up=is_given_up)
             if turn := self._turns.pop(id_, None):

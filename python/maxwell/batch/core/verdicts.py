@@ -136,7 +136,7 @@ def failed_by_yielding(exited: Process) -> bool:
     models = exited.judging.command_models if exited.judging else exited.models
     if exited.cause not in ANSWERS or blocker_of(exited):
         return False
-    return provider_error(models) == YIELDED_ERROR
+    return any(model.last_error == YIELDED_ERROR for model in models)
 
 
 def was_answered(exited: Process) -> bool:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple, Protocol, TypeAlia
 
 from maxwell.config.account_names import split_account
 from maxwell.config.schema import URGENCY_MILLIS_DEFAULT
+from maxwell.engine.core.batch_patience import BatchPatience
 from maxwell.engine.core.judged_exits import judging_of
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.market import batch_weights as policy
@@ -37,8 +38,7 @@ _NODE_POOL: Final = "*"
 """No account has this name."""
 _TALLY_LIFE_NS: Final = 60 * NS_PER_S
 """A cluster batch that has had no job here for this long may have been replaced by a namesake."""
-_BATCHES_MAX: Final = 1_024
-"""Bounds each record that outlasts the jobs of a batch."""
+_TALLIES_MAX: Final = 1_024
 
 
 class HeldBatch(Protocol):
@@ -91,19 +91,19 @@ class BatchWeights(Subsystem):
 
     Attributes:
         held: the batches that this node holds, by name. A daemon sets it.
+        patience: how long their weights may delay the calls of batches.
     """
 
     def __init__(self, engine: EngineContext) -> None:
         self._engine = engine
         self.held: Mapping[str, HeldBatch] = {}
+        self.patience: Final = BatchPatience()
         self._tallies: dict[str, _Tally] = {}
         """Those of the cluster's batches, ordered by their latest exit."""
         self._running: dict[str, dict[ProcessEntry, None]] = {}
         """The jobs that have started, by batch."""
         self._guest_standings: dict[str, tuple[Standing, int]] = {}
         """Those of running batches that this node does not hold, each with its time."""
-        self._impatient: dict[str, None] = {}
-        """See `is_impatient`. A namesake probably has the same client, so it stays listed."""
 
     def pool_of(self, config: ProcessConfig) -> str | None:
         """Returns a name that a batch or its job shares with its rivals; None if it has none."""
@@ -175,16 +175,6 @@ class BatchWeights(Subsystem):
         is_current = self._engine.clock.elapsed_ns - weighed_ns < STANDING_S * NS_PER_S
         return standing if is_current else None
 
-    def is_impatient(self, name: str) -> bool:
-        """Returns whether a batch's client has given up on a call that its weight had delayed."""
-        return name in self._impatient
-
-    def note_impatience(self, name: str) -> None:
-        """Keeps the weight of a batch from delaying any more of its calls."""
-        self._impatient[name] = None
-        if len(self._impatient) > _BATCHES_MAX:
-            del self._impatient[next(iter(self._impatient))]
-
     def spawn_fields(self, entry: ProcessEntry) -> Message:
         """Notes a judged batch's job that starts."""
         if not (entry.config.judge and (name := entry.config.batch_name)):
@@ -193,6 +183,7 @@ class BatchWeights(Subsystem):
             absence_ns = self._engine.clock.elapsed_ns - self._tallies[name].last_exit_ns
             if absence_ns > _TALLY_LIFE_NS:
                 del self._tallies[name]
+                self.patience.forget(name)
         self._running.setdefault(name, {})[entry] = None
         return {}
 
@@ -216,7 +207,7 @@ class BatchWeights(Subsystem):
             ended += 1
             usage = usage.plus(entry)
         self._tallies[name] = _Tally(solved, ended, usage, self._engine.clock.elapsed_ns)
-        if len(self._tallies) > _BATCHES_MAX:
+        if len(self._tallies) > _TALLIES_MAX:
             del self._tallies[next(iter(self._tallies))]
 
     def _tally(self, name: str) -> _Tally:

@@ -61,5 +61,7 @@ class UnansweredCall:
 
     def report(self, bill: Bill) -> None:
         """Adds the error to an ended job's bill, unless that has a more specific one."""
-        if self._call is not None and not last_errors(bill.models()):
+        if self._call is None:
+            return
+        if self._error == YIELDED_ERROR or not last_errors(bill.models()):
             bill.add_error(self._call, self._error)

@@ -56,6 +56,7 @@ class BatchRegistry:
         self._totals = engine.economy.ledger.batch_totals
         self._preload = engine.preload
         self._cpu_shares = engine.cpu_shares
+        self._patience = engine.batch_weights.patience
         self._persistent = persistent
         self._cursors = CursorStore(persistent)
         self._archive = archive
@@ -155,3 +156,4 @@ class BatchRegistry:
             self._preload.end_batch(batch.name)
         if self._cpu_shares is not None:
             self._cpu_shares.end_batch(batch.name)
+        self._patience.forget(batch.name)

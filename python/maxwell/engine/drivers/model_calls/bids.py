@@ -93,9 +93,12 @@ class CallBids:
         task = self._task
         if task.job.judged_exit is not None or task.sandboxes.active:
             return False
-        if self._weights is not None and self._weights.is_impatient(task.config.batch_name):
-            return False
-        return task.funds.can_afford_delay
+        return self.patience_ms_max != 0 and task.funds.can_afford_delay
+
+    @property
+    def patience_ms_max(self) -> int | None:
+        weights = self._weights
+        return None if weights is None else weights.patience.limit_ms(self._task.config.batch_name)
 
     @property
     def excused_ns(self) -> int | None:
@@ -124,12 +127,12 @@ class CallBids:
         """Notes that the job is being killed. Its clock stood still while its calls yielded."""
         self._has_timed_out = True
 
-    def on_impatience(self) -> bool:
+    def on_impatience(self, waited_ns: int, now_ns: int) -> bool:
         task = self._task
         is_killed = task.job.kill_reason is not None or task.kill_status is not None
         if self._weights is None or is_killed or self._has_timed_out:
             return False
-        self._weights.note_impatience(task.config.batch_name)
+        self._weights.patience.on_given_up(task.config.batch_name, waited_ns, now_ns)
         return True
 
     @property

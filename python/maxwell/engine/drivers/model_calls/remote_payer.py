@@ -75,8 +75,8 @@ class RemotePayer:
         self._stored_ceiling: Amount | None = None
         """The lease's ceiling when `PayerReports.on_lease` was last called."""
         self._has_asked_for_lease = False
-        self._renewable: CallReport | None = None
         self.delayed: tuple[int, ...] = ()
+        self._renewable: CallReport | None = None
         """The latest report, if it got all the lease that it requested and a renewal may follow."""
         reports.add(self)
         self.on_change()  # The job's part of a limit must not depend on who calls first.

@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.gateway.engine.call_state import Phase
+from maxwell.gateway.engine.scheduling.queued_call import patience_ms_of
 from maxwell.units import NS_PER_MS
 
 if TYPE_CHECKING:
@@ -48,7 +49,8 @@ class RunawayCalls:
         clock_ns = now_ns - (bidder.excused_ns or 0)
         if demand.patience_ms and call.place is None:
             self._delays = {c: d for c, d in self._delays.items() if c.phase is Phase.WAITING}
-            self._delays[call] = _Delay(now_ns + demand.patience_ms * NS_PER_MS, clock_ns)
+            patience_ns = patience_ms_of(demand, bidder) * NS_PER_MS
+            self._delays[call] = _Delay(now_ns + patience_ns, clock_ns)
             call.use_up_patience()
         if (delay := self._delays.get(call)) is None:
             return False

@@ -261,7 +261,7 @@ class CallAdmission:
     def on_given_up(self, call: Call) -> None:
         """Notes a call whose client waits no longer."""
         if self.policy.turns is not None:
-            self.policy.turns.on_given_up(call)
+            self.policy.turns.on_given_up(call, self._clock.monotonic_ns())
 
     def _end_wait_for_funds(self, call: Call, now_ns: int) -> Decision:
         clearance = _NO_CLUSTER if self._lacks_cluster(call) else _NO_FUNDS

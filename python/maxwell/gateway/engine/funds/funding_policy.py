@@ -21,6 +21,7 @@ from maxwell.gateway.engine.funds.call_approvals import Approval
 from maxwell.gateway.engine.funds.call_totals import available
 from maxwell.gateway.engine.funds.concurrent_shares import COST, ENERGY, fits, lower, scaled_down
 from maxwell.gateway.engine.funds.trials import Pool, Trial, Trials
+from maxwell.gateway.engine.scheduling.queued_call import patience_ms_of
 from maxwell.records.energy_cost_pair import Amount
 
 if TYPE_CHECKING:
@@ -288,7 +289,8 @@ class FundingPolicy:
         if demand is None or self.turns is None or call.place is not None:
             return 0
         bidder = self.turns.bidder
-        return demand.patience_ms if bidder.may_be_slowed and bidder.excused_ns is None else 0
+        may_wait = bidder.may_be_slowed and bidder.excused_ns is None
+        return patience_ms_of(demand, bidder) if may_wait else 0
 
     def _approved_amount(self, request: Reserve, purse: Purse, approval: Approval) -> Amount:
         """Returns the payer's part of a reservation, plus the part that a sub-budget pays."""

@@ -56,7 +56,9 @@ class BatchTurns:
             self.bidders.forget((batch, True))
         for call in list(self.bidders):
             self.bidders.rebid(call, self._offer(call))
-        self._deadlines = [entry for entry in self._deadlines if entry[2] in self.bidders]
+        # A client that has given up may have brought the deadlines of its batch forward.
+        waiting = (entry for entry in self._deadlines if entry[2] in self.bidders)
+        self._deadlines = [(call.due_ns, number, call) for _, number, call in waiting]
         heapify(self._deadlines)
         self._undelayed.clear()
         for call in self.bidders:
@@ -80,8 +82,8 @@ class BatchTurns:
 
     def _next_call(self, now_ns: int) -> QueuedCall:
         while self._deadlines and self._deadlines[0][0] <= now_ns:
-            due_ns, _, call = heappop(self._deadlines)
-            if call in self.bidders and call.due_ns == due_ns:
+            _, _, call = heappop(self._deadlines)
+            if call in self.bidders and call.due_ns <= now_ns:
                 return call
         return self.bidders.choose(now_ns).call
 

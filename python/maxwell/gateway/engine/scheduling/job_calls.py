@@ -115,10 +115,10 @@ class JobCalls:
         assert place is not None
         place.has_won, place.price_ppm = False, 0
 
-    def on_given_up(self, call: Call) -> None:
+    def on_given_up(self, call: Call, now_ns: int) -> None:
         """Notes a call whose client waits no longer. Weights are not to blame for a kill."""
         if call.has_yielded:
-            call.has_yielded = self.bidder.on_impatience()
+            call.has_yielded = self.bidder.on_impatience(call.waited_ns(now_ns), now_ns)
 
     def withdraw(self, call: Call, now_ns: int) -> None:
         """Makes a request `overdue` if it is held, or as soon as it would be."""

@@ -68,6 +68,11 @@ class CallBidder(Protocol):
         ...
 
     @property
+    def patience_ms_max(self) -> int | None:
+        """The limit on `Demand.patience_ms` that its batch's clients have shown, if any."""
+        ...
+
+    @property
     def excused_ns(self) -> int | None:
         """The waits that have not counted towards its time limit; None if it has no limit."""
         ...
@@ -80,9 +85,15 @@ class CallBidder(Protocol):
         """Called when the limit for which its calls wait changes; empty if none waits."""
         ...
 
-    def on_impatience(self) -> bool:
+    def on_impatience(self, waited_ns: int, now_ns: int) -> bool:
         """Called when a call that `has_yielded` is given up. Returns False after a kill."""
         ...
+
+
+def patience_ms_of(demand: Demand, bidder: CallBidder) -> int:
+    """Returns how long a call may wait for the sake of better batches."""
+    limit_ms = bidder.patience_ms_max
+    return demand.patience_ms if limit_ms is None else min(demand.patience_ms, limit_ms)
 
 
 class QueuedCall:
@@ -139,7 +150,7 @@ class QueuedCall:
     @property
     def due_ns(self) -> int:
         """When the weight of its batch must no longer keep it waiting."""
-        return self.since_ns + self.demand.patience_ms * NS_PER_MS
+        return self.since_ns + patience_ms_of(self.demand, self.job.bidder) * NS_PER_MS
 
     def join_batch(self, batch: str, now_ns: int) -> None:
         """Makes it subject to the weight of its batch."""
