@@ -212,6 +212,8 @@ def test_audit_confirms_only_the_pick_that_follows_from_the_attempts(tmp_path):
     for edit in (
         {"pick": {"choice": 0}},
         {"pick": {"rivals": [2]}},
+        {"pick": {"unscored": [2]}},
+        {"pick": {"is_priced": True}},
         {"pick": {"goal": "cheapest", "margin": -1}},
         {"vary": {"size": ["good", "bad", "poor"]}},
         {"vary": {"size": []}},
@@ -219,6 +221,8 @@ def test_audit_confirms_only_the_pick_that_follows_from_the_attempts(tmp_path):
         {"shuffle": {"seed": 0, "tasks": 10**12, "rows_per_task": 3}},
     ):
         assert audit_with(**edit).violation.code == "MX1612", edit
+    earlier_build = audit_with({"choice_tasks": 0})  # The default of a field that it lacked.
+    assert "pick" in [check.name for check in earlier_build.checks]
     for edit in (
         {"pick": {"choice": 0, "has_ended": False}},
         {"pick": {"choice": 2}, "release": "9.0"},

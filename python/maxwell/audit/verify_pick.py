@@ -44,6 +44,16 @@ def recomputed_pick(
     return pick_report(replace(progress, scores=scores), results).pick
 
 
+def has_same_conclusion(one: Pick, other: Pick) -> bool:
+    """Compares what an audit states. An earlier build may not have saved the other fields."""
+    return (
+        one.choice == other.choice
+        and one.rivals == other.rivals
+        and one.unscored == other.unscored
+        and one.is_priced == other.is_priced
+    )
+
+
 def _is_possible(progress: BatchProgress, totals: BatchTotals) -> bool:
     """Also keeps a status from demanding more work than its tasks justify."""
     assert progress.pick is not None, "BUG: the batch picks nothing"

@@ -23,7 +23,7 @@ from maxwell.audit.signed_files import (
     other_paths,
     read_score_file,
 )
-from maxwell.audit.verify_pick import recomputed_pick
+from maxwell.audit.verify_pick import has_same_conclusion, recomputed_pick
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.receipts.key import format_public_key
 from maxwell.records.batch_run import BatchRunFile
@@ -218,7 +218,7 @@ def _checked_pick(
     if progress.pick is None:
         return None
     pick = recomputed_pick(progress, totals, partial(_tasks, files))
-    if pick == progress.pick:
+    if has_same_conclusion(pick, progress.pick):
         audit.checks.append(Check("pick", f"follows from the attempts in {TASKS_FILE}"))
     elif pick.has_ended and statement.maxwell == __version__:
         raise BadReceipt(
