@@ -21,13 +21,15 @@ from maxwell.config.tasks import TaskTemplate
 from maxwell.config.variants import combinations, pilot_rows, rows_per_task, with_repeat
 from maxwell.daemon.services.batches.status import batch_status
 from maxwell.observe.batch_advice import ending_hint
+from maxwell.observe.batch_comparison import ComparisonBuilder
 from maxwell.observe.pick_summary import pick_summary
+from maxwell.records.call_approvals import CallUsage
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.judging import CLEAN_EXIT, Judging
-from maxwell.records.model_bill import ModelBill
+from maxwell.records.model_bill import YIELDED_ERROR, ModelBill
 from maxwell.records.pick import WARM_UP_TASKS, Pick
 from maxwell.records.run_order import Shuffle
-from maxwell.records.task_results import TaskResult
+from maxwell.records.task_results import Task, TaskResult
 
 MODELS = {"weak": (0.2, CENT), "fair": (0.9, 2 * CENT), "dear": (0.9, 20 * CENT)}
 """The share that each solves, and its cost."""
@@ -310,6 +312,128 @@ def test_variant_gains_nothing_by_leaving_its_failures_unscored(grade, repeat):
     batch = resumed(batch)
     drive(batch, lambda *_: judged(True, grade and 1.0))
     assert choice(batch) == "evasive"
+
+
+DECLINED = replace(WRONG, exit_code=75)
+
+
+def in_turn(*exits):
+    """Ends the attempts of each row of variant `a` like this. Other variants solve their tasks."""
+
+    def exit_of(batch, index):
+        if model_of(batch, index) != "a":
+            return billed(SOLVED, 2 * CENT)
+        return exits[len(batch.result(index).history)]
+
+    return exit_of
+
+
+def figures(batch):
+    check_consistent(batch)
+    variant = report(batch).variants[0]
+    return variant.mean, variant.cost_microusd
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_variant_gains_nothing_by_declining_its_wrong_answers(seed):
+    def exit_of(batch, index):
+        is_honest = model_of(batch, index) == "honest"
+        if rng.random() < (0.8 if is_honest else 0.5):
+            return billed(SOLVED)
+        return billed(WRONG if is_honest else DECLINED)
+
+    rng = Random(seed)
+    batch = picking(["honest", "decliner"], 100, "best", judge="check")
+    drive(batch, exit_of)
+    assert choice(batch) == "honest"
+
+
+def test_paid_exit_with_75_is_the_try_whose_score_and_cost_count():
+    batch = picking("ab", 12, judge="check")
+    drive(batch, in_turn(billed(DECLINED, 5 * CENT), billed(SOLVED)))
+    assert figures(batch) == (0, 5 * CENT)
+    assert (choice(batch), batch.cursor.pick.is_decided) == ("b", True)
+    builder = ComparisonBuilder(status(batch))
+    for index, row in rows(batch).items():
+        builder.add(
+            Task(index=index, name="", values={"model": model_of(batch, index)}, result=row)
+        )
+    _, declining = builder.comparison().groups
+    assert (declining.runs, declining.solved, declining.with_extra_tries.solved) == (12, 0, 12)
+
+
+def test_variant_is_no_cheaper_for_leaving_its_dear_runs_unscored():
+    def exit_of(batch, index):
+        return billed(DECLINED, 5 * CENT) if place_of(batch, index) % 2 else billed(SOLVED)
+
+    batch = picking("ab", 12, judge="check")
+    drive(batch, exit_of)
+    assert figures(batch) == (0.5, 3 * CENT)
+
+
+@pytest.mark.parametrize(
+    "interrupted",
+    [
+        DECLINED,
+        billed(DECLINED, 5 * CENT, last_error=YIELDED_ERROR),
+        billed(WRONG, 5 * CENT, last_error=YIELDED_ERROR),
+        billed(DECLINED, 5 * CENT, truncated=1),
+        billed(OUT_OF_MEMORY, 5 * CENT),
+    ],
+    ids=["unpaid", "yielded with 75", "yielded", "cut by a shared limit", "out of memory"],
+)
+def test_repeat_counts_if_the_variant_has_had_no_chance(interrupted):
+    batch = picking("ab", 12, judge="check")
+    drive(batch, in_turn(interrupted, billed(SOLVED)))
+    assert figures(batch) == (1, CENT)
+
+
+@pytest.mark.parametrize("resumes", [1, 2])
+@pytest.mark.parametrize(("declined", "expected"), [(0, (1, CENT)), (1, (0, 5 * CENT))])
+def test_resume_gives_an_unscored_run_one_new_try(resumes, declined, expected):
+    exits = [billed(DECLINED, 5 * CENT)] * (3 * resumes + declined)
+    exit_of = in_turn(*exits, billed(SOLVED))
+    batch = picking("ab", 12, judge="check")
+    drive(batch, exit_of)
+    for _ in range(resumes):
+        batch = resumed(batch)
+        drive(batch, exit_of)
+    assert figures(batch) == expected
+
+
+def test_repair_counts_although_the_batch_was_stopped_before_its_repeats():
+    exit_of = in_turn(*[billed(DECLINED)] * 3)
+    batch = picking("ab", 12, judge="check")
+    drive(batch, exit_of, ends_max=10)
+    batch.pause("owner")
+    drive(batch, exit_of)
+    batch = resumed(batch)
+    drive(batch, lambda *_: billed(SOLVED))
+    assert figures(batch) == (1, CENT)
+
+
+@pytest.mark.parametrize("declined", [1, 3])
+def test_retry_does_not_change_which_try_counts(declined):
+    exit_of = in_turn(*[billed(DECLINED, 5 * CENT)] * declined, billed(WRONG), billed(SOLVED))
+    batch = picking("ab", 12, judge="check")
+    drive(batch, exit_of)
+    batch = resumed(batch)
+    drive(batch, exit_of)
+    before = figures(batch)
+    batch = retried(batch)
+    drive(batch, exit_of)
+    assert figures(batch) == before
+
+
+def test_pick_follows_the_charges_that_replace_a_reported_cost():
+    batch = picking("ab", 12)
+    batch.cursor.has_charges = True
+    for index in rows(batch):
+        cost = 3 * CENT if model_of(batch, index) == "a" else 2 * CENT
+        batch.results.charged[index] = {"p": CallUsage(calls=1, cost_microusd=cost)}
+    drive(batch, in_turn(billed(SOLVED)))
+    check_consistent(batch)
+    assert choice(batch) == "b"
 
 
 def test_killed_runs_do_not_count_against_their_variants():

@@ -81,11 +81,15 @@ def test_whole_table_with_unscored_runs_is_not_paired():
 
 
 @pytest.mark.parametrize(
-    ("has_ended", "words"),
-    [(True, "the tasks ran out with rivals still open"), (False, "stopped with rivals still open")],
+    ("tasks", "has_ended", "words"),
+    [
+        (TASKS[:-1], True, "the tasks ran out with rivals still open"),
+        (TASKS, True, "later results or costs have reopened rivals"),
+        (TASKS, False, "stopped with rivals still open"),
+    ],
 )
-def test_open_rivals_are_named(has_ended, words):
-    comparison = picked(rivals=(2,), has_ended=has_ended)
+def test_open_rivals_are_named(tasks, has_ended, words):
+    comparison = picked(tasks, rivals=(2,), has_ended=has_ended)
     assert not comparison.pick.is_decided
     for expected in ("pick so far: m=a", "open rivals: m=c", "can be wrong", words):
         assert expected in text(comparison)

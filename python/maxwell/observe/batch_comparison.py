@@ -21,7 +21,7 @@ from maxwell.observe.possible_scores import is_best_unknown
 from maxwell.records.comparison import Comparison, ScoreWithExtraTries
 from maxwell.records.energy_kind import UNCERTAINTY_FACTORS, is_local_server
 from maxwell.records.judging import NO_JUDGE_COST
-from maxwell.records.scored_runs import with_first_verdict
+from maxwell.records.scored_runs import for_pick
 from maxwell.units import format_count
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ class ComparisonBuilder:
         variant = self._variants[len(self._rows) % len(self._variants)]
         steps = len(self._progress.steps)
         group, is_graded = self._group_of(row), self._progress.is_graded
-        result = with_first_verdict(row.result) if self._has_pick else row.result
+        result = for_pick(row.result) if self._has_pick else row.result
         self._rows.append(kept_row(group, variant, result, steps, is_graded=is_graded))
         if self._has_pick:
             self._pick_results.append(result)

@@ -95,6 +95,8 @@ def _doubts(batch: Process, pick: Pick, report: PickReport) -> Iterator[str]:
         return
     if batch.outcome is not None and not pick.has_ended:
         yield f"the batch stopped {'with rivals still open' if pick.rivals else 'before its end'}"
+    elif batch.outcome is not None and any(report.variants[n].skipped for n in pick.rivals):
+        yield "later results or costs have reopened rivals, so a resume could change the pick"
     elif batch.outcome is not None and pick.rivals:
         tasks = "the pilot's tasks" if progress.outside_pilot else "the tasks"
         yield f"{tasks} ran out with rivals still open, so more tasks could change the pick"

@@ -74,7 +74,7 @@ class PickVariant(msgspec.Struct, frozen=True, kw_only=True):
     """Its share solved, or its mean grade. None without a task."""
     cost_microusd: int
     energy_uj: int
-    """The means over its scored runs."""
+    """The means over its runs that have had their try."""
     skipped: int
     """Its rows that the rule left out."""
 

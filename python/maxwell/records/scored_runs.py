@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from msgspec.structs import replace
 
 from maxwell.records.grades import TaskGrade, attempt_grade, task_grade
+from maxwell.records.judging import NOT_SCORED
 from maxwell.records.task_results import deciding_attempt
 
 if TYPE_CHECKING:
@@ -70,16 +71,48 @@ def scored_run(result: TaskResult, steps: int) -> ScoredRun | None:
     )
 
 
-def with_first_verdict(result: TaskResult) -> TaskResult:
-    """Returns a row for a pick, in which no attempt before its first verdict is a try.
+def for_pick(result: TaskResult) -> TaskResult:
+    """Returns a row in which the first try is the one that a pick counts.
 
-    Otherwise, a variant that has exited with "not scored" after its model's reply would stay
-    without scores, even after a repair.
+    An exit with "not scored" after a model's reply uses up the try, so a verdict on an automatic
+    repeat leaves the row unsolved. If the row was still without an answer when the user continued
+    it, it gets a new try, because the variant may have been repaired.
     """
     if not any(attempt.is_discarded for attempt in result.history):
         return result
-    history = tuple(replace(attempt, is_discarded=False) for attempt in result.history)
-    return replace(result, history=history, first_extra=0)
+    earlier = [attempt for attempt in result.history if attempt.number < result.first_extra]
+    is_renewed = all(attempt.is_discarded for attempt in earlier if attempt.is_try)
+    first_number = result.first_extra if is_renewed else 0
+    has_verdict = any(attempt.verdict != "interrupted" for attempt in result.history)
+
+    def counted(attempt: TaskAttempt) -> TaskAttempt:
+        if not attempt.is_discarded:
+            return attempt
+        if attempt.number < first_number or not _has_declined_by_itself(attempt):
+            return replace(attempt, is_discarded=False)
+        return replace(attempt, verdict="unsolved", is_discarded=False) if has_verdict else attempt
+
+    history = tuple(map(counted, result.history))
+    return replace(result, history=history, first_extra=0 if is_renewed else result.first_extra)
+
+
+def unscored_try(result: TaskResult) -> ScoredRun | None:
+    """Returns the first try of a row without a score as an unsolved run; None if it had none."""
+    attempt = next((one for one in result.history if one.is_try), None)
+    if attempt is None:
+        return None
+    return ScoredRun(
+        is_solved=False,
+        grade=TaskGrade(None),
+        cost_microusd=max(0, attempt.cost_microusd - attempt.unconfirmed_microusd),
+        energy_uj=max(0, attempt.energy_uj - attempt.unconfirmed_uj),
+    )
+
+
+def _has_declined_by_itself(attempt: TaskAttempt) -> bool:
+    """Returns False if a node, a shared limit or the user's retry has discarded an attempt."""
+    has_declined = attempt.work is None and attempt.exit_code == NOT_SCORED
+    return has_declined and attempt.obstacle != "other_limit"
 
 
 def _has_failed_last_step(deciding: TaskAttempt, steps: int) -> bool:

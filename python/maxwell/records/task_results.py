@@ -155,7 +155,8 @@ class TaskResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     restarted_at: int = 0
     """The number of the latest attempt with which a retry began again from the first step."""
     first_extra: int = 0
-    """The number of the earliest such attempt. It and all later ones are extra tries."""
+    """The number of the earliest such attempt, or of the latest with which the user continued a
+    task that had only discarded tries. It and all later ones are extra tries."""
     repeats: int = 0
     """How often in a row its command or its judge was repeated because it was not scored."""
     follow_ups: int = 0

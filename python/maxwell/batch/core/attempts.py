@@ -9,7 +9,13 @@ from msgspec.structs import replace
 from maxwell.batch.core.judge import needs_judge
 from maxwell.batch.core.judge_limits import with_reached_limit, without_reached_limits
 from maxwell.batch.core.old_attempts import inferred_work
-from maxwell.batch.core.verdicts import declines_score, hindrance_of, judgement_of, was_answered
+from maxwell.batch.core.verdicts import (
+    declines_score,
+    failed_by_yielding,
+    hindrance_of,
+    judgement_of,
+    was_answered,
+)
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.judging import (
     CLEAN_EXIT,
@@ -73,7 +79,7 @@ def _after_attempt(
             result_id=exited.result_id or "",
             node=exited.node or "",
             work=work,
-            is_discarded=has_declined and was_answered(exited),
+            is_discarded=has_declined and was_answered(exited) and not failed_by_yielding(exited),
         )
         if _is_hindrance_to_blame(attempt, exited):
             attempt = with_verdict(attempt, judgement)

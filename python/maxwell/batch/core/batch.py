@@ -267,6 +267,8 @@ class Batch:
         self._conclude()
 
     def _finish(self, index: int, result: TaskResult) -> None:
+        if self.cursor.pick is not None and self.cursor.has_charges:
+            result = self.results.get(index) or result  # The pick compares the corrected costs.
         self._agenda.finish(index, result)
         self._agenda.release_lone_task(self.config.count)
 

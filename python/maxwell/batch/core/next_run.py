@@ -73,10 +73,17 @@ def continued(config: ProcessConfig, result: TaskResult, command: Command) -> Ta
         return result
     has_step = bool(result.history) and result.next_step < step_count(config)
     if result.score == "unscored" or has_step:
+        if not config.escalate and _has_only_discarded_tries(result):
+            result = replace(result, first_extra=result.next_attempt)  # See `for_pick`.
         return replace(without_interruptions(result), outcome="queued")
     if command == "retry" and not config.escalate:
         return _restarted(result)
     return result
+
+
+def _has_only_discarded_tries(result: TaskResult) -> bool:
+    tries = [attempt for attempt in result.history if attempt.is_try]
+    return bool(tries) and all(attempt.is_discarded for attempt in tries)
 
 
 def _restarted(result: TaskResult) -> TaskResult:

@@ -83,7 +83,8 @@ def assess(pick: Pick, table: PickTable, tasks: int) -> Assessment:
     columns = dict(enumerate(table.columns))
     early = {n for n, column in columns.items() if len(column.scores) < warm_up}
     unscored = {n for n, column in columns.items() if n not in early and _lacks_scores(column)}
-    compared = {n: one for n, one in columns.items() if one.totals[-1].runs and n not in unscored}
+    scored = {n: column for n, column in columns.items() if column.totals[-1].scored_tasks}
+    compared = {n: column for n, column in scored.items() if n not in unscored}
     pick = replace(pick, unscored=tuple(sorted(unscored)), failures=_failures(columns))
     if not compared:
         pick = replace(pick, choice=None, choice_tasks=0, rivals=tuple(sorted(early)))

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.batch.core.verdicts import ANSWERS
 from maxwell.config.variants import variant_numbers
-from maxwell.records.scored_runs import scored_run, with_first_verdict
+from maxwell.records.scored_runs import for_pick, scored_run, unscored_try
 
 if TYPE_CHECKING:
     from maxwell.config.variants import Vary
@@ -41,7 +41,7 @@ class Totals(NamedTuple):
     errors: int = 0
     """The unscored runs that count as unsolved."""
     runs: int = 0
-    """The scored ones, whose costs follow."""
+    """The runs that have had their try, with or without a score. Their costs follow."""
     cost_microusd: int = 0
     energy_uj: int = 0
 
@@ -49,8 +49,9 @@ class Totals(NamedTuple):
     def mean(self) -> float:
         return self.score / self.tasks
 
-    def plus(self, score: float, runs: list[ScoredRun], errors: int) -> Totals:
-        """Adds a task."""
+    def plus(self, score: float, runs: list[ScoredRun], errors: list[ScoredRun | None]) -> Totals:
+        """Adds a task, given its scored runs and the `unscored_try` of each error."""
+        tries = [*runs, *filter(None, errors)]
         return Totals(
             self.tasks + 1,
             self.score + score,
@@ -58,10 +59,10 @@ class Totals(NamedTuple):
             min(self.lowest, score),
             max(self.highest, score),
             self.scored_tasks + bool(runs),
-            self.errors + errors,
-            self.runs + len(runs),
-            self.cost_microusd + sum(run.cost_microusd for run in runs),
-            self.energy_uj + sum(run.energy_uj for run in runs),
+            self.errors + len(errors),
+            self.runs + len(tries),
+            self.cost_microusd + sum(run.cost_microusd for run in tries),
+            self.energy_uj + sum(run.energy_uj for run in tries),
         )
 
 
@@ -104,8 +105,8 @@ class PickTable:
         self.grade_floor: float | None = None
         self._ended: dict[int, ScoredRun | None] = {}
         """The rows that have ended, by turn. None stands for an unscored one."""
-        self._errors: set[int] = set()
-        """Those of them that an error has left unscored."""
+        self._errors: dict[int, ScoredRun | None] = {}
+        """Those of them that an error has left unscored, each with its `unscored_try`."""
 
     def variant_of(self, turn: int) -> int:
         """Returns the variant of the row that has a turn, or an index."""
@@ -113,16 +114,17 @@ class PickTable:
 
     def record(self, turn: int, result: TaskResult) -> bool:
         """Takes up a row's latest result, and returns whether its column may have changed."""
-        run = scored_run(with_first_verdict(result), steps=0)
+        result = for_pick(result)
+        run = scored_run(result, steps=0)
         if run is not None or result.outcome in ("succeeded", "failed"):
             self._ended[turn] = run
         else:
             self._ended.pop(turn, None)
         is_unscored = run is None and result.outcome == "failed"
         if is_unscored and result.cause in _ERROR_CAUSES:
-            self._errors.add(turn)
+            self._errors[turn] = unscored_try(result)
         else:
-            self._errors.discard(turn)
+            self._errors.pop(turn, None)
         column = self.columns[self.variant_of(turn)]
         had_failed = column.failures.pop(turn, None) is not None
         if is_unscored and result.cause in _FAILURE_CAUSES:
@@ -157,15 +159,15 @@ class PickTable:
 
     def _count_task(self, column: Column, turns: list[int]) -> None:
         runs: list[ScoredRun] = []
-        errors = len(self._errors.intersection(turns))
-        total = errors * _bounded(self.grade_floor or 0.0)
+        errors = [self._errors[turn] for turn in turns if turn in self._errors]
+        total = len(errors) * _bounded(self.grade_floor or 0.0)
         for turn in turns:
             run = self._ended[turn]
             if run is not None and (score := self._score(run)) is not None:
                 runs.append(run)
                 total += score
         if runs or errors:
-            mean = total / (len(runs) + errors)
+            mean = total / (len(runs) + len(errors))
             column.scores.append(mean)
             column.totals.append(column.totals[-1].plus(mean, runs, errors))
         else:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.batch.core.batch import Batch
+from maxwell.batch.core.pick_report import pick_report
 from maxwell.batch.core.scores import recounted, with_scores
 from maxwell.batch.quotas import (
     BATCHES_MAX,
@@ -150,8 +151,12 @@ class BatchArchive:
             return
         cursor = record.cursor
         paid_before = cursor.paid_credits
-        if not correct(StoredResults(self._tasks, name, record.submitted_s), cursor):
+        results = StoredResults(self._tasks, name, record.submitted_s)
+        if not correct(results, cursor):
             return
+        if cursor.pick is not None and status.batch:
+            rows = ((n, cursor.current(n, result)) for n, result in results.all().items())
+            cursor.pick = pick_report(status.batch, rows).pick
         self._follow_open_total(name, cursor)
         self._tasks.save(name, record)
 
@@ -161,7 +166,8 @@ class BatchArchive:
         )
         if status.batch:
             steps = tuple(step.result for step in cursor.steps)
-            status = replace(status, batch=replace(status.batch, steps=steps, curve=cursor.curve))
+            progress = replace(status.batch, steps=steps, curve=cursor.curve, pick=cursor.pick)
+            status = replace(status, batch=progress)
         self.update(self._with_record(status))
 
     def _follow_open_total(self, name: str, cursor: BatchCursor) -> None:

@@ -104,4 +104,6 @@ class TaskCharges:
         if (batch := self._registry.active.get(name)) is None:
             self._archive.correct_costs(name, correct)
         elif correct(batch.core.results, batch.core.cursor):
+            if batch.core.cursor.pick is not None:
+                batch.core.reload_queue()
             self._registry.save(batch)
