@@ -289,7 +289,7 @@ TEST_VM_DIR = $(or $(MAXWELL_VM_DIR),$(CURDIR)/.cache/maxwell-vm)
 .PHONY: test-vm-setup
 test-vm-setup: build test-system ## Installs QEMU and the image tools, and builds the VM images for tests.
 	@.ci/system-packages qemu mkfs.erofs mkfs.ext4 skopeo umoci zstd
-	@.ci/docker-registry
+	@.ci/debian-program docker-registry
 	@# A cached image from before ssh was added is replaced. Images are not compressed.
 	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' $(BIN)/maxwell image build >/dev/null \
 		$$(grep -qsaF 'Package: openssh-client' '$(TEST_VM_DIR)/names/default:latest' && echo --if-missing)
@@ -310,6 +310,7 @@ test-model-setup: $(EXTRAS_STAMP) ## Downloads MiniLM (90 MB) for the transforme
 # CI's tests and every shard may use these.
 test-setup: $(DEV_STAMP) guests test-vm-setup
 	@.ci/system-packages chromium faketime ip
+	@.ci/debian-program nginx
 
 test-language-model-setup: $(EXTRAS_STAMP) build
 	@PYTHONPATH=python:tests $(PY) -m support.published_models

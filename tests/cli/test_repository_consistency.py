@@ -84,5 +84,5 @@ def test_paths_in_specification_exist() -> None:
 
 
 def test_scripts_are_executable() -> None:
-    for name in ("run", "docker-registry", "promtool", "system-packages"):
+    for name in ("run", "debian-program", "promtool", "system-packages"):
         assert (REPOSITORY / ".ci" / name).stat().st_mode & 0o111

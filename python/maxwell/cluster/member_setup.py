@@ -15,6 +15,7 @@ from maxwell.cluster.http.handlers import ClusterHandlers, LocalHandlers
 from maxwell.cluster.http.holders import HolderHandlers, route_by_credential
 from maxwell.cluster.http.job_request_router import JobLocator
 from maxwell.cluster.http.keys.service import ClusterKeys
+from maxwell.cluster.http.membership import membership_of
 from maxwell.cluster.http.nodes import NodeHandlers
 from maxwell.cluster.http.object_owners import ClusterOwners
 from maxwell.cluster.http.outages import OutageMiddleware
@@ -117,4 +118,5 @@ def join(
         forwarder.route_grant,
         keys.open,
         model_keys,
+        lambda: membership_of(member).state == "joined",
     )

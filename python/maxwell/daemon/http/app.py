@@ -1,7 +1,8 @@
 """The ASGI application and HTTP servers of the daemon's API process.
 
 Forwards HTTP requests to the engine over an RPC channel and exits when the channel closes. The Unix
-socket admits only the node's owner; the loopback and remote listeners require a token.
+socket admits only the node's owner; the loopback and remote listeners require a token, except
+for the readiness check.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ from maxwell.daemon.http.job_aliases import JobAliasMiddleware
 from maxwell.daemon.http.key_port import KeyPort
 from maxwell.daemon.http.key_service import ClusterKeyService, LocalKeys
 from maxwell.daemon.http.model_keys import ModelKeyApp
+from maxwell.daemon.http.readiness import Readiness, is_readiness_check
 from maxwell.daemon.http.recent_samples import History
 from maxwell.daemon.http.reply_deliveries import DRAIN_TIMEOUT_S, ReplyDeliveries
 from maxwell.daemon.http.responses import error_response
@@ -141,6 +143,7 @@ class ClusterService(NamedTuple):
     grant_router: GrantRouter | None = None
     open_peer_key: PeerKeyOpener | None = None
     keys: ClusterKeyService | None = None
+    has_joined: Callable[[], bool] | None = None
 
 
 JoinCluster: TypeAlias = "Callable[[EngineClient, History, Path, UploadStore], ClusterService]"
@@ -163,6 +166,7 @@ class NodeApi:
         uploads.remove_partial()
         self._cluster = join_cluster and join_cluster(engine, self._history, logs, uploads)
         self.cluster_keys: Final = self._cluster and self._cluster.keys
+        self.readiness: Final = Readiness(engine, self._cluster and self._cluster.has_joined)
         if self._cluster is None:
             self._app: ASGIApp = App(Handlers(engine, self._history, logs, uploads))
         else:
@@ -220,6 +224,21 @@ def _exception_response(error: Exception, scope: Scope) -> ASGIApp:
     return error_response(error, 413 if isinstance(error, TooLarge) else None)
 
 
+def _stating_version(app: ASGIApp) -> ASGIApp:
+    """Adds the header with which clients diagnose version mismatches."""
+    header = (b"server", f"maxwell/{__version__}".encode())
+
+    async def serve(scope: Scope, receive: Receive, send: Send) -> None:
+        def send_with_version(message: Message) -> Awaitable[None]:
+            if message["type"] == "http.response.start":
+                message = {**message, "headers": [header, *message.get("headers", ())]}
+            return send(message)
+
+        await app(scope, receive, send if is_readiness_check(scope) else send_with_version)
+
+    return serve
+
+
 class _Server(uvicorn.Server):
     """A uvicorn server that runs until the engine stops, with no periodic wake-ups."""
 
@@ -232,7 +251,7 @@ class _Server(uvicorn.Server):
     ) -> None:
         super().__init__(
             uvicorn.Config(
-                app,
+                _stating_version(app),
                 http=protocol,
                 ws=websockets or "none",
                 lifespan="off",
@@ -248,8 +267,6 @@ class _Server(uvicorn.Server):
         self._engine = engine
 
     async def main_loop(self) -> None:
-        # Clients use this header to diagnose version mismatches.
-        self.server_state.default_headers = [(b"server", f"maxwell/{__version__}".encode())]
         await self._engine.ended.wait()
 
     @contextmanager
@@ -332,17 +349,19 @@ async def serve(
     keys = api.model_keys(token, key_port)
     for_owners = keys.issuing(api.app(owner_only=True))
     for_others = keys.issuing(api.app(owner_only=False))
+    with_readiness = api.readiness.beside
     servers = [
-        _Server(for_owners, engine, PeerAuthProtocol).serve([owners]),
+        _Server(with_readiness(for_owners), engine, PeerAuthProtocol).serve([owners]),
         _serve_keys(keys, key_port, engine),
     ]
     if setup.tcp is not None:
         listener = socket.socket(fileno=setup.tcp)
         auth = TokenAuthMiddleware(for_others, token, listener.getsockname()[0])
-        servers.append(_Server(auth, engine).serve([listener]))
+        servers.append(_Server(with_readiness(auth), engine).serve([listener]))
     if setup.outside is not None:
         auth = TokenAuthMiddleware(for_others, token, "localhost", is_plain=setup.outside.is_plain)
-        servers.append(_RemoteServer(keys.beside(auth), engine, setup.outside).serve([]))
+        remote_app = with_readiness(keys.beside(auth))
+        servers.append(_RemoteServer(remote_app, engine, setup.outside).serve([]))
     if setup.e2b is not None:
         servers.append(_serve_e2b(setup.e2b, api, engine, token))
     async with asyncio.TaskGroup() as tasks:
