@@ -13,6 +13,7 @@ from maxwell.daemon.services.reservations import ReservationManager
 from maxwell.daemon.storage.database import Store
 from maxwell.daemon.storage.state import PersistentState
 from maxwell.daemon.storage.usage import UsageTracker
+from maxwell.engine.core.batch_patience import BatchPatience
 from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.economy import Economy
 from maxwell.engine.drivers.model_calls.scheduler import CallScheduler
@@ -39,7 +40,7 @@ class MoneyServices:
             clock=RunClock(SYSTEM_CLOCK),
             preload=None,
             cpu_shares=None,
-            batch_weights=SimpleNamespace(pool_of=_ignore),
+            batch_weights=SimpleNamespace(pool_of=_ignore, patience=BatchPatience()),
         )
         self.store = Store(state / "node.db")
         persistent = PersistentState(self.store, SimpleNamespace(written_s=0.0))
