@@ -308,8 +308,11 @@ test-model-setup: $(EXTRAS_STAMP) ## Downloads MiniLM (90 MB) for the transforme
 
 .PHONY: test-setup test-language-model-setup test-mirror-setup test-nested-setup test-upgrade-setup
 # CI's tests and every shard may use these.
-test-setup: $(DEV_STAMP) guests test-vm-setup
+test-setup: $(DEV_STAMP) guests test-vm-setup nginx
 	@.ci/system-packages chromium faketime ip
+
+.PHONY: nginx
+nginx:
 	@.ci/debian-program nginx
 
 test-language-model-setup: $(EXTRAS_STAMP) build
@@ -496,16 +499,10 @@ $(CURDIR)/$(TORCH):
 		printf 'error: micromamba is not on PATH\n\nhint: install it, or set MAXWELL_BENCH_TORCH_PYTHON to a Python that has torch and transformers\n' >&2; exit 1; fi
 	micromamba create --quiet --yes --prefix '$(CURDIR)/build/torch' --channel conda-forge python=3.11 pytorch-cpu=2.13.0 transformers=5.17.0
 
-NGINX := $(or $(shell PATH=/usr/bin:/usr/sbin command -v nginx),build/nginx/bin/nginx)
-build/nginx/bin/nginx:
-	@if ! command -v micromamba >/dev/null; then \
-		printf 'error: nginx is not installed\n\nhint: install nginx, or micromamba to have it installed\n' >&2; exit 1; fi
-	micromamba create --quiet --yes --prefix '$(CURDIR)/build/nginx' --channel conda-forge nginx
-
 BENCH ?=
 .PHONY: bench
 bench: $(if $(filter verifier_page,$(BENCH)),test-verifier-setup)
-bench: $(if $(filter active_agents,$(BENCH)),$(NGINX))
+bench: $(if $(filter active_agents,$(BENCH)),nginx)
 bench: $(if $(filter real_agents,$(BENCH)),test-sdk-setup)
 bench: $(if $(filter schedulers,$(BENCH)),test-scheduler-setup)
 bench: $(if $(filter transformer_accuracy,$(BENCH)),$(MAXWELL_BENCH_TORCH_PYTHON))

@@ -23,7 +23,7 @@ from harness.agent_calls import Agent
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
-NGINX: Final = shutil.which("nginx", path=f"{os.defpath}:/usr/sbin:{REPOSITORY}/build/nginx/bin")
+NGINX: Final = shutil.which("nginx", path=f"{os.defpath}:/usr/sbin:{REPOSITORY}/build/bin")
 _NGINX_CONFIG: Final = """daemon off; master_process off; pid nginx.pid; error_log stderr;
 events { worker_connections %d; }
 http { access_log off; client_max_body_size 64m; client_body_buffer_size 1m;
