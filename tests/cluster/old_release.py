@@ -52,7 +52,9 @@ R8F54533 = Release("8f54533")
 """0.3.0, the newest release whose live nodes are refused."""
 RDB02973 = Release("db02973")
 """0.4.0, the oldest release that can be upgraded one node at a time."""
-RELEASES = {release.commit: release for release in (R8F54533, RDB02973)}
+R4B6985D = Release("4b6985d")
+"""0.5.0, the latest release."""
+RELEASES = {release.commit: release for release in (R8F54533, RDB02973, R4B6985D)}
 
 
 def extract(release: Release) -> None:
