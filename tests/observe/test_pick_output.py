@@ -95,6 +95,19 @@ def test_open_rivals_are_named(tasks, has_ended, words):
         assert expected in text(comparison)
 
 
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_interrupted_pick_ends_with_the_plain_resume(has_ended):
+    pick = Pick(goal="best", choice=0, rivals=(1,), has_ended=has_ended)
+    counts = {"succeeded": 2, "failed": 1, "cancelled": 1}
+    comparison = compare(["s s", "i -"], pick=pick, outcome="killed", **counts)
+    assert text(comparison).endswith("\nto continue, run `maxwell resume b`")
+    assert "--pick none" not in text(comparison)
+
+
+def test_finished_pick_ends_with_how_to_complete_its_table():
+    assert text(picked(rivals=(2,))).endswith("run `maxwell resume b --pick none`")
+
+
 def status(outcome, pick, **counts):
     progress = record(BatchProgress, count=30, vary=THREE, columns=("m",), pick=pick, **counts)
     return record(Process, name="b", what="", batch=progress, outcome=outcome)

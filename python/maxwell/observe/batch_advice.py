@@ -16,6 +16,7 @@ from maxwell.observe.call_table import escaped
 from maxwell.observe.limit_advice import cost_argument, cut_notice, cut_text, higher_limit
 from maxwell.observe.pick_text import failure_clauses
 from maxwell.observe.pilot_text import pilot_option
+from maxwell.observe.unfilled_placeholders import unfilled_text
 from maxwell.records.model_bill import error_status, total
 from maxwell.units import format_count
 
@@ -57,11 +58,13 @@ def ending_hint(batch: Process) -> str:
         return "; ".join(_judge_advice(batch))  # Unsolved runs are what tells variants apart.
     parts = _pick_failures(progress) or [_failure_text(batch), *_failures_before_stop(batch)]
     parts += avoided_lines(progress)
+    if progress.pick is None:  # A pick's statements have it.
+        parts.append(unfilled_text(batch))
     if progress.omitted:
         subject = "the pilot" if progress.tasks_max else "the retry"
         parts.append(f"{subject} left out {format_count(progress.omitted, row_noun(progress))}")
     if not cut_warning(batch):
-        parts.append(_advice(batch))
+        parts.append(next_step(batch))
     return "; ".join(filter(None, parts))
 
 
@@ -73,7 +76,7 @@ def cut_warning(process: Process) -> str:
     if replies <= 0 or not (process.batch.failed and process.batch.retryable):
         return ""
     text = f"{cut_text(replies)}, and such tasks count as failed"
-    advice = _advice(process) if process.outcome else ""
+    advice = next_step(process) if process.outcome else ""
     return f"{text}; {advice}" if advice else text
 
 
@@ -185,7 +188,8 @@ def _failures_before_stop(batch: Process) -> list[str]:
     return lines
 
 
-def _advice(batch: Process) -> str:
+def next_step(batch: Process) -> str:
+    """Says how to go on with a finished batch, and what to repair first; empty if nothing helps."""
     progress = progress_of(batch)
     if batch.outcome == "lost" and batch.cause == "node_lost":
         node = f"node {batch.node}" if batch.node else "its node"

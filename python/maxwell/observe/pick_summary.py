@@ -6,11 +6,13 @@ import shlex
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.variants import variants
+from maxwell.observe.batch_advice import next_step
 from maxwell.observe.batch_estimates import higher_total_microusd
 from maxwell.observe.batch_scores import progress_of
 from maxwell.observe.limit_advice import cost_argument
 from maxwell.observe.number_format import joules
 from maxwell.observe.pick_text import failure_clauses, is_partial, variant_labels
+from maxwell.observe.unfilled_placeholders import unfilled_text
 from maxwell.records.comparison import PickSummary
 from maxwell.records.pick import MARGIN_POINTS
 from maxwell.units import format_cost, format_count
@@ -38,7 +40,8 @@ def pick_summary(batch: Process, report: PickReport) -> PickSummary:
         *(f"errors: {clause}" for clause in failure_clauses(progress)),
         *_doubts(batch, pick, report),
         _saving(progress, pick, report),
-        _completion(batch),
+        unfilled_text(batch),
+        next_step(batch) if _is_interrupted(batch, pick) else _completion(batch),
     ]
     return PickSummary(
         goal=pick.goal,
@@ -123,6 +126,13 @@ def _saving(progress: BatchProgress, pick: Pick, report: PickReport) -> str:
         saved = f"{format_cost(report.saved_microusd)} and {saved}"
     skipped = f"skipping {progress.skipped:,} of {runs}"
     return f"the table is partial: {skipped} saved an estimated {saved}"
+
+
+def _is_interrupted(batch: Process, pick: Pick) -> bool:
+    """Returns whether the batch stopped before the pick had all the runs that it asked for."""
+    if batch.outcome is None or pick.is_decided or not progress_of(batch).has_unfinished:
+        return False
+    return not pick.has_ended or batch.outcome != "finished" or batch.paused_by_user
 
 
 def _completion(batch: Process) -> str:
