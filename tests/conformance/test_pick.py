@@ -7,7 +7,7 @@ import os
 import re
 import shutil
 import signal
-from contextlib import closing
+from contextlib import chdir, closing
 from pathlib import Path
 
 import httpx
@@ -132,9 +132,14 @@ def test_killed_pick_goes_on_and_ends_with_the_table_of_a_plain_batch():
     await_true("half of the runs", Path("hung").exists, while_runs=run)
     terminate(run, signal.SIGKILL)
     why = output_of("why", "--run=out")
-    for words in ("the batch stopped", "the table is partial", "--pick none --run out`"):
+    for words in ("the batch stopped", "the table is partial"):
         assert words in why
-    assert re.search(r"to continue, run `maxwell resume sizes --run out`", why)
+    assert why.endswith("\nto continue, run `maxwell resume sizes --run out`\n")
+    for where, shown in ((".", "out"), ("out/saved", "DIR")):
+        page = Path("page.html").absolute()
+        with chdir(where):
+            output_of("report", f"--run={page.parent / 'out'}", f"--html={page}")
+        assert f"`maxwell resume sizes --run {shown}`" in page.read_text()
 
     resumed = cli("resume", "--run=out")
     assert (resumed.code, "pick: size=good, as the best" in resumed.err) == (0, True)

@@ -144,6 +144,20 @@ def test_shared_copy_gives_the_same_page(sums, tmp_path):
     assert (tmp_path / "page.html").read_bytes() == original
 
 
+@pytest.mark.parametrize("width", [1_200, 1_400, 1_900])
+def test_plot_is_not_shrunk_to_fit_beside_the_table(sums, tmp_path, width):
+    write_page(tmp_path, run=sums)
+
+    async def check(page):
+        size = {"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": False}
+        await page.send("Emulation.setDeviceMetricsOverride", **size)
+        plot = "document.querySelector('#plot img')"
+        await page.wait_until(f"innerWidth === {width} && {plot}.naturalWidth > 0")
+        assert await page.run(f"{plot}.width") >= await page.run(f"{plot}.naturalWidth") - 1
+
+    browse(tmp_path, check)
+
+
 def test_transcripts_beyond_the_limit_are_marked_and_unsolved_tasks_come_first(sums, tmp_path):
     with SavedRun(sums) as run:
         batch = run.process("sums")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
@@ -22,7 +23,6 @@ from maxwell.util.user_file_io import write_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
-    from pathlib import Path
 
     from maxwell.api.models import Process
     from maxwell.records.task_results import Task
@@ -39,7 +39,7 @@ def write_page(
     by: Sequence[str],
 ) -> None:
     """Writes a batch's report, and warns of what it reveals or leaves out."""
-    page = report_page(batch, status, tasks, history=_history(run), by=by)
+    page = report_page(batch, status, tasks, history=_history(run), run=_shown_path(run), by=by)
     try:
         write_file(path, page.html)
     except OSError as error:
@@ -55,6 +55,14 @@ def write_page(
     for name, value in secret_variables(os.environ.items()):
         if script_json(encodable(value))[1:-1].encode() in page.html:
             print_warning(f"the page contains the value of {name}; do not publish it")
+
+
+def _shown_path(run: Path | None) -> str:
+    """Names a run, but reveals no path outside the working directory, since pages are shared."""
+    if run is None:
+        return ""
+    path = Path(os.path.relpath(run))
+    return "DIR" if os.pardir in path.parts else str(path)
 
 
 def _history(run: Path | None) -> bytes | None:

@@ -13,6 +13,7 @@ from maxwell.config.variants import has_repetitions
 from maxwell.observe.batch_scores import judge_error_text, loss_text, progress_of, score_text
 from maxwell.observe.batch_threshold import threshold_text
 from maxwell.observe.pages.assembly import assembled_page, content_policy, script_json
+from maxwell.runs.advice import completed_advice
 from maxwell.runs.disclosure import disclosure_text
 from maxwell.runs.page.contents import Summary
 from maxwell.runs.page.excerpts import Excerpt, Excerpts
@@ -53,6 +54,7 @@ def report_page(
     rows: Iterable[Task],
     *,
     history: bytes | None = None,
+    run: str = "",
     by: Sequence[str] = (),
     text_bytes_max: int = TEXT_BYTES_MAX,
 ) -> ReportPage:
@@ -63,13 +65,15 @@ def report_page(
         status: its status.
         rows: all of its rows, with their `outputs`.
         history: its run's `history.json`, if it has one.
+        run: the value of `--run` in the commands that it advises; empty for a batch on a node.
         by: the columns to compare, instead of the varied names.
         text_bytes_max: the room for inputs, outputs and transcripts.
     """
     progress, settings = progress_of(status), BatchSettings(status, history)
+    run_options = ["--run", run] if run else []
     comparison = None
     if by or progress.vary or progress.is_graded:
-        comparison = settings.comparison(batch.compare(*by))
+        comparison = settings.comparison(_with_options(batch.compare(*by), run_options))
 
     excerpts = Excerpts(int(text_bytes_max * (_OUTPUTS_SHARE if status.has_transcripts else 1)))
     listed = TaskListBuilder(batch.node, status, settings, excerpts)
@@ -104,6 +108,14 @@ def report_page(
         has_repetitions=has_repetitions(progress.vary),
     )
     return ReportPage(_document(summary, tasks), notices)
+
+
+def _with_options(comparison: Comparison, run_options: Sequence[str]) -> Comparison:
+    """Completes the commands that a pick advises."""
+    if (pick := comparison.pick) is None:
+        return comparison
+    statements = tuple(completed_advice(text, (), run_options) for text in pick.statements)
+    return replace(comparison, pick=replace(pick, statements=statements))
 
 
 def _document(summary: Summary, tasks: list[ListedTask]) -> bytes:
