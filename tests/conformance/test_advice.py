@@ -12,6 +12,7 @@ import pytest
 from conformance.deployment import cli, deploy
 from conformance.job import Job
 from conformance.steps import chat, one_cent_call, prompt
+from conformance.test_call_reactions import looping_calls
 from maxwell import connect_sync
 from maxwell.cli.ui.advised_commands import select_node, with_node
 from support.program import await_true
@@ -100,6 +101,17 @@ def test_hints_of_why_and_of_a_refused_retry(daemon, shell, submit):
     assert name.encode() in shell(*wait).out
     for command in advised(daemon.request("why", name), "maxwell (?:why|logs)"):
         assert shell(*command).code == 0
+
+
+def test_why_of_a_batch_names_its_running_jobs_that_loop(daemon, submit):
+    _, *command = agent(*looping_calls())
+    name = submit("--count=2", "--parallel=2", "--", "sh", "-c", '"$@"; sleep 600', "sh", *command)
+    notice = f"possible loop in 2 running jobs, such as {name}-"
+    try:
+        await_true("why names the loops", lambda: notice in daemon.request("why", name))
+        assert "it repeated the tools" in daemon.request("why", name)
+    finally:
+        daemon.request("kill", name)
 
 
 def test_broken_judge_is_shown_once_while_waiting_and_then_replaced(

@@ -67,6 +67,15 @@ def test_extra_try_and_replaced_verdict_are_named():
     )
 
 
+def test_unscored_attempt_has_its_reason_unless_the_title_does():
+    first = TaskAttempt(number=1, verdict="interrupted", reason="interrupted by the user")
+    second = replace(WRONG, number=2, verdict="solved")
+    lines = summary(TaskOutputs(), first, second, outcome="succeeded")
+    assert "1 unscored (interrupted by the user) | 2 solved" in " ".join(" ".join(lines).split())
+    lines = summary(TaskOutputs(), first, replace(first, number=2), reason=first.reason)
+    assert " ".join(lines).count("interrupted") == 1
+
+
 @pytest.mark.parametrize("seed", range(20))
 def test_any_texts_fit_and_stay_text(seed):
     generator = random.Random(seed)

@@ -196,6 +196,12 @@ def test_missing_task_is_refused(new, ask):
     assert_refused(ask("report --by needs"), 2, "task 4 is missing")
 
 
+def test_number_of_a_task_suggests_its_job(new, ask):
+    assert "did you mean 'eval-3'?" in ask("why 3").err
+    for name in ("5", "0", "x-3"):
+        assert "expected one of: eval" in ask(f"why {name}").err
+
+
 def test_missing_logs_are_marked(new, ask):
     shutil.rmtree(new / "node")
     assert "log is missing" in json.loads(ask("report --json").out)[0]["job_output"]

@@ -4,13 +4,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.units import format_cost, format_energy
+from maxwell.units import format_cost, format_count, format_energy
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from maxwell.api.models import Process
     from maxwell.records.model_bill import Loop
 
 TOOLS_SHOWN_MAX: Final = 5
 NAME_LENGTH_MAX: Final = 80
+_WARNING_START: Final = "possible loop: "
+"""Only a warning shows a loop in a job's status."""
 
 
 def loop_text(loop: Loop) -> str:
@@ -30,6 +35,22 @@ def loop_text(loop: Loop) -> str:
     if loop.cost.energy_uj:
         return f"{text}, which used {format_energy(loop.cost.energy_uj)}"
     return text
+
+
+def loop_notice(jobs: Iterable[Process]) -> str:
+    """Counts the running jobs that were warned of a loop, and quotes one; otherwise empty."""
+    warnings = {
+        job.name: warning
+        for job in jobs
+        for warning in job.warnings
+        if not job.batch and warning.startswith(_WARNING_START)
+    }
+    if not warnings:
+        return ""
+    name, warning = next(iter(warnings.items()))
+    jobs_text = format_count(len(warnings), "running job")
+    which = f"{jobs_text}, such as {name}" if len(warnings) > 1 else f"the running job {name}"
+    return f"possible loop in {which}: {warning.removeprefix(_WARNING_START)}"
 
 
 def shown_name(name: str) -> str:

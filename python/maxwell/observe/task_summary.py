@@ -113,7 +113,7 @@ def _record_rows(facts: TaskFacts) -> Iterator[_Row]:
     )
     is_plain = result.history == (facts.attempt,) and not (progress.steps or is_judged_again)
     if attempts and not is_plain:
-        yield "attempts", Excerpt(_SEPARATOR.join(attempts), 2)
+        yield "attempts", Excerpt(_SEPARATOR.join(attempts), 3)
     errors = [
         f"{bill.model}: {bill.last_error}"
         for bill in facts.job.models
@@ -128,6 +128,10 @@ def _attempt_text(attempt: TaskAttempt, facts: TaskFacts, progress: BatchProgres
     notes: list[str] = []
     if attempt.step < len(progress.steps):
         notes.append(progress.steps[attempt.step].value)
+    reason = attempt.reason.removeprefix("not scored: ")
+    is_in_title = facts.job.outcome is not None and reason in facts.task.result.reason
+    if attempt.verdict == "interrupted" and reason and not is_in_title:
+        notes.append(reason)
     if attempt in facts.task.result.extra_tries:
         notes.append("an extra try")
     if attempt.work is not None and attempt.work.replaced:

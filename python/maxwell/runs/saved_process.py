@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.api.log_files import NOTE
-from maxwell.config.batches import split_member_name
+from maxwell.config.batches import member_name, split_member_name
 from maxwell.errors import CHOICES_MAX, ConfigError, NodeError, choices_hint, near_miss
 
 if TYPE_CHECKING:
@@ -184,6 +184,10 @@ class SavedProcess:
         raise NodeError(f"process {self.name!r} not found", code="MX2002", hint=self._name_hint())
 
     def _name_hint(self) -> str:
+        batch, index = split_member_name(f"{self.node.name}-{self.name}")
+        progress = self.node.status.process.batch
+        if progress and batch == self.node.name and index <= progress.count:
+            return f"did you mean {member_name(batch, index)!r}?"
         jobs = {job.process.name for job in islice(self.node.jobs(), _HINT_NAMES_MAX)}
         if close := near_miss(self.name, [self.node.name, *jobs]):
             return f"did you mean {close!r}?"

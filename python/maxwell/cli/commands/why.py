@@ -167,12 +167,14 @@ def _explain_job(job: ProcessView, *, json: bool, is_verbose: bool) -> None:
                 print_warning(warning)
     text = with_node(explanation)
     if status.batch and status.outcome is None:
+        from maxwell.observe.loop_format import loop_notice
         from maxwell.runs.pause_notices import active_jobs
 
-        # The jobs may be on any node of a cluster.
-        jobs = [one for one in active_jobs(job.node, [job.name]) if not one.call_wait]
-        notices = wait_notices(jobs).items()
+        jobs = active_jobs(job.node, [job.name])  # They may be on any node of a cluster.
+        notices = wait_notices(one for one in jobs if not one.call_wait).items()
         text += "".join(f"{notice}\n" for reason, notice in notices if reason not in text)
+        if loops := loop_notice(jobs):
+            text += f"{loops}\n"
     if not status.batch:
         task = own_task(job, status)
         text = with_verdicts(text, status, task)
