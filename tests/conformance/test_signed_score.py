@@ -124,6 +124,7 @@ def test_text_shows_the_score_and_its_limits(owner, reader):
     for part in (
         "quiz: 2 solved, 2 unsolved, 2 unscored",
         "style=loud: 1 solved",
+        "tasks 3 tasks × 2 variants, with",
         "1 extra try",
         "replaced: TOKEN=***",
         "not checked batch.json",

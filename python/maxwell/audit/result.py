@@ -52,6 +52,8 @@ class SignedScore(msgspec.Struct, frozen=True, kw_only=True):
     """The pick that follows from the attempts. Its numbers are positions in `variants`."""
     is_partial: bool = False
     """Whether a pick has left tasks without a run, so that the variants ran different ones."""
+    rows_per_task: int = 1
+    """How often the tallies count each task of the list: once for each variant and repetition."""
 
 
 class Audit(msgspec.Struct, kw_only=True):

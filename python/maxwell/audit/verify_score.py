@@ -24,6 +24,7 @@ from maxwell.audit.signed_files import (
     read_score_file,
 )
 from maxwell.audit.verify_pick import has_same_conclusion, recomputed_pick
+from maxwell.config.variants import rows_per_task
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.receipts.key import format_public_key
 from maxwell.records.batch_run import BatchRunFile
@@ -189,7 +190,8 @@ def _recomputed(
     if any(file.path == HISTORY_FILE for file in statement.files):  # Release 0.4.0 kept none.
         runs = _decoded(files, HISTORY_FILE, _History).runs
     judges = _judges(runs)
-    pick = _checked_pick(files, statement, totals, audit)
+    progress = _decoded(files, STATUS_FILE, _Status).process.batch
+    pick = _checked_pick(files, statement, totals, progress, audit)
     signed_at = datetime.fromtimestamp(statement.signed_unix_ns // NS_PER_S, UTC)
     return SignedScore(
         name=statement.name,
@@ -207,14 +209,18 @@ def _recomputed(
         variants=variants,
         pick=pick,
         is_partial=bool(whole.skipped) or (pick is not None and whole.unscored > 0),
+        rows_per_task=rows_per_task(progress.vary),
     )
 
 
 def _checked_pick(
-    files: RunFiles, statement: ScoreStatement, totals: BatchTotals, audit: Audit
+    files: RunFiles,
+    statement: ScoreStatement,
+    totals: BatchTotals,
+    progress: BatchProgress,
+    audit: Audit,
 ) -> Pick | None:
     """Returns the pick that follows from the attempts, and compares the status's with it."""
-    progress = _decoded(files, STATUS_FILE, _Status).process.batch
     if progress.pick is None:
         return None
     pick = recomputed_pick(progress, totals, partial(_tasks, files))

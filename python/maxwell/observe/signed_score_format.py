@@ -38,7 +38,7 @@ def score_rows(score: SignedScore) -> Iterator[tuple[str, str]]:
     yield "cost", cost
     started = f"started {score.started_at}, " if score.started_at else ""
     yield "time", escaped(f"{started}signed {score.signed_at} by Maxwell {score.version}")
-    yield "tasks", f"{total.tasks:,}, with SHA-256 {score.tasks_sha256}"
+    yield "tasks", f"{_size_text(score)}, with SHA-256 {score.tasks_sha256}"
     if total.unscored:
         names = escaped(", ".join(total.unscored_names))
         more = total.unscored - len(total.unscored_names)
@@ -53,6 +53,21 @@ def score_rows(score: SignedScore) -> Iterator[tuple[str, str]]:
 
 def _label(variant: Tally) -> str:
     return escaped(" ".join(f"{name}={value}" for name, value in variant.values.items()))
+
+
+def _size_text(score: SignedScore) -> str:
+    """Counts the tasks as the report does, in which a task has a run for each variant."""
+    rows = score.rows_per_task
+    if rows <= 1:
+        return f"{score.total.tasks:,}"
+    sizes = [format_count(score.total.tasks // rows, "task")]
+    variants = max(1, len(score.variants))
+    if len({variant.tasks for variant in score.variants}) > 1:  # Only some values are repeated.
+        sizes.append(format_count(rows, "run"))
+    else:
+        counts = {"variant": variants, "repetition": rows // variants}
+        sizes += [format_count(count, noun) for noun, count in counts.items() if count > 1]
+    return " × ".join(sizes)
 
 
 def _score_text(tally: Tally) -> str:
