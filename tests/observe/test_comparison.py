@@ -42,6 +42,15 @@ def test_only_tasks_scored_everywhere_count_and_extra_tries_do_not():
         assert note in text(comparison)
 
 
+def test_noise_is_explained_where_its_interval_excludes_zero():
+    vary = {"m": list("abcdef")}
+    comparison = compare(["s u u u u u"] * 6 + ["s s u u u u"] * 8, vary)
+    second = comparison.groups[1]
+    assert (second.is_within_noise, second.difference.high < 0) == (True, True)
+    assert "within noise corrects for comparing several values" in text(comparison)
+    assert "corrects" not in text(compare(["s u u u u u"], vary))
+
+
 def test_interruptions_do_not_make_a_value_look_expensive():
     comparison = compare(["iis s"])
     assert [(g.cost_microusd, g.energy_uj) for g in comparison.groups] == [(10, 100)] * 2

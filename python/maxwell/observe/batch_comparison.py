@@ -92,6 +92,11 @@ class ComparisonBuilder:
         if counts.compared_tasks:
             if is_unknown and not self._has_pick:
                 notes.append("no value is named as the winner: unscored runs could change the lead")
+            if any(map(_is_noise_by_correction, groups)):
+                notes.append(
+                    "within noise corrects for comparing several values, so it can apply although "
+                    "an interval excludes 0"
+                )
             notes += self._method_notes(counts)
             if estimates:
                 notes.append(f"energy is only estimated: {'; '.join(estimates)}")
@@ -286,6 +291,14 @@ class ComparisonBuilder:
         if counts.runs_without_calls:
             runs = format_count(sum(tally.runs for tally in counts.tallies.values()), "run")
             yield f"no model call was counted in {counts.runs_without_calls:,} of {runs}"
+
+
+def _is_noise_by_correction(group: ComparedGroup) -> bool:
+    """Returns whether a difference is within noise, although the interval shown excludes 0."""
+    shown = group.grade_difference or group.difference
+    if shown is None or not group.is_within_noise:
+        return False
+    return not shown.low <= 0 <= shown.high
 
 
 def _without_difference(group: ComparedGroup) -> ComparedGroup:
