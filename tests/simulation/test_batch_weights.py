@@ -17,6 +17,8 @@ from simulation.steps import drain, funded_cluster
 from simulation.world import J
 
 pytestmark = pytest.mark.slow
+PACED = {"parallel": 64, "has_default_parallel": True, "total_spend_max": "5 USD"}
+"""A batch with these options starts jobs only as the provider has room."""
 
 
 def call(joules=100, **terms):
@@ -128,6 +130,34 @@ async def test_very_wide_batch_takes_less_than_without_weights(world, scope, lea
     batches = await cheap(world, node), await cheap(world, node, "wide", parallel=200)
     narrow, _ = await shares(batches, 100)
     assert least < narrow < 2.5 * least
+
+
+@simulated
+async def test_best_batch_starts_enough_jobs_to_use_its_share_by_default(world):
+    node = await one_node(world)
+    best = await submit(world, node, "cheap", [Sleep(1.5), call()], 9, count=1_000, **PACED)
+    looping = await loop(world, node, **PACED)
+    await asyncio.sleep(40)
+    assert (await shares((best, looping), 80))[0] > 0.75
+
+
+@simulated
+async def test_equal_batches_start_enough_jobs_to_use_their_shares_by_default(world):
+    node = await one_node(world)
+    short = await submit(world, node, "short", [Sleep(1.5), call(800)], 9, count=1_000, **PACED)
+    long = await submit(world, node, "long", [call()] * 8, 9, **PACED)
+    await asyncio.sleep(40)
+    assert min(await shares((short, long), 80)) > 1 / 3
+
+
+@simulated
+async def test_short_timeout_gives_a_losing_batch_no_more_turns_than_without_weights(world):
+    node = await one_node(world)
+    best = await cheap(world, node, parallel=24, count=1_000)
+    hasty = await submit(world, node, "hasty", [call(400, timeout_s=4)] * 4, 1, parallel=4)
+    await asyncio.sleep(60)
+    assert any(one.has_timed_out for job in hasty.members.values() for one in job.attempts)
+    assert (await shares((best, hasty), 40))[1] < 1.2 * 4 / 28
 
 
 @simulated
@@ -277,6 +307,19 @@ async def test_loop_that_goes_on_after_a_timeout_is_still_slowed(world):
     looping, best = await daily_rivals.submit_rivals(world, home, tasks, parallel=3)
     assert await daily_rivals.solved(world, [best]) == [30]
     assert looping.members[1].attempts[0].has_timed_out
+
+
+@pytest.mark.parametrize("duration_s", [0.25, 5])
+@simulated
+async def test_timeout_is_a_wrong_answer_only_if_the_queue_has_not_caused_it(world, duration_s):
+    """The calls of the later jobs wait, and one is sent too late. No other batch is running."""
+    node = await one_node(world)
+    step = call(timeout_s=3.1)._replace(duration_s=duration_s)
+    count = 16 if duration_s < step.timeout_s else 1
+    batch = await submit(world, node, "alone", [step], 10, count=count, parallel=16)
+    progress = (await world.wait(batch)).batch
+    assert progress.failed > 0
+    assert progress.scores.unsolved.count == (duration_s > step.timeout_s)
 
 
 @simulated

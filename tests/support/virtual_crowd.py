@@ -46,6 +46,7 @@ class Agent:
     yields_in_loops = True
     may_be_slowed = True
     patience_ms_max = None
+    is_killed = False
     rival = standing = excused_ns = None
 
     def __post_init__(self):
@@ -58,7 +59,7 @@ class Agent:
         return credits
 
     def on_impatience(self, waited_ns, now_ns):
-        return True
+        pass
 
     def on_wait(self, limit_text):
         self.limit_text = limit_text

@@ -499,6 +499,13 @@ class Gateway:
         step = CallStep("settled", request.id, request.purse, record, record.used, overrun=overrun)
         self._record_step(step, call)
 
+    def _on_late_reply(self, call: Call) -> None:
+        """Notes a settled call whose client had gone, unless its job was killed."""
+        turns = self.calls.policy.turns
+        if turns is not None and not turns.bidder.is_killed:
+            self.calls.on_given_up(call)
+            self._unanswered.on_late_reply(call, self.process.clock.monotonic_ns())
+
     def _excess_microusd(self, call: Call, record: CallRecord) -> int:
         """Returns the part of a paid call's cost that lies beyond any of its soft limits."""
         excess = max(
@@ -520,8 +527,7 @@ class Gateway:
                 call = self.calls.in_flight[message.id]
                 self._settle(call, message.call, message.answer)
                 if message.is_given_up:
-                    self.calls.on_given_up(call)
-                    self._unanswered.on_late_reply(call)
+                    self._on_late_reply(call)
             case TranscriptPart(data=data, is_last=is_last):
                 self._transcript_parts.append(data)
                 if is_last:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.engine.call_state import Call
     from maxwell.records.model_bill import Bill, CallRecord
 
-_ERROR: Final = "the job gave up on a call that was waiting to be sent"
+_ERROR: Final = "the job gave up on a call that had to wait to be sent"
 _USUAL_WAIT_NS: Final = NS_PER_S
 """Any call may wait this long for its funds, as when another node approves them."""
 
@@ -37,10 +37,13 @@ class UnansweredCall:
             self._call = call.request.call
             self._error = YIELDED_ERROR if call.has_yielded else _ERROR
 
-    def on_late_reply(self, call: Call) -> None:
-        """Takes in a settled call whose client had gone. Only a wait for rivals excuses that."""
-        has_tried_again = call.request.id < self._last_answered_id
-        if call.has_yielded and not has_tried_again:
+    def on_late_reply(self, call: Call, now_ns: int) -> None:
+        """Takes in a settled call whose client had gone, if a wait may be to blame for that."""
+        if call.request.id < self._last_answered_id:
+            return  # The client has tried again.
+        queued_ns, sent_ns = call.granted_ns - call.considered_ns, now_ns - call.granted_ns
+        # The client has sat out the queue, so it would have waited for a reply that took less.
+        if call.has_yielded or queued_ns > max(_USUAL_WAIT_NS, sent_ns):
             self.on_overdue(call)
 
     def on_dropped(self, calls: Iterable[Call], now_ns: int) -> None:

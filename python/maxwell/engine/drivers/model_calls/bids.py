@@ -127,13 +127,15 @@ class CallBids:
         """Notes that the job is being killed. Its clock stood still while its calls yielded."""
         self._has_timed_out = True
 
-    def on_impatience(self, waited_ns: int, now_ns: int) -> bool:
+    @property
+    def is_killed(self) -> bool:
         task = self._task
-        is_killed = task.job.kill_reason is not None or task.kill_status is not None
-        if self._weights is None or is_killed or self._has_timed_out:
-            return False
-        self._weights.patience.on_given_up(task.config.batch_name, waited_ns, now_ns)
-        return True
+        has_request = task.job.kill_reason is not None or task.kill_status is not None
+        return has_request or self._has_timed_out
+
+    def on_impatience(self, waited_ns: int, now_ns: int) -> None:
+        if self._weights is not None:
+            self._weights.patience.on_given_up(self._task.config.batch_name, waited_ns, now_ns)
 
     @property
     def _balance(self) -> int:

@@ -8,12 +8,11 @@ auction with its weight as the bid multiplier, and there to the call that has wa
 from __future__ import annotations
 
 from collections import defaultdict
-from heapq import heapify, heappop, heappush
-from itertools import count
 from math import isqrt
 from typing import TYPE_CHECKING, Final
 
 from maxwell.gateway.engine.scheduling.bidder_tree import BidderTree, Offer
+from maxwell.gateway.engine.scheduling.overdue_calls import OverdueCalls
 from maxwell.gateway.engine.scheduling.queued_call import LOOP_DIVISOR
 from maxwell.units import PPM
 
@@ -42,9 +41,7 @@ class BatchTurns:
         terms = terms._replace(temperature_log2=_TEMPERATURE_LOG2)
         self.bidders: Final[BidderTree[QueuedCall]] = BidderTree(terms, serves_oldest=False)
         self.weights_ppm: Mapping[str, int] = {}
-        self._deadlines: list[tuple[int, int, QueuedCall]] = []
-        """A heap of `QueuedCall.due_ns`. It may include calls that have left."""
-        self._numbers = count()
+        self._overdue = OverdueCalls(self.bidders)
         self._undelayed: defaultdict[str, list[QueuedCall]] = defaultdict(list)
         """By batch, those since it last gave up a turn. They may include calls that have left."""
 
@@ -54,38 +51,31 @@ class BatchTurns:
         for batch in before.keys() - weights_ppm.keys():
             self.bidders.forget((batch, False))
             self.bidders.forget((batch, True))
-        for call in list(self.bidders):
-            self.bidders.rebid(call, self._offer(call))
-        # A client that has given up may have brought the deadlines of its batch forward.
-        waiting = (entry for entry in self._deadlines if entry[2] in self.bidders)
-        self._deadlines = [(call.due_ns, number, call) for _, number, call in waiting]
-        heapify(self._deadlines)
+        calls = list(self.bidders)
         self._undelayed.clear()
-        for call in self.bidders:
+        for call in calls:
+            self.bidders.rebid(call, self._offer(call))
             self._undelayed[call.batch_path[0]].append(call)
+        self._overdue.refresh(calls)
 
     def add(self, call: QueuedCall) -> None:
         self.bidders.add(call, call.batch_path, self._offer(call))
-        heappush(self._deadlines, (call.due_ns, next(self._numbers), call))
+        self._overdue.add(call)
         self._undelayed[call.batch_path[0]].append(call)
 
     def choose(self, winner: QueuedCall, now_ns: int) -> QueuedCall:
         """Returns the call that gets the turn of `winner`, which must then be served."""
         if not winner.may_yield(now_ns):
             return winner
-        call = self._next_call(now_ns)
         batch, _ = winner.batch_path
+        call = self._overdue.first(batch, self.weights_ppm, now_ns)
+        if call is None:
+            call = self.bidders.choose(now_ns).call
         if call.batch_path[0] != batch:
+            self._overdue.on_turn_passed(batch, call.batch_path[0])
             for delayed in self._undelayed.pop(batch, ()):
                 delayed.holder.has_yielded |= delayed in self.bidders
         return call
-
-    def _next_call(self, now_ns: int) -> QueuedCall:
-        while self._deadlines and self._deadlines[0][0] <= now_ns:
-            _, _, call = heappop(self._deadlines)
-            if call in self.bidders and call.due_ns <= now_ns:
-                return call
-        return self.bidders.choose(now_ns).call
 
     def _offer(self, call: QueuedCall) -> Offer:
         batch, is_looping = call.batch_path

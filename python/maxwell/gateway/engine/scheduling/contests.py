@@ -2,7 +2,7 @@
 
 A batch that is behind gets fewer turns, so it also starts fewer jobs: only enough that its calls
 wait no longer than those of the best batch. It always keeps a call waiting, so that the limit
-is never idle because of its weight.
+is never idle because of its weight. Any other keeps a few waiting, or it would miss its turns.
 """
 
 from __future__ import annotations
@@ -26,6 +26,8 @@ _GROWTH_DIVISOR: Final = 4
 """A batch that has no waiting call may grow by this part of its jobs at each update."""
 _BACKLOG_MIN: Final = 4
 """With fewer waiting calls, their irregular arrival would leave the limit idle at times."""
+_LEADER_BACKLOG_MIN: Final = 3
+"""With fewer waiting calls, a batch with the full weight would often have none for its turn."""
 _CROWDING_FACTOR: Final = 2
 """A batch crowds out an equal one if it has this many times as many waiting calls."""
 
@@ -68,6 +70,7 @@ class BatchContests:
         """When each batch last had a waiting call."""
         self._weighted: dict[CallQueue, None] = {}
         self._jobs_max: dict[str, int] = {}
+        self._jobs_min: dict[str, int] = {}
 
     @property
     def is_active(self) -> bool:
@@ -79,11 +82,16 @@ class BatchContests:
         jobs_max = self._jobs_max.get(batch)
         return None if jobs_max is None else max(0, jobs_max - active)
 
+    def needs_job(self, batch: str, active: int) -> bool:
+        """Returns whether a batch with the full weight has too few jobs to use its share."""
+        return active < self._jobs_min.get(batch, 0)
+
     def update(self, limits: Iterable[ModelLimit], now_ns: int) -> None:
         """Weighs the rivals again, given the limits that have waiting calls."""
         waiting = self._count_waiting(limits, now_ns)
         self._note_rivals(waiting, now_ns)
         limited, self._jobs_max = self._jobs_max, {}
+        self._jobs_min.clear()
         pools: defaultdict[CallQueue, dict[str, Mapping[str, int]]] = defaultdict(dict)
         for contest, batches in self._seen_ns.items():
             if len(batches) < 2:
@@ -91,6 +99,7 @@ class BatchContests:
             is_power = self._power is not None and contest.queue is self._power.queue
             weights_ppm = self._rater.weigh("model_power" if is_power else "rate_limit", batches)
             self._limit_jobs(weights_ppm, waiting[contest], limited)
+            self._widen_leaders(weights_ppm, waiting[contest])
             for queue in waiting[contest].queues:
                 pools[queue][contest.pool] = weights_ppm
         for queue in self._weighted | pools:
@@ -124,6 +133,13 @@ class BatchContests:
                 self._seen_ns[contest] = recent
             else:
                 del self._seen_ns[contest]
+
+    def _widen_leaders(self, weights_ppm: Mapping[str, int], waiting: _Waiting) -> None:
+        """Sets `_jobs_min`. Rivals would take the turns that a batch has no call for."""
+        for batch, weight_ppm in weights_ppm.items():
+            if weight_ppm == PPM and batch not in waiting.impatient:
+                spare = min(1, _LEADER_BACKLOG_MIN - waiting.calls[batch])
+                self._jobs_min[batch] = self._rater.running_count(batch) + spare
 
     def _limit_jobs(
         self, weights_ppm: Mapping[str, int], waiting: _Waiting, limited: Container[str]

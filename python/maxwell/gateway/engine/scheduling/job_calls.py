@@ -117,8 +117,10 @@ class JobCalls:
 
     def on_given_up(self, call: Call, now_ns: int) -> None:
         """Notes a call whose client waits no longer. Weights are not to blame for a kill."""
-        if call.has_yielded:
-            call.has_yielded = self.bidder.on_impatience(call.waited_ns(now_ns), now_ns)
+        if self.bidder.is_killed:
+            call.has_yielded = False
+        elif call.has_yielded:
+            self.bidder.on_impatience(call.waited_ns(now_ns), now_ns)
 
     def withdraw(self, call: Call, now_ns: int) -> None:
         """Makes a request `overdue` if it is held, or as soon as it would be."""

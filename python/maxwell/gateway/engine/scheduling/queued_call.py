@@ -85,8 +85,13 @@ class CallBidder(Protocol):
         """Called when the limit for which its calls wait changes; empty if none waits."""
         ...
 
-    def on_impatience(self, waited_ns: int, now_ns: int) -> bool:
-        """Called when a call that `has_yielded` is given up. Returns False after a kill."""
+    @property
+    def is_killed(self) -> bool:
+        """Whether Maxwell is ending it, so that its calls lose their client through no wait."""
+        ...
+
+    def on_impatience(self, waited_ns: int, now_ns: int) -> None:
+        """Called when its client gives up on a call that `has_yielded`."""
         ...
 
 

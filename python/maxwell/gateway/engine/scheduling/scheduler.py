@@ -137,7 +137,9 @@ class RateScheduler:
         """Returns whether a batch with `active` jobs may start another."""
         if batch not in self.windows:
             self.windows[batch] = StartWindow(now_ns)
-        return self.windows[batch].allows(active, now_ns)
+        if self.windows[batch].allows(active, now_ns):
+            return True
+        return self.contests is not None and self.contests.needs_job(batch, active)
 
     def on_credit_doubt(self, batch: str, limit: ModelLimit, now_ns: int) -> None:
         """Records a refusal that will end a batch if it lasts."""
