@@ -74,4 +74,4 @@ class Readiness:
             info = await self._engine.request(GetNode(), NodeInfo)
         except MaxwellError:
             return False
-        return info.can_commit and not info.is_shutting_down
+        return info.can_commit and not (info.is_quiescing or info.is_shutting_down)

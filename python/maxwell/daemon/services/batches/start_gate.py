@@ -35,6 +35,11 @@ class BatchGate:
         self.daily_dollars: Final = DailyDollars(engine, registry)
         self._quiesce_deadline_s: float | None = None
 
+    @property
+    def is_quiescing(self) -> bool:
+        """Whether `quiesce` has been called."""
+        return self._quiesce_deadline_s is not None
+
     def quiesce(self) -> bool:
         """Stops starting jobs, and returns whether shutdown may proceed."""
         now_s = self._engine.clock.source.monotonic_s()
@@ -49,7 +54,7 @@ class BatchGate:
         self._cancel_if_grant_ended(batch)
 
     def _has_next(self, batch: ActiveBatch) -> bool:
-        return batch.core.has_next and self._quiesce_deadline_s is None
+        return batch.core.has_next and not self.is_quiescing
 
     def is_due(self, batch: ActiveBatch) -> bool:
         """Returns whether a batch's next job may start, if it can be paid for."""
