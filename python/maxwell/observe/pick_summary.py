@@ -132,7 +132,11 @@ def _is_interrupted(batch: Process, pick: Pick) -> bool:
     """Returns whether the batch stopped before the pick had all the runs that it asked for."""
     if batch.outcome is None or pick.is_decided or not progress_of(batch).has_unfinished:
         return False
-    return not pick.has_ended or batch.outcome != "finished" or batch.paused_by_user
+    if batch.cause == "kill_requested" or batch.paused_by_user:
+        return True
+    if pick.failures:
+        return False  # Until their cause is repaired, more runs would fail.
+    return not pick.has_ended or batch.outcome != "finished"
 
 
 def _completion(batch: Process) -> str:
