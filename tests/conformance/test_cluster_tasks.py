@@ -1,5 +1,6 @@
 """A real cluster runs a task list on a node other than its home, and retries it from there."""
 
+import csv
 import json
 import signal
 import sys
@@ -172,6 +173,5 @@ def test_drain_with_a_deadline_lets_a_task_finish(cluster, tmp_path):
         finally:
             home.drain(name, on=False)
         assert batch.wait().exit_code == 0
-    assert (
-        cluster.home.cli("report", batch.name, "--csv").out.decode().rstrip().split(",")[-4] == name
-    )
+    export = cluster.home.cli("report", batch.name, "--csv").out.decode()
+    assert [row["attempt_nodes"] for row in csv.DictReader(export.splitlines())] == [name]

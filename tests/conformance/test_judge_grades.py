@@ -129,10 +129,8 @@ def test_only_resume_grades_a_batch_that_had_no_grades(batch):
     batch.resume(grade=GRADE)
     assert batch.wait() == 1
     assert column(batch, "grade") == ["first", "second"]
-    assert [list(row.items())[-1] for row in batch.rows()] == [
-        ("maxwell_grade", "9.0"),
-        ("maxwell_grade", "2.0"),
-    ]
+    assert column(batch, "maxwell_grade") == ["9.0", "2.0"]
+    assert list(batch.rows()[0])[-3:] == ["maxwell_grade", "job_output", "judge_output"]
     assert agent_runs() == ["a", "b"]
 
 
