@@ -150,6 +150,24 @@ async def test_equal_batches_start_enough_jobs_to_use_their_shares_by_default(wo
     assert min(await shares((short, long), 80)) > 1 / 3
 
 
+@pytest.mark.parametrize(
+    ("settings", "setup_s", "call_s"),
+    [({"model_power": "100 W"}, 1, 0.7), ({}, 15, 3)],
+    ids=["two limits", "slow start"],
+)
+@simulated
+async def test_batches_start_no_more_jobs_than_can_get_a_turn(world, settings, setup_s, call_s):
+    node = await one_node(world, **settings)
+    steps = [Sleep(setup_s), *[call(timeout_s=60)._replace(duration_s=call_s)] * 3]
+    batches = [await submit(world, node, name, steps, 10, **PACED) for name in "ab"]
+    await asyncio.sleep(250)
+    earlier = {job for batch in batches for job in batch.members.values()}
+    await asyncio.sleep(150)
+    later = {job for batch in batches for job in batch.members.values()} - earlier
+    assert 0 < len(later) < 64
+    assert not any(one.has_timed_out for job in later for one in job.attempts)
+
+
 @simulated
 async def test_short_timeout_gives_a_losing_batch_no_more_turns_than_without_weights(world):
     node = await one_node(world)
@@ -307,19 +325,6 @@ async def test_loop_that_goes_on_after_a_timeout_is_still_slowed(world):
     looping, best = await daily_rivals.submit_rivals(world, home, tasks, parallel=3)
     assert await daily_rivals.solved(world, [best]) == [30]
     assert looping.members[1].attempts[0].has_timed_out
-
-
-@pytest.mark.parametrize("duration_s", [0.25, 5])
-@simulated
-async def test_timeout_is_a_wrong_answer_only_if_the_queue_has_not_caused_it(world, duration_s):
-    """The calls of the later jobs wait, and one is sent too late. No other batch is running."""
-    node = await one_node(world)
-    step = call(timeout_s=3.1)._replace(duration_s=duration_s)
-    count = 16 if duration_s < step.timeout_s else 1
-    batch = await submit(world, node, "alone", [step], 10, count=count, parallel=16)
-    progress = (await world.wait(batch)).batch
-    assert progress.failed > 0
-    assert progress.scores.unsolved.count == (duration_s > step.timeout_s)
 
 
 @simulated

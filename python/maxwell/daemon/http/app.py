@@ -225,7 +225,10 @@ def _exception_response(error: Exception, scope: Scope) -> ASGIApp:
 
 
 def _stating_version(app: ASGIApp) -> ASGIApp:
-    """Adds the header with which clients diagnose version mismatches."""
+    """Adds the header with which clients diagnose version mismatches.
+
+    The readiness check omits it, because that may be the only path that a proxy makes public.
+    """
     header = (b"server", f"maxwell/{__version__}".encode())
 
     async def serve(scope: Scope, receive: Receive, send: Send) -> None:

@@ -76,6 +76,7 @@ class CallQueue:
         self._numbers = count()
         self._sizes: dict[str, RunningMean] = {}
         self._interval_ns = RunningMean()
+        self.last_start_ns = 0
         self._served_ns: int | None = None
         self.shortage: Shortage | None = None
         self.price_ppm = terms.reserve_ppm
@@ -181,6 +182,7 @@ class CallQueue:
 
     def on_served(self, now_ns: int) -> None:
         """Records that a call has left the queue to start."""
+        self.last_start_ns = now_ns
         if self._served_ns is not None:
             self._interval_ns.add(now_ns - self._served_ns)
         self._served_ns = now_ns if self.calls else None

@@ -59,6 +59,15 @@ class _Waiting:
         self.calls: Final = Counter[str]()
         self.impatient: Final[set[str]] = set()
 
+    @classmethod
+    def total(cls, contests: Iterable[_Waiting]) -> _Waiting:
+        """Returns the calls of several contests, without their queues."""
+        whole = cls()
+        for contest in contests:
+            whole.calls.update(contest.calls)
+            whole.impatient.update(contest.impatient)
+        return whole
+
 
 class BatchContests:
     """Weights the queues of a `RateScheduler`. An update visits each waiting call."""
@@ -71,6 +80,7 @@ class BatchContests:
         self._weighted: dict[CallQueue, None] = {}
         self._jobs_max: dict[str, int] = {}
         self._jobs_min: dict[str, int] = {}
+        self._updated_ns = 0
 
     @property
     def is_active(self) -> bool:
@@ -89,6 +99,7 @@ class BatchContests:
     def update(self, limits: Iterable[ModelLimit], now_ns: int) -> None:
         """Weighs the rivals again, given the limits that have waiting calls."""
         waiting = self._count_waiting(limits, now_ns)
+        anywhere = _Waiting.total(waiting.values())
         self._note_rivals(waiting, now_ns)
         limited, self._jobs_max = self._jobs_max, {}
         self._jobs_min.clear()
@@ -99,12 +110,13 @@ class BatchContests:
             is_power = self._power is not None and contest.queue is self._power.queue
             weights_ppm = self._rater.weigh("model_power" if is_power else "rate_limit", batches)
             self._limit_jobs(weights_ppm, waiting[contest], limited)
-            self._widen_leaders(weights_ppm, waiting[contest])
+            self._widen_leaders(weights_ppm, waiting[contest], anywhere)
             for queue in waiting[contest].queues:
                 pools[queue][contest.pool] = weights_ppm
         for queue in self._weighted | pools:
             queue.set_weights(pools.get(queue, {}), now_ns)
         self._weighted = dict.fromkeys(pools)
+        self._updated_ns = now_ns
 
     def _count_waiting(
         self, limits: Iterable[ModelLimit], now_ns: int
@@ -134,11 +146,18 @@ class BatchContests:
             else:
                 del self._seen_ns[contest]
 
-    def _widen_leaders(self, weights_ppm: Mapping[str, int], waiting: _Waiting) -> None:
-        """Sets `_jobs_min`. Rivals would take the turns that a batch has no call for."""
+    def _widen_leaders(
+        self, weights_ppm: Mapping[str, int], waiting: _Waiting, anywhere: _Waiting
+    ) -> None:
+        """Sets `_jobs_min`. Rivals would take the turns that a batch has no call for.
+
+        A new job's first call may be far off, so a batch grows no faster than the limit serves.
+        """
+        if all(queue.last_start_ns <= self._updated_ns for queue in waiting.queues):
+            return
         for batch, weight_ppm in weights_ppm.items():
-            if weight_ppm == PPM and batch not in waiting.impatient:
-                spare = min(1, _LEADER_BACKLOG_MIN - waiting.calls[batch])
+            if weight_ppm == PPM and batch not in anywhere.impatient:
+                spare = min(1, _LEADER_BACKLOG_MIN - anywhere.calls[batch])
                 self._jobs_min[batch] = self._rater.running_count(batch) + spare
 
     def _limit_jobs(
