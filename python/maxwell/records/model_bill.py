@@ -25,6 +25,8 @@ UNCOUNTED: Final = "uncounted"
 """The `operation` of a request whose cost is unknown. Its `model` names the endpoint."""
 YIELDED_ERROR: Final = "the job gave up on a call that was waiting for better batches"
 """A `ModelBill.last_error` after which a batch repeats the attempt."""
+SENT_LATE_ERROR: Final = "the job gave up on a call that was sent after a long wait"
+"""A `ModelBill.last_error` that excuses only a command which exits with an error."""
 PRICE_AGE_DAYS_MAX: Final = 60
 OLD_PRICES_LABEL: Final = f"over {PRICE_AGE_DAYS_MAX} days old"
 _STATUS_DIGITS: Final = 3

@@ -17,7 +17,13 @@ from maxwell.batch.core.judge import RAISED, provider_error
 from maxwell.batch.core.obstacles import obstacle_of
 from maxwell.records.exit_policy import is_declined
 from maxwell.records.judging import Judgement
-from maxwell.records.model_bill import YIELDED_ERROR, error_status, total, unrecovered_error
+from maxwell.records.model_bill import (
+    SENT_LATE_ERROR,
+    YIELDED_ERROR,
+    error_status,
+    total,
+    unrecovered_error,
+)
 
 if TYPE_CHECKING:
     from maxwell.api.models import Process
@@ -189,4 +195,7 @@ def _had_full_chance(config: ProcessConfig, exited: Process) -> bool:
         lacked_funds = bill.truncated or not bill.refusal
         if lacked_funds or not bill.calls:
             return False
-    return not provider_error(exited.models)
+    error = provider_error(exited.models)
+    if error == SENT_LATE_ERROR:  # A command that gives an answer may never have awaited the call.
+        return exited.cause == "wrong_answer"
+    return not error

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.gateway.engine.call_state import Phase
-from maxwell.records.model_bill import UNCOUNTED, YIELDED_ERROR, last_errors
+from maxwell.records.model_bill import SENT_LATE_ERROR, UNCOUNTED, YIELDED_ERROR, last_errors
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.engine.call_state import Call
     from maxwell.records.model_bill import Bill, CallRecord
 
-_ERROR: Final = "the job gave up on a call that had to wait to be sent"
+_ERROR: Final = "the job gave up on a call that was waiting to be sent"
 _USUAL_WAIT_NS: Final = NS_PER_S
 """Any call may wait this long for its funds, as when another node approves them."""
 
@@ -42,9 +42,11 @@ class UnansweredCall:
         if call.request.id < self._last_answered_id:
             return  # The client has tried again.
         queued_ns, sent_ns = call.granted_ns - call.considered_ns, now_ns - call.granted_ns
-        # The client has sat out the queue, so it would have waited for a reply that took less.
-        if call.has_yielded or queued_ns > max(_USUAL_WAIT_NS, sent_ns):
+        if call.has_yielded:
             self.on_overdue(call)
+        elif queued_ns > max(_USUAL_WAIT_NS, sent_ns):
+            # The client has sat out the queue, so it would have waited for a reply that took less.
+            self._call, self._error = call.request.call, SENT_LATE_ERROR
 
     def on_dropped(self, calls: Iterable[Call], now_ns: int) -> None:
         """Takes in the calls that still wait when their job or their worker ends."""
