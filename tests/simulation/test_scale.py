@@ -58,6 +58,10 @@ class LinearAudit(Audit):
         self._counts["writes"] += 1
         if sender != HOME and subject == f"{SUBJECTS}ledger.{sender}":
             self._counts["worker_saves"] += 1
+        if subject.startswith(f"{SUBJECTS}ledger.{sender}."):
+            # A compaction deletes dozens of a ledger's parts at once. Each deletion and its
+            # acknowledgement count when the part is written, so that no window gets them all.
+            self._counts["messages"] += 2 if data else -2
         return ""
 
 
