@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.api.log_files import NOTE, STDERR, STDOUT, FrameDecoder
 from maxwell.api.log_reader import LogFormat, LogReader
+from maxwell.records.old_scores import old_reason_names_judge
 from maxwell.records.task_results import TaskOutputs
 
 if TYPE_CHECKING:
@@ -49,7 +50,7 @@ def has_judge(batch: Process) -> bool:
 def was_judged(attempt: TaskAttempt, *, has_judge: bool) -> bool:
     """Returns whether an attempt reached its judge. Up to 0.4.0, only a rejection recorded that."""
     if attempt.work is None:
-        return not attempt.cause and "its judge" in attempt.reason
+        return not attempt.cause and old_reason_names_judge(attempt.reason)
     return has_judge
 
 

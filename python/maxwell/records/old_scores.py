@@ -40,6 +40,10 @@ def obstacle_of_old_reason(reason: str) -> Obstacle:
     return ""
 
 
+def old_reason_names_judge(reason: str) -> bool:
+    return "its judge" in reason
+
+
 def estimated_scores(failures: Mapping[str, int], steps: Sequence[StepResult]) -> Scores:
     """Sorts the failures of a status without scores, well enough to choose advice."""
     unsolved, unscored = Counter[str](), Counter[str]()

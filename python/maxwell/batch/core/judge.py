@@ -33,7 +33,6 @@ BATCH_CRASH_WARNING: Final = (
     f"{CRASH_WARNING}, and if the judge is at fault, `maxwell resume` with --judge scores the kept "
     "answers again"
 )
-RAISED: Final = "its function raised"
 _REQUEST_ERRORS: Final = (400, 413, 422)
 """The statuses for which the caller is to blame, as when it fills the model's context."""
 
@@ -89,7 +88,8 @@ def crashed_status(rejected: ExitStatus, crash: str) -> ExitStatus:
 
 def raised_status(failed: ExitStatus, error: str) -> ExitStatus:
     """Names the exception with which a job's function has failed."""
-    return ExitStatus(failed.outcome, failed.cause, f"{RAISED} {error}", failed.exit_code)
+    reason = f"its function raised {error}"
+    return ExitStatus(failed.outcome, failed.cause, reason, failed.exit_code)
 
 
 def ungraded_status() -> ExitStatus:

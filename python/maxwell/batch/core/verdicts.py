@@ -13,9 +13,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from maxwell.batch.core.judge import RAISED, provider_error
+from maxwell.batch.core.judge import provider_error
 from maxwell.batch.core.obstacles import obstacle_of
 from maxwell.records.exit_policy import is_declined
+from maxwell.records.function_command import function_of
 from maxwell.records.judging import Judgement
 from maxwell.records.model_bill import (
     SENT_LATE_ERROR,
@@ -112,7 +113,8 @@ def failure_of(template: BatchTemplate, exited: Process) -> Failure | None:
         return Failure(cause, f"a reply was shortened to fit in {limit}")
     if is_success:
         return None
-    is_explained = own.cause == "wrong_answer" or own.reason.startswith(RAISED)
+    has_raised = exited.exit_code == 1 and bool(function_of(template.config.command))
+    is_explained = own.cause == "wrong_answer" or has_raised
     reason = own.reason if is_explained else f"exit code {exited.exit_code}"
     if declines_score(template.config, exited):
         reason = f"not scored: {reason}"
