@@ -18,7 +18,8 @@ def check_ending(text, name, dollars):
     outcome, spent, energy = (line for line in lines if not line.startswith("warning: "))
     assert "USD" not in outcome
     assert re.fullmatch(f"maxwell: spent {dollars}", spent)
-    assert re.fullmatch(ENERGY, energy)
+    unconfirmed = r", of which [\d.]+ k?J is unconfirmed" if "unconfirmed" in dollars else ""
+    assert re.fullmatch(ENERGY + unconfirmed, energy)
 
 
 @only("command", *DAEMON_MODES)
