@@ -39,7 +39,7 @@ class WorkingBalance(NamedTuple):
     full_credits: int
     """The balance at which the job bids as one with unspent `funds` does."""
     memory_credits: int = 0
-    """What a module needs to grow to its largest memory, or to erase that much."""
+    """The credits for the bond and the rent of a module's largest memory, or for erasing it."""
 
     def needed(self, memory_bytes: int = 0, expected_credits: int = 0) -> int:
         """Returns the balance needed with this memory, and this spending in the near future.
