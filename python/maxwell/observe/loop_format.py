@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 TOOLS_SHOWN_MAX: Final = 5
 NAME_LENGTH_MAX: Final = 80
-_WARNING_START: Final = "possible loop: "
+LOOP_WARNING_START: Final = "possible loop: "
 """Only a warning shows a loop in a job's status."""
 
 
@@ -43,14 +43,14 @@ def loop_notice(jobs: Iterable[Process]) -> str:
         job.name: warning
         for job in jobs
         for warning in job.warnings
-        if not job.batch and warning.startswith(_WARNING_START)
+        if not job.batch and warning.startswith(LOOP_WARNING_START)
     }
     if not warnings:
         return ""
     name, warning = next(iter(warnings.items()))
     jobs_text = format_count(len(warnings), "running job")
     which = f"{jobs_text}, such as {name}" if len(warnings) > 1 else f"the running job {name}"
-    return f"possible loop in {which}: {warning.removeprefix(_WARNING_START)}"
+    return f"possible loop in {which}: {warning.removeprefix(LOOP_WARNING_START)}"
 
 
 def shown_name(name: str) -> str:

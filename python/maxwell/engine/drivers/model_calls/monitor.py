@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from maxwell.observe.loop_format import loop_text, shown_name
+from maxwell.observe.loop_format import LOOP_WARNING_START, loop_text, shown_name
 from maxwell.observe.rate_limit_format import sized_limit_text
 from maxwell.records.model_bill import OLD_PRICES_LABEL, cost_labels, total
 from maxwell.units import NS_PER_S, format_cost, format_energy
@@ -113,7 +113,9 @@ class CallMonitor:
                 if loop.is_runaway
                 else ""
             )
-            self.warn("loop", frozenset(loop.tools), f"possible loop: {loop_text(loop)}{advice}")
+            self.warn(
+                "loop", frozenset(loop.tools), f"{LOOP_WARNING_START}{loop_text(loop)}{advice}"
+            )
 
     def check_refusal(self, call: CallRecord) -> None:
         """Warns about a call that was refused for a reason other than funds."""
