@@ -53,7 +53,7 @@ R8F54533 = Release("8f54533")
 RDB02973 = Release("db02973")
 """0.4.0, the oldest release that can be upgraded one node at a time."""
 R4B6985D = Release("4b6985d")
-"""0.5.0, the latest release."""
+"""0.5.0, the previous release."""
 RELEASES = {release.commit: release for release in (R8F54533, RDB02973, R4B6985D)}
 
 
