@@ -260,6 +260,16 @@ def test_call_that_waits_for_an_unreachable_payer_warns(node, job, has_call, ans
     assert job.entry.warnings == ["unrelated"]
 
 
+def test_call_no_longer_waits_as_a_runaway_once_its_payer_is_unreachable(node, job):
+    job.call()
+    node.sent()
+    node.answer(CallAnswer(delayed=(1,)))
+    assert job.payer.delayed == (1,)
+    assert node.sent(1)
+    node.answer(None)
+    assert job.payer.delayed == ()
+
+
 # With a lease.
 
 

@@ -47,7 +47,7 @@ class RemotePayer:
         number: the process's number, by which answers find it.
         job: the process, or the job that owns it if it is a sandbox.
         home: the name of the payer's node.
-        delayed: see `CallAnswer`.
+        delayed: see `CallAnswer`. It is empty while the payer is unreachable.
     """
 
     def __init__(
@@ -218,6 +218,7 @@ class RemotePayer:
     def _on_unreachable(self, sent: CallReport, now_ns: int) -> None:
         self._schedule.retry_soon(now_ns, has_progressed=False)
         self._schedule.is_changed = False  # The retry has the changes.
+        self.delayed = ()
         if sent.asks:
             self._outage_warning.on_unreachable(now_ns)
         else:
