@@ -189,6 +189,7 @@ def test_misspelt_model_is_not_blamed_on_the_grade_or_the_answer(run, code):
     assert "0 solved, 0 unsolved, 3 unscored" in summary
     assert "3 tasks did not succeed (exit code 1)" in summary
     assert 'refused (no price is known for "gtp-41"' in summary
+    assert "did you mean 'gpt-4.1'?" in summary
     assert "--grade" not in summary
 
 

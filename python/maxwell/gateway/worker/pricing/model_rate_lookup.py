@@ -27,7 +27,11 @@ from maxwell.gateway.worker.pricing.energy_estimates import (
 )
 from maxwell.gateway.worker.pricing.model_families import find_output_max
 from maxwell.gateway.worker.pricing.prices import Prices, prices_from_tariff
-from maxwell.gateway.worker.pricing.published_rates import find_prices, most_expensive_model
+from maxwell.gateway.worker.pricing.published_rates import (
+    find_prices,
+    meant_model,
+    most_expensive_model,
+)
 from maxwell.gateway.worker.pricing.reply_bounds import find_context, find_reply_bound
 from maxwell.gateway.worker.pricing.tariff_patterns import TariffPatterns
 from maxwell.units import format_power
@@ -145,7 +149,8 @@ class Tariff:
         if terms.prices is not None:
             return
         shown = _escaped(model)
-        problem = f'no price is known for "{shown}", so the limit cannot be enforced'
+        suggestion = self._suggestion(model, provider, address)
+        problem = f'no price is known for "{shown}"{suggestion}, so the limit cannot be enforced'
         if is_holder:
             advice = "Ask the node's operator to run `maxwell prices update`, or to set a price"
             raise Refusal("request", f"{problem}. {advice}")
@@ -165,6 +170,16 @@ class Tariff:
             f'Otherwise add this line to {self._file}: "{shown}" = {{ {keys} }}{hint}; '
             "--fallback-price sets a price for all unlisted models",
         )
+
+    def _suggestion(self, model: str, provider: str, address: str) -> str:
+        """Names the model that an unpriced name may be a misspelling of; otherwise empty."""
+        if provider == AZURE:
+            return ""  # Its users choose the names of their deployments.
+        if len(model) > NAME_LENGTH_MAX:
+            return ""  # The cache must not keep it.
+        price_id = provider_spec(provider).price_id or provider
+        meant = meant_model(model, address, price_id, self.price_list or package_list())
+        return "" if meant is None else f" (did you mean {meant!r}?)"
 
     def _look_up(
         self, model: str, provider: str, address: str, core_power_mw: int | None = None

@@ -13,6 +13,7 @@ from genai_prices.data_snapshot import get_snapshot
 from genai_prices.data_units import unit_data
 from genai_prices.types import ClauseEquals, ModelInfo, ModelPrice
 
+from maxwell.errors import near_miss
 from maxwell.gateway.shared.price_list.contents import package_list, standard_prices
 from maxwell.gateway.shared.providers import ANTHROPIC, NAME_LENGTH_MAX, OPENAI
 from maxwell.gateway.shared.server_selection import loopback_address
@@ -38,6 +39,8 @@ if TYPE_CHECKING:
     from maxwell.gateway.shared.price_list.contents import PriceList
 
 _CACHED_MODELS: Final = 256
+_COMPARED_NAMES_MAX: Final = 2_000
+"""Twice the models of OpenRouter, which has the most."""
 _KNOWN_RATES: Final = frozenset(str(unit.get("price_key", key)) for key, unit in unit_data.items())
 """The rates that the installed package can apply. A newer list may have others."""
 _MISSING_ALIASES: Final = (
@@ -150,6 +153,26 @@ def most_expensive_model(provider: str, price_list: PriceList) -> str:
         for m in price_list.snapshot.find_provider(None, provider, None).models
         if not m.deprecated
     )[2]
+
+
+@lru_cache(_CACHED_MODELS)
+def meant_model(model: str, address: str, provider: str, price_list: PriceList) -> str | None:
+    """Returns the priced model of a host whose name is closest to a misspelt one, if any is."""
+    seller = _find_seller(address, provider, price_list)
+    if seller is None:
+        return None
+    names = (one.id for one in seller.models[:_COMPARED_NAMES_MAX] if not one.deprecated)
+    close = near_miss(model, names)
+    if close is None or find_prices(close, address, provider, price_list) is None:
+        return None
+    return close
+
+
+def _find_seller(address: str, provider: str, price_list: PriceList) -> Provider | None:
+    for provider_id, url in ((None, address), (provider, None)):
+        with suppress(LookupError):
+            return price_list.snapshot.find_provider(None, provider_id, url)
+    return None
 
 
 def read_usage(provider: str, flavor: str, response: Mapping[str, object]) -> dict[str, int] | None:
