@@ -115,6 +115,7 @@ def test_variants_are_compared_filtered_and_shown_side_by_side(sums, tmp_path):
             await page.enter(control, "")
         await page.click("#disagree")
         assert await listed(page) == ["3", "8", "10"]
+        assert await page.texts(".task .job") == [f"sums-{n}" for n in (5, 6, 15, 16, 19, 20)]
         await page.enter("#text", "EXPECTED 865")
         await page.reload()
         await page.await_text("#tasks-count", "1 of 12")
@@ -128,10 +129,28 @@ def test_variants_are_compared_filtered_and_shown_side_by_side(sums, tmp_path):
             *("86", "expected 865", question, "86"),
             *("865", "expected 865", question, "865"),
         ]
-        await page.await_text(".card p", "sums-5 · $0.00006")
+        await page.await_text(".card p", "job sums-5 · $0.00006")
         tops = "[...document.querySelectorAll('.turns')].map(n => n.getBoundingClientRect().top)"
         left, right = await page.run(tops)
         assert left == right
+
+    browse(tmp_path, check)
+
+
+def test_each_repetition_of_a_variant_has_the_name_that_other_commands_take(tmp_path):
+    options = ("--vary", "size=1,2", "--repeat", "2", "--judge", "grep -vx 'b 2 1'")
+    command = ("echo", "{id}", "{size}", "{repetition}")
+    run_batch(tmp_path, [{"id": "a"}, {"id": "b"}], *options, "--", *command)
+    write_page(tmp_path)
+
+    async def check(page):
+        await open_task(page, 1)
+        choices = await page.texts(".card option")
+        assert len({choice.split(",")[0] for choice in choices}) == 4
+        (failed,) = (choice for choice in choices if choice.endswith("repetition 1: unsolved"))
+        name = failed.split(",")[0]
+        assert b"b 2 1\n" in maxwell("logs", name, "--run", "run", cwd=tmp_path).out
+        assert b"unsolved" in maxwell("why", name, "--run", "run", cwd=tmp_path).out
 
     browse(tmp_path, check)
 
@@ -226,9 +245,9 @@ def test_escalation_shows_each_attempt_with_its_grade(tmp_path):
 
     async def check(page):
         assert await page.texts("td.result") == [
-            "✓ solved 2.00",
-            "✓ solved 6.00",
-            "✗ unsolved 6.00",
+            "✓ solved 2.00 quiz-1",
+            "✓ solved 6.00 quiz-2",
+            "✗ unsolved 6.00 quiz-3",
         ]
         await page.await_text("#steps", "2621")
         await open_task(page, 1)

@@ -19,7 +19,7 @@ function tryTitle({ run, attempt }) {
 function usageText({ run, attempt }) {
   const { calls, cost_microusd: cost, unconfirmed_microusd: unconfirmed, energy_uj: used } = (attempt ?? run).usage;
   return [
-    visible(run.name.split("@")[0]),
+    `job ${jobName(run)}`,
     (cost || calls) && money(cost) + unconfirmedMark(money, unconfirmed),
     used && energy(used),
     calls && `${integer(calls)} ${calls === 1 ? "call" : "calls"}`,
@@ -80,7 +80,7 @@ class Card {
 
   selector(title, tries, first) {
     const select = Object.assign(make("select"), { ariaLabel: `Attempt of ${title}` });
-    select.append(...tries.map(one => make("option", "", `${tryTitle(one)}: ${scoreOf(one)}`)));
+    select.append(...tries.map(one => make("option", "", `${jobName(one.run)}, ${tryTitle(one)}: ${scoreOf(one)}`)));
     select.selectedIndex = tries.indexOf(first);
     select.addEventListener("change", () => this.show(tries[select.selectedIndex]));
     return select;

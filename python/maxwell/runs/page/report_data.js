@@ -53,6 +53,8 @@ const SCORES = ["solved", "unsolved", "unscored"];
 const SCORE_MARKS = { solved: "✓", unsolved: "✗", unscored: "?" };
 const verdictBadge = (score, text = score) => make("span", `verdict ${score}`, `${SCORE_MARKS[score]} ${text}`);
 const countOf = (runs, score) => runs.filter(run => run.score === score).length;
+// The name that `why`, `logs` and `calls` take. Its number counts runs, so it can differ from the task's.
+const jobName = run => visible(run.name.split("@")[0]);
 const runsOf = (task, variant) => task.runs.filter(run => run.variant === variant);
 
 function meanGrade(runs) {

@@ -58,6 +58,7 @@ function resultCell(runs) {
   const extra = runs.filter(run => run.is_solved_by_extra_try).length, unscored = countOf(runs, "unscored");
   if (extra) cell.append(make("small", "", runs.length > 1 ? ` ${extra} by extra tries` : " by an extra try"));
   if (unscored && unscored < runs.length) cell.append(make("small", "", ` ${unscored} unscored`));
+  if (runs.length === 1) cell.append(" ", make("small", "job", jobName(runs[0])));
   return cell;
 }
 
