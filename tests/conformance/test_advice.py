@@ -103,13 +103,15 @@ def test_hints_of_why_and_of_a_refused_retry(daemon, shell, submit):
         assert shell(*command).code == 0
 
 
-def test_why_of_a_batch_names_its_running_jobs_that_loop(daemon, submit):
+def test_why_of_a_batch_and_top_name_the_running_jobs_that_loop(daemon, submit):
     _, *command = agent(*looping_calls())
     name = submit("--count=2", "--parallel=2", "--", "sh", "-c", '"$@"; sleep 600', "sh", *command)
     notice = f"possible loop in 2 running jobs, such as {name}-"
     try:
         await_true("why names the loops", lambda: notice in daemon.request("why", name))
         assert "it repeated the tools" in daemon.request("why", name)
+        rows = [row for row in daemon.request("top").splitlines() if row.startswith(f"{name}-")]
+        assert ["possible loop" in row for row in rows] == [True, True]
     finally:
         daemon.request("kill", name)
 

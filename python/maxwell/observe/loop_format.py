@@ -37,14 +37,17 @@ def loop_text(loop: Loop) -> str:
     return text
 
 
+def loop_warning(job: Process) -> str:
+    """Returns an active job's latest warning of a loop; otherwise empty."""
+    if job.batch or job.outcome is not None:
+        return ""
+    latest_first = reversed(job.warnings)
+    return next((text for text in latest_first if text.startswith(LOOP_WARNING_START)), "")
+
+
 def loop_notice(jobs: Iterable[Process]) -> str:
     """Counts the running jobs that were warned of a loop, and quotes one; otherwise empty."""
-    warnings = {
-        job.name: warning
-        for job in jobs
-        for warning in job.warnings
-        if not job.batch and warning.startswith(LOOP_WARNING_START)
-    }
+    warnings = {job.name: warning for job in jobs if (warning := loop_warning(job))}
     if not warnings:
         return ""
     name, warning = next(iter(warnings.items()))

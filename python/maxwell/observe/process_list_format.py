@@ -11,6 +11,7 @@ from maxwell.observe.batch_format import batch_lines, batch_summary, cost_column
 from maxwell.observe.column_fitting import GAP, Column, plain_lines, short_name
 from maxwell.observe.discount_format import discount_lines
 from maxwell.observe.limit_advice import soft_limit_advice
+from maxwell.observe.loop_format import loop_warning
 from maxwell.observe.model_call_format import (
     confirmed_split,
     overrun_lines,
@@ -48,6 +49,7 @@ def process_lines(processes: Sequence[Process], width: int | None) -> list[str]:
     columns = [
         Column(title="name", cells=[short_name(p.name) for p in processes], rank=0, justify="left"),
         Column(title="state", cells=[state(p) for p in processes], rank=0, justify="left"),
+        *loop_columns(processes),
         Column(title="age", cells=[seconds(p.age_ms / 1_000) for p in processes], rank=2),
         Column(title="energy", cells=[joules(p.energy_uj) for p in processes], rank=1),
         *cost_columns(processes),
@@ -78,6 +80,14 @@ def process_lines(processes: Sequence[Process], width: int | None) -> list[str]:
     if width - used_width >= COMMAND_WIDTH_MIN:
         columns.append(_command_column(processes, width - used_width))
     return plain_lines(columns, width)
+
+
+def loop_columns(processes: Sequence[Process]) -> list[Column]:
+    """Returns a column that marks the active jobs in a loop, if there are any."""
+    if not any(map(loop_warning, processes)):
+        return []
+    cells = ["possible loop" if loop_warning(p) else "–" for p in processes]
+    return [Column(title="warning", cells=cells, rank=0, justify="left")]
 
 
 def _command_column(processes: Sequence[Process], width: int | None) -> Column:

@@ -10,7 +10,7 @@ import msgspec
 from maxwell.observe.batch_shares import share_table
 from maxwell.observe.column_fitting import Column, build_table
 from maxwell.observe.number_format import joules, seconds, watts
-from maxwell.observe.process_list_format import payer
+from maxwell.observe.process_list_format import loop_columns, payer
 from maxwell.observe.process_tables import (
     STATE_STYLES,
     head_line,
@@ -186,8 +186,9 @@ class TopView:
 
 
 def _columns(shown: Sequence[Process], all_processes: Sequence[Process]) -> list[Column]:
-    """Returns the columns of `maxwell run`'s live table, plus memory, node and payer."""
+    """Returns the columns of `maxwell run`'s live table, plus loops, memory, node and payer."""
     columns = live_columns([_as_view(p) for p in shown], [_as_view(p) for p in all_processes])
+    columns[2:2] = loop_columns(shown)  # It follows the state.
     memory = [format_bytes(p.memory_bytes) for p in shown]
     columns.insert(-2, Column(title="memory", cells=memory, rank=4, fixed=9))
     is_cluster = any(p.node for p in all_processes)
