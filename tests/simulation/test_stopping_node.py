@@ -4,7 +4,10 @@ import asyncio
 
 import pytest
 
-from maxwell.client import cluster_nodes
+from maxwell.client import cluster_nodes, requests
+from maxwell.daemon.http.readiness import READY_PATH
+from maxwell.daemon.services.batches.start_gate import QUIESCE_TIMEOUT_S
+from simulation.client import TIMEOUT_S
 from simulation.machine.programs import Call, Script, Sleep
 from simulation.scenario import simulated
 from simulation.steps import drained, funded_cluster, join, running
@@ -50,3 +53,23 @@ async def test_job_without_another_node_waits_for_the_restart(world):
     await stop
     await join(a)
     assert (await world.wait(job)).exit_code == 0
+
+
+async def readiness(node):
+    """Returns the status code that a load balancer gets."""
+    request = requests.ApiRequest("GET", READY_PATH, bytes)
+    return (await node.client.exchange(request, "", TIMEOUT_S)).status
+
+
+@simulated
+async def test_node_is_not_ready_while_it_lets_the_jobs_of_a_batch_finish(world):
+    (a,) = await world.cluster("a", is_member=False)
+    await world.submit(a, "batch", Script((Sleep(8),)), count=1, parallel=1, funds="1 J")
+    await asyncio.sleep(1)
+    assert await readiness(a) == 200
+    stop = asyncio.create_task(a.stop())
+    await asyncio.sleep(QUIESCE_TIMEOUT_S / 2)
+    assert await readiness(a) == 503
+    assert not a.daemon.services.shutdown.has_begun
+    await stop
+    await a.start()

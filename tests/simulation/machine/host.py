@@ -150,7 +150,7 @@ class ApiProcess:
             api = self.node_api = NodeApi(engine, self._logs, self._join)
             if self._node.world.serves_keys:
                 api.model_keys(ReloadingToken("", self._node.state / TOKEN_FILE), port=None)
-            self.app = api.app(owner_only=True)
+            self.app = api.readiness.beside(api.app(owner_only=True))
             await api.run()
         except Exception as error:
             self._node.on_failure("the API process", error)
