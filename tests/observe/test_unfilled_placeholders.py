@@ -33,6 +33,17 @@ def test_cause_precedes_the_advice():
     assert CAUSE in ending_hint(ended(COMMAND)).partition("to continue")[0]
 
 
+def test_misspelt_column_inside_an_argument_is_blamed():
+    assert "because {qestion} is not" in ending_hint(ended("python agent.py 'Solve {qestion}'"))
+
+
+@pytest.mark.parametrize(
+    "quoted", ["awk '{print}' notes", "python -c 'print(f\"{total}\")'", "grep 'a{2}' notes"]
+)
+def test_braces_of_a_command_that_may_get_its_values_from_env_are_not_blamed(quoted):
+    assert "probably" not in ending_hint(ended(quoted))
+
+
 def test_pick_states_the_cause_once():
     batch = ended(COMMAND, pick=Pick(goal="best", has_ended=True))
     report = record(PickReport, variants=())

@@ -18,6 +18,7 @@ def unfilled_text(batch: Process) -> str:
     """Repeats the submission's warning, if tasks are unsolved and none is solved; otherwise empty.
 
     Only the client that submitted the batch gave that warning, so this derives it from the status.
+    That lacks the job's `--env`, so this repeats only the warnings that do not depend on it.
     """
     progress = progress_of(batch)
     if progress.succeeded or not scores_of(progress).unsolved.count:
@@ -33,7 +34,8 @@ def unfilled_text(batch: Process) -> str:
     from maxwell.batch.task_lists.placeholders import name_warnings
 
     provided = [ATTEMPT, *filter(None, [progress.escalate]), *added]
-    for warning in name_warnings("\0".join([*words, progress.task_folder]), columns, provided):
+    text = "\0".join([*words, progress.task_folder])
+    for warning in name_warnings(text, columns, provided, is_partial=True):
         if warning.startswith("{"):  # The others are about variables and the header.
             return f"no task is solved, probably because {escaped(warning)}"
     return ""

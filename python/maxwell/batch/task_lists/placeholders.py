@@ -147,12 +147,18 @@ def _shell_hint(column: str) -> str:
     return f"""pass it as an argument: sh -c '… "$1"' sh '{{{column}}}'"""
 
 
-def name_warnings(text: str, columns: Sequence[str], provided: Sequence[str]) -> Iterator[str]:
-    """Yields warnings about placeholders and variables that get no value, and a missing header."""
+def name_warnings(
+    text: str, columns: Sequence[str], provided: Sequence[str], *, is_partial: bool = False
+) -> Iterator[str]:
+    """Yields warnings about placeholders and variables that get no value, and a missing header.
+
+    Any braces are suspect in a job that gets no values. If the text `is_partial`, the rest of the
+    job may get them.
+    """
     known = [*columns, *provided]
     variables = column_variables(columns)
     used = dict.fromkeys(VARIABLE.findall(text))
-    has_values = TaskTemplate(list(columns)).is_in(text) or bool(used)
+    has_values = is_partial or TaskTemplate(list(columns)).is_in(text) or bool(used)
     for name in dict.fromkeys(NAME_IN_BRACES.findall(text)):
         if name in known:
             continue
