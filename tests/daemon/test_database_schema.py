@@ -16,7 +16,7 @@ FINGERPRINTS = {
     3: "eac2f1cf242c8fa8",
     4: "c9c831a6ab405036",
     5: "8e00b95015359424",
-    6: "b071838574472aff",
+    6: "1c39fa950e1905a3",
 }
 """Never change the entry of a released version. Version 1 had several schemas."""
 

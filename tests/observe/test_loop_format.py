@@ -1,4 +1,4 @@
-"""The lists of jobs mark those that are active and in a loop."""
+"""The lists of jobs mark those that are in a loop."""
 
 from types import SimpleNamespace
 
@@ -8,10 +8,11 @@ from rich.console import Console
 from daemon.fake_engine import FakeEngine, process
 from maxwell.api.models import Sample
 from maxwell.cli.ui.top_view import TopView
-from maxwell.observe.loop_format import LOOP_WARNING_START
 from maxwell.observe.process_list_format import process_lines
+from maxwell.records.energy_cost_pair import NOTHING
+from maxwell.records.model_bill import Loop
 
-LOOPING = {"warnings": (f"{LOOP_WARNING_START}it repeated itself",)}
+LOOP = Loop(tools=("search",), steps=9, cost=NOTHING, is_runaway=False)
 
 
 def top_lines(processes, width):
@@ -25,11 +26,8 @@ def top_lines(processes, width):
 
 @pytest.mark.parametrize("lines_of", [top_lines, process_lines])
 @pytest.mark.parametrize("width", [60, 160])
-def test_only_an_active_job_in_a_loop_is_marked(lines_of, width):
-    others = [
-        process("busy", 1, warnings=("something else",)),
-        process("ended", 2, outcome="killed", **LOOPING),
-    ]
-    lines = lines_of([*others, process("stuck", 3, **LOOPING)], width)
+def test_only_a_job_in_a_loop_is_marked(lines_of, width):
+    others = [process("busy", 1), process("recovered", 2, warnings=("possible loop: earlier",))]
+    lines = lines_of([*others, process("stuck", 3, loop=LOOP)], width)
     assert [line.split()[0] for line in lines if "possible loop" in line] == ["stuck"]
     assert not any("warning" in line for line in lines_of(others, width))

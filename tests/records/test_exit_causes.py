@@ -143,9 +143,8 @@ EXEMPT = {
     "observe/explain_linux_process.py",
     # Omits text that the title already has.
     "observe/task_summary.py",
-    # These only choose a warning to quote, because a status has no field for it.
+    # Only chooses a warning to quote. Stored statuses and checkpoints have no field for it.
     "cli/transcript_output.py",
-    "observe/loop_format.py",
     # The `reason` with which a model finishes is an identifier.
     "gateway/worker/model_servers/transformers/call.py",
 }

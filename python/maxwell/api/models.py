@@ -25,7 +25,7 @@ from maxwell.records.gateway_load import GatewayLoad
 from maxwell.records.gpu_bill import GpuBill
 from maxwell.records.heat_view import HeatView
 from maxwell.records.judging import Judging
-from maxwell.records.model_bill import ModelBill
+from maxwell.records.model_bill import Loop, ModelBill
 from maxwell.records.pick import Pick
 from maxwell.records.preload_bill import PreloadBill
 from maxwell.records.rate_limits import CallWait, RateLimit
@@ -383,6 +383,8 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     """Usage and cost of the process's model API calls, across restarts."""
     call_wait: CallWait | None = None
     """The model calls that a rate limit or the cap on model power is holding, if any."""
+    loop: Loop | msgspec.UnsetType = msgspec.UNSET
+    """What an active job is repeating, until that conversation makes progress again."""
     spend_max_microusd: int | None = None
     has_soft_limit: bool = False
     """Whether the dollar limits, including a batch's total, only stop new model calls."""

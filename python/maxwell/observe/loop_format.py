@@ -14,8 +14,6 @@ if TYPE_CHECKING:
 
 TOOLS_SHOWN_MAX: Final = 5
 NAME_LENGTH_MAX: Final = 80
-LOOP_WARNING_START: Final = "possible loop: "
-"""Only a warning shows a loop in a job's status."""
 
 
 def loop_text(loop: Loop) -> str:
@@ -37,23 +35,26 @@ def loop_text(loop: Loop) -> str:
     return text
 
 
-def loop_warning(job: Process) -> str:
-    """Returns an active job's latest warning of a loop; otherwise empty."""
-    if job.batch or job.outcome is not None:
-        return ""
-    latest_first = reversed(job.warnings)
-    return next((text for text in latest_first if text.startswith(LOOP_WARNING_START)), "")
+def loop_warning(loop: Loop) -> str:
+    """Returns a job's warning of a loop that has not paused or stopped it."""
+    return f"possible loop: {_advised_text(loop)}"
 
 
 def loop_notice(jobs: Iterable[Process]) -> str:
-    """Counts the running jobs that were warned of a loop, and quotes one; otherwise empty."""
-    warnings = {job.name: warning for job in jobs if (warning := loop_warning(job))}
-    if not warnings:
+    """Counts the running jobs that are in a loop, and describes one; otherwise empty."""
+    loops = {job.name: job.loop for job in jobs if job.loop and not job.paused}
+    if not loops:
         return ""
-    name, warning = next(iter(warnings.items()))
-    jobs_text = format_count(len(warnings), "running job")
-    which = f"{jobs_text}, such as {name}" if len(warnings) > 1 else f"the running job {name}"
-    return f"possible loop in {which}: {warning.removeprefix(LOOP_WARNING_START)}"
+    name, loop = next(iter(loops.items()))
+    jobs_text = format_count(len(loops), "running job")
+    which = f"{jobs_text}, such as {name}" if len(loops) > 1 else f"the running job {name}"
+    return f"possible loop in {which}: {_advised_text(loop)}"
+
+
+def _advised_text(loop: Loop) -> str:
+    if not loop.is_runaway:
+        return loop_text(loop)
+    return f"{loop_text(loop)}; --on-loop stop ends such a job, and refuse only that conversation"
 
 
 def shown_name(name: str) -> str:

@@ -11,7 +11,6 @@ from maxwell.observe.batch_format import batch_lines, batch_summary, cost_column
 from maxwell.observe.column_fitting import GAP, Column, plain_lines, short_name
 from maxwell.observe.discount_format import discount_lines
 from maxwell.observe.limit_advice import soft_limit_advice
-from maxwell.observe.loop_format import loop_warning
 from maxwell.observe.model_call_format import (
     confirmed_split,
     overrun_lines,
@@ -84,9 +83,9 @@ def process_lines(processes: Sequence[Process], width: int | None) -> list[str]:
 
 def loop_columns(processes: Sequence[Process]) -> list[Column]:
     """Returns a column that marks the active jobs in a loop, if there are any."""
-    if not any(map(loop_warning, processes)):
+    if not any(p.loop for p in processes):
         return []
-    cells = ["possible loop" if loop_warning(p) else "–" for p in processes]
+    cells = ["possible loop" if p.loop else "–" for p in processes]
     return [Column(title="warning", cells=cells, rank=0, justify="left")]
 
 

@@ -259,7 +259,7 @@ def _public(status: Process) -> Process:
     """Omits the arguments and labels, because those of pinned work must stay on its node."""
     account = split_account(status.account).name
     program = KEY_COMMAND if status.what == KEY_COMMAND else status.what.partition(" ")[0]
-    status = replace(status, sandbox=msgspec.UNSET)
+    status = replace(status, sandbox=msgspec.UNSET, loop=msgspec.UNSET)
     return replace(
         status, account=account, what=program, quoted="", node=msgspec.UNSET, call_wait=None
     )

@@ -141,6 +141,8 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
     )
     if entry.call_status.wait and entry.calls is not None and entry.exit_status is None:
         status = replace(status, call_wait=entry.calls.wait)
+    if entry.calls is not None and entry.calls.loop is not None and entry.exit_status is None:
+        status = replace(status, loop=entry.calls.loop)
     if (judging := judging_of(entry)) is not None:
         status = replace(status, judging=judging)
     if config.gpus:

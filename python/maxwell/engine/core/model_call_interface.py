@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.engine.handle import Gateway
     from maxwell.records.exit_causes import Cause
     from maxwell.records.exit_status import ExitStatus
-    from maxwell.records.model_bill import CallStep, ModelBill
+    from maxwell.records.model_bill import CallStep, Loop, ModelBill
     from maxwell.records.rate_limits import CallWait
     from maxwell.records.run_metrics import ProcessRecord
 
@@ -78,6 +78,8 @@ class CallAccount(Protocol):
     def wait(self) -> CallWait | None: ...
     @property
     def provider_wait(self) -> str: ...
+    @property
+    def loop(self) -> Loop | None: ...
     @property
     def refusal(self) -> CallRefusal | None: ...
     @property

@@ -56,7 +56,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.shared.billing_ipc import Reserve, ServedTransformer
     from maxwell.market.ledger import Ledger
     from maxwell.records.exit_status import ExitStatus
-    from maxwell.records.model_bill import CallRecord, CallStep, ModelBill
+    from maxwell.records.model_bill import CallRecord, CallStep, Loop, ModelBill
     from maxwell.records.rate_limits import CallWait
     from maxwell.records.run_metrics import ProcessRecord
 
@@ -241,6 +241,11 @@ class ModelCalls(PurseOwner):
         if not self.gateway.in_flight:
             return ""
         return AWAITING_REPLIES if self._entry.is_stopping else self._monitor.silence
+
+    @property
+    def loop(self) -> Loop | None:
+        """The latest loop, until its conversation makes progress again."""
+        return self._monitor.loop
 
     def join_limits(self) -> None:
         """Starts sharing the limits of the command's providers and payers, until `close`."""

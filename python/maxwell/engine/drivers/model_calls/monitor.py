@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from maxwell.observe.loop_format import LOOP_WARNING_START, loop_text, shown_name
+from maxwell.observe.loop_format import loop_warning, shown_name
 from maxwell.observe.rate_limit_format import sized_limit_text
 from maxwell.records.model_bill import OLD_PRICES_LABEL, cost_labels, total
 from maxwell.units import NS_PER_S, format_cost, format_energy
@@ -108,14 +108,7 @@ class CallMonitor:
             return
         self.loop, self._conversation = loop, call.conversation
         if action == "warn" or not loop.is_runaway:
-            advice = (
-                "; --on-loop stop ends such a job, and refuse only that conversation"
-                if loop.is_runaway
-                else ""
-            )
-            self.warn(
-                "loop", frozenset(loop.tools), f"{LOOP_WARNING_START}{loop_text(loop)}{advice}"
-            )
+            self.warn("loop", frozenset(loop.tools), loop_warning(loop))
 
     def check_refusal(self, call: CallRecord) -> None:
         """Warns about a call that was refused for a reason other than funds."""
