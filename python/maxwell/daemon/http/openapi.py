@@ -18,6 +18,7 @@ from maxwell.gateway.shared.price_list import status as price_status
 from maxwell.records import (
     call_list,
     comparison,
+    energy_cost_pair,
     exit_status,
     judging,
     pick,
@@ -56,7 +57,7 @@ def openapi_document() -> dict[str, object]:
         kinds, schema_hook=_any_schema, ref_template=_REFERENCE
     )
     records = (call_list, rate_limits, exit_status, judging, task_results, comparison)
-    records += (pick, run_order, threshold, transcript)
+    records += (energy_cost_pair, pick, run_order, threshold, transcript)
     modules = (daily_usage, *records, api, exec_models, file_models, price_status)
     for name, schema in components.items():
         module = next(m for m in modules if hasattr(m, name))
