@@ -16,6 +16,7 @@ from maxwell.audit.signed_files import describe_file
 from maxwell.errors import ConfigError
 from maxwell.receipts.key import node_signer, read_public_key
 from maxwell.receipts.score_statement import read_score, sign_score
+from maxwell.records.run_directory import STATUS_FILE, TASKS_FILE
 from maxwell.records.run_files import RunFiles
 from maxwell.runs.reading import read_run
 from receipts import reference_verifier
@@ -111,7 +112,7 @@ def test_another_user_gets_the_recomputed_score(owner, reader, name):
     ]
     assert total["cost_microusd"] == score["billed_microusd"] == owner.paid_microusd > 0
     assert (total["extra_tries"], total["replaced_verdicts"]) == (1, 4)
-    assert total["unscored_names"] == ["quiz-5", "quiz-6"]
+    assert (total["outside_pilot"], total["unscored_names"]) == (2, [])
     assert score["judges"] == ["TOKEN=*** grep -qx {answer}", "grep -qix {answer}"]
     history = json.loads((owner.directory / name / "history.json").read_text())
     assert score["tasks_sha256"] == history["runs"][0]["tasks"]["sha256"]
@@ -122,8 +123,9 @@ def test_another_user_gets_the_recomputed_score(owner, reader, name):
 def test_text_shows_the_score_and_its_limits(owner, reader):
     text = " ".join(reader.text(f"audit run --key={owner.key.hex()}").split())
     for part in (
-        "quiz: 2 solved, 2 unsolved, 2 unscored",
-        "style=loud: 1 solved",
+        "quiz: 2 solved, 2 unsolved, 0 unscored",
+        "style=loud: 1 solved, 1 unsolved, 0 unscored",
+        "pilot the score covers 4 of 6 runs; the pilot left out the other 2, which never started",
         "tasks 3 tasks × 2 variants, with",
         "1 extra try",
         "replaced: TOKEN=***",
@@ -206,14 +208,47 @@ def test_score_of_another_save_or_key_fails(owner, reader, copy):
     [(b'"outcome":"failed"', b'"outcome":"succeeded"'), (b':"unsolved"', b':"interrupted"')],
 )
 def test_signed_counts_must_follow_from_the_attempts(owner, copy, old, new):
-    tasks = copy / "saved/tasks.jsonl"
+    tasks = copy / TASKS_FILE
     tasks.write_bytes(tasks.read_bytes().replace(old, new))
+    sign_again(owner, copy)
+    assert audit_folder(copy, key=owner.key).violation.code == "MX1612"
+
+
+def sign_again(owner, copy):
     statement = read_score((copy / "score.cbor").read_bytes(), what="")
     with RunFiles(copy) as files:
         signed = [describe_file(files, file.path) for file in statement.files]
     statement = msgspec.structs.replace(statement, files=signed)
     (copy / "score.cbor").write_bytes(sign_score(statement, node_signer(owner.key_file)))
-    assert audit_folder(copy, key=owner.key).violation.code == "MX1612"
+
+
+@pytest.mark.parametrize(
+    ("claim", "left_out"),
+    [
+        ({"tasks_max": 1}, 2),
+        ({"tasks_max": 5}, 1),
+        ({"tasks_max": None}, 0),
+        ({"shuffle": {"seed": 1, "tasks": 10**12}}, 0),
+        ({"shuffle": {"seed": 1, "tasks": 3, "rows_per_task": 0}}, 0),
+    ],
+)
+def test_pilot_leaves_out_only_unstarted_rows_beyond_its_limit(owner, copy, claim, left_out):
+    status = json.loads((copy / STATUS_FILE).read_text())
+    status["process"]["batch"].update(claim)
+    (copy / STATUS_FILE).write_text(json.dumps(status))
+    sign_again(owner, copy)
+    total = audit_folder(copy, key=owner.key).score.total
+    assert (total.outside_pilot, len(total.unscored_names)) == (left_out, 2 - left_out)
+
+
+@pytest.mark.parametrize("trace", [{"attempts": 1}, {"cost_microusd": 1}, {"outcome": "failed"}])
+def test_pilot_cannot_hide_an_unscored_attempt(owner, copy, trace):
+    tasks = [json.loads(line) for line in (copy / TASKS_FILE).read_text().splitlines()]
+    tasks[-1]["result"].update(trace)
+    (copy / TASKS_FILE).write_text("".join(f"{json.dumps(task)}\n" for task in tasks))
+    sign_again(owner, copy)
+    total = audit_folder(copy, key=owner.key).score.total
+    assert (total.outside_pilot, total.unscored_names) == (1, ["quiz-6"])
 
 
 def test_failure_while_reading_is_blamed_only_on_results_that_fail_their_audit(copy):

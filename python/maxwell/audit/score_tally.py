@@ -10,7 +10,7 @@ from maxwell.errors import BadReceipt
 from maxwell.records.grades import lowered_floor, task_grade
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from maxwell.records.task_results import Task
 
@@ -27,7 +27,7 @@ class Tally(msgspec.Struct, kw_only=True):
     unsolved: int = 0
     unscored: int = 0
     unscored_names: list[str] = []
-    """The jobs of the first ten unscored tasks."""
+    """The jobs of the first ten unscored tasks, without those `outside_pilot`."""
     solved_without_extra_tries: int = 0
     attempts: int = 0
     extra_tries: int = 0
@@ -41,10 +41,21 @@ class Tally(msgspec.Struct, kw_only=True):
     energy_uj: int = 0
     skipped: int = 0
     """The part of `tasks` that a pick did not need. They are not unscored."""
+    outside_pilot: int = 0
+    """The part of `unscored` that lies beyond a pilot's limit, and has never started."""
+
+    @property
+    def unscored_in_pilot(self) -> int:
+        """The unscored tasks as a summary counts them: all of them, unless it is a pilot."""
+        return self.unscored - self.outside_pilot
 
 
-def tally_tasks(tasks: Iterable[Task], varied: Sequence[str]) -> tuple[Tally, list[Tally]]:
+def tally_tasks(
+    tasks: Iterable[Task], varied: Sequence[str], is_in_pilot: Callable[[int], bool]
+) -> tuple[Tally, list[Tally]]:
     """Returns the tally of all tasks, and that of each variant if there are any.
+
+    `is_in_pilot` takes a task's index, and accepts all tasks of a batch that is not a pilot.
 
     Raises:
         BadReceipt: MX1612 if a task counts as solved without an accepted attempt.
@@ -58,14 +69,15 @@ def tally_tasks(tasks: Iterable[Task], varied: Sequence[str]) -> tuple[Tally, li
             raise BadReceipt(
                 f"{task.name!r} counts as solved, but has no accepted attempt", code="MX1612"
             )
-        whole.add(task)
+        is_left_out = result.is_untouched and not is_in_pilot(task.index)
+        whole.add(task, is_left_out=is_left_out)
         floor = lowered_floor(floor, result)
         has_grades |= any(attempt.grade is not None for attempt in result.history)
         if varied:
             values = tuple(task.values.get(name, "") for name in varied)
             if values not in variants:
                 variants[values] = _Counter(dict(zip(varied, values, strict=True)))
-            variants[values].add(task)
+            variants[values].add(task, is_left_out=is_left_out)
     if has_grades:
         for counter in (whole, *variants.values()):
             counter.average_grades(floor)
@@ -79,7 +91,7 @@ class _Counter:
         self.tally: Final = Tally(values=values)
         self._grades: list[float | None] = []
 
-    def add(self, task: Task) -> None:
+    def add(self, task: Task, *, is_left_out: bool) -> None:
         tally, result = self.tally, task.result
         tally.tasks += 1
         match result.score:
@@ -92,7 +104,9 @@ class _Counter:
                 tally.skipped += 1
             case "unscored":
                 tally.unscored += 1
-                if tally.unscored <= UNSCORED_NAMES_MAX:
+                if is_left_out:
+                    tally.outside_pilot += 1
+                elif len(tally.unscored_names) < UNSCORED_NAMES_MAX:
                     tally.unscored_names.append(task.name)
         tally.attempts += result.attempts
         tally.extra_tries += len(result.extra_tries)

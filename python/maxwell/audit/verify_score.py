@@ -36,7 +36,7 @@ from maxwell.units import NS_PER_S
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
     from pathlib import Path
 
     from maxwell.audit.result import Audit
@@ -175,7 +175,9 @@ def _owner_text(files: RunFiles, path: str) -> str:
 def _recomputed(
     files: RunFiles, statement: ScoreStatement, totals: BatchTotals, audit: Audit
 ) -> SignedScore:
-    whole, variants = tally_tasks(_tasks(files), totals.varied)
+    progress = _decoded(files, STATUS_FILE, _Status).process.batch
+    is_in_pilot = _pilot_filter(files, progress)
+    whole, variants = tally_tasks(_tasks(files), totals.varied, is_in_pilot)
     for name, signed, counted in (
         ("tasks", totals.tasks, whole.tasks),
         ("solved tasks", totals.solved, whole.solved),
@@ -190,7 +192,6 @@ def _recomputed(
     if any(file.path == HISTORY_FILE for file in statement.files):  # Release 0.4.0 kept none.
         runs = _decoded(files, HISTORY_FILE, _History).runs
     judges = _judges(runs)
-    progress = _decoded(files, STATUS_FILE, _Status).process.batch
     pick = _checked_pick(files, statement, totals, progress, audit)
     signed_at = datetime.fromtimestamp(statement.signed_unix_ns // NS_PER_S, UTC)
     return SignedScore(
@@ -208,9 +209,18 @@ def _recomputed(
         total=whole,
         variants=variants,
         pick=pick,
-        is_partial=bool(whole.skipped) or (pick is not None and whole.unscored > 0),
+        is_partial=bool(whole.skipped) or (pick is not None and whole.unscored_in_pilot > 0),
         rows_per_task=rows_per_task(progress.vary),
     )
+
+
+def _pilot_filter(files: RunFiles, progress: BatchProgress) -> Callable[[int], bool]:
+    """Returns the test for a pilot's rows. An order that does not fit the tasks excuses none."""
+    if progress.tasks_max is not None and (shuffle := progress.shuffle) is not None:
+        shuffled_rows = shuffle.tasks * shuffle.rows_per_task
+        if shuffle.tasks < 1 or not 0 < shuffled_rows <= sum(1 for _ in _tasks(files)):
+            return lambda _index: True
+    return progress.is_in_pilot
 
 
 def _checked_pick(

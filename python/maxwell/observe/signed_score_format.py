@@ -24,6 +24,8 @@ def score_rows(score: SignedScore) -> Iterator[tuple[str, str]]:
     labels = [_label(variant) for variant in score.variants]
     for label, variant in zip(labels, score.variants, strict=True):
         yield "", f"{label}: {_score_text(variant)}; {_cost_text(variant)}"
+    if total.outside_pilot:
+        yield "pilot", _pilot_text(score)
     if score.is_partial:
         yield "partial", "the table is partial: under --pick, not every variant ran every task"
     if (pick := score.pick) is not None:
@@ -38,10 +40,10 @@ def score_rows(score: SignedScore) -> Iterator[tuple[str, str]]:
     yield "cost", cost
     started = f"started {score.started_at}, " if score.started_at else ""
     yield "time", escaped(f"{started}signed {score.signed_at} by Maxwell {score.version}")
-    yield "tasks", f"{_size_text(score)}, with SHA-256 {score.tasks_sha256}"
-    if total.unscored:
+    yield "tasks", f"{_size_text(score)}, with SHA-256 {score.tasks_sha256} {_DIGEST_NOTE}"
+    if total.unscored_in_pilot:
         names = escaped(", ".join(total.unscored_names))
-        more = total.unscored - len(total.unscored_names)
+        more = total.unscored_in_pilot - len(total.unscored_names)
         yield "unscored", f"{names} and {more:,} more" if more else names
     yield "attempts", _attempts_text(score)
     for command in score.commands:
@@ -70,8 +72,18 @@ def _size_text(score: SignedScore) -> str:
     return " × ".join(sizes)
 
 
+def _pilot_text(score: SignedScore) -> str:
+    total = score.total
+    rows = format_count(total.tasks, "run" if score.rows_per_task > 1 else "task")
+    return (
+        f"the score covers {total.tasks - total.outside_pilot:,} of {rows}; the pilot left out the "
+        f"other {total.outside_pilot:,}, which never started"
+    )
+
+
 def _score_text(tally: Tally) -> str:
-    text = f"{tally.solved:,} solved, {tally.unsolved:,} unsolved, {tally.unscored:,} unscored"
+    unscored = tally.unscored_in_pilot
+    text = f"{tally.solved:,} solved, {tally.unsolved:,} unsolved, {unscored:,} unscored"
     if tally.skipped:
         text += f", {tally.skipped:,} skipped"
     if tally.extra_tries:

@@ -174,6 +174,11 @@ class TaskResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.cause == "skipped"
 
     @property
+    def is_untouched(self) -> bool:
+        """Whether it was cancelled without any trace of an attempt."""
+        return msgspec.structs.replace(self, cause="", reason="") == TaskResult(outcome="cancelled")
+
+    @property
     def next_attempt(self) -> int:
         """The number of the attempt that runs now or next."""
         return (self.history[-1].number if self.history else self.attempts) + 1
