@@ -120,6 +120,10 @@ def test_every_listed_subcommand_loads(name: str) -> None:
             "run [OPTIONS] -- /bin/sh",
         ),
         (("run", "x.wasm", "--nope"), "no such option '--nope'", "`maxwell run --help` for usage"),
+        (("run", "--limit", "5", "--", "true"), "no such option '--limit'", "--tasks-max N"),
+        (("run", "--models", "a,b", "--", "true"), "no such option '--models'", "--vary model="),
+        (("resume", "--judge-only", "key"), "no such option '--judge-only'", "start a new batch"),
+        (("logs", "a", "--transcript"), "no such option '--transcript'", "maxwell calls JOB"),
     ],
 )
 def test_usage_error_exits_2(

@@ -395,9 +395,9 @@ def _report_usage_error(error: click.ClickException, arguments: Sequence[str]) -
     message = message.rstrip(".")
     hint = getattr(error, "hint", None)
     if isinstance(error, click.NoSuchOption):
-        from maxwell.cli.options.sandbox_hints import sandbox_hint
+        from maxwell.cli.options.option_hints import option_hint
 
-        if hint := sandbox_hint(_subcommand_of(arguments) or "", error.option_name):
+        if hint := option_hint(_subcommand_of(arguments) or "", error.option_name):
             message = f"no such option {error.option_name!r}"
     if hint is None:
         subcommand = _subcommand_of(arguments)

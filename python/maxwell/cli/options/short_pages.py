@@ -27,9 +27,9 @@ _NEW_BATCH: Final = {
     "with 0 if the task is solved.",
     "--judge-only COLUMN": "Give this column to the judge, but not to the job.",
     "--vary NAME=A,B": "Compare A and B as {NAME} on every task.",
+    "--pick best|cheapest": "Run only what helps to choose a value of --vary.",
     "--escalate NAME=A,B": "Try A as {NAME}, then B on the unsolved tasks.",
     "--tasks-max N": "Run only the first N tasks, as a pilot.",
-    "--repeat N": "Run each task N times, and report pass@k.",
     "--preload": "Import a Python agent's libraries only once.",
 }
 _BATCH_RUN: Final = {"--run DIR": "Run directory of `maxwell run --tasks`."}
@@ -171,10 +171,15 @@ _CALLS: Final = ShortPage(
             "--run DIR": "Run directory to read.",
             "-f, --follow": "Print calls as they end. Requires a node.",
             "--by KEY": "Split the bill by `conversation` or by a label, such as `user`.",
+            "--transcript": "Print the requests and replies of a job that had --transcripts.",
             **_CSV_OR_JSON,
         }
     },
-    examples=("maxwell calls --run runs/quiz-1", "maxwell calls agent --by conversation"),
+    examples=(
+        "maxwell calls --run runs/quiz-1",
+        "maxwell calls quiz-3 --transcript --run runs/quiz-1",
+        "maxwell calls agent --by conversation",
+    ),
 )
 
 _UP: Final = ShortPage(
@@ -204,6 +209,8 @@ _REPORT: Final = ShortPage(
         "Options": {
             **_BATCH_RUN,
             "--by COLUMN": "Compare a batch's tasks by this column or name from --vary.",
+            "--html FILE": "Write a page with a batch's scores, answers and transcripts.",
+            "--share DIR": "Copy a run without its secrets, for others to audit.",
             "--since DAY": "First day of usage, such as 2026-11-02 or 7d; default 30d.",
             "--until DAY": "Last day of usage; default today.",
             **_CSV_OR_JSON,
