@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import re
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
 from maxwell.config.batches import member_name
 from maxwell.config.tasks import ID_COLUMN, TaskTemplate
+from maxwell.config.variants import REPETITION, combinations, has_repetitions, varied_names
 from maxwell.errors import NodeError, choices_hint
 from maxwell.runs.saved_run import SavedRun
 
@@ -16,12 +18,16 @@ if TYPE_CHECKING:
 
     from maxwell.runs.views import NodeView, ProcessView
 
+_TASK_NUMBER: Final = re.compile(r"[1-9][0-9]{0,9}")
+_VARIANTS_MAX: Final = 32
+
 
 def job_or_task(client: NodeView, batch: str, name: str) -> ProcessView:
     """Returns the job with this name or, if there is none, that of the batch's task with this ID.
 
     Raises:
-        NodeError: MX2002 if several tasks, or several variants of one, have the ID.
+        NodeError: MX2002 if several tasks, or several variants of one, have the ID, or if it is the
+            number of a task with several variants.
     """
     job = client.process(name)
     try:
@@ -32,6 +38,11 @@ def job_or_task(client: NodeView, batch: str, name: str) -> ProcessView:
     else:
         return job
     row_ids = _matching_rows(client.process(batch), name)
+    if not row_ids and (jobs := _variants_of_number(client.process(batch), name)):
+        listed = ", ".join(jobs[:_VARIANTS_MAX]) + (", …" if len(jobs) > _VARIANTS_MAX else "")
+        raise NodeError(
+            f"task {name} has {len(jobs):,} jobs", code="MX2002", hint=f"expected one of: {listed}"
+        )
     if len(row_ids) > 1:
         is_distinct = len(set(row_ids.values())) == len(row_ids)
         raise NodeError(
@@ -61,6 +72,25 @@ def _matching_rows(batch: ProcessView, wanted: str) -> dict[str, str]:
         if wanted in (row_id, row[position], f"{id_column}={row[position]}"):
             row_ids[member_name(batch.name, index)] = row_id
     return row_ids
+
+
+def _variants_of_number(batch: ProcessView, wanted: str) -> list[str]:
+    """Names the jobs that `--vary` made of the task with this number, each with its values."""
+    progress = batch.info().batch
+    if not (progress and progress.vary and _TASK_NUMBER.fullmatch(wanted)):
+        return []
+    variants = combinations(progress.vary)
+    first = (int(wanted) - 1) * len(variants) + 1
+    if len(variants) == 1 or first > progress.count:
+        return []
+    names = varied_names(progress.vary)
+    if has_repetitions(progress.vary):
+        names.append(REPETITION)
+    jobs: list[str] = []
+    for index, values in enumerate(variants, start=first):
+        label = " ".join(f"{name}={values[name]}" for name in names)
+        jobs.append(f"{member_name(batch.name, index)} ({label})")
+    return jobs
 
 
 def _rows(batch: ProcessView) -> Iterator[dict[str, str]]:
