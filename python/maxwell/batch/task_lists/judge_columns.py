@@ -36,6 +36,7 @@ _AWK_STATEMENT: Final = re.compile(r" ?(print|printf|exit|next|getline)\b")
 _OTHER_SYNTAX: Final = re.compile(r"""([%@]|\w\^|\\\w*|\b(jq|yq|sed)( +-[\w-]+)* +["']?)\Z""")
 """Precedes braces that belong to curl, git, a regular expression, jq or sed."""
 _CONTEXT_LENGTH: Final = 80
+_ANSWER_KEYS: Final = ("answer", "solution", "canonical_solution")
 
 
 def check_judge_columns(job: ProcessConfig, tasks: TaskTemplate) -> list[str]:
@@ -78,16 +79,26 @@ def check_judge_columns(job: ProcessConfig, tasks: TaskTemplate) -> list[str]:
 def exposure_warnings(
     judge: str, job_text: str, columns: Sequence[str], exempt: Sequence[str]
 ) -> Iterator[str]:
-    """Yields a warning for each column that only the judge names, but that the job gets too."""
+    """Yields a warning for each column that seems to be for the judge, but that the job gets too.
+
+    A judge's script can read a variable that its command does not name, so the usual names of an
+    answer key count too.
+    """
     harmless = {*map(variable_name, ("id", *exempt))}
     for column in columns:
         variable = variable_name(column)
-        if variable not in harmless and is_named(column, judge) and not is_named(column, job_text):
-            yield (
-                f"only the judge names the column {column!r}, but the job can read it in "
-                f"{variable}; to hide it, start the batch with --judge-only {shlex.quote(column)}, "
-                "and with --confine or --vm for the list's file"
-            )
+        if variable in harmless or is_named(column, job_text):
+            continue
+        if is_named(column, judge):
+            finding = f"only the judge names the column {column!r}"
+        elif variable in map(variable_name, _ANSWER_KEYS):
+            finding = f"the column {column!r} looks like an answer key"
+        else:
+            continue
+        yield (
+            f"{finding}, but the job can read it in {variable}; to hide it, start the batch with "
+            f"--judge-only {shlex.quote(column)}, and with --confine or --vm for the list's file"
+        )
 
 
 def _check_hidden(column: str, columns: Sequence[str], uses: dict[str, str]) -> None:
