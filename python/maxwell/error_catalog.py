@@ -336,7 +336,8 @@ EXPLANATIONS: Final[dict[str, str]] = {
     "MX1613": (
         "`report.json` does not match the signed summary, or one of its values contradicts the "
         "receipts. For a batch, a result, log or transcript was changed, removed or added after "
-        "its score was signed. The message identifies the first mismatch."
+        "its score was signed, or its tasks are not those of `--tasks`. The message identifies the "
+        "first mismatch."
     ),
     "MX1614": (
         "`events.jsonl` is missing or does not match what was signed, or one of its events "

@@ -18,7 +18,12 @@ from maxwell.audit.overruns import overrun_warnings, overruns_in
 from maxwell.audit.report_cross_check import ReceiptIndex, check_report
 from maxwell.audit.result import Audit, Check, Violation
 from maxwell.audit.verify_run_events import check_events
-from maxwell.audit.verify_score import audit_batch, is_batch_directory, missing_score
+from maxwell.audit.verify_score import (
+    audit_batch,
+    is_batch_directory,
+    missing_score,
+    no_signed_tasks,
+)
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.receipts.cose import check_sign1, read_sign1
 from maxwell.receipts.fields import CREDITS
@@ -39,26 +44,36 @@ if TYPE_CHECKING:
 REPORT_BYTES_MAX: Final = 1 << 30
 
 
-def audit_folder(path: Path, *, key: bytes | None = None, since: Checkpoint | None = None) -> Audit:
+def audit_folder(
+    path: Path,
+    *,
+    key: bytes | None = None,
+    since: Checkpoint | None = None,
+    tasks: Path | None = None,
+) -> Audit:
     """Audits a run directory or a node's records.
 
     Args:
         path: the run or node directory.
         key: the expected public key; None trusts the key in the records.
         since: a checkpoint from an earlier audit, which the node's records must contain.
+        tasks: a task list whose rows the batch must have.
 
     Raises:
-        ConfigError: MX1002 if there are no receipts, or `since` is given for a run directory.
+        ConfigError: MX1002 if there are no receipts, `since` is given for a run directory, or
+            `tasks` for a directory without a signed score. MX1006 if that list is invalid.
     """
     directory = RunDirectory(path)
     audit = Audit(folder=str(path), pinned=key is not None)
     records = find_records(path)
     if is_batch_directory(path):
         try:
-            audit_batch(path, audit, key=key, since=since)
+            audit_batch(path, audit, key=key, since=since, tasks=tasks)
         except BadReceipt as error:
             audit.violation = Violation(error.code, error.message)
         return audit
+    if tasks is not None:
+        raise no_signed_tasks(path)
     if records is not None:
         try:
             if audit_records(records, audit, key=key, since=since):

@@ -94,11 +94,19 @@ def is_batch_directory(path: Path) -> bool:
     return bool(list_segments(path / RECORDS_PATH)) or (path / SCORE_FILE).exists()
 
 
-def audit_batch(path: Path, audit: Audit, *, key: bytes | None, since: Checkpoint | None) -> None:
+def audit_batch(
+    path: Path,
+    audit: Audit,
+    *,
+    key: bytes | None,
+    since: Checkpoint | None,
+    tasks: Path | None = None,
+) -> None:
     """Verifies a batch's run directory and adds the results to `audit`.
 
     Raises:
         BadReceipt: on the first violation.
+        ConfigError: if `tasks` cannot be read, or the run has no signed tasks to compare it with.
     """
     if not list(files_below(path, [RECORDS_PATH])):  # This also refuses links and special files.
         raise ChangedFile.at(RECORDS_PATH, "is missing")
@@ -111,6 +119,26 @@ def audit_batch(path: Path, audit: Audit, *, key: bytes | None, since: Checkpoin
         else:
             audit.unchecked = other_paths(path, [RECORDS_PATH])
             audit.notes.append(UNSIGNED_NOTE)
+        if tasks is not None:
+            _audit_task_list(files, tasks, audit)
+
+
+def no_signed_tasks(path: Path) -> ConfigError:
+    return ConfigError(
+        f"--tasks requires a batch with a signed score, but {path} has none",
+        code="MX1002",
+        hint="omit --tasks to audit its receipts",
+    )
+
+
+def _audit_task_list(files: RunFiles, tasks: Path, audit: Audit) -> None:
+    from maxwell.audit.verify_task_list import check_task_list
+
+    score, audit.score = audit.score, None  # A failed audit shows no score.
+    if score is None:
+        raise no_signed_tasks(files.path)
+    audit.checks.append(check_task_list(tasks, score, _tasks(files)))
+    audit.score = score
 
 
 def _audit_score(files: RunFiles, statement: ScoreStatement, audit: Audit) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.call_table import escaped
 from maxwell.observe.pick_summary import CAN_BE_WRONG, choice_lines
@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 
     from maxwell.audit.result import SignedScore
     from maxwell.audit.score_tally import Tally
+
+_DIGEST_NOTE: Final = "(of the rows; to compare them with a file, pass --tasks)"
 
 
 def score_rows(score: SignedScore) -> Iterator[tuple[str, str]]:

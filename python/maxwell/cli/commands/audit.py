@@ -27,6 +27,12 @@ _UNCHECKED_NAMES_MAX: Final = 20
 @click.argument("directory", type=click.Path(path_type=Path), required=False, metavar="[DIR]")
 @click.option("--key", metavar="KEY", help="Expected public key, as printed by `maxwell key`.")
 @click.option(
+    "--tasks",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Verify that a batch has the tasks of this list.",
+)
+@click.option(
     "--since",
     type=click.Path(path_type=Path),
     metavar="FILE",
@@ -46,6 +52,7 @@ def command(
     *,
     directory: Path | None,
     key: str | None,
+    tasks: Path | None,
     since: Path | None,
     checkpoint: Path | None,
     json: bool,
@@ -67,7 +74,8 @@ def command(
 
     public_key = None if key is None else read_public_key(key)
     path = latest_run_directory(RUNS_DIRECTORY).path if directory is None else directory
-    audit = audit_folder(path, key=public_key, since=None if since is None else _read(since))
+    earlier = None if since is None else _read(since)
+    audit = audit_folder(path, key=public_key, since=earlier, tasks=tasks)
     if checkpoint is not None and audit.holds:
         _write(checkpoint, audit)
     if json:
@@ -134,6 +142,8 @@ def _show_checks(audit: Audit) -> None:
         table.add_row(label, Text("ok", "green"), Text(printable(check.detail)))
     for warning in audit.warnings:
         table.add_row("limits", Text("exceeded", "yellow"), Text(printable(warning)))
+    if audit.violation is not None:  # The error goes to stderr, which the reader may not have.
+        table.add_row("audit", Text("failed", "red"), Text(printable(audit.violation.message)))
     print_data(table)
 
 
