@@ -3,10 +3,12 @@
 from msgspec.structs import replace
 
 from batch.driver import CENT, LOST, billed, new_batch, resumed, run
+from batch.test_pick import MODELS, agent, drive, picking, report
 from batch.test_resume import ACCEPTED, REJECTED
 from maxwell.observe.batch_advice import ending_hint
 from maxwell.observe.batch_format import batch_summary
 from maxwell.observe.comparison_counts import Counts, kept_row
+from maxwell.observe.pick_summary import pick_summary
 from maxwell.observe.pilot_text import estimate_text, rest_notice
 from observe.test_batch_scores import advised, status
 
@@ -67,3 +69,31 @@ def test_estimate_counts_only_the_latest_judging():
 def test_estimate_says_how_few_tasks_it_rests_on():
     ended = status(pilot(billed(ACCEPTED, CENT), billed(REJECTED, 3 * CENT), LOST))
     assert "; a rough estimate from 2 tasks, if they are typical" in estimate_text(ended)
+
+
+def picked_pilot(goal="cheapest", tasks=40, models=MODELS, **options):
+    batch = picking(models, goal=goal, pilot=tasks, **options)
+    drive(batch, agent(models))
+    return batch
+
+
+def statements(batch):
+    return pick_summary(status(batch), report(batch)).statements
+
+
+def test_table_of_a_pilots_pick_is_completed_within_the_pilot():
+    batch = picked_pilot(total=2_000 * CENT)
+    *_, saving, completion = statements(batch)
+    assert f"skipping {status(batch).batch.skipped} of the pilot's 120 runs saved" in saving
+    assert completion == "to complete the table, run `maxwell resume b --pick none --tasks-max 40`"
+    batch = resumed(batch, pick="none", tasks_max=40)
+    drive(batch, agent(MODELS))
+    assert status(batch).batch.succeeded + status(batch).batch.failed == 120
+
+
+def test_completing_a_pilots_table_raises_a_total_that_is_too_low():
+    assert "--tasks-max 40 --total-spend-max " in statements(picked_pilot(total=1_000 * CENT))[-1]
+
+
+def test_pilot_whose_pick_skipped_nothing_has_a_whole_table():
+    assert statements(picked_pilot(tasks=5))[-1] == "no run was skipped, so the pick saved nothing"

@@ -11,7 +11,14 @@ from maxwell.observe.batch_estimates import higher_total_microusd
 from maxwell.observe.batch_scores import progress_of
 from maxwell.observe.limit_advice import cost_argument
 from maxwell.observe.number_format import joules
-from maxwell.observe.pick_text import failure_clauses, is_partial, variant_labels
+from maxwell.observe.pick_text import (
+    failure_clauses,
+    is_partial,
+    missing_rows,
+    table_size_text,
+    variant_labels,
+)
+from maxwell.observe.pilot_text import pilot_option
 from maxwell.observe.unfilled_placeholders import unfilled_text
 from maxwell.records.comparison import PickSummary
 from maxwell.records.pick import MARGIN_POINTS
@@ -117,7 +124,7 @@ def _doubts(batch: Process, pick: Pick, report: PickReport) -> Iterator[str]:
 def _saving(progress: BatchProgress, pick: Pick, report: PickReport) -> str:
     if not is_partial(progress):
         return "no run was skipped, so the pick saved nothing"
-    runs = format_count(progress.count, "run")
+    runs = table_size_text(progress)
     if not progress.skipped or pick.choice is None:
         ended = progress.succeeded + progress.failed
         return f"the table is partial, with {ended:,} of {runs}"
@@ -145,8 +152,8 @@ def _completion(batch: Process) -> str:
         return ""
     if progress.pick is not None and progress.pick.failures:
         return ""  # Until their cause is repaired, more runs would fail.
-    command = f"maxwell resume {shlex.quote(batch.name)} --pick none"
-    rows = progress.count - progress.succeeded - progress.failed
+    command = f"maxwell resume {shlex.quote(batch.name)} --pick none{pilot_option(progress)}"
+    rows = missing_rows(progress)
     if (higher := higher_total_microusd(batch, rows, is_exhausted=False)) is not None:
         command += f" --total-spend-max {cost_argument(higher)}"
     return f"to complete the table, run `{command}`"

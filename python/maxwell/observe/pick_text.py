@@ -19,8 +19,19 @@ if TYPE_CHECKING:
 
 
 def is_partial(progress: BatchProgress) -> bool:
-    """Returns whether a batch picks a variant, and has not run all of its rows."""
-    return progress.pick is not None and progress.succeeded + progress.failed < progress.count
+    """Returns whether a batch picks a variant, and has not run all of its rows, or its pilot's."""
+    return progress.pick is not None and missing_rows(progress) > 0
+
+
+def missing_rows(progress: BatchProgress) -> int:
+    """Counts the rows that have not ended. A pilot's table has only its own."""
+    return progress.count - progress.outside_pilot - progress.succeeded - progress.failed
+
+
+def table_size_text(progress: BatchProgress) -> str:
+    """Counts the runs of a whole table, such as `the pilot's 1,200 runs`."""
+    runs = format_count(progress.count - progress.outside_pilot, "run")
+    return f"the pilot's {runs}" if progress.outside_pilot else runs
 
 
 def variant_state(pick: Pick, variant: int) -> PickState:

@@ -13,6 +13,7 @@ from maxwell.config.variants import has_repetitions
 from maxwell.observe.batch_scores import judge_error_text, loss_text, progress_of, score_text
 from maxwell.observe.batch_threshold import threshold_text
 from maxwell.observe.pages.assembly import assembled_page, content_policy, script_json
+from maxwell.observe.pick_text import table_size_text
 from maxwell.runs.advice import completed_advice
 from maxwell.runs.disclosure import disclosure_text
 from maxwell.runs.page.contents import Summary
@@ -162,7 +163,7 @@ def _score_notices(batch: ProcessView, status: Process) -> Iterator[str]:
         rows = f"{progress.count - progress.outside_pilot:,} of {progress.count:,} runs"
         yield f"this is a pilot of {rows}; the others are not listed"
     if progress.skipped:
-        rows = f"{progress.skipped:,} of {progress.count:,} runs"
+        rows = f"{progress.skipped:,} of {table_size_text(progress)}"
         yield f"the table is partial: the pick skipped {rows}, which are not listed"
     if progress.solved_min and status.outcome is not None:
         yield threshold_text(batch.threshold(), progress)
