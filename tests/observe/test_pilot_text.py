@@ -1,15 +1,17 @@
 """A pilot reports its own score, the cost of the rest, and repairs that stay within it."""
 
+import pytest
 from msgspec.structs import replace
 
 from batch.driver import CENT, LOST, billed, new_batch, resumed, run
 from batch.test_pick import MODELS, agent, drive, picking, report
 from batch.test_resume import ACCEPTED, REJECTED
-from maxwell.observe.batch_advice import ending_hint
+from maxwell.observe.batch_advice import ending_hint, next_step
 from maxwell.observe.batch_format import batch_summary
 from maxwell.observe.comparison_counts import Counts, kept_row
 from maxwell.observe.pick_summary import pick_summary
 from maxwell.observe.pilot_text import estimate_text, rest_notice
+from maxwell.runs.work import describe_idle
 from observe.test_batch_scores import advised, status
 
 
@@ -97,3 +99,21 @@ def test_completing_a_pilots_table_raises_a_total_that_is_too_low():
 
 def test_pilot_whose_pick_skipped_nothing_has_a_whole_table():
     assert statements(picked_pilot(tasks=5))[-1] == "no run was skipped, so the pick saved nothing"
+
+
+@pytest.mark.parametrize("goal", ["best", "cheapest"])
+@pytest.mark.parametrize("tasks", [5, 12, 20, 40, 100])
+@pytest.mark.parametrize("models", [MODELS, {"weak": (0.1, CENT), "good": (1, CENT)}])
+def test_pilots_pick_advises_a_resume_only_if_it_would_start_runs(goal, tasks, models):
+    batch = picked_pilot(goal, tasks, models)
+    ended = status(batch)
+    idle = describe_idle("resume", ended, has_new_judge=False)
+    advice = [ending_hint(ended), next_step(ended), idle]
+    starts_runs = bool(drive(resumed(batch), agent(models)))
+    assert ["`maxwell resume b`" in text for text in advice] == [starts_runs] * 3
+
+
+def test_idle_pilot_completes_its_table_within_the_pilot():
+    ended = status(picked_pilot(models={"weak": (0.1, CENT), "good": (1, CENT)}))
+    idle = describe_idle("resume", ended, has_new_judge=False)
+    assert idle.endswith("`maxwell resume b --pick none --tasks-max 40` completes the table")

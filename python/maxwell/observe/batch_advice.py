@@ -54,7 +54,7 @@ def ending_hint(batch: Process) -> str:
     progress = progress_of(batch)
     if batch.outcome is None or not (progress.failed or progress.cancelled):
         return ""
-    if progress.pick is not None and not _unscored(progress):
+    if _has_complete_pick(progress):
         return "; ".join(_judge_advice(batch))  # Unsolved runs are what tells variants apart.
     parts = _pick_failures(progress) or [_failure_text(batch), *_failures_before_stop(batch)]
     parts += avoided_lines(progress)
@@ -125,6 +125,15 @@ def row_noun(progress: BatchProgress) -> str:
 def _unscored(progress: BatchProgress) -> int:
     scored = progress.succeeded + scores_of(progress).unsolved.count
     return progress.count - progress.skipped - scored
+
+
+def _has_complete_pick(progress: BatchProgress) -> bool:
+    """Returns whether a batch picks a variant, and a plain `resume` would start no run."""
+    if progress.pick is None:
+        return False
+    if progress.pick.is_decided and not progress.is_judge_suspect:
+        return _unscored(progress) == progress.outside_pilot
+    return not _unscored(progress)
 
 
 def _unscored_in_pilot(progress: BatchProgress) -> int:
@@ -204,7 +213,7 @@ def next_step(batch: Process) -> str:
         progress.outside_pilot and progress.is_judge_suspect
     ):
         return _resume_advice(batch)
-    if progress.outside_pilot:
+    if progress.outside_pilot and not _has_complete_pick(progress):
         return "; ".join([*_judge_advice(batch), _resume_advice(batch)])
     return "; ".join(filter(None, [_extra_try_advice(batch), *_judge_advice(batch)]))
 

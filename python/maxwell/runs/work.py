@@ -146,11 +146,15 @@ def describe_idle(command: Command, status: Process, *, has_new_judge: bool) -> 
     name, batch = status.name, status.batch
     assert batch, "BUG: not a batch"
     nothing = f"nothing to {command}"
+    is_decided = batch.pick is not None and batch.pick.is_decided
     if batch.succeeded == batch.count:
         text = f"every task of {name} has succeeded; {nothing}"
-    elif batch.skipped and not batch.omitted:
-        complete = f"`maxwell resume {name} --pick none` completes the table"
-        text = f"{name} has made its pick, and has {nothing}; {complete}"
+    elif (batch.skipped and not batch.omitted) or (batch.omitted and is_decided):
+        text = f"{name} has made its pick, and has {nothing}"
+        if batch.skipped:
+            text += (
+                f"; `maxwell resume {name} --pick none{pilot_option(batch)}` completes the table"
+            )
     elif batch.omitted:
         text = f"the pilot of {name} has {nothing}; `maxwell resume {name}` runs the rest"
     else:
