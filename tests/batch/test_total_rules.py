@@ -173,6 +173,7 @@ def test_wait_for_the_first_costs_advises_a_limit_per_job(options, running, advi
     batch = batch_with([], running, **options)
     text = total.describe_wait(batch.config, batch.cursor, Spending(TOTAL - 3 * USD))
     assert ("a --spend-max for each job" in text) == advises
+    assert text.endswith("this needs no action") != advises
 
 
 @pytest.mark.parametrize(("options", "withheld"), [({}, 5), (SOFT, 0)])

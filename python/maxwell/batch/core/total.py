@@ -73,7 +73,10 @@ def describe_wait(config: ProcessConfig, cursor: BatchCursor, spending: Spending
     """Explains why the next job waits although the total is not spent."""
     left = (config.total_spend_max_microusd or 0) - spending.spent_microusd
     if config.has_soft_limit or len(cursor.active) < trusted_jobs(config, cursor, left):
-        return "leaving the rest of --total-spend-max to the jobs that are running"
+        return (
+            "waiting for running jobs to end before it starts more, because they may need what is "
+            "left of --total-spend-max; this needs no action"
+        )
     return (
         "starting a few jobs until their cost is known; a --spend-max for each job starts more at "
         "once"
