@@ -136,6 +136,15 @@ def test_text_shows_the_score_and_its_limits(owner, reader):
     assert_refused(reader.cli(f"audit run --key={reader.key.hex()}"), 1, "MX1605")
 
 
+def test_only_exports_list_the_rows_that_a_pilot_left_out(reader):
+    done = reader.cli("report --run=shared")
+    names = [line.split()[1] for line in done.out.decode().splitlines()[1:]]
+    assert names == ["quiz-1", "quiz-2", "quiz-3", "quiz-4"]
+    assert "not listed: 2 runs that the pilot left out; --csv and --json have them" in done.err
+    assert len(json.loads(reader.text("report --run=shared --json"))) == 6
+    assert "quiz-6" in reader.text("report --run=shared --csv")
+
+
 def test_changing_or_removing_any_file_fails_by_its_name(owner, copy):
     files = [path for path in copy.rglob("[!.]*") if path.is_file()]
     assert {"transcripts", "calls", "logs", "saved"} <= {path.parent.name for path in files}

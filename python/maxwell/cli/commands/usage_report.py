@@ -179,9 +179,11 @@ def _print_tasks(batch: ProcessView, *, csv: bool, json: bool) -> None:
     from itertools import chain
 
     from maxwell.cli.ui.process_notices import shown_comparison, summary_lines
+    from maxwell.observe.batch_advice import row_noun
     from maxwell.observe.batch_scores import score_text
     from maxwell.observe.task_table import TaskTable
     from maxwell.runs.exported_tasks import exported_tasks
+    from maxwell.units import format_count
 
     status, progress = _batch_status(batch)
     tasks = exported_tasks(batch) if csv or json else batch.tasks()
@@ -198,9 +200,15 @@ def _print_tasks(batch: ProcessView, *, csv: bool, json: bool) -> None:
             write((b",\n" if place else b"[\n") + table.json_row(task))
         write(b"\n]\n")
     else:
-        sys.stdout.writelines(f"{printable(line)}\n" for line in table.text_lines(tasks))
+        listed = (one for one in tasks if progress.is_in_pilot(one.index) or one.result.attempts)
+        sys.stdout.writelines(f"{printable(line)}\n" for line in table.text_lines(listed))
+        sys.stdout.flush()
+        if progress.outside_pilot:
+            rows = format_count(progress.outside_pilot, row_noun(progress))
+            print_note(
+                f"maxwell: not listed: {rows} that the pilot left out; --csv and --json have them"
+            )
         if score := score_text(progress):
-            sys.stdout.flush()
             print_note(f"maxwell: score: {score}")
         for line in summary_lines(shown_comparison(batch, status)):
             print_note(f"maxwell: {line}")
