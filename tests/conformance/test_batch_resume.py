@@ -72,6 +72,23 @@ def test_pause_lets_the_running_task_finish_and_resume_runs_the_rest(node, tmp_p
     assert batch.resume().pid == ended.pid
 
 
+@pytest.mark.parametrize("client", ["cli", "python"])
+def test_resume_of_an_unfinished_pilot_warns_that_it_runs_the_list(daemon, node, tmp_path, client):
+    (tmp_path / "hold-a").touch()
+    batch = submit(node, tmp_path, "abc", tasks_max=2)
+    await_true("the first task", (tmp_path / "ran").exists)
+    batch.kill()
+    batch.wait()
+    (tmp_path / "hold-a").unlink()
+    notice = "lifts the pilot's limit of 2 tasks, so 3 tasks remain instead of 2"
+    if client == "cli":
+        assert notice in daemon.cli("resume", batch.name).err
+    else:
+        with pytest.warns(UserWarning, match=notice):
+            batch.resume()
+    assert node.process(batch.name).wait().batch.succeeded == 3
+
+
 def test_pilot_grows_with_its_default_parallel(node, tmp_path):
     batch = submit(node, tmp_path, "ab", tasks_max=1, parallel=None)
     pilot = batch.wait()

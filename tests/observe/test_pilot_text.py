@@ -10,7 +10,7 @@ from maxwell.observe.batch_advice import ending_hint, next_step
 from maxwell.observe.batch_format import batch_summary
 from maxwell.observe.comparison_counts import Counts, kept_row
 from maxwell.observe.pick_summary import pick_summary
-from maxwell.observe.pilot_text import estimate_text, rest_notice
+from maxwell.observe.pilot_text import estimate_text, lifted_limit_notice, rest_notice
 from maxwell.runs.work import describe_idle
 from observe.test_batch_scores import advised, status
 
@@ -117,3 +117,14 @@ def test_idle_pilot_completes_its_table_within_the_pilot():
     ended = status(picked_pilot(models={"weak": (0.1, CENT), "good": (1, CENT)}))
     idle = describe_idle("resume", ended, has_new_judge=False)
     assert idle.endswith("`maxwell resume b --pick none --tasks-max 40` completes the table")
+
+
+def test_lifted_limit_is_announced_only_for_an_unfinished_pilot():
+    assert lifted_limit_notice(status(pilot(ACCEPTED, REJECTED))) == ""
+    assert lifted_limit_notice(status(pilot(ACCEPTED, LOST))) == (
+        "this lifts the pilot's limit of 2 tasks, so 999 tasks remain instead of 1; to finish only "
+        "the pilot, pass --tasks-max 2"
+    )
+    picked = status(picked_pilot())
+    assert lifted_limit_notice(picked) == ""
+    assert "so 508 runs remain instead of 28;" in lifted_limit_notice(picked, ends_pick=True)

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from maxwell.batch.pick_options import check_pick_values
 from maxwell.client import requests
+from maxwell.client.handle import always_warn
 from maxwell.client.retry import RetryTerms, has_tasks_left, missing_grant, retry_submission
 from maxwell.config.job_names import has_grant_suffix
 from maxwell.config.variants import without_repeat
@@ -143,11 +144,8 @@ class NextRunRequest:
             process = _with_hidden_list(process, self._tasks)
         elif self._judge and batch.columns:  # An empty list suffices to check the judge.
             _read_tasks(process, batch.task_folder, TaskList(list(batch.columns)), on_warning)
-        if self._is_resume and self._has_new_judge and batch.tasks_max is not None:
-            from maxwell.observe.pilot_text import rest_notice
-
-            if notice := rest_notice(self._status, self._tasks_max, has_list=tasks is not None):
-                on_warning(notice)
+        if self._is_resume and batch.tasks_max is not None and (notice := self._pilot_notice()):
+            always_warn(on_warning, [notice])
         # A node of 0.4.0, which reports no scores, would reject the field.
         is_understood = self._is_resume or batch.scores is not None
         return replace(
@@ -162,6 +160,16 @@ class NextRunRequest:
             pick=self._pick,
             pick_margin=self._pick_margin,
         )
+
+    def _pilot_notice(self) -> str:
+        """Says what a resume starts beyond a pilot, if it may be meant for the pilot alone."""
+        from maxwell.observe.pilot_text import lifted_limit_notice, rest_notice
+
+        if self._has_new_judge:
+            return rest_notice(self._status, self._tasks_max, has_list=self._tasks is not None)
+        if self._tasks_max is not None:
+            return ""
+        return lifted_limit_notice(self._status, ends_pick=self._pick == "none")
 
 
 def _respelled_variables(
