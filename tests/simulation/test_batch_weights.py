@@ -9,6 +9,7 @@ from maxwell.client import requests
 from maxwell.engine.drivers.model_calls.runaway_calls import WAITING_AS_RUNAWAY
 from maxwell.records.batch_holds import HOLD_REASONS
 from maxwell.records.energy_cost_pair import Amount
+from maxwell.records.task_results import TaskList
 from simulation import daily_rivals
 from simulation.machine.programs import Call, Compute, Script, Sleep
 from simulation.rivals import submit_judged
@@ -44,6 +45,13 @@ async def dear(world, node, **options):
 
 async def loop(world, node, **options):
     return await submit(world, node, "loop", [call()] * 2_000, 0, **options)
+
+
+async def submit_list(world, node, name, steps, solved_of_ten, count=160, **options):
+    """Submits a task list with default options. Its jobs start as fast as the cores allow."""
+    tasks = TaskList(["id"], [[str(index)] for index in range(count)])
+    options = {"tasks": tasks, "parallel": count, "has_default_parallel": True} | options
+    return await submit(world, node, name, [Compute(0.2), *steps], solved_of_ten, count, **options)
 
 
 def calls(batch):
@@ -87,6 +95,79 @@ async def test_batch_that_solves_most_gets_the_resource(world, resource):
     assert poor.batch.active <= 2
     assert poor.reason == HOLD_REASONS["weight"]
     assert min(await shares(batches, 60)) > 0.01
+
+
+@pytest.mark.parametrize("resource", ["rate_limit", "model_power"])
+@simulated
+async def test_batch_that_solves_most_gets_the_resource_by_default(world, resource):
+    """If all jobs started before the first verdicts, every call would be overdue."""
+    is_power = resource == "model_power"
+    node = await one_node(world, **({"model_power": "600 W"} if is_power else {}))
+    small, large = call(slots=int(not is_power)), call(400, slots=int(not is_power))
+    batches = (
+        await submit_list(world, node, "dear", [large] * 4, 1),
+        await submit_list(world, node, "loop", [small] * 2_000, 0),
+        await submit_list(world, node, "cheap", [small] * 2, 9, count=200),
+    )
+    await asyncio.sleep(90)
+    sizes = (4 if is_power else 1, 1, 1)
+    used = sum(calls(batch) * size for batch, size in zip(batches, sizes, strict=True))
+    assert used >= 0.95 * 90 * (6 if is_power else 4)
+    solved = sum([(await world.status(batch)).results for batch in batches])
+    solved_by_equal_shares = used / 3 * (0.9 / 2 + 0.1 / 4 / sizes[0])
+    assert solved >= 1.5 * solved_by_equal_shares
+
+
+@pytest.mark.parametrize(
+    "steps",
+    [[Sleep(15), call(), call()], [call(), Sleep(15), call()], [call(), Sleep(30)]],
+    ids=["before", "between", "after"],
+)
+@simulated
+async def test_rivals_with_long_local_work_keep_the_limit_busy_by_default(world, steps):
+    node = await one_node(world)
+    batches = [await submit_list(world, node, name, steps, 9, count=200) for name in "ab"]
+    await asyncio.sleep(20)
+    before = sum(map(calls, batches))
+    await asyncio.sleep(60)
+    assert sum(map(calls, batches)) - before >= 0.95 * 4 * 60
+
+
+@simulated
+async def test_batch_with_few_calls_starts_all_its_jobs_beside_a_rival(world):
+    node = await one_node(world)
+    await submit_list(world, node, "cheap", [call()] * 2, 9)
+    slow = await submit_list(world, node, "slow", [call(), Sleep(600)], 9, count=40)
+    await asyncio.sleep(30)
+    assert (await world.status(slow)).batch.active == 40
+
+
+@simulated
+async def test_batch_without_a_rival_starts_all_its_jobs(world):
+    node = await one_node(world)
+    alone = await submit_list(world, node, "alone", [call()] * 20, 9, count=40)
+    await asyncio.sleep(15)
+    assert (await world.status(alone)).batch.active == 40
+
+
+@simulated
+async def test_equal_batches_keep_their_own_parallel(world):
+    node = await one_node(world)
+    batches = [await cheap(world, node, name, parallel=24) for name in "ab"]
+    await asyncio.sleep(30)
+    assert [(await world.status(batch)).batch.active for batch in batches] == [24, 24]
+
+
+@pytest.mark.parametrize(("options", "least"), [({"judge": None}, 0.45), ({}, 0.3)], ids=str)
+@simulated
+async def test_batches_keep_up_by_default_with_jobs_that_started_earlier(world, options, least):
+    """Calls without a weight, and overdue ones, get turns in proportion to their number."""
+    node = await one_node(world)
+    steps = [call()] * 2_000
+    earlier = await submit(world, node, "earlier", steps, 9, count=80, parallel=80, **options)
+    later = [await submit_list(world, node, name, steps, 9, count=40) for name in "ab"]
+    await asyncio.sleep(40)
+    assert 1 - (await shares((earlier, *later), 40))[0] > least
 
 
 @simulated

@@ -117,6 +117,11 @@ class BatchWeights(Subsystem):
         """Returns the number of a judged batch's jobs on this node."""
         return len(self._running.get(name, ()))
 
+    def has_default_parallel(self, name: str) -> bool:
+        """Returns whether a batch has no `parallel` of its own. Only its holder knows that."""
+        batch = self.held.get(name)
+        return batch is not None and batch.core.config.has_default_parallel
+
     def evidence(self, name: str, measure: Measure) -> Evidence:
         """Returns a judged batch's record, including the usage of its jobs on this node."""
         tally, jobs, running = self._tally(name), self._running.get(name, ()), _Usage()

@@ -187,6 +187,12 @@ class CallQueue:
             self._interval_ns.add(now_ns - self._served_ns)
         self._served_ns = now_ns if self.calls else None
 
+    def turns_within(self, duration_ns: int, now_ns: int) -> int:
+        """Estimates how many calls will start in some time; 0 until the pace is known."""
+        if not self._interval_ns.count:
+            return 0
+        return duration_ns // max(1, self._interval_ns.value, now_ns - self.last_start_ns)
+
     def longest_wait_ns(self, now_ns: int) -> int:
         return now_ns - self._arrivals[0] if self._arrivals else 0
 

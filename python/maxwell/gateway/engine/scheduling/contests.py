@@ -3,6 +3,10 @@
 A batch that is behind gets fewer turns, so it also starts fewer jobs: only enough that its calls
 wait no longer than those of the best batch. It always keeps a call waiting, so that the limit
 is never idle because of its weight. Any other keeps a few waiting, or it would miss its turns.
+
+Weights cannot order calls that are overdue, and a job that has started cannot be taken back. So a
+batch without a `parallel` of its own stops growing once it has enough waiting calls, even before
+the first verdict.
 """
 
 from __future__ import annotations
@@ -18,6 +22,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.engine.scheduling.call_queue import CallQueue
     from maxwell.gateway.engine.scheduling.model_limit import ModelLimit
     from maxwell.gateway.engine.scheduling.power_cap import PowerCap
+    from maxwell.gateway.engine.scheduling.queued_call import QueuedCall
     from maxwell.records.batch_standing import Resource
 
 _RIVALRY_NS: Final = 10 * NS_PER_S
@@ -26,6 +31,8 @@ _GROWTH_DIVISOR: Final = 4
 """A batch that has no waiting call may grow by this part of its jobs at each update."""
 _BACKLOG_MIN: Final = 4
 """With fewer waiting calls, their irregular arrival would leave the limit idle at times."""
+_BACKLOG_NS: Final = 5 * NS_PER_S
+"""Calls for this long keep a limit busy, and wait for only a quarter of their usual patience."""
 _LEADER_BACKLOG_MIN: Final = 3
 """With fewer waiting calls, a batch with the full weight would often have none for its turn."""
 _CROWDING_FACTOR: Final = 2
@@ -37,6 +44,7 @@ class BatchRater(Protocol):
 
     def weigh(self, resource: Resource, names: Iterable[str]) -> dict[str, int]: ...
     def running_count(self, name: str) -> int: ...
+    def has_default_parallel(self, name: str) -> bool: ...
 
 
 class _Contest(NamedTuple):
@@ -52,12 +60,36 @@ class _Waiting:
         queues: those in which they bid.
         calls: their number by batch.
         impatient: the batches with a call that has used up half of its patience.
+        queued: the number of all calls at their limits, including those of other work.
+        next_turns: the calls that those limits will start within `_BACKLOG_NS`.
     """
 
     def __init__(self) -> None:
         self.queues: Final[dict[CallQueue, None]] = {}
         self.calls: Final = Counter[str]()
         self.impatient: Final[set[str]] = set()
+        self.queued = self.next_turns = 0
+
+    def add(self, call: QueuedCall, batch: str, scarce: CallQueue, now_ns: int) -> None:
+        """Counts a batch's call. `scarce` is the queue of the limit that binds."""
+        queue = call.limit.queue
+        if queue not in self.queues:
+            self.queued += len(queue.calls)
+            self.next_turns += queue.turns_within(_BACKLOG_NS, now_ns)
+        self.queues[queue] = self.queues[scarce] = None
+        self.calls[batch] += 1
+        if 2 * now_ns >= call.since_ns + call.due_ns:
+            self.impatient.add(batch)
+
+    def backlog_max(self, rivals: int) -> int:
+        """Returns how many waiting calls are enough for a batch with the full weight.
+
+        Other work, and a rival whose calls are overdue, get turns by the number of their calls, so
+        the batch may keep up with them.
+        """
+        widest = max(self.calls.values())
+        others = self.queued - self.calls.total()
+        return max(_BACKLOG_MIN, self.next_turns // rivals, others, widest // _CROWDING_FACTOR)
 
     @classmethod
     def total(cls, contests: Iterable[_Waiting]) -> _Waiting:
@@ -127,13 +159,8 @@ class BatchContests:
             if self._power is not None and limit.binding is self._power.shortage:
                 scarce = self._power.queue
             for call in limit.queue.calls:
-                if (rival := call.job.bidder.rival) is None:
-                    continue
-                waiting = contests[_Contest(scarce, rival.pool)]
-                waiting.queues[limit.queue] = waiting.queues[scarce] = None
-                waiting.calls[rival.batch] += 1
-                if 2 * now_ns >= call.since_ns + call.due_ns:
-                    waiting.impatient.add(rival.batch)
+                if (rival := call.job.bidder.rival) is not None:
+                    contests[_Contest(scarce, rival.pool)].add(call, rival.batch, scarce, now_ns)
         return contests
 
     def _note_rivals(self, waiting: Mapping[_Contest, _Waiting], now_ns: int) -> None:
@@ -175,6 +202,9 @@ class BatchContests:
             elif batch in waiting.impatient and fewest > 1 and calls > _CROWDING_FACTOR * fewest:
                 # Calls that run out of patience take the turns of an equal that has fewer jobs.
                 spare = _CROWDING_FACTOR * fewest - calls
+            elif calls and self._rater.has_default_parallel(batch):
+                # Jobs that end are replaced, because a new one's first call may be far off.
+                spare = max(0, waiting.backlog_max(len(weights_ppm)) - calls)
             elif batch in limited:
                 spare = 1
             else:
