@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from maxwell.gateway.shared.rate_limit_ipc import PATIENCE_DIVISOR
 from maxwell.units import NS_PER_MS
 
-_TIMEOUT_DIVISOR: Final = 4
-"""As with a timeout that a client states, the rest is left for the provider."""
 _BATCHES_MAX: Final = 1_024
 
 
@@ -29,7 +28,7 @@ class BatchPatience:
 
     def on_given_up(self, batch: str, waited_ns: int, now_ns: int) -> None:
         """Takes the wait for the client's timeout. If even that was too lax, no call may wait."""
-        patience_ms = waited_ns // (_TIMEOUT_DIVISOR * NS_PER_MS)
+        patience_ms = waited_ns // (PATIENCE_DIVISOR * NS_PER_MS)
         limit = self._limits.get(batch, _Limit(patience_ms, now_ns))
         was_limited = now_ns - waited_ns > limit.learnt_ns
         patience_ms = 0 if was_limited else min(patience_ms, limit.patience_ms)

@@ -24,6 +24,8 @@ maximum, only the input, or the input and the actual output.
 
 UNKNOWN_PATIENCE_MS: Final = 20_000
 """Leaves a reply ten seconds of 30, a common timeout of HTTP libraries."""
+PATIENCE_DIVISOR: Final = 4
+"""A call may lose this part of a limit on its wait to the calls of better batches."""
 
 
 class StatedLimits(msgspec.Struct, frozen=True, array_like=True):

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.gateway.shared.error_responses import Refusal
-from maxwell.gateway.shared.rate_limit_ipc import UNKNOWN_PATIENCE_MS, Clearance
+from maxwell.gateway.shared.rate_limit_ipc import PATIENCE_DIVISOR, UNKNOWN_PATIENCE_MS, Clearance
 from maxwell.gateway.worker.serving.connections import connection_of
 from maxwell.gateway.worker.serving.job_limits import is_disconnected
 from maxwell.units import NS_PER_S, format_duration
@@ -34,8 +34,6 @@ _REPLY_RESERVE: Final = 0.25
 _RESERVE_MAX: Final = 0.6
 _FLEX_SHARE: Final = 0.5
 """The part of a timeout that cannot be restarted in which a call may try a flex tier."""
-_PATIENCE_SHARE: Final = 0.25
-"""The part of a limit on its wait that a call may lose to the calls of better batches."""
 _PATIENCE_S_MAX: Final = 120.0
 """An agent may have deadlines that its requests do not show."""
 _SDK_RETRIES: Final = 2
@@ -103,10 +101,10 @@ class CallWait:
         if client.is_patient:
             client_s = _PATIENCE_S_MAX
         elif math.isfinite(client.timeout_s):
-            client_s = min(_PATIENCE_S_MAX, client.timeout_s * _PATIENCE_SHARE)
+            client_s = min(_PATIENCE_S_MAX, client.timeout_s / PATIENCE_DIVISOR)
         else:
             client_s = UNKNOWN_PATIENCE_MS / 1_000
-        return int(min(client_s, self._wait_max_s * _PATIENCE_SHARE) * 1_000)
+        return int(min(client_s, self._wait_max_s / PATIENCE_DIVISOR) * 1_000)
 
     def watch(self, withdraw: Callable[[bool], None]) -> None:
         """Calls `withdraw` when the client goes or the time is up, unless `unwatch` comes first.
