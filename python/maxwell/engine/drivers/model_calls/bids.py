@@ -50,7 +50,6 @@ class CallBids:
         self._reserve_ppm = reserve_ppm
         self._on_change = on_change
         self._weights = weights
-        self._has_timed_out = False
         self.payers: Final = _payers(entry, economy)
         self.batch: Final = entry.config.batch_name
         self.yields_in_loops: Final = entry.config.on_loop != "ignore"
@@ -123,15 +122,12 @@ class CallBids:
         self._entry.call_status.wait = limit_text and f"waiting for {limit_text}"
         self._on_change()
 
-    def on_time_limit(self) -> None:
-        """Notes that the job is being killed. Its clock stood still while its calls yielded."""
-        self._has_timed_out = True
-
     @property
     def is_killed(self) -> bool:
+        """A time limit counts, because its clock stood still while the job's calls yielded."""
         task = self._task
         has_request = task.job.kill_reason is not None or task.kill_status is not None
-        return has_request or self._has_timed_out
+        return has_request or self._entry.has_timed_out
 
     def on_impatience(self, waited_ns: int, now_ns: int) -> None:
         if self._weights is not None:

@@ -184,7 +184,6 @@ class ModelCalls(PurseOwner):
         self._hindered = HinderedCalls(self.energy, self.dollars, self.may_soften)
         gate = context.scheduler.takeover_gate
         self._gated = None if gate is None else GatedCalls(gate, entry, self.energy)
-        self._bids: CallBids | None = None
         self._runaway_calls = RunawayCalls()
         self._blocker = ""
         self._largest_call_microusd = 0
@@ -251,10 +250,10 @@ class ModelCalls(PurseOwner):
         """Starts sharing the limits of the command's providers and payers, until `close`."""
         context, scheduler = self._context, self._context.scheduler
         reserve_ppm, wake = scheduler.rates.terms.reserve_ppm, partial(context.wake, self._entry)
-        self._bids = CallBids(
+        bids = CallBids(
             self._entry, context.economy, self.energy, reserve_ppm, wake, context.weights
         )
-        self.gateway.schedule(scheduler.rates, self._bids)
+        self.gateway.schedule(scheduler.rates, bids)
         self._join_queues()
         self._join_payer()
 
@@ -501,8 +500,6 @@ class ModelCalls(PurseOwner):
 
     def on_time_limit(self) -> None:
         """Names the provider of a call that has taken up much of the time that just ran out."""
-        if self._bids is not None:
-            self._bids.on_time_limit()
         now_ns = self._context.now_ns - self._entry.call_status.held_ns
         long_wait_ns = min((self._entry.config.deadline_ns or 0) // 2, _LONG_REPLY_NS)
         for call in self.gateway.calls.in_flight.values():
