@@ -94,3 +94,15 @@ def test_audit_refuses_a_missing_list_and_a_run_without_tasks(directory):
     assert_refused(cli(directory, "audit public --tasks=missing.csv"), 2, "missing.csv")
     assert cli(directory, "run --out=single -- true").code == 0
     assert_refused(cli(directory, "audit single --tasks=test.jsonl"), 2, "--tasks requires a batch")
+
+
+@pytest.mark.parametrize(
+    ("text", "variable"),
+    [("question,answer\n1,2\n3,4\n", "Q={question}"), ('{"n": 1}\n{"n": 2}\n', "Q={task}")],
+)
+def test_audit_finds_the_format_that_a_variable_selected(tmp_path, text, variable):
+    (tmp_path / "list").write_text(text)
+    assert cli(tmp_path, f"run --out=run --tasks=list --env={variable} -- true").code == 0
+    done = cli(tmp_path, "audit run --tasks=list")
+    assert done.code == 0, done.err
+    assert "the batch has the 2 tasks of list" in done.out.decode()

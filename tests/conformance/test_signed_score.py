@@ -250,6 +250,21 @@ def test_pilot_leaves_out_only_unstarted_rows_beyond_its_limit(owner, copy, clai
     assert (total.outside_pilot, len(total.unscored_names)) == (left_out, 2 - left_out)
 
 
+@pytest.mark.parametrize("styles", [[], ["a", "b", "c", "d"]])
+def test_variants_that_do_not_fit_the_rows_match_no_list(owner, copy, tmp_path, styles):
+    status = json.loads((copy / STATUS_FILE).read_text())
+    status["process"]["batch"]["vary"] = {"style": styles}
+    (copy / STATUS_FILE).write_text(json.dumps(status))
+    tasks = [json.loads(line) for line in (copy / TASKS_FILE).read_text().splitlines()]
+    for task in tasks:
+        task["values"]["id"] = "a"
+    (copy / TASKS_FILE).write_text("".join(f"{json.dumps(task)}\n" for task in tasks))
+    sign_again(owner, copy)
+    (tmp_path / "one.csv").write_text("id\na\n")
+    audit = audit_folder(copy, key=owner.key, tasks=tmp_path / "one.csv")
+    assert (audit.violation.code, audit.score) == ("MX1613", None)
+
+
 @pytest.mark.parametrize("trace", [{"attempts": 1}, {"cost_microusd": 1}, {"outcome": "failed"}])
 def test_pilot_cannot_hide_an_unscored_attempt(owner, copy, trace):
     tasks = [json.loads(line) for line in (copy / TASKS_FILE).read_text().splitlines()]

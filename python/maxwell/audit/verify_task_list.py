@@ -8,32 +8,36 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.audit.result import Check
+from maxwell.batch.task_lists.placeholders import is_used
 from maxwell.batch.task_lists.reader import TaskTerms, read_source
+from maxwell.config.variants import REPETITION
 from maxwell.errors import BadReceipt
 from maxwell.units import format_count
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
     from pathlib import Path
 
     from maxwell.audit.result import SignedScore
     from maxwell.records.task_results import Task, TaskList
 
 
-def check_task_list(path: Path, score: SignedScore, tasks: Iterable[Task]) -> Check:
+def check_task_list(path: Path, score: SignedScore, tasks: Callable[[], Iterable[Task]]) -> Check:
     """Requires the batch to have the list's rows in their order, and names its other columns.
 
     Raises:
         BadReceipt: MX1613 for the first difference.
         ConfigError: if the list cannot be read.
     """
-    expected = _read(path, score)
+    if score.rows_per_task < 1 or score.total.tasks % score.rows_per_task:
+        raise _differs("the batch does not have a row for each task and variant")
     count = score.total.tasks // score.rows_per_task
+    expected = _read(path, score, _filled_columns(score, tasks()))
     if count != len(expected.rows):
         listed = format_count(len(expected.rows), "task")
         raise _differs(f"{path} has {listed}, but the batch has {count:,}")
     added: dict[str, None] = {}
-    for position, task in enumerate(tasks):
+    for position, task in enumerate(tasks()):
         number = position // score.rows_per_task + 1
         for column, value in zip(expected.columns, expected.rows[number - 1], strict=True):
             if column not in task.values:
@@ -47,11 +51,29 @@ def check_task_list(path: Path, score: SignedScore, tasks: Iterable[Task]) -> Ch
     return Check("tasks", detail)
 
 
-def _read(path: Path, score: SignedScore) -> TaskList:
-    """Reads the list as the batch did, whose placeholders can decide whether it has a header."""
-    command = score.commands[0] if score.commands else ()
-    terms = TaskTerms(tasks=path, judge=score.judges[0] if score.judges else None)
-    return read_source(command, terms, on_warning=lambda _: None, on_row=lambda _: None)
+def _filled_columns(score: SignedScore, tasks: Iterable[Task]) -> list[str]:
+    """Returns the columns that are not varied, and in which every task has a value."""
+    added = [REPETITION, *(score.variants[0].values if score.variants else ())]
+    columns: list[str] | None = None
+    for task in tasks:
+        candidates = task.values if columns is None else columns
+        columns = [name for name in candidates if task.values.get(name) and name not in added]
+    return columns or []
+
+
+def _read(path: Path, score: SignedScore, columns: list[str]) -> TaskList:
+    """Reads the list as the batch did, whose placeholders can decide whether it has a header.
+
+    They may have been in the job's variables or directory, which the score lacks. So if the
+    command and the judge name none of the batch's `columns`, the first one stands in.
+    """
+    words = list(score.commands[0]) if score.commands else []
+    judge = score.judges[0] if score.judges else None
+    text = "\0".join([*words, judge or ""])
+    if columns and not any(is_used(column, text) for column in columns):
+        words.append(f"{{{columns[0]}}}")
+    terms = TaskTerms(tasks=path, judge=judge)
+    return read_source(words, terms, on_warning=lambda _: None, on_row=lambda _: None)
 
 
 def _differs(message: str) -> BadReceipt:
