@@ -171,19 +171,18 @@ def _print_summary(config: SimConfig, report: HeatReport, simulation: Simulation
 
 
 def _print_metrics(report: HeatReport) -> None:
-    """Prints each metric next to its target."""
+    """Prints each metric next to its target, as plain lines that no terminal's width shortens."""
     import msgspec
-    from rich.table import Table
 
     from maxwell.lab.heat.sim.metric_targets import TARGETS
 
-    table = Table.grid(padding=(0, 2, 0, 0))
-    for name, value in msgspec.to_builtins(report).items():
+    metrics = msgspec.to_builtins(report)
+    name_width = max(map(len, metrics))
+    for name, value in metrics.items():
         target = TARGETS.get(name)
         shown = "–" if value is None else str(value)
         target_text = "" if target is None else target.text(report)
-        table.add_row(name, shown, target_text)
-    print_data(table)
+        click.echo(f"{name:<{name_width}}  {shown:<10}  {target_text}".rstrip())
 
 
 def _ablation(settings: Settings, nodes: int, seeds: int, scenario: str, *, as_json: bool) -> int:
