@@ -39,6 +39,7 @@ def test_log_only_node_keeps_its_jobs_and_alarms_no_peer(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
+@pytest.mark.alone  # With under a quarter of a core, a node stays cool even without its fan.
 @pytest.mark.parametrize("jobs", [12, 300])
 def test_hot_node_migrates_all_but_pinned_jobs(tmp_path: Path, jobs: int) -> None:
     # One of three JetStream-connected nodes loses its simulated fan. Each restartable job must end
