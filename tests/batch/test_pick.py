@@ -517,6 +517,15 @@ def test_ended_pick_has_work_only_with_other_settings():
     assert (status(batch).batch.pick, status(batch).batch.skipped) == (None, 0)
 
 
+def test_spent_total_refuses_only_a_pick_that_needs_more_runs():
+    batch = picking(MODELS, total=100_000 * CENT)
+    drive(batch, agent(MODELS))
+    batch.cursor.total_spent_microusd = 100_000 * CENT
+    wider = planned(batch, "resume", pick_margin=100)
+    assert (wider.has_work, wider.shortfall()) == (True, None)
+    assert "--total-spend-max" in planned(batch, "resume", pick="best").shortfall()
+
+
 def test_retry_runs_no_skipped_row_and_keeps_the_first_scores():
     batch = picking(MODELS)
     drive(batch, agent(MODELS))

@@ -12,12 +12,14 @@ from maxwell.daemon.replication.replica import ReplicatedTotal
 from maxwell.daemon.rpc.batch_messages import SyncBatches
 from maxwell.daemon.services.batches.archive import BatchArchive
 from maxwell.daemon.services.batches.charges import TaskCharges
+from maxwell.daemon.services.batches.daily_dollars import LEARNING
 from maxwell.daemon.services.batches.status import batch_status
 from maxwell.daemon.storage.state import PersistentState
 from maxwell.daemon.storage.task_store import BatchRecord, StoredResults
 from maxwell.market.batch_totals import BatchTotals
 from maxwell.records.call_approvals import CallUsage
 from maxwell.records.task_results import TaskResult
+from simulation.daily_rivals import open_lab, submit_rivals
 from simulation.machine.programs import Script, Sleep
 from simulation.scenario import simulated
 from simulation.steps import funded_cluster
@@ -53,6 +55,15 @@ async def test_batch_without_a_total_stores_no_spending(world):
     await asyncio.sleep(3)
     assert world.jobs[batch.name].members[1].invoice_microusd == CENT
     assert a.ledger.batch_totals.spent_microusd(batch.name) == 0
+
+
+@simulated
+async def test_batch_that_waits_for_daily_dollars_does_not_blame_its_total(world):
+    home = await open_lab(world, 100 * CENT)
+    tasks = dict.fromkeys(("one", "two"), [Script((Sleep(9),))] * 12)
+    batches = await submit_rivals(world, home, tasks, parallel=12, total_spend_max="1000 USD")
+    await asyncio.sleep(3)
+    assert (await world.status(batches[1])).reason == LEARNING
 
 
 def test_portable_batch_waits_while_its_total_has_no_room():

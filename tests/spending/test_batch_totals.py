@@ -4,7 +4,7 @@ import pickle
 
 import pytest
 
-from maxwell.market.batch_totals import BatchTotals, TotalSpend
+from maxwell.market.batch_totals import BatchTotals, CostMeter, TotalSpend
 from maxwell.market.payer_limits import LedgerLimits, RemoteLimits
 from maxwell.records.call_approvals import PayerLimit
 from spending.parts import ManualClock, funded_ledger
@@ -35,6 +35,31 @@ def test_every_claim_reduces_the_rest(totals):
 def test_free_call_causes_no_write(totals):
     totals.reserve("b", 0)
     assert totals.take_changes() == {}
+
+
+def test_meter_counts_the_paid_calls_of_a_batch_without_a_total():
+    totals = BatchTotals()
+    meter = totals.meters["b"] = CostMeter(earlier_microusd=100)
+    totals.reserve("b", 90)
+    for microusd in (20, 0, 30):
+        totals.spend("b", microusd)
+    assert (meter.cost_microusd, meter.payments) == (150, 2)
+
+
+@pytest.mark.parametrize(("bill", "microusd"), [(170, 170), (120, 150)])
+def test_meter_catches_up_with_the_bill_but_keeps_the_cost_of_running_tasks(bill, microusd):
+    meter = CostMeter(earlier_microusd=100, paid_microusd=50)
+    meter.include(bill)
+    assert (meter.cost_microusd, meter.paid_microusd) == (microusd, 50)
+
+
+def test_task_is_a_runaway_from_the_cost_that_is_planned_for_its_batch():
+    totals = BatchTotals()
+    totals.meters["b"] = CostMeter(0, runaway_microusd=50)
+    totals.meters["unplanned"] = CostMeter(0)
+    assert [totals.is_runaway("b", microusd) for microusd in (49, 50, 51)] == [False, True, True]
+    assert not totals.is_runaway("unplanned", 51)
+    assert not totals.is_runaway("finished", 51)
 
 
 def test_closed_batch_stays_closed(totals):

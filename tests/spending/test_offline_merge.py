@@ -60,6 +60,13 @@ def test_spending_of_a_grant_adds_up_and_never_falls(theirs, spent):
     assert merged(*sides).allowances[GRANT] == Allowance(drawn_uj=spent, spent_microusd=spent)
 
 
+@pytest.mark.parametrize("field", ["unconfirmed_uj", "unconfirmed_microusd"])
+@pytest.mark.parametrize(("theirs", "result"), [(30, 40), (0, 20)], ids=["added", "not stored"])
+def test_unconfirmed_part_of_a_grant_adds_up_like_its_spending(field, theirs, result):
+    sides = (with_grant(**{field: units}) for units in (10, 20, theirs))
+    assert merged(*sides).allowances[GRANT] == Allowance(**{field: result})
+
+
 @pytest.mark.parametrize(("ours", "theirs"), [(5, 9), (9, 5), (None, 9)])
 def test_either_side_can_raise_a_limit(ours, theirs):
     sides = (with_grant(cost_microusd=limit) for limit in (5, ours, theirs))
@@ -121,6 +128,8 @@ def test_bill_counts_once_unless_the_ledgers_are_unrelated(base, credits, paid):
         (None, None, UsageRow(basic_income_credits=5), UsageRow(basic_income_credits=5)),
         (UsageRow(paid_credits=5), None, UsageRow(paid_credits=5), None),
         (UsageRow(unconfirmed_microusd=5), UsageRow(), UsageRow(), UsageRow()),
+        (None, None, UsageRow(unconfirmed_credits=5), UsageRow(unconfirmed_credits=5)),
+        (UsageRow(unconfirmed_credits=5), UsageRow(), UsageRow(), UsageRow()),
     ],
 )
 def test_usage_gains_the_changes_of_the_adopter(base, ours, theirs, result):

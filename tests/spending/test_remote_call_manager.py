@@ -12,6 +12,7 @@ from maxwell.daemon.storage.state import PersistentState, RemoteCallsRow
 from maxwell.daemon.storage.usage import UsageTracker
 from maxwell.engine.drivers.model_calls.scheduler import CallScheduler
 from maxwell.gateway.engine.funds.concurrent_shares import COST, ENERGY
+from maxwell.market.batch_totals import CostMeter
 from maxwell.market.daily_limits import DAY_S
 from maxwell.records.call_approvals import (
     SILENCE_S,
@@ -56,6 +57,10 @@ class Home:
 
     def limit(self, microusd):
         self.ledger.daily_limits.set_limit("lab", microusd)
+
+    def plan_runaways(self, microusd):
+        """Sets the cost from which a task of the batch `tasks` is a runaway."""
+        self.ledger.batch_totals.meters["tasks"] = CostMeter(0, runaway_microusd=microusd)
 
     def report(self, *asks, share="s", **fields):
         self.versions[share] = version = next(self._next_version)
@@ -252,6 +257,40 @@ def test_released_funds_exclude_what_was_spent(home):
     home.report(used=USED, held=Amount(1, 2))
     home.calls.finish("s", "lab", USED)
     assert released == [Amount(24, 28), Amount(1, 2)]
+
+
+# Runaway tasks.
+
+
+def test_call_of_a_runaway_is_delayed_until_its_patience_ends(home):
+    home.plan_runaways(USED.cost_microusd)
+    for after_s, amounts, delayed in ((0, {}, (1,)), (1.999, {}, (1,)), (0.001, {1: HELD}, ())):
+        home.clock.advance(after_s)
+        answer = home.report(ask(HELD, patience_ms=2_000), batch="tasks", used=USED)
+        assert (answer.amounts, answer.delayed) == (amounts, delayed)
+
+
+@pytest.mark.parametrize(
+    ("runaway_microusd", "patience_ms"), [(11, 2_000), (10, 0)], ids=["cheap", "impatient"]
+)
+def test_call_of_a_cheap_or_impatient_task_is_not_delayed(home, runaway_microusd, patience_ms):
+    home.plan_runaways(runaway_microusd)
+    answer = home.report(ask(HELD, patience_ms=patience_ms), batch="tasks", used=USED)
+    assert (answer.amounts, answer.delayed) == ({1: HELD}, ())
+
+
+def test_call_that_waits_for_funds_is_not_reported_as_a_runaway(home):
+    home.report(share="busy", held=cost(600), in_flight=1)
+    answer = home.report(ask(cost(700), patience_ms=2_000), batch="tasks", used=USED)
+    assert (answer.amounts, answer.delayed) == ({}, ())
+
+
+def test_task_loses_its_lease_once_it_is_a_runaway(home):
+    assert home.report(batch="tasks", used=USED, lease=HELD).lease == HELD
+    assert home.renews()
+    home.plan_runaways(USED.cost_microusd)
+    assert not home.renews()
+    assert home.report(batch="tasks", used=USED, lease=HELD).lease is None
 
 
 # Charges.

@@ -12,6 +12,7 @@ from maxwell.engine.drivers.model_calls.remote_payer import RemotePayer
 from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.engine.funds.budget_hooks import PurseOwner
 from maxwell.gateway.engine.funds.call_admission import CallAdmission
+from maxwell.gateway.shared.rate_limit_ipc import Demand
 from maxwell.market.payer_limits import RemoteLimits
 from maxwell.records.call_approvals import (
     REPORT_INTERVAL_S,
@@ -268,6 +269,16 @@ def test_call_no_longer_waits_as_a_runaway_once_its_payer_is_unreachable(node, j
     assert node.sent(1)
     node.answer(None)
     assert job.payer.delayed == ()
+
+
+def test_only_the_calls_that_the_payer_delays_use_up_their_patience(node, job):
+    demands = [Demand("limit", 1, patience_ms=2_000) for _ in range(3)]
+    for demand in demands:
+        job.call(demand=demand)
+    node.sent()
+    job.calls.cancel(job.calls.waiting[1])  # Its client gives up before the answer.
+    node.answer(CallAnswer(delayed=(1, 2)))
+    assert [demand.patience_ms for demand in demands[1:]] == [0, 2_000]
 
 
 # With a lease.
