@@ -67,7 +67,7 @@ def test_judge_that_names_no_column_is_refused(submit, judge):
 
 @pytest.mark.parametrize("judge", ['grep -qF "{done}"', "grep -q flag{secret} {id}"])
 def test_judge_that_may_look_for_literal_braces_gets_a_warning(submit, judge):
-    (warning,) = submit(judge=judge).warnings
+    (warning,) = submit(judge=judge, judge_only=["Answer"]).warnings
     assert "stays as it is" in warning
 
 
@@ -77,7 +77,7 @@ def test_advised_spelling_gives_literal_braces(submit, quote):
         submit(judge=f"printf %s {quote}{{answers}}{quote}")
     spelling = refusal.value.hint.removesuffix(")").split()[-1]
     judge = f"printf %s {quote}{spelling}{quote}"
-    assert submit(judge=judge).warnings == ()
+    assert submit(judge=judge, judge_only=["Answer"]).warnings == ()
     assert subprocess.check_output(["sh", "-c", judge]) == b"{answers}"
 
 
@@ -95,7 +95,7 @@ def test_advised_spelling_gives_literal_braces(submit, quote):
     ],
 )
 def test_braces_of_other_languages_are_accepted(submit, judge):
-    assert submit(judge=judge).warnings == ()
+    assert submit(judge=judge, judge_only=["Answer"]).warnings == ()
 
 
 @pytest.mark.parametrize("name", ["{answer}", "$MAXWELL_TASK_ANSWER"])
