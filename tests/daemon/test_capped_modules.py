@@ -49,7 +49,8 @@ def test_module_that_waits_for_income_can_pay_for_its_memory(node, tmp_path, ste
 
 def test_module_that_waits_for_income_is_paused_only_by_its_user(node, tmp_path):
     module = write(tmp_path, "spin", module_of(SPIN_FOREVER))
-    job = node.submit(module, account="lab", top_up=True)
+    node.open_account("poor", share="1 %")  # Even on a busy machine, the module outspends this.
+    job = node.submit(module, account="poor", top_up=True)
 
     def is_waiting():
         status = job.info()
