@@ -384,7 +384,7 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     call_wait: CallWait | None = None
     """The model calls that a rate limit or the cap on model power is holding, if any."""
     loop: Loop | msgspec.UnsetType = msgspec.UNSET
-    """What an active job is repeating, until that conversation makes progress again."""
+    """The loop that was detected in an active job, until its conversation makes progress."""
     spend_max_microusd: int | None = None
     has_soft_limit: bool = False
     """Whether the dollar limits, including a batch's total, only stop new model calls."""
