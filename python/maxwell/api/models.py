@@ -31,7 +31,7 @@ from maxwell.records.preload_bill import PreloadBill
 from maxwell.records.rate_limits import CallWait, RateLimit
 from maxwell.records.run_order import Shuffle
 from maxwell.records.states import Outcome, ProcessState
-from maxwell.records.task_results import CurvePoint, Scores, StepResult, TaskList
+from maxwell.records.task_results import CurvePoint, Scores, StepResult, Task, TaskList
 
 API: Final = "/v1"
 """Path prefix of the API."""
@@ -292,6 +292,10 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
             return True
         turn = index if self.shuffle is None else self.shuffle.turn_of(index)
         return turn <= self.tasks_max
+
+    def is_listed(self, task: Task) -> bool:
+        """Returns whether tables show a row. They omit one outside the pilot that never ran."""
+        return self.is_in_pilot(task.index) or task.result.attempts > 0
 
     @property
     def has_unfinished(self) -> bool:

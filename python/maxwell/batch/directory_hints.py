@@ -10,7 +10,7 @@ import shlex
 from typing import TYPE_CHECKING
 
 from maxwell.config.escalation import ATTEMPT
-from maxwell.config.variants import REPETITION, has_repetitions
+from maxwell.config.variants import changing_names
 from maxwell.executor.judge import named_script, script_words
 
 if TYPE_CHECKING:
@@ -46,10 +46,8 @@ def command_problem(job: ProcessConfig, *, has_task_directories: bool) -> str:
 def _workdir_option(tasks: TaskTemplate | None) -> str:
     if tasks is None or not tasks.id_column:
         return "`mkdir work` and --workdir work"
-    names = [tasks.id_column]
-    names += [name for name, values in tasks.vary.items() if len(set(values)) > 1]
-    names += [REPETITION] if has_repetitions(tasks.vary) else []
-    placeholders = (f"{{{name}}}" for name in dict.fromkeys([*names, ATTEMPT]))
+    names = [tasks.id_column, *changing_names(tasks.vary), ATTEMPT]
+    placeholders = (f"{{{name}}}" for name in dict.fromkeys(names))
     return f"--workdir {shlex.quote('/'.join(['runs', *placeholders]))}"
 
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from maxwell.config.batches import member_name
 from maxwell.config.tasks import ID_COLUMN, TaskTemplate
-from maxwell.config.variants import REPETITION, combinations, has_repetitions, varied_names
+from maxwell.config.variants import combinations, label_names
 from maxwell.errors import NodeError, choices_hint
 from maxwell.runs.saved_run import SavedRun
 
@@ -83,9 +83,7 @@ def _variants_of_number(batch: ProcessView, wanted: str) -> list[str]:
     first = (int(wanted) - 1) * len(variants) + 1
     if len(variants) == 1 or first > progress.count:
         return []
-    names = varied_names(progress.vary)
-    if has_repetitions(progress.vary):
-        names.append(REPETITION)
+    names = label_names(progress.vary)
     jobs: list[str] = []
     for index, values in enumerate(variants, start=first):
         label = " ".join(f"{name}={values[name]}" for name in names)

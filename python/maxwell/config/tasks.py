@@ -12,12 +12,10 @@ from msgspec.structs import replace
 from maxwell.config.batches import BATCH_COUNT_MAX
 from maxwell.config.escalation import ATTEMPT, parse_escalation
 from maxwell.config.variants import (
-    REPETITION,
     check_layout,
     check_separate_directories,
-    has_repetitions,
+    label_names,
     rows_per_task,
-    varied_names,
 )
 from maxwell.errors import ConfigError
 
@@ -109,10 +107,7 @@ class TaskTemplate(msgspec.Struct, frozen=True):
         """
         if (position := self.id_position) is None:
             return ["" for _ in rows]
-        names = varied_names(self.vary)
-        if has_repetitions(self.vary):
-            names.append(REPETITION)
-        positions = [position, *map(self.columns.index, names)]
+        positions = [position, *map(self.columns.index, label_names(self.vary))]
         ids: list[str] = []
         for row in rows:
             prefix = f"{self.other_id}=" if self.other_id and row[position].isdecimal() else ""

@@ -32,6 +32,21 @@ def varied_names(vary: Vary) -> list[str]:
     return [name for name in vary if name != REPETITION]
 
 
+def label_names(vary: Vary) -> list[str]:
+    """Returns the names whose values tell the rows of one task apart.
+
+    >>> label_names({"model": ["a", "b"]}), label_names({"model": ["a", "a"]})
+    (['model'], ['model', 'repetition'])
+    """
+    names = varied_names(vary)
+    return [*names, REPETITION] if has_repetitions(vary) else names
+
+
+def changing_names(vary: Vary) -> list[str]:
+    """Returns the `label_names` without those that have the same value in every row."""
+    return [name for name in label_names(vary) if name == REPETITION or len(set(vary[name])) > 1]
+
+
 def with_repeat(vary: Mapping[str, list[str]], repeat: object) -> dict[str, list[str]]:
     """Adds the repetitions of `--repeat`, if it is given, or raises `ConfigError` (MX1006)."""
     if repeat is None:
@@ -158,10 +173,7 @@ def check_separate_directories(vary: Vary, paths: Iterable[str]) -> None:
     users: dict[str, dict[str, str]] = {}
     for path, values in zip(paths, cycle(combinations(vary))):
         if users.setdefault(os.path.normpath(path), values) != values:
-            names = [name for name in varied_names(vary) if len(set(vary[name])) > 1]
-            if has_repetitions(vary):
-                names.append(REPETITION)
-            placeholders = "/".join(f"{{{name}}}" for name in names)
+            placeholders = "/".join(f"{{{name}}}" for name in changing_names(vary))
             raise ConfigError(
                 f"vary: variants or repetitions would share the working directory {path[:80]!r}",
                 code="MX1009",

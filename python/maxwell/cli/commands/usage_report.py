@@ -200,7 +200,7 @@ def _print_tasks(batch: ProcessView, *, csv: bool, json: bool) -> None:
             write((b",\n" if place else b"[\n") + table.json_row(task))
         write(b"\n]\n")
     else:
-        listed = (one for one in tasks if progress.is_in_pilot(one.index) or one.result.attempts)
+        listed = filter(progress.is_listed, tasks)
         sys.stdout.writelines(f"{printable(line)}\n" for line in table.text_lines(listed))
         sys.stdout.flush()
         if progress.outside_pilot:

@@ -83,9 +83,7 @@ class TaskListBuilder:
         return any(attempt.judge_output for run in runs for attempt in run.attempts)
 
     def add(self, row: Task) -> None:
-        if row.result.is_skipped:
-            return
-        if not (self._progress.is_in_pilot(row.index) or row.result.attempts):
+        if row.result.is_skipped or not self._progress.is_listed(row):
             return
         number = original_task(self._progress.vary, row.index)
         if number not in self.tasks:
