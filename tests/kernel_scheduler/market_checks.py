@@ -26,13 +26,17 @@ def tasks_of(cgroup):
     return [int(x) for x in (cgroup / "cgroup.procs").read_text().split()]
 
 
+def allow_both_cpus(*cgroups):
+    for cgroup in cgroups:
+        for task in tasks_of(cgroup):
+            os.sched_setaffinity(task, BOTH)
+
+
 def start_on_first_cpu(bed, behaviour, *cgroups, copies=1):
     """Starts workloads on CPU 0, and then allows them both CPUs."""
     bed.spawn(behaviour, *cgroups, copies=copies)
     bed.start()
-    for cgroup in cgroups:
-        for task in tasks_of(cgroup):
-            os.sched_setaffinity(task, BOTH)
+    allow_both_cpus(*cgroups)
 
 
 def measure(bed, jobs, seconds):
@@ -81,6 +85,19 @@ def test_shares_follow_the_rates_up_to_the_core_limit(rates, shares):
         start_on_first_cpu(bed, "spin", *(job.cgroup for job in jobs))
         cpus, _ = measure(bed, jobs, 20)
     assert [x / sum(cpus) for x in cpus] == pytest.approx(shares, abs=0.035)
+
+
+@pytest.mark.parametrize("threads", [2, 3])
+def test_threaded_jobs_that_start_on_separate_cpus_bid_against_each_other(threads):
+    with Testbed() as bed:
+        jobs = [bed.job(4 * rate**0.25, cores=2) for rate in (3, 1)]
+        for cpu, job in zip(BOTH, jobs, strict=True):
+            bed.spawn("spin", job.cgroup, copies=threads, cpus=[cpu])
+        bed.start()
+        allow_both_cpus(*(job.cgroup for job in jobs))
+        cpus, prices = measure(bed, jobs, 20)
+    assert [x / sum(cpus) for x in cpus] == pytest.approx((3 / 4, 1 / 4), abs=0.035)
+    assert min(prices) > 2
 
 
 @pytest.mark.parametrize("behaviour", ["spin", "nap", "fork", "migrate"])

@@ -434,10 +434,13 @@ INLINE void enqueue_system_task(struct task_struct *p, struct task *task, struct
     }
 }
 
-/* Returns whether only a short run of system tasks keeps a job from this CPU. Bidding elsewhere
- * would then make other jobs pay a premium, although there is a CPU for each. */
-INLINE bool is_next_job(struct core *core, u32 slot, struct job *job)
+/* Returns whether only a short run of system tasks keeps a job's task from this CPU. Bidding
+ * elsewhere would then make other jobs pay a premium, although there is a CPU for each. */
+INLINE bool is_next_task(struct core *core, u32 slot, struct job *job)
 {
+    /* A task that waits behind another of its job needs a further CPU. */
+    if (slot == core->held_job)
+        return false;
     if (slot == core->winner && account_at(core, job->bidder)->remaining_ns > 0)
         return true;
     return core->has_cell && core->contenders == entry_at(core, slot)->is_contender &&
@@ -551,7 +554,7 @@ SEC("struct_ops/enqueue") int on_enqueue(u64 *args)
     task->queued_slot = slot;
     task->offers[0] = add_offer(cpu, slot);
     if (!has_idle_cpu || !core->is_idle)
-        offer_elsewhere(p, task, slot, preempts || is_next_job(core, slot, job));
+        offer_elsewhere(p, task, slot, preempts || is_next_task(core, slot, job));
     queue_insert(p, slot, settings.slice_ns, flags);
     return 0;
 }
