@@ -87,17 +87,29 @@ def test_shares_follow_the_rates_up_to_the_core_limit(rates, shares):
     assert [x / sum(cpus) for x in cpus] == pytest.approx(shares, abs=0.035)
 
 
-@pytest.mark.parametrize("threads", [2, 3])
-def test_threaded_jobs_that_start_on_separate_cpus_bid_against_each_other(threads):
+@pytest.mark.parametrize(
+    ("threads", "rates", "has_system_tasks"),
+    [
+        pytest.param((2, 2), (3, 1), False, id="two_each"),
+        pytest.param((3, 3), (3, 1), False, id="three_each"),
+        pytest.param((2, 1), (1, 1), False, id="equal_against_one"),
+        pytest.param((2, 1), (3, 1), False, id="higher_against_one"),
+        pytest.param((2, 2), (3, 1), True, id="often_preempted"),
+    ],
+)
+def test_shares_of_threaded_jobs_that_start_on_separate_cpus(threads, rates, has_system_tasks):
     with Testbed() as bed:
-        jobs = [bed.job(4 * rate**0.25, cores=2) for rate in (3, 1)]
-        for cpu, job in zip(BOTH, jobs, strict=True):
-            bed.spawn("spin", job.cgroup, copies=threads, cpus=[cpu])
+        jobs = [bed.job(4 * rate**0.25, cores=2) for rate in rates]
+        for cpu in BOTH:
+            bed.spawn("spin", jobs[cpu].cgroup, copies=threads[cpu], cpus=[cpu])
+            if has_system_tasks:
+                bed.spawn("doze", bed.cgroup(), cpus=[cpu])
         bed.start()
         allow_both_cpus(*(job.cgroup for job in jobs))
         cpus, prices = measure(bed, jobs, 20)
-    assert [x / sum(cpus) for x in cpus] == pytest.approx((3 / 4, 1 / 4), abs=0.035)
-    assert min(prices) > 2
+    shares = [rate / sum(rates) for rate in rates]
+    assert [x / sum(cpus) for x in cpus] == pytest.approx(shares, rel=0.1, abs=0.035)
+    assert prices[1] > 2, "the second job keeps a thread of the first waiting"
 
 
 @pytest.mark.parametrize("behaviour", ["spin", "nap", "fork", "migrate"])

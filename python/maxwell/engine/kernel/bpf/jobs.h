@@ -45,6 +45,12 @@ INLINE void charge_job(struct job *job, u64 ns, u64 price_ppm)
 
 INLINE u64 offer_unit(u32 offer) { return offer & 1 ? 1ull << 32 : 1; }
 
+INLINE u32 offered_tasks(struct core *core, u64 slot)
+{
+    u64 waiting = READ_ONCE(*waiting_at(core, slot));
+    return waiting + (waiting >> 32);
+}
+
 /* Offers a queued task of a job to a CPU. Returns the value to store in `task.offers`. */
 GLOBAL u32 add_offer(u32 cpu, u64 slot)
 {
@@ -237,7 +243,7 @@ GLOBAL int refresh_job(struct core *core, u64 slot)
     u64 waiting = READ_ONCE(*waiting_at(core, slot)), bidder = job->bidder;
     if (!is_managed(job)) {
         /* The tasks must run in order to freeze or exit. They are requeued as system tasks. */
-        mark_overdue(core, slot, waiting + (waiting >> 32));
+        mark_overdue(core, slot, offered_tasks(core, slot));
         return leave_ring(core, slot);
     }
     bool has_task = waiting || slot == core->previous_job || slot == core->invited_job;
@@ -324,6 +330,13 @@ GLOBAL u32 spend_saved_win(struct core *core)
     return true;
 }
 
+/* Returns whether a task that could use a CPU must wait, whichever job wins this one. */
+INLINE bool is_oversubscribed(struct core *core)
+{
+    u32 slot = core->previous_job;
+    return core->contenders > 1 || (slot && offered_tasks(core, slot) && wants_cpu(slot));
+}
+
 /* Auctions a slice. Leaves `core.winner` unset if the win repays a debt or is saved. */
 GLOBAL int decide(struct core *core, u64 cpu)
 {
@@ -338,8 +351,8 @@ GLOBAL int decide(struct core *core, u64 cpu)
     if (!job || !demand)
         return 0;
     bool is_contender = entry_at(core, slot)->is_contender;
-    if (!is_contender && (core->contenders < 2 || READ_ONCE(demand->saved_wins) >= SAVED_WINS_MAX ||
-                          !may_bid(core, job, slot))) {
+    bool may_save_win = READ_ONCE(demand->saved_wins) < SAVED_WINS_MAX;
+    if (!is_contender && !(may_save_win && is_oversubscribed(core) && may_bid(core, job, slot))) {
         watch_job(demand, cpu);
         leave_ring(core, slot);
         /* The job may have left its limit before this CPU began to watch it. */

@@ -439,7 +439,7 @@ INLINE void enqueue_system_task(struct task_struct *p, struct task *task, struct
 INLINE bool is_next_task(struct core *core, u32 slot, struct job *job)
 {
     /* A task that waits behind another of its job needs a further CPU. */
-    if (slot == core->held_job)
+    if (slot == core->held_job || offered_tasks(core, slot) > 1)
         return false;
     if (slot == core->winner && account_at(core, job->bidder)->remaining_ns > 0)
         return true;
