@@ -77,6 +77,24 @@ def test_a_held_conversation_claims_nothing_for_a_parallel_call():
     assert list(order.release(40)) == [2]
 
 
+def test_a_conversation_keeps_its_claim_between_the_offers_of_a_call():
+    order, funds = FinishingOrder(lambda: 10**10), 250  # Each conversation claims 106.
+    for number in (1, 2, 3):
+        order.on_call(number)
+    for number in (1, 2, 3):
+        order.on_reply(number, 10, ("lookup",))
+        order.on_call_ended(number)
+        order.on_call(number)
+    assert not order.admits(3, funds, least=1, worst=100)
+    order.hold(3)
+
+    assert not order.admits(1, funds, least=100, worst=100)
+    order.on_call_ended(1)
+    assert list(order.release(funds)) == []
+    order.on_call(1)
+    assert order.admits(1, funds, least=1, worst=100)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("tools", [(), ("lookup",)])
 def test_memory_is_bounded(tools):

@@ -111,11 +111,12 @@ class FinishingOrder:
         one = self._open[number]
         if one.is_admitted or number in self._held:
             return one.is_admitted
-        one.least = least
+        one.least, claim = least, one.claim
         self._set_claim(one, 0)
         if funds is not None and not self._is_exempt(one, funds, worst):
             first = self._first()
             if (first and self._rank(first) < self._rank(one)) or not self._fits(one, funds):
+                self._set_claim(one, claim)  # Unless it is held, its call makes a lower offer.
                 return False
         self._set_claim(one, self._need(one))
         if self._is_child(one):
@@ -134,7 +135,9 @@ class FinishingOrder:
         if len(self._heap) > 2 * len(self._held):
             self._heap = list(self._held.values())
             heapify(self._heap)
-        self._held[number] = self._rank(self._open[number])
+        one = self._open[number]
+        self._set_claim(one, 0)
+        self._held[number] = self._rank(one)
         heappush(self._heap, self._held[number])
 
     def release(self, funds: int | None) -> Iterator[int]:
