@@ -44,6 +44,8 @@ class CallStatus(msgspec.Struct):
     """Why its model calls wait for a rate limit, in words; empty if none does."""
     held_ns: int = 0
     """The time in which it has only waited for calls that Maxwell held; see `HeldTime`."""
+    has_timed_out: bool = False
+    """Whether its calls are being ended because it has reached its time limit."""
     awaits_replies: bool = False
     """Whether it has left its cell, and `LastReplies` records its exit."""
     remote_total_microusd: int | None = None

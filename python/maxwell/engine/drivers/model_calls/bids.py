@@ -127,7 +127,7 @@ class CallBids:
         """A time limit counts, because its clock stood still while the job's calls yielded."""
         task = self._task
         has_request = task.job.kill_reason is not None or task.kill_status is not None
-        return has_request or self._entry.has_timed_out
+        return has_request or self._entry.call_status.has_timed_out
 
     def on_impatience(self, waited_ns: int, now_ns: int) -> None:
         if self._weights is not None:

@@ -499,7 +499,8 @@ class ModelCalls(PurseOwner):
         return msgspec.structs.replace(process, larger_purse=self.refusal.options)
 
     def on_time_limit(self) -> None:
-        """Names the provider of a call that has taken up much of the time that just ran out."""
+        """Notes that the time ran out, and names the provider of a call that took much of it."""
+        self._entry.call_status.has_timed_out = True
         now_ns = self._context.now_ns - self._entry.call_status.held_ns
         long_wait_ns = min((self._entry.config.deadline_ns or 0) // 2, _LONG_REPLY_NS)
         for call in self.gateway.calls.in_flight.values():

@@ -437,7 +437,6 @@ class VmDriver(ProcessDriver):
             super().stop(entry, status)
         slot, now_ns = self._engine.settle(entry), self._engine.clock.elapsed_ns
         if (due_ns := vm.tree.due_ns) is not None and now_ns >= due_ns:
-            entry.has_timed_out = True
             if entry.calls is not None:
                 entry.calls.on_time_limit()
             vm.monitor.terminate(JOB_TIMEOUT, now_ns)
