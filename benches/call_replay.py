@@ -83,20 +83,20 @@ def batch_services(crowd: Crowd, agents: list[Agent], store: Store) -> BatchServ
 
     engine: Any = Stub(
         preload=None,
+        cpu_shares=None,  # The batch has no judge and no rival, so it has no weight.
+        batch_weights=Stub(patience=Stub(forget=ignore), pool_of=lambda _: None),
         clock=Stub(
             source=Stub(wall_s=lambda: crowd.now_s, monotonic_s=lambda: crowd.now_s), elapsed_ns=0
         ),
         model_calls=Stub(
             refused_batches=list,
+            weighted_starts=lambda *_: None,
             may_start=lambda name, active: scheduler.may_start(name, active, crowd.now_ns),
         ),
         economy=Stub(
-            ledger=Stub(
-                grants=(),
-                batch_totals=BatchTotals(),
-                balance=lambda _: 1,
-                dollar_payers=Stub(cover=lambda *_: 1),
-            )
+            ledger=Stub(grants=(), batch_totals=BatchTotals(), balance=lambda _: 1),
+            cover=lambda *_: 1,
+            can_pay_more_rent=lambda _: True,
         ),
         driver_of=lambda _: Stub(start_warnings=ignore),
         start_credits=lambda *_: 0,
