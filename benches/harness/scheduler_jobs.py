@@ -35,6 +35,8 @@ open("gate").close()
 """The same in Python, so that the start of the interpreter is not measured."""
 _WRAPPER: Final = '"$@" >"$0.out"; echo $? >"$0.fifo"'
 """Reports the exit status through a FIFO."""
+_AWAIT_PLACEMENT: Final = ("sh", "-c", 'read -r _; exec "$@"', "sh")
+"""Starts a command once its input is closed, so that it forks only in its cgroup."""
 
 
 class Job(NamedTuple):
@@ -139,9 +141,13 @@ def _cgroups(directory: Path, cpus: Sequence[int]) -> Generator[Callable[[Job], 
         cgroup = parent / f"job-{len(children)}"
         cgroup.mkdir()
         (cgroup / "cpu.weight").write_text(str(job.weight))
-        children.append(subprocess.Popen(job.argv, cwd=directory))
-        (cgroup / "cgroup.procs").write_text(str(children[-1].pid))
-        os.sched_setaffinity(children[-1].pid, cpus)
+        argv = [*_AWAIT_PLACEMENT, *job.argv]
+        child = subprocess.Popen(argv, cwd=directory, stdin=subprocess.PIPE)
+        children.append(child)
+        assert child.stdin is not None
+        with child.stdin:
+            (cgroup / "cgroup.procs").write_text(str(child.pid))
+            os.sched_setaffinity(child.pid, cpus)
 
     try:
         (parent / "cgroup.subtree_control").write_text("+cpu")
