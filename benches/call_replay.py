@@ -178,8 +178,7 @@ def main() -> None:
                 f"call_replay.{provider}.{field}",
                 getattr(default, field),
                 unit,
-                what=f"{len(runs):,} recorded runs in virtual time",
-                row=f"{label}: {name}",
+                what=f"{label}: {name} of {len(runs):,} runs",
                 peer=f"--parallel {best}",
                 peer_value=peer_value,
                 times_peer=factor,
@@ -188,8 +187,7 @@ def main() -> None:
             f"call_replay.{provider}.wait",
             default.p99_wait_s,
             "s",
-            what="the 99th percentile of the calls' waits",
-            row=f"{label}: wait of a call, p99",
+            what=f"{label}: wait of a call, p99",
             target=60,
         )
 
