@@ -10,7 +10,7 @@ from maxwell.version import __version__
 if TYPE_CHECKING:
     from pathlib import Path
 
-DATABASE_VERSION: Final = 6
+DATABASE_VERSION: Final = 7
 """SQLite's `user_version`. Raise it whenever a table or the shape of a stored row changes."""
 
 

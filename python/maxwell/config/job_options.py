@@ -33,6 +33,8 @@ SCHEMA_MIN: Final = 7
 """The row schema of release 0.4.0, which every running node of a cluster must support."""
 PRELOAD_SCHEMA: Final = 9
 """The first row schema whose nodes support `preload`, `grade` and `transcripts`."""
+SCORES_SCHEMA: Final = 10
+"""The first row schema whose nodes tell whether an attempt had a fair chance."""
 RESTARTS: Final = ("never", "lost", "on-failure", "always")
 ON_BROKE: Final = ("kill", "pause")
 ON_LOOP: Final = ("warn", "refuse", "pause", "stop", "ignore")

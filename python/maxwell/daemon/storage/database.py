@@ -57,48 +57,15 @@ K = TypeVar("K", int, str)
 T = TypeVar("T")
 
 
-def _migrate_to_v1(connection: sqlite3.Connection) -> None:
-    """Migrates to version 1. Does nothing, because tables are created on demand."""
-    del connection
+def _keep_rows(connection: sqlite3.Connection) -> None:
+    """Migrates to a version whose new tables start empty and whose new fields have defaults.
 
-
-def _migrate_to_v2(connection: sqlite3.Connection) -> None:
-    """Migrates to version 2. Does nothing, because every added field has a default.
-
-    Version 2 covers batches, retries, VM checkpoints, model sets and cluster rewards. A version 1
-    database may already hold them. The new version stops a release that would ignore them.
+    The new number only stops a release that would ignore them.
     """
     del connection
 
 
-def _migrate_to_v3(connection: sqlite3.Connection) -> None:
-    """Migrates to version 3, whose new tables start empty and whose new fields have defaults."""
-    del connection
-
-
-def _migrate_to_v4(connection: sqlite3.Connection) -> None:
-    """Migrates to version 4, whose new fields have defaults."""
-    del connection
-
-
-def _migrate_to_v5(connection: sqlite3.Connection) -> None:
-    """Migrates to version 5. Older rows are converted when they are read."""
-    del connection
-
-
-def _migrate_to_v6(connection: sqlite3.Connection) -> None:
-    """Migrates to version 6, whose new fields have defaults."""
-    del connection
-
-
-MIGRATIONS: Final[tuple[Callable[[sqlite3.Connection], None], ...]] = (
-    _migrate_to_v1,
-    _migrate_to_v2,
-    _migrate_to_v3,
-    _migrate_to_v4,
-    _migrate_to_v5,
-    _migrate_to_v6,
-)
+MIGRATIONS: Final[tuple[Callable[[sqlite3.Connection], None], ...]] = (_keep_rows,) * 7
 """Schema migrations; entry N upgrades version N to N + 1. They run in one transaction."""
 assert len(MIGRATIONS) == DATABASE_VERSION, "BUG: each schema version needs a migration"
 
