@@ -16,8 +16,9 @@ from executor.sandbox import skip_without_sandbox
 from maxwell.client.submission import submission
 from maxwell.cluster.jobs.spec import is_portable
 from maxwell.config import ProcessConfig
+from maxwell.config.shell_quoting import with_variables
 from maxwell.errors import ConfigError
-from maxwell.executor.judge import check_judge, with_variables
+from maxwell.executor.judge import check_judge
 from support.program import await_true, maxwell
 from support.provider import serving
 

@@ -19,10 +19,10 @@ from maxwell.batch.task_lists.placeholders import (
     is_named,
 )
 from maxwell.batch.task_lists.rows import task_error
+from maxwell.config.shell_quoting import open_construct
 from maxwell.config.tasks import VARIABLE_PREFIX, column_variables, variable_name
 from maxwell.config.variants import added_columns
 from maxwell.errors import ConfigError, choices_hint, near_miss
-from maxwell.executor.judge import open_construct
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

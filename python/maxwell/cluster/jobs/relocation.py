@@ -12,9 +12,9 @@ from msgspec.structs import replace
 
 from maxwell.config.exclusions import requested_patterns
 from maxwell.config.job_rules import requests_vm
+from maxwell.config.shell_quoting import quoted_after
 from maxwell.config.tasks import make_directory
 from maxwell.errors import NodeError
-from maxwell.executor.judge import quoted_after
 from maxwell.file_trees.archive.ignore_rules import IgnoreRules, patterns_below
 
 if TYPE_CHECKING:

@@ -16,10 +16,10 @@ from maxwell.batch.task_lists.data_frames import cell_text
 from maxwell.batch.task_lists.multiplication import read_vary
 from maxwell.batch.task_lists.rows import JsonText
 from maxwell.config.escalation import ATTEMPT
+from maxwell.config.shell_quoting import ascii_variable
 from maxwell.config.tasks import ID_COLUMN, task_template, variable_name
 from maxwell.config.variants import REPETITION, VARY_LENGTH_MAX, rows_per_task, with_repeat
 from maxwell.errors import ConfigError
-from maxwell.executor.judge import ascii_variable
 
 if TYPE_CHECKING:
     from collections.abc import Container, Sequence
