@@ -1,17 +1,8 @@
 """Tests the warnings about model calls that a command gets at its exit."""
 
-import sys
 from types import SimpleNamespace
 
 from maxwell.engine.drivers.model_calls.warnings import exit_warnings
-
-
-def test_default_energy_names_the_extra_only_if_it_is_missing(monkeypatch):
-    config = SimpleNamespace(sandbox=None, model_servers=())
-    models = [SimpleNamespace(model="gpt-4o", calls=1, failed=0, energy_kind="default_estimate")]
-    assert exit_warnings(config, models) == []
-    monkeypatch.setitem(sys.modules, "ecologits", None)
-    assert "ecologits" in exit_warnings(config, models)[0]
 
 
 def test_a_task_killed_before_its_first_call_is_not_said_to_bypass_the_gateway():

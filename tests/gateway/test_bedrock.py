@@ -107,7 +107,6 @@ def test_every_operation_is_billed_as_invoiced(start, bedrock, has_token, is_con
 
 
 def test_anthropic_client_is_counted_under_an_energy_limit(start, bedrock):
-    pytest.importorskip("ecologits")
     request = {"model": SONNET, "max_tokens": 999, "messages": [{"role": "user", "content": "hi"}]}
     with start(Purse(10**12, None)) as (_, steps), anthropic.AnthropicBedrock() as client:
         assert client.messages.create(**request).content[0].text == ANSWER

@@ -19,7 +19,7 @@ from vm.nested.root_disk import find_program
 
 MOUNT: Final = "/mnt"
 _REQUIREMENTS: Final = [REPOSITORY / f"requirements/{name}.txt" for name in ("extras", "dev")]
-_EXTRAS: Final = ("models", "proofs")
+_EXTRAS: Final = ("proofs",)
 """The scenarios need these extras, which the default image lacks."""
 
 PYTEST: Final = (

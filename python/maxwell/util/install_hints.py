@@ -36,8 +36,3 @@ def extra_command(extra: str) -> str:
     found = [match for line in listed if (match := _REQUIREMENT.fullmatch(line))]
     wanted = [match[1] for match in found if match[2] == extra]
     return install_command(*(wanted or [f"{DISTRIBUTION}[{extra}]"]))
-
-
-def has_ecologits() -> bool:
-    """Returns whether `ecologits`, from the `models` extra, is installed."""
-    return importlib.util.find_spec("ecologits") is not None

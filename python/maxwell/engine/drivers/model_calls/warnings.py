@@ -11,7 +11,6 @@ from maxwell.gateway.shared.environment import is_set_up, without_replaced
 from maxwell.records.energy_kind import is_local_server
 from maxwell.records.limit_pairs import mismatch_warnings
 from maxwell.records.uncounted_calls import no_calls_warning
-from maxwell.util.install_hints import extra_command, has_ecologits
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -72,7 +71,7 @@ def exit_warnings(
     is_killed: bool = False,
     has_whole_bill: bool = True,
 ) -> list[str]:
-    """Returns warnings about missing energy estimates, or calls that bypassed the gateway.
+    """Returns warnings about an unused model server, or calls that bypassed the gateway.
 
     Args:
         config: the command.
@@ -82,11 +81,6 @@ def exit_warnings(
     """
     warnings: list[str] = []
     served = [model for model in models if model.calls > model.failed]
-    if any(m.energy_kind == "default_estimate" for m in served) and not has_ecologits():
-        warnings.append(
-            "the energy of model calls is a default estimate; install published estimates with: "
-            + extra_command("models")
-        )
     if config.model_servers and served and not any(is_local_server(m.energy_kind) for m in served):
         warnings.append(
             "no call was billed by the model server's CPU time; calls to other addresses, and "

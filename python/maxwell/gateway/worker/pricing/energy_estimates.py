@@ -1,7 +1,4 @@
-"""Estimates a hosted model's energy per token. The gateway's reference page cites the sources.
-
-Without the optional `ecologits`, every model gets the default estimate.
-"""
+"""Estimates a hosted model's energy per token. The gateway's reference page cites the sources."""
 
 from __future__ import annotations
 
@@ -69,12 +66,10 @@ def default_energy_rates(model: str) -> EnergyRates:
 
 @lru_cache(_CACHED_MODELS)
 def find_energy_rates(model: str) -> EnergyRates | None:
-    """Returns a model's energy estimate; None if it is unlisted or `ecologits` is missing."""
-    try:
-        from ecologits.model_repository import models
-        from ecologits.tracers.utils import llm_impacts
-    except ImportError:
-        return None
+    """Returns a model's energy estimate, or None if it is unlisted."""
+    from ecologits.model_repository import models
+    from ecologits.tracers.utils import llm_impacts
+
     # Keep its warnings off the program's terminal; the source states the uncertainty.
     logging.getLogger("ecologits").disabled = True
     bare = bare_name(model)
