@@ -19,7 +19,7 @@ from maxwell.observe.pick_summary import pick_summary
 from maxwell.observe.pick_text import is_partial, variant_state
 from maxwell.observe.possible_scores import is_best_unknown
 from maxwell.records.comparison import Comparison, ScoreWithExtraTries
-from maxwell.records.energy_kind import UNCERTAINTY_FACTORS, is_local_server
+from maxwell.records.energy_kind import UNCERTAINTY_FACTORS, is_local_server, rests_on_default
 from maxwell.records.judging import NO_JUDGE_COST
 from maxwell.records.scored_runs import for_pick
 from maxwell.units import format_count
@@ -59,6 +59,7 @@ class ComparisonBuilder:
         self._rows: list[Row] = []
         self._has_pick = self._progress.pick is not None
         self._pick_results: list[TaskResult] = []
+        self._has_default_energy = False
 
     def add(self, row: Task) -> None:
         """Adds the next row; raises `ConfigError` if the columns have too many values."""
@@ -67,6 +68,7 @@ class ComparisonBuilder:
         group, is_graded = self._group_of(row), self._progress.is_graded
         result = for_pick(row.result) if self._has_pick else row.result
         self._rows.append(kept_row(group, variant, result, steps, is_graded=is_graded))
+        self._has_default_energy |= result.has_default_energy
         if self._has_pick:
             self._pick_results.append(result)
 
@@ -76,6 +78,7 @@ class ComparisonBuilder:
         `has_energy_meter` says that a hardware counter measured the jobs' own energy.
         """
         counts = self._counts(self._rows)
+        self._mark_old_default_energy(counts)
         scale = self._grade_scale(counts)
         if self._has_pick:
             groups = self._groups_after_pick(counts, scale)
@@ -100,6 +103,8 @@ class ComparisonBuilder:
             notes += self._method_notes(counts)
             if estimates:
                 notes.append(f"energy is only estimated: {'; '.join(estimates)}")
+            if any(group.has_default_energy for group in groups):
+                notes.append(self._default_energy_note())
         return Comparison(
             columns=self._columns,
             groups=tuple(self._with_pick_states(self._with_extra_tries(groups))),
@@ -113,6 +118,14 @@ class ComparisonBuilder:
             pick=self._pick_summary(),
             is_partial=is_partial(self._progress),
         )
+
+    def _mark_old_default_energy(self, counts: Counts) -> None:
+        """Rows from releases up to 0.6.0 do not say which of them called an unlisted model."""
+        if not self._has_default_energy and rests_on_default(
+            self._batch.models, self._batch.used_uj
+        ):
+            for tally in counts.tallies.values():
+                tally.has_default_energy = True
 
     def _pick_summary(self) -> PickSummary | None:
         if not self._has_pick:
@@ -277,6 +290,11 @@ class ComparisonBuilder:
             yield "model servers from CPU time"
         if not has_energy_meter:
             yield "jobs from CPU time"
+
+    def _default_energy_note(self) -> str:
+        models = (model for model in self._batch.models if model.energy_kind == "default_estimate")
+        names = ", ".join(dict.fromkeys(model.model for model in models if model.energy_uj))
+        return f"not ranked by energy, for lack of an estimate or a tariff: {names}"
 
     def _uncounted_calls(self, counts: Counts) -> Iterator[str]:
         models = self._batch.models

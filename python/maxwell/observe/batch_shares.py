@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.observe.batch_scores import progress_of
 from maxwell.observe.column_fitting import GAP, Column, plain_lines, short_name
 from maxwell.observe.number_format import joules, share, significant
+from maxwell.records.energy_kind import rests_on_default
 from maxwell.records.model_bill import total
 from maxwell.records.rate_limits import limit_text
 from maxwell.units import PPM, format_cost
@@ -45,10 +46,15 @@ def confirmed_energy_uj(batch: Process) -> int:
     return max(0, batch.used_uj - total(batch.models).unconfirmed_uj)
 
 
+def _rated_energy_uj(batch: Process) -> int:
+    """Returns 0, which gives no rate per joule, if the energy rests on a default estimate."""
+    return 0 if rests_on_default(batch.models, batch.used_uj) else confirmed_energy_uj(batch)
+
+
 def share_lines(batch: Process) -> list[str]:
     """Explains a batch's results for their cost, and its share if it competes with others."""
     if (standing := progress_of(batch).standing) is None:
-        rate = _per_million(batch.results, confirmed_energy_uj(batch))
+        rate = _per_million(batch.results, _rated_energy_uj(batch))
         return [f"results per joule: {rate}"] if batch.results and rate else []
     lines: list[str] = []
     solved, energy_uj = _solved_and_energy(batch)
@@ -121,7 +127,7 @@ def _per_joule_cells(batches: Sequence[Process]) -> list[str]:
     cells: list[str] = []
     for batch, is_local in zip(batches, are_local, strict=True):
         if is_local and not all(are_local):
-            cells.append(_per_million(batch.results, confirmed_energy_uj(batch)))
+            cells.append(_per_million(batch.results, _rated_energy_uj(batch)))
         else:
             cells.append(_per_million(*_solved_and_energy(batch)))
     return cells
@@ -179,7 +185,7 @@ def _solved_and_energy(batch: Process) -> tuple[int, int]:
     """Returns the figures that decide a batch's weight, or else its totals."""
     standing = progress_of(batch).standing
     if standing is None or standing.resource == "dollars":
-        return batch.results, confirmed_energy_uj(batch)
+        return batch.results, _rated_energy_uj(batch)
     return standing.solved, standing.used
 
 

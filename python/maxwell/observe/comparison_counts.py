@@ -163,6 +163,7 @@ class Counts:
             tally.runs += 1
             tally.cost_microusd += run.cost_microusd
             tally.energy_uj += run.energy_uj
+            tally.has_default_energy |= run.has_default_energy
             if (grade := self._grade_of(run)) is not None:
                 tally.grades_by_task.setdefault(task, []).append(grade)
                 self.runs_without_grade += run.grade == TaskGrade(None)

@@ -122,7 +122,10 @@ def _pick_columns(comparison: Comparison, groups: Sequence[ComparedGroup]) -> li
             for group in groups
         ]
     cells["energy/run"] = [
-        joules(group.energy_uj // group.runs) if group.runs else _NO_FIGURE for group in groups
+        joules(group.energy_uj // group.runs)
+        if group.runs and not group.has_default_energy
+        else _NO_FIGURE
+        for group in groups
     ]
     return [
         Column(title="state", cells=states, rank=0, justify="left"),

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import textwrap
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 import msgspec
 from matplotlib.ticker import NullFormatter, PercentFormatter, StrMethodFormatter
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from matplotlib.axes import Axes
 
-    from maxwell.records.comparison import Comparison
+    from maxwell.records.comparison import ComparedGroup, Comparison
 
 POINTS_MAX: Final = 30
 """Three shapes in ten colours; more are unreadable."""
@@ -36,6 +36,13 @@ _TICK_GAP_IN: Final = 0.65
 _CHAR_WIDTH_IN: Final = 0.0744
 """The size of the text beside a point."""
 _LINE_HEIGHT_IN: Final = 0.14
+
+_Cost: TypeAlias = Literal["dollars", "joules", "rank"]
+_COST_LABELS: Final[dict[_Cost, str]] = {
+    "dollars": "cost of model calls per task (USD)",
+    "joules": "energy per task (J)",
+    "rank": "rank by score (the costs are unknown)",
+}
 
 
 class _Point(msgspec.Struct, frozen=True):
@@ -72,9 +79,9 @@ def comparison_svg(comparison: Comparison, *, size_in: tuple[float, float] = (8.
 
 
 def _draw(axes: Axes, comparison: Comparison) -> None:
-    has_dollars = any(group.cost_microusd for group in comparison.groups[:POINTS_MAX])
-    points = _points(comparison, has_dollars=has_dollars)
-    axes.set_xlabel("cost of model calls per task (USD)" if has_dollars else "energy per task (J)")
+    cost = _comparable_cost(comparison.groups[:POINTS_MAX])
+    points = _points(comparison, cost)
+    axes.set_xlabel(_COST_LABELS[cost])
     if any(group.grade for group in comparison.groups):
         axes.set_ylabel("mean grade, with its 95 % interval")
     else:
@@ -99,6 +106,8 @@ def _draw(axes: Axes, comparison: Comparison) -> None:
         axes.plot([point.cost] * 2, [point.score.low, point.score.high], "_-", c=colour, alpha=0.5)
         axes.plot(point.cost, point.score.value, shape, c=colour, label=point.label, zorder=3)
     _scale_costs(axes, [point.cost for point in points])
+    if cost == "rank":
+        axes.locator_params(axis="x", integer=True)
     _draw_ranks(axes, points)
     axes.legend(
         title=group_labels([comparison.columns])[0] if comparison.columns else None,
@@ -109,7 +118,13 @@ def _draw(axes: Axes, comparison: Comparison) -> None:
     )
 
 
-def _points(comparison: Comparison, *, has_dollars: bool) -> list[_Point]:
+def _comparable_cost(groups: Sequence[ComparedGroup]) -> _Cost:
+    if any(group.cost_microusd for group in groups):
+        return "dollars"
+    return "rank" if any(group.has_default_energy for group in groups) else "joules"
+
+
+def _points(comparison: Comparison, cost: _Cost) -> list[_Point]:
     groups = comparison.groups[:POINTS_MAX]
     labels = group_labels([group.values for group in groups])
     points: list[_Point] = []
@@ -118,8 +133,9 @@ def _points(comparison: Comparison, *, has_dollars: bool) -> list[_Point]:
             label = f"{index + 1}. {labels[index]}"
             if group.pick_state is not None:
                 label += f" ({group.pick_state}, {format_count(group.tasks, 'task')})"
-            total = (group.cost_microusd if has_dollars else group.energy_uj) / 1e6
-            points.append(_Point(index + 1, label, total / group.runs, group.grade or group.share))
+            total = (group.cost_microusd if cost == "dollars" else group.energy_uj) / 1e6
+            x = index + 1 if cost == "rank" else total / group.runs
+            points.append(_Point(index + 1, label, x, group.grade or group.share))
     return points
 
 

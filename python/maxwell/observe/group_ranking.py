@@ -49,6 +49,7 @@ class GroupTally(msgspec.Struct):
     runs: int = 0
     cost_microusd: int = 0
     energy_uj: int = 0
+    has_default_energy: bool = False
     grades_by_task: dict[int, list[float]] = {}
     has_one_variant: bool = True
     """Whether a task's runs differ only in their repetition."""
@@ -96,7 +97,8 @@ def ranked_groups(
     With `scale`, each run has a grade. The group with the values `first` leads, whatever its score.
     """
     empty = [_group(tally, scale) for tally in tallies if not tally.runs]
-    ranked = sorted((tally for tally in tallies if tally.runs), key=_rank)
+    rank = partial(_rank, has_energy=not any(tally.has_default_energy for tally in tallies))
+    ranked = sorted((tally for tally in tallies if tally.runs), key=rank)
     ranked.sort(key=lambda tally: tally.values != first)
     groups = [_group(tally, scale) for tally in ranked]
     if len(ranked) < 2:
@@ -116,8 +118,10 @@ def ranked_groups(
     return [*groups, *empty]
 
 
-def _rank(tally: GroupTally) -> tuple[float, float, float]:
-    return -tally.mean_grade(), -tally.solved / tally.runs, tally.energy_uj / tally.runs
+def _rank(tally: GroupTally, *, has_energy: bool) -> tuple[float, float, float]:
+    """In dollars, a group without a price comes last among its equals."""
+    cost = tally.energy_uj if has_energy else tally.cost_microusd or math.inf
+    return -tally.mean_grade(), -tally.solved / tally.runs, cost / tally.runs
 
 
 def _differences(ranked: Sequence[_Measure]) -> list[_Difference]:
@@ -156,6 +160,7 @@ def _difference(
 
 def _group(tally: GroupTally, scale: GradeScale | None) -> ComparedGroup:
     solved = tally.solved
+    has_energy = solved and not tally.has_default_energy
     group = ComparedGroup(
         values=tally.values,
         tasks=len(tally.solved_by_task),
@@ -167,7 +172,8 @@ def _group(tally: GroupTally, scale: GradeScale | None) -> ComparedGroup:
         cost_microusd=tally.cost_microusd,
         energy_uj=tally.energy_uj,
         cost_per_solved_microusd=tally.cost_microusd // solved if solved else None,
-        energy_per_solved_uj=tally.energy_uj // solved if solved else None,
+        energy_per_solved_uj=tally.energy_uj // solved if has_energy else None,
+        has_default_energy=tally.has_default_energy,
     )
     if tally.runs and scale is not None:
         shares = share_interval(tally.grades(scale).sample())

@@ -75,6 +75,9 @@ def choice_lines(pick: Pick, labels: Sequence[str], *, uses_grades: bool) -> Ite
     yield f"open rivals: {_listed(pick.rivals, labels) or 'none'}"
     if pick.unscored:
         yield f"not considered, with too few scored runs: {_listed(pick.unscored, labels)}"
+    if pick.unranked:
+        names = _listed(pick.unranked, labels)
+        yield f"may be the cheapest, but not ranked by cost: {names}"
 
 
 def _margin(pick: Pick) -> float | None:
@@ -84,7 +87,7 @@ def _margin(pick: Pick) -> float | None:
 
 
 def _goal_text(pick: Pick, *, uses_grades: bool) -> str:
-    if (margin := _margin(pick)) is None:
+    if (margin := _margin(pick)) is None or pick.choice in pick.unranked:
         return "the best by mean grade" if uses_grades else "the best by share solved"
     cheapest = f"the cheapest in {'dollars' if pick.is_priced else 'joules'}"
     if uses_grades:

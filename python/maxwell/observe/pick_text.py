@@ -75,6 +75,8 @@ def pick_clause(progress: BatchProgress) -> str:
         doubts.append(format_count(len(pick.rivals), "open rival"))
     if pick.unscored:
         doubts.append(f"{format_count(len(pick.unscored), 'variant')} not considered")
+    if pick.unranked:
+        doubts.append(f"{format_count(len(pick.unranked), 'variant')} not ranked by cost")
     return f"pick so far: {choice}" + (f" ({', '.join(doubts)})" if doubts else "")
 
 

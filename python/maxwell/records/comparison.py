@@ -58,6 +58,7 @@ class ComparedGroup(msgspec.Struct, frozen=True, kw_only=True):
     cost_per_solved_microusd: int | None
     """Rounded down, like the energy; None if no run was solved."""
     energy_per_solved_uj: int | None
+    """Also None with `has_default_energy`."""
     grade: Estimate | None = None
     """The mean grade of its runs; None without tasks, and if the batch has no grades."""
     grade_difference: Estimate | None = None
@@ -77,6 +78,8 @@ class ComparedGroup(msgspec.Struct, frozen=True, kw_only=True):
     """Like `possible_share`, for a group whose runs are repetitions of one variant."""
     pick_state: PickState | None = None
     """That of its variant, if the batch picks one."""
+    has_default_energy: bool = False
+    """Whether its energy rests on the default for an unlisted model, and so is not ranked."""
 
 
 class PickSummary(msgspec.Struct, frozen=True, kw_only=True):
@@ -109,8 +112,9 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
     columns: tuple[str, ...]
     """Empty for a batch that has grades or repetitions, but varies nothing. It has one group."""
     groups: tuple[ComparedGroup, ...]
-    """Ranked by the highest mean grade, then the highest share, and then the least energy. A
-    pick comes first, for each combination of values in the columns that are not varied."""
+    """Ranked by the highest mean grade, then the highest share, and then the least energy, or
+    the least cost if any has a default energy. A pick comes first, for each combination of values
+    in the columns that are not varied."""
     is_paired: bool
     """Whether all groups that have tasks ran the same ones."""
     compared_tasks: int

@@ -7,7 +7,12 @@ quote the user's tariff file.
 from __future__ import annotations
 
 import re
-from typing import Final, Literal, TypeAlias
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from maxwell.records.model_bill import ModelBill
 
 EnergyKind: TypeAlias = Literal[
     "",  # The energy is unknown.
@@ -30,6 +35,15 @@ UNCERTAINTY_FACTORS: Final[dict[EnergyKind, int]] = {
 def is_local_server(kind: EnergyKind) -> bool:
     """Returns whether energy was metered at a local model server."""
     return kind in ("server_cpu", "server_cpu_gpu")
+
+
+def rests_on_default(models: Iterable[ModelBill], energy_uj: int) -> bool:
+    """Returns whether the error of default estimates could double an energy that includes them.
+
+    The default ignores a model's size, so such an energy must not be ranked.
+    """
+    default_uj = sum(model.energy_uj for model in models if model.energy_kind == "default_estimate")
+    return default_uj * UNCERTAINTY_FACTORS["default_estimate"] > energy_uj
 
 
 def kind_of_old_record(energy_source: str) -> EnergyKind:

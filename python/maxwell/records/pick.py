@@ -47,13 +47,15 @@ class Pick(msgspec.Struct, frozen=True, kw_only=True):
     """The variants that are left out, because under a quarter of their tasks were scored."""
     is_priced: bool = False
     """Whether costs are compared in dollars, instead of joules."""
+    unranked: tuple[int, ...] = ()
+    """The variants that may be the cheapest, but whose joules rest on a default estimate."""
     failures: tuple[VariantFailure, ...] = ()
     """Those of the three variants that have the most."""
 
     @property
     def is_decided(self) -> bool:
         """Whether it has ended with every rival ruled out by scores. It can still be wrong."""
-        has_doubts = bool(self.rivals or self.unscored or self.failures)
+        has_doubts = bool(self.rivals or self.unscored or self.unranked or self.failures)
         return self.has_ended and self.choice is not None and not has_doubts
 
     @property

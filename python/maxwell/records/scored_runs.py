@@ -22,6 +22,7 @@ class ScoredRun(NamedTuple):
     """None if it was accepted without one."""
     cost_microusd: int = 0
     energy_uj: int = 0
+    has_default_energy: bool = False
     has_calls: bool = False
     has_unconfirmed_calls: bool = False
     has_extra_tries: bool = False
@@ -64,6 +65,7 @@ def scored_run(result: TaskResult, steps: int) -> ScoredRun | None:
         grade=grade,
         cost_microusd=max(0, cost_microusd),
         energy_uj=max(0, energy_uj),
+        has_default_energy=result.has_default_energy,
         has_calls=result.calls > sum(attempt.calls for attempt in left_out),
         has_unconfirmed_calls=bool(result.unconfirmed_microusd or result.unconfirmed_uj),
         has_extra_tries=bool(extra),
@@ -106,6 +108,7 @@ def unscored_try(result: TaskResult) -> ScoredRun | None:
         grade=TaskGrade(None),
         cost_microusd=max(0, attempt.cost_microusd - attempt.unconfirmed_microusd),
         energy_uj=max(0, attempt.energy_uj - attempt.unconfirmed_uj),
+        has_default_energy=result.has_default_energy,
     )
 
 

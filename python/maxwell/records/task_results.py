@@ -144,6 +144,8 @@ class TaskResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The part of `energy_uj` for model calls. Attempts before 0.4.0 are not counted."""
     unconfirmed_uj: int = 0
     """The part of `model_uj` for calls of unknown usage. Releases up to 0.4.0 did not record it."""
+    has_default_energy: bool = False
+    """Whether the energy of any of its jobs `rests_on_default`. Recorded from 0.7.0 on."""
     bits_q32: int = 0
     """The verified bits, in units of 2^-32."""
     delay_ns: int = 0

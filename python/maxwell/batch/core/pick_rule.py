@@ -2,6 +2,7 @@
 
 1. Each variant's mean is corrected by how easy its tasks were for the variants that have run more.
 2. The choice is the variant with the best mean, or the cheapest one within the margin of that.
+   A variant whose cost is unknown counts as dearer than all others.
 3. Each other variant is ruled out by one comparison. A cheaper one must be more than the margin
    behind the best, and any other less than the margin ahead of the choice.
 4. A variant is an open rival while its comparison is within 1.5 standard errors of failing.
@@ -85,7 +86,7 @@ def assess(pick: Pick, table: PickTable, tasks: int) -> Assessment:
     unscored = {n for n, column in columns.items() if n not in early and _lacks_scores(column)}
     scored = {n: column for n, column in columns.items() if column.totals[-1].scored_tasks}
     compared = {n: column for n, column in scored.items() if n not in unscored}
-    pick = replace(pick, unscored=tuple(sorted(unscored)), failures=_failures(columns))
+    pick = replace(pick, unscored=tuple(sorted(unscored)), unranked=(), failures=_failures(columns))
     if not compared:
         pick = replace(pick, choice=None, choice_tasks=0, rivals=tuple(sorted(early)))
         return Assessment(pick, {}, {})
@@ -95,11 +96,14 @@ def assess(pick: Pick, table: PickTable, tasks: int) -> Assessment:
     totals = [column.totals[-1] for column in compared.values()]
     is_priced = all(one.cost_microusd for one in totals)
     span = _grade_span(totals, margin) if uses_grades else 1.0
-    beliefs = _beliefs(compared, span, is_priced=is_priced)
+    costs = _known_costs(compared, is_priced=is_priced)
+    beliefs = _beliefs(compared, span, costs)
     leader = max(beliefs, key=lambda n: (beliefs[n].mean, -beliefs[n].cost))
-    qualified = (n for n in beliefs if beliefs[n].mean >= beliefs[leader].mean - margin)
+    qualified = [n for n in beliefs if beliefs[n].mean >= beliefs[leader].mean - margin]
     choice = min(qualified, key=lambda n: (beliefs[n].cost, -beliefs[n].mean))
     pick = replace(pick, choice=choice, choice_tasks=len(columns[choice].scores))
+    if pick.goal == "cheapest" and len(qualified) > 1:
+        pick = replace(pick, unranked=tuple(n for n in qualified if n not in costs))
 
     rivals = early - {choice}
     doubts: dict[int, float] = {}
@@ -148,7 +152,20 @@ def _grade_span(totals: list[Totals], margin: float) -> float:
     return max(span or margin, _SPAN_MIN)
 
 
-def _beliefs(columns: dict[int, Column], span: float, *, is_priced: bool) -> dict[int, _Belief]:
+def _known_costs(columns: dict[int, Column], *, is_priced: bool) -> dict[int, float]:
+    """Returns the mean cost of a run in dollars, or else in joules where those can be ranked."""
+    totals = {number: column.totals[-1] for number, column in columns.items()}
+    return {
+        number: max(1, one.cost_microusd if is_priced else one.energy_uj) / one.runs
+        for number, one in totals.items()
+        if is_priced or not one.has_default_energy
+    }
+
+
+def _beliefs(
+    columns: dict[int, Column], span: float, costs: dict[int, float]
+) -> dict[int, _Belief]:
+    unknown_cost = 2 * max(costs.values(), default=1)
     correlation = _correlation(list(columns.values()), span)
     means = _corrected_means(columns, correlation)
     overall = sum(means.values()) / len(means)
@@ -160,8 +177,7 @@ def _beliefs(columns: dict[int, Column], span: float, *, is_priced: bool) -> dic
         noise = (1 - correlation) * (squares + span * span / 2) / (totals.tasks + 1)
         size = totals.tasks + PRIOR_TASKS
         mean = (totals.tasks * means[number] + PRIOR_TASKS * overall) / size
-        cost = totals.cost_microusd if is_priced else totals.energy_uj
-        beliefs[number] = _Belief(mean, noise / size, noise, max(1, cost) / totals.runs)
+        beliefs[number] = _Belief(mean, noise / size, noise, costs.get(number, unknown_cost))
     return beliefs
 
 

@@ -44,6 +44,7 @@ class Totals(NamedTuple):
     """The runs that have had their try, with or without a score. Their costs follow."""
     cost_microusd: int = 0
     energy_uj: int = 0
+    has_default_energy: bool = False
 
     @property
     def mean(self) -> float:
@@ -63,6 +64,7 @@ class Totals(NamedTuple):
             self.runs + len(tries),
             self.cost_microusd + sum(run.cost_microusd for run in tries),
             self.energy_uj + sum(run.energy_uj for run in tries),
+            self.has_default_energy or any(run.has_default_energy for run in tries),
         )
 
 

@@ -8,10 +8,17 @@ const isWeighedInDollars = ({ batch }) => batch.standing?.resource === "dollars"
 const leaderName = standing => standing.leader?.split("@")[0] || SHARE_WORDS.unnamed;
 const perMillion = (solved, used) => Number(used) ? (solved * 1e6 / Number(used)).toLocaleString("en-US", { maximumSignificantDigits: 3 }) : "";
 
+// This follows maxwell/records/energy_kind.py.
+const DEFAULT_ESTIMATE_FACTOR = 20;
+function restsOnDefault({ models = [], used_uj: used }) {
+  const unlisted = { models: models.filter(model => model.energy_kind === "default_estimate") };
+  return DEFAULT_ESTIMATE_FACTOR * modelTotal(unlisted, "energy_uj") > Number(used);
+}
+
 function perJoule(process) {
   const { standing, has_judge: hasJudge } = process.batch;
   if (standing && !isWeighedInDollars(process)) return perMillion(standing.solved, standing.used);
-  return hasJudge ? perMillion(process.results, confirmedEnergy(process)) : "";
+  return hasJudge && !restsOnDefault(process) ? perMillion(process.results, confirmedEnergy(process)) : "";
 }
 
 const perDollar = process => isWeighedInDollars(process) ? perMillion(process.batch.standing.solved, process.batch.standing.used) : "";

@@ -79,7 +79,7 @@ function groupRow(group, optional, { hasBest, hasGrades, hasPick }) {
     intervalCell(group.share),
     ...hasGrades ? [estimateCell(group.grade, gradeNumber, "")] : [],
     amountCell(hasPick ? perRun(group.cost_microusd) : group.cost_per_solved_microusd, money),
-    amountCell(hasPick ? perRun(group.energy_uj) : group.energy_per_solved_uj, energy),
+    amountCell(hasPick && !group.has_default_energy ? perRun(group.energy_uj) : group.energy_per_solved_uj, energy),
     differenceCell(group, hasBest),
     make("td", "time", group.is_within_noise ? "within noise" : ""),
     ...optional.map(column => column.cell(group)),
