@@ -1,0 +1,95 @@
+"""The code that a command names, in a project with every kind of entry point."""
+
+from __future__ import annotations
+
+import random
+import shlex
+from typing import TYPE_CHECKING
+
+import pytest
+
+from maxwell.executor.named_code import named_code
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+SITE = ".venv/lib/python3.12/site-packages"
+FILES = {
+    "agent.py": '"""\nimport unused\n"""\nimport os, helper as h  # import unused\nimport numpy',
+    "helper.py": "def f():\n    from tools import (\n  search,\n  VALUE)\ntype New[T] = T",
+    "tools/__init__.py": "",
+    "tools/search.py": "from . import deep\nfrom .. import nothing",
+    "tools/deep.py": "",
+    "unused.py": "",
+    "data.py": "",
+    "pyproject.toml": '[project.scripts]\nsolve = "app.cli:main"',
+    "src/app/__init__.py": "",
+    "src/app/__main__.py": "from app.cli import main",
+    "src/app/cli.py": "import importlib\nimportlib.import_module('app.plugin')",
+    "src/app/plugin.py": "",
+    "mapped/lib/__init__.py": "",
+    "checks/judge.sh": '#!/bin/sh\n# it\'s\nD="$(cd "$(dirname "$0")" && pwd)"\npython3 "$D/a.py"',
+    "checks/a.py": "import sys\nsys.path.insert(0, str(HERE.parent / 'tools'))\nimport deep",
+    "tests/test_a.py": "import helper, shared",
+    "tests/shared.py": "",
+    "check.awk": "",
+    ".venv/pyvenv.cfg": "",
+    ".venv/bin/python": "",
+    ".venv/bin/installed": "#!/x/python\nfrom app.cli import main",
+    f"{SITE}/numpy/__init__.py": "",
+    f"{SITE}/app.pth": "ROOT/src\nimport site",
+    f"{SITE}/__editable___lib_finder.py": "MAPPING: dict[str, str] = {'lib': 'ROOT/mapped/lib'}",
+}
+AGENT = "agent.py helper.py tools/__init__.py tools/search.py tools/deep.py"
+APP = "src/app/__init__.py src/app/cli.py src/app/plugin.py"
+COMMANDS = {
+    "python3 -u -W ignore agent.py data.py": AGENT,
+    "env A=1 timeout -s KILL 5 python3 -m agent": AGENT,
+    "python3 -c 'import agent; agent.main()' data.py": AGENT,
+    "uv run --with rich agent.py": AGENT,
+    "uv run solve data.py": APP,
+    "uv run -m app": f"{APP} src/app/__main__.py",
+    ".venv/bin/installed": APP,
+    ".venv/bin/python -c 'import lib'": "mapped/lib/__init__.py",
+    "sh -c '. .venv/bin/activate; installed'": APP,
+    "checks/judge.sh": "checks/judge.sh checks/a.py tools/deep.py",
+    "bash -eo pipefail -c 'cd tools && python3 deep.py <../data.py 2>&1 | cat'": "tools/deep.py",
+    """sh -c 'test "$(python3 $PWD/unused.py)" = 1 > data.py'""": "unused.py",
+    "python3 -m pytest -q tests": "tests/test_a.py tests/shared.py",
+    "awk -f check.awk data.py": "check.awk",
+    "grep -f data.py agent.py": "",
+    "python3 - data.py": "",
+    "python3 missing.py data.py": "",
+}
+
+
+@pytest.fixture(scope="module")
+def project(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    root = tmp_path_factory.mktemp("project")
+    for name, text in FILES.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text.replace("ROOT", str(root)))
+        (root / name).chmod(0o755)
+    return root
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+def test_a_command_names_its_code_but_neither_data_nor_libraries(
+    project: Path, command: str
+) -> None:
+    found = named_code(shlex.split(command), project, {"PATH": "/usr/bin:/bin"})
+
+    assert {str(path.relative_to(project)) for path in found} == {*COMMANDS[command].split()}
+
+
+def test_any_text_yields_only_files(project: Path) -> None:
+    rng = random.Random(1)
+    pieces = [piece for text in (*COMMANDS, *FILES.values()) for piece in text.split()]
+    pieces += [*"\n\0'\"`;(\\", "$(", "x" * 300, "''"]
+    for _ in range(300):
+        words = rng.choices(pieces, k=rng.randrange(8))
+        for start in ([], ["uv", "run"], ["pytest"]):
+            assert all(path.is_file() for path in named_code([*start, *words], project, {}))
+        for start in (["sh", "-c"], ["python3", "-c"]):
+            found = named_code([*start, " ".join(words)], project, {})
+            assert all(path.is_file() for path in found)
