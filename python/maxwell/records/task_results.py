@@ -87,6 +87,8 @@ class TaskAttempt(msgspec.Struct, frozen=True, kw_only=True):
     """Whether its command failed unscored after a model had answered, so that a repeat is extra."""
     grade: float | None = None
     """The number that `--grade` read from its judge's output; see `records.grades`."""
+    error: str = ""
+    """The last line of its failed command's standard error, or else of its judge's output."""
 
     @property
     def awaits_judge(self) -> bool:
@@ -239,6 +241,20 @@ class TaskResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return "unsolved" if self.history[-1].verdict == "unsolved" else "unscored"
 
 
+class FailureGroup(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Tasks that have failed alike. Unless `folds` is 0, its texts are those of one of them."""
+
+    count: int
+    cause: str
+    reason: str = ""
+    """Empty if it only repeats the cause, or adds amounts to it."""
+    error: str = ""
+    folds: int = 0
+    """How loosely its tasks match; see `batch.core.failure_groups`."""
+    names: dict[int, str] = {}
+    """Up to 5 of them, as in `TaskGroup`."""
+
+
 class TaskGroup(msgspec.Struct, frozen=True, omit_defaults=True):
     """Some of a batch's tasks."""
 
@@ -247,6 +263,8 @@ class TaskGroup(msgspec.Struct, frozen=True, omit_defaults=True):
     """Up to 10 of them by index, each with its `id`, or else the name of its job."""
     causes: dict[str, int] = {}
     """Their number for each `Obstacle` or else `Cause`; in `not_judged_again`, for each `loss`."""
+    failures: tuple[FailureGroup, ...] = ()
+    """The largest first. Releases up to 0.6.0 did not record them."""
 
 
 class Scores(msgspec.Struct, frozen=True, kw_only=True):
