@@ -67,8 +67,13 @@ def test_run_in_which_the_judge_waited_does_not_count():
 
 def test_judge_that_waits_to_repeat_a_failed_call_has_not_reached_its_limit():
     failed = billed(SOLVED, last_error="503 overloaded").models
-    assert reached_limit(JOB_TIMEOUT, failed, had_full_time=True) == ""
-    assert reached_limit(JOB_TIMEOUT, billed(SOLVED).models, had_full_time=True) == "timeout"
+    assert reached_limit(JOB_TIMEOUT, failed, was_kept_by_calls=False, has_spent_funds=False) == ""
+    assert (
+        reached_limit(
+            JOB_TIMEOUT, billed(SOLVED).models, was_kept_by_calls=False, has_spent_funds=False
+        )
+        == "timeout"
+    )
 
 
 def test_first_run_still_counts_after_a_restart_and_a_kill():

@@ -15,7 +15,7 @@ HOARDER = f"{sys.executable} -c 'import signal; held = b\"x\" * (256 << 20); sig
 
 def test_comparison_counts_it_and_a_new_judge_can_accept_it(tmp_path):
     (tmp_path / "tasks.csv").write_text("id\na\nb\n")
-    options = ["--out=out", "--tasks=tasks.csv", "--vary=model=weak,strong", "--timeout=2s"]
+    options = ["--out=out", "--tasks=tasks.csv", "--vary=model=weak,strong", "--judge-timeout=2s"]
     command = ["sh", "-c", AGENT, "{model}", "{id}"]
     done = cli("run", *options, "--judge=sh", "--", *command, cwd=tmp_path)
     reason = REASON.format("time")
@@ -37,7 +37,9 @@ def test_comparison_counts_it_and_a_new_judge_can_accept_it(tmp_path):
     assert "crashed" not in why
     assert "no verdict" not in why
 
-    assert cli("resume", "--run=out", "--judge=true", "--timeout=1min", cwd=tmp_path).code == 0
+    assert (
+        cli("resume", "--run=out", "--judge=true", "--judge-timeout=1min", cwd=tmp_path).code == 0
+    )
 
 
 @pytest.mark.parametrize("kind", ["node", "cluster"])

@@ -432,6 +432,10 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     """Identifies the files and logs that a cluster keeps of an exited job, or is `empty`."""
     has_conflicts: bool | msgspec.UnsetType = msgspec.UNSET
     """With `results_missing`, whether a task's files had to be saved under new names."""
+    setback: str | msgspec.UnsetType = msgspec.UNSET
+    """`paused` or `crowded`, if that may have made the command of a batch's job fail."""
+    has_spent_default_budget: bool | msgspec.UnsetType = msgspec.UNSET
+    """True if the command of a batch's job has ended because it used up that budget by itself."""
     judging: Judging | msgspec.UnsetType = msgspec.UNSET
     """Set once a job's command has finished and gone to its judge, whatever became of that."""
     batch: BatchProgress | msgspec.UnsetType = msgspec.UNSET

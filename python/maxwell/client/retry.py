@@ -41,6 +41,7 @@ class RetryTerms(TypedDict, total=False):
     deadline: str | None
     parallel: int | None
     judge: str | None
+    judge_timeout: str | None
     grade: str | None
     failures_max: int | None
     preload: bool | None

@@ -158,6 +158,8 @@ class Terms(TypedDict, total=False):
     """Whether to import a Python command's libraries once, and fork each job of the batch."""
     judge: str | None
     """A shell command that runs after each attempt of a command; exit code 0 means solved."""
+    judge_timeout: str | None
+    """The judge's time limit, such as `30s`; five minutes by default."""
     grade: str | None
     """A regular expression whose one group captures a grade in the judge's output."""
     judge_only: Sequence[str]

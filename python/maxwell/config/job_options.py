@@ -246,7 +246,7 @@ JOB_OPTIONS: Final = (
         "deadline", field="deadline_ns", is_grantable=True,
         read=lambda table, key: table.duration_ns(key, default=None, minimum=1),
         flag=Flag("--timeout --deadline", "TIME", LIMITS, "submit retry",
-            "Time limit for the process, such as 75s."),
+            "Time limit for the process, such as 75s. It does not include the judge."),
     ),
     JobOption(
         "memory_max", is_grantable=True,
@@ -507,6 +507,14 @@ JOB_OPTIONS: Final = (
         flag=Flag("--judge", "COMMAND", BATCHES, "submit retry",
             "Shell command that runs after each attempt, in its directory and with its output as "
             "standard input. Exit code 0 means solved."),
+    ),
+    JobOption(
+        "judge_timeout", schema=SCORES_SCHEMA, field="judge_timeout_ns", workload="command",
+        requires=("judge", None),
+        read=lambda table, key: table.duration_ns(key, default=None, minimum=1),
+        flag=Flag("--judge-timeout", "TIME", BATCHES, "submit retry",
+            "Time limit for the judge. In a batch, an answer on which the judge reaches it twice "
+            "is unsolved.  [default: 5min]"),
     ),
     JobOption(
         "grade", schema=PRELOAD_SCHEMA, read=_grade_pattern, workload="command",

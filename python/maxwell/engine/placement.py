@@ -338,7 +338,7 @@ class Placement(Subsystem):
             "args": [unqualified_name(entry.name), *config.args],
             "horizon_uj": horizon,
             "memory_bytes_max": config.memory_max_bytes,
-            "deadline_ns": config.deadline_ns,
+            "deadline_ns": entry.time_limit_ns,
             **self._engine.spawn_fields(entry),
         }
 

@@ -225,7 +225,7 @@ def _judge_advice(batch: Process) -> list[str]:
     if "judge_limit" in scores_of(progress).unsolved.causes:
         command = _new_judge_command(batch)
         parts.append(
-            f"if the judge needs a higher --timeout or --memory-max, add it to `{command}`"
+            f"if the judge needs a higher --judge-timeout or --memory-max, add it to `{command}`"
         )
     rejects_all = not progress.succeeded and "wrong_answer" in scores_of(progress).unsolved.causes
     if rejects_all and not progress.judge_error:

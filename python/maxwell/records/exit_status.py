@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, Literal, TypeAlias
 
 import msgspec
 
 from maxwell.records.exit_causes import Cause
 from maxwell.records.states import Outcome
+
+Setback: TypeAlias = Literal["paused", "crowded"]
+"""What may have caused a failure of a batch's process, through no fault of its own.
+
+`crowded` means that it timed out after longer waits for a core than its clock leaves out.
+"""
 
 
 class ExitStatus(msgspec.Struct, frozen=True):
@@ -19,6 +25,7 @@ class ExitStatus(msgspec.Struct, frozen=True):
     """The text that people see. No code may depend on it; a user's kill request can set it."""
     exit_code: int | None = None
     unsupported: tuple[str, ...] = ()
+    setback: Setback | msgspec.UnsetType = msgspec.UNSET
 
     def message(self, op: str) -> dict[str, object]:
         """Returns the `kill` or `stop` message with which a cell records this status."""

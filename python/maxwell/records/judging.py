@@ -38,7 +38,7 @@ class Judging(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     exit_code: int | None = None
     """That of the judge."""
     reached_limit: str = ""
-    """`timeout` or `memory_max`, if that stopped a batch's judge and no wait was to blame."""
+    """The cause, such as `timeout`, if a limit stopped a batch's judge and no wait is to blame."""
     output: str = ""
     """The end of the output of a judge that did not accept the work."""
     output_digest: str = ""

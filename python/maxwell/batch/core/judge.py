@@ -77,6 +77,8 @@ def judged_task_status(
         return _without_verdict(judge, f"not scored (exit code {NOT_SCORED})")
     if problem := _call_problem(judge_models):
         return _without_verdict(judge, f"exit code {judge.exit_code}, after {problem}")
+    if judge.setback == "paused":  # Its own timeout for the answer's code may have expired.
+        return _without_verdict(judge, f"exit code {judge.exit_code}, after a pause")
     return command if command.exit_code else judged_status(command, judge)
 
 
@@ -99,12 +101,26 @@ def ungraded_status() -> ExitStatus:
 
 
 def reached_limit(
-    judge: ExitStatus, judge_models: Sequence[ModelBill], *, had_full_time: bool
+    judge: ExitStatus,
+    judge_models: Sequence[ModelBill],
+    *,
+    was_kept_by_calls: bool,
+    has_spent_funds: bool,
 ) -> str:
     """Returns `Judging.reached_limit`. After a failed call, a judge may wait to repeat it."""
-    if judge.cause == "timeout" and had_full_time and not _call_problem(judge_models):
-        return judge.cause
-    return judge.cause if judge.cause == "memory_max" else ""
+    match judge.cause:
+        case "memory_max" | "processes_max":
+            is_reached = True
+        case "timeout":
+            is_hindered = was_kept_by_calls or judge.setback == "crowded"
+            is_reached = not (is_hindered or _call_problem(judge_models))
+        case "energy_max":
+            is_reached = not _call_problem(judge_models)
+        case "budget_exhausted":
+            is_reached = has_spent_funds and not _call_problem(judge_models)
+        case _:
+            is_reached = False
+    return judge.cause if is_reached else ""
 
 
 def is_not_scored(status: ExitStatus) -> bool:

@@ -1,7 +1,7 @@
 """Decides when an answer is wrong because its judge cannot finish on it, as on an endless loop.
 
-Left unscored, such answers would drop out of a score and raise it. A judge that reaches its time or
-memory limit runs once more. If it does so again, the answer is unsolved as soon as the same judge
+Left unscored, such answers would drop out of a score and raise it. A judge that reaches one of
+its limits runs once more. If it does so again, the answer is unsolved as soon as the same judge
 has given a verdict on any other (`BatchCursor.has_judge_finished`), which may be in a later run.
 """
 
@@ -18,7 +18,13 @@ if TYPE_CHECKING:
     from maxwell.records.task_results import TaskAttempt, TaskResult
 
 _RUNS: Final = 2
-_LIMIT_WORDS: Final = {"memory_max": "memory", "timeout": "time"}
+_LIMIT_WORDS: Final = {
+    "budget_exhausted": "energy",
+    "energy_max": "energy",
+    "memory_max": "memory",
+    "processes_max": "process",
+    "timeout": "time",
+}
 
 
 def reached_limit_of(exited: Process) -> str:

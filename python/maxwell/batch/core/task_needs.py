@@ -22,7 +22,10 @@ _SHORT_TASK_CPU_NS: Final = 20_000_000
 """Such tasks spend most of their time being started, which costs less in groups."""
 _SHORT_TASKS_PER_CORE: Final = 16
 _TIMED_SHORT_TASKS_PER_CORE: Final = 4
-"""The next rows may be long ones, whose wait for cores would count towards their time limit."""
+"""The next rows may be long ones, which time out without a verdict on a tenth of a core."""
+_LONG_JUDGE_CPU_NS_MIN: Final = 2_000_000_000
+_LONG_JUDGES_PER_CORE: Final = 6
+"""With more, they would get too little of a core for their timeouts to count."""
 
 
 class TaskNeeds:
@@ -37,11 +40,19 @@ class TaskNeeds:
         self._halved_s = now_s
         self._peaks_bytes = deque[int](maxlen=_SAMPLES_MAX)
         self._short_in_row = 0
+        self._verdicts_cpu_ns = deque[int](maxlen=_SAMPLES_MAX)
 
     def add_ended(self, peak_bytes: int, cpu_ns: int) -> None:
         self._assumed_bytes //= 2
         self._peaks_bytes.append(peak_bytes)
         self._short_in_row = self._short_in_row + 1 if cpu_ns < _SHORT_TASK_CPU_NS else 0
+
+    def add_verdict(self, judge_cpu_ns: int) -> None:
+        self._verdicts_cpu_ns.append(judge_cpu_ns)
+
+    def is_long_judge(self, cpu_ns: int) -> bool:
+        """Returns whether a judge has computed for far longer than others, and may never end."""
+        return cpu_ns > max(_LONG_JUDGE_CPU_NS_MIN, 2 * max(self._verdicts_cpu_ns, default=0))
 
     def add_killed(self, peak_bytes: int, share_bytes: int) -> None:
         """Records a task that the host has killed while each could have had `share_bytes`.
@@ -64,14 +75,16 @@ class TaskNeeds:
         ended_bytes = _typical_peak(self._peaks_bytes)
         return max(self._assumed_bytes, ended_bytes, _typical_peak(running_peaks_bytes))
 
-    def busy_tasks_max(self, cores: int, *, has_time_limit: bool) -> int:
-        """Returns how many tasks may want a core at once.
+    def busy_tasks_max(self, cores: int, *, has_time_limit: bool, long_judges: int = 0) -> int:
+        """Returns how many tasks may want a core at once, including those with `long_judges`.
 
-        One waits, so that no core falls idle, unless its wait would use up the tasks' time limits.
+        Without a time limit, one waits, so that no core falls idle. Long judges hold up no others.
         """
         if has_time_limit:
-            return min(cores + self._short_in_row, _TIMED_SHORT_TASKS_PER_CORE * cores)
-        return min(cores + 1 + self._short_in_row, _SHORT_TASKS_PER_CORE * cores)
+            tasks = min(cores + self._short_in_row, _TIMED_SHORT_TASKS_PER_CORE * cores)
+        else:
+            tasks = min(cores + 1 + self._short_in_row, _SHORT_TASKS_PER_CORE * cores)
+        return tasks + min(long_judges, _LONG_JUDGES_PER_CORE * cores)
 
 
 def _typical_peak(peaks_bytes: Sequence[int]) -> int:

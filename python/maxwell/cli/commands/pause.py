@@ -42,7 +42,8 @@ def command(
     A VM is written to disk and releases its memory. A command or module is frozen in memory. A
     pending job does not start. Returns once the jobs are paused.
 
-    A paused job still pays rent, and ends when it can no longer pay or reaches its --timeout.
+    A paused job still pays rent, and ends when it can no longer pay. Its --timeout keeps running,
+    unless it is a command of a batch.
 
     A batch starts no more tasks, and ends once the running ones have finished.
     """

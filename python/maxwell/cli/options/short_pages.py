@@ -26,6 +26,7 @@ _NEW_BATCH: Final = {
     "--judge COMMAND": "Shell command that reads a job's output on standard input, and exits "
     "with 0 if the task is solved.",
     "--judge-only COLUMN": "Give this column to the judge, but not to the job.",
+    "--judge-timeout TIME": "Time limit for the judge; default 5min.",
     "--vary NAME=A,B": "Compare A and B as {NAME} on every task.",
     "--pick best|cheapest": "Run only what helps to choose a value of --vary.",
     "--escalate NAME=A,B": "Try A as {NAME}, then B on the unsolved tasks.",

@@ -22,6 +22,7 @@ from maxwell.daemon.storage.uploads import display_name
 from maxwell.engine.core.judged_exits import judging_of
 from maxwell.engine.core.process_reports import current_warnings, process_record, process_view
 from maxwell.engine.core.process_waits import waiting_reason
+from maxwell.engine.core.spending_limits import has_spent_default_budget
 from maxwell.engine.drivers.model_calls.key_driver import NO_WORKLOAD
 from maxwell.observe.event_log_replay import ProcessHistory, Sample
 from maxwell.observe.status_text import active_label
@@ -145,6 +146,8 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
         status = replace(status, loop=entry.calls.loop)
     if (judging := judging_of(entry)) is not None:
         status = replace(status, judging=judging)
+    if entry.is_batch_job and entry.job.kept is None:
+        status = _with_command_facts(status, entry)
     if config.gpus:
         is_queued = entry.waits.for_gpus and entry.exit_status is None and not entry.awaits_resume
         status = replace(
@@ -176,6 +179,18 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
         bits_q32=status.bits_q32 + earlier.bits_q32,
         preload_bill=add_preload_bills(status.preload_bill, earlier.preload_bill),
     )
+
+
+def _with_command_facts(status: Process, entry: ProcessEntry) -> Process:
+    """Adds what a batch needs to know to decide whether a job's command had a fair chance."""
+    command = entry.job.judged_exit or entry.judge.unjudged_exit or entry.exit_status
+    if command is None:
+        return status
+    # Rent in a pause may have taken the budget, unless the end of the budget caused that pause.
+    is_own_doing = command.setback != "paused" or entry.config.on_broke == "pause"
+    if command.cause == "budget_exhausted" and is_own_doing and has_spent_default_budget(entry):
+        return replace(status, has_spent_default_budget=True)
+    return replace(status, setback=command.setback) if command.setback else status
 
 
 def _sandbox_status(entry: ProcessEntry, sandbox: SandboxConfig) -> Sandbox:

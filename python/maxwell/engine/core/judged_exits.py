@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from maxwell.batch.core import judge as rules
 from maxwell.engine.core.exit_facts import job_facts
 from maxwell.engine.core.host_kills import blamed_on_host, is_killed_outright
+from maxwell.engine.core.spending_limits import has_spent_own_funds
 from maxwell.records.exit_policy import ExitFacts, after_exit
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.function_command import requires_grade
@@ -16,7 +17,6 @@ from maxwell.records.judging import Judging
 
 if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
-    from maxwell.engine.core.judge_clock import JudgeClock
     from maxwell.engine.core.judge_output import JudgeOutput
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.records.exit_policy import Decision
@@ -40,8 +40,6 @@ class JudgeState:
         self.has_verdict = False
         self.grade: float | None = None
         self.lacks_grade = False
-        self.clock: JudgeClock | None = None
-        """Set once the judge of a batch's job has started with a time limit."""
         self.reached_limit = ""
         """See `Judging.reached_limit`."""
         self.crash = ""
@@ -73,6 +71,7 @@ def apply_judge(entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | 
     """
     if entry.judge.function_error and (status.cause, status.exit_code) == ("exited", 1):
         status = rules.raised_status(status, entry.judge.function_error)
+    status = _with_setback(entry, status)
     if entry.config.judge:
         status = _judged_status(entry, status, stopping)
     if entry.judge.is_next:
@@ -82,6 +81,14 @@ def apply_judge(entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | 
         entry.judge.has_verdict = False
         entry.judge.is_work_void = entry.job.command_lacked_memory
     return status
+
+
+def _with_setback(entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
+    if entry.clock is None:
+        return status
+    if entry.clock.was_crowded and status.cause == "timeout":
+        return replace(status, setback="crowded")
+    return replace(status, setback="paused") if entry.clock.was_paused else status
 
 
 def _judged_status(
@@ -148,9 +155,11 @@ def _apply_verdict(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) 
         status = rules.ungraded_status()
     elif entry.is_batch_job:
         status = rules.judged_task_status(command, judge, entry.bill.models)
-        had_full_time = entry.judge.clock is not None and entry.judge.clock.had_full_time
         entry.judge.reached_limit = rules.reached_limit(
-            judge, entry.bill.models, had_full_time=had_full_time
+            judge,
+            entry.bill.models,
+            was_kept_by_calls=entry.clock is not None and entry.clock.was_kept_by_calls,
+            has_spent_funds=has_spent_own_funds(entry),
         )
     else:
         status = rules.judged_status(command, judge)

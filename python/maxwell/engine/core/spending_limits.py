@@ -86,17 +86,31 @@ def owner_exhausted(ledger: Ledger, job: ProcessEntry | None) -> ExitStatus | No
     return out_of_funds("its job's funds are used up")
 
 
+def has_spent_default_budget(entry: ProcessEntry) -> bool:
+    """Returns whether a process has only the shutdown reserve left of a default budget."""
+    if (budget_uj := entry.config.funding.budget_uj) is None:
+        return False
+    return entry.funds.budget_used_uj >= budget_uj - entry.funds.shutdown_reserve(budget_uj)
+
+
+def has_spent_own_funds(entry: ProcessEntry) -> bool:
+    """Returns whether a process that has run out of credits got all that its options allow."""
+    if entry.config.funding.is_refilled:
+        return has_spent_default_budget(entry)
+    has_short_grant = entry.funds.reduced_funds_uj and entry.job.continuation is None
+    return entry.placed and not has_short_grant
+
+
 def stop_status(entry: ProcessEntry, now_ns: int) -> ExitStatus | None:
     """Returns the exit status of a running command if a limit requires it to stop."""
     if status := energy_exhausted(entry):
         return status
     # `maxwell fund` extends a default budget, so a pausable job pauses at the end of it.
-    budget_uj = None if entry.config.on_broke == "pause" else entry.config.funding.budget_uj
-    used_uj = 0 if budget_uj is None else entry.funds.budget_used_uj
-    if budget_uj is not None and used_uj >= budget_uj - entry.funds.shutdown_reserve(budget_uj):
+    if entry.config.on_broke != "pause" and has_spent_default_budget(entry):
         return out_of_funds(
-            f"used {format_energy(used_uj)} of its default budget of "
-            f"{format_energy(budget_uj)} (the rest is reserved for shutdown)"
+            f"used {format_energy(entry.funds.budget_used_uj)} of its default budget of "
+            f"{format_energy(entry.config.funding.budget_uj or 0)} "
+            "(the rest is reserved for shutdown)"
         )
     if (sandbox := entry.config.sandbox) and (sandbox.owner or sandbox.stays):
         return None  # Its calls are refused, but its files are still needed.

@@ -61,6 +61,7 @@ class _BatchLoad:
         self.tasks: dict[int, int] = {}
         """The bytes that are set aside for each task."""
         self.busy: set[int] = set()
+        self.long_judges: set[int] = set()
         self.recount_due_s = now_s
         self.has_time_limit: Final = config.deadline_ns is not None
         self.command_peaks_bytes: Final[dict[int, int]] = {}
@@ -96,7 +97,11 @@ class MachineRoom:
         """Returns how many more of a batch's tasks can start before its own jobs wait for cores."""
         if (load := self._loads.get(batch)) is None:
             return self._cores
-        busy_max = load.needs.busy_tasks_max(self._cores, has_time_limit=load.has_time_limit)
+        busy_max = load.needs.busy_tasks_max(
+            self._cores,
+            has_time_limit=load.has_time_limit,
+            long_judges=len(load.long_judges & load.busy),
+        )
         if len(load.busy) >= busy_max and self._now_s() >= load.recount_due_s:
             load.busy = set(filter(self._is_busy, load.busy))
             load.recount_due_s = self._now_s() + _RECOUNT_S_PER_TASK * len(load.busy)
@@ -109,6 +114,11 @@ class MachineRoom:
     def has_just_started(self, batch: str) -> bool:
         load = self._loads.get(batch)
         return load is not None and self._now_s() < load.started_s + _STARTING_S
+
+    def _is_long_judge(self, load: _BatchLoad, task: ProcessEntry) -> bool:
+        if task.job.judged_exit is None or not task.is_alive:
+            return False
+        return load.needs.is_long_judge(self._processes.slot(task).cpu_ns)
 
     def _is_busy(self, number: int) -> bool:
         task = self._processes.by_number.get(number)
@@ -137,6 +147,8 @@ class MachineRoom:
         if task.judge.is_next:
             load.command_peaks_bytes[task.number] = peak
             return
+        if task.judge.has_verdict and task.slot is not None:
+            load.needs.add_verdict(task.slot.cpu_ns)
         if task.launch.lacked_memory or task.job.command_lacked_memory:
             tasks = sum(len(other.tasks) for other in self._loads.values())
             load.needs.add_killed(peak, self._usable_bytes // max(1, tasks))
@@ -189,6 +201,7 @@ class MachineRoom:
         usages = {task.number: usage_of(self._processes, task) for task in tasks}
         load.tasks.clear()
         load.busy = {number for number, usage in usages.items() if usage.is_busy}
+        load.long_judges = {task.number for task in tasks if self._is_long_judge(load, task)}
         running = sum(task.placed for task in tasks)
         load.needs.advance(self._now_s(), running=running, busy=len(load.busy))
         peaks = [

@@ -102,7 +102,7 @@ class CallBids:
     @property
     def excused_ns(self) -> int | None:
         task = self._task
-        return None if task.config.deadline_ns is None else task.call_status.held_ns
+        return None if task.time_limit_ns is None else task.call_status.held_ns
 
     @property
     def _task(self) -> ProcessEntry:

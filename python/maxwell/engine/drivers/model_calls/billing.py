@@ -375,7 +375,7 @@ class ModelCalls(PurseOwner):
         context.scheduler.track(self.gateway)
         if self._has_stale_queues and not (calls.is_waiting or calls.in_flight):
             self._join_queues()
-        if entry.config.deadline_ns is not None or context.mode != "node":
+        if entry.time_limit_ns is not None or context.mode != "node":
             flex_waits = self.gateway.flex_waits
             is_waiting = bool(calls.is_waiting or entry.call_status.wait or flex_waits)
             is_held = is_waiting and calls.in_flight.keys() <= flex_waits
@@ -502,7 +502,7 @@ class ModelCalls(PurseOwner):
         """Notes that the time ran out, and names the provider of a call that took much of it."""
         self._entry.call_status.has_timed_out = True
         now_ns = self._context.now_ns - self._entry.call_status.held_ns
-        long_wait_ns = min((self._entry.config.deadline_ns or 0) // 2, _LONG_REPLY_NS)
+        long_wait_ns = min((self._entry.time_limit_ns or 0) // 2, _LONG_REPLY_NS)
         for call in self.gateway.calls.in_flight.values():
             if call.step is None or call.reserved_at_ns is None:
                 continue

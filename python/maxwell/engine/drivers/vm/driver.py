@@ -330,13 +330,16 @@ class VmDriver(ProcessDriver):
 
     def _start_time_limit(self, tree: CommandTree) -> Message:
         entry = tree.entry
-        if (left_ns := entry.config.deadline_ns) is None:
-            return {}
-        if (earlier := entry.job.earlier_usage) is not None and entry.job.judged_exit is None:
+        left_ns = entry.time_limit_ns
+        earlier = entry.job.earlier_usage if entry.job.judged_exit is None else None
+        if left_ns is not None and earlier is not None:
             left_ns = max(0, left_ns - (earlier.died_ns - earlier.born_ns))
+        if entry.is_batch_job:
+            self._clocks.start(entry, left_ns).was_paused = earlier is not None
+        if left_ns is None:
+            return {}
         # The worker kills without a warning, which would lose the guest's files.
         tree.deadline_ns = self._engine.clock.elapsed_ns + left_ns
-        self._start_judge_clock(tree, left_ns)
         if self._may_extend_time_limit(entry):
             return {"deadline_ns": None}
         return {"deadline_ns": left_ns + self.drain_ns}
@@ -436,7 +439,7 @@ class VmDriver(ProcessDriver):
         if status := self._early_stops.pop(entry.pid, None):
             super().stop(entry, status)
         slot, now_ns = self._engine.settle(entry), self._engine.clock.elapsed_ns
-        if (due_ns := vm.tree.due_ns) is not None and now_ns >= due_ns:
+        if self._is_overdue(vm.tree, now_ns):
             if entry.calls is not None:
                 entry.calls.on_time_limit()
             vm.monitor.terminate(JOB_TIMEOUT, now_ns)
