@@ -55,14 +55,14 @@ class ShellStep(NamedTuple):
         """Whether the command's result differs from the documented one."""
         if self.command.startswith("echo "):
             return self.output != self.expected_output
-        if "error: " in self.expected_output or "did not succeed" in self.expected_output:
+        if "error: " in self.expected_output or self.expected_code:
             return self.code != 1
         return self.code not in (ACCEPTED_RUN_CODES if "maxwell run " in self.command else {0})
 
     @property
     def expected_code(self) -> int:
         """The exit code of a batch's command that has run to its end."""
-        return 1 if "did not succeed" in self.expected_output else 0
+        return 1 if "unsolved: " in self.expected_output else 0
 
     @property
     def missing_lines(self) -> list[str]:

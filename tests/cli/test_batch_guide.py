@@ -38,7 +38,7 @@ def test_guide_runs_judges_compares_and_escalates(tmp_path):
         assert done.returncode == exit_code, done.stderr
         return done.stdout + done.stderr
 
-    score = "2 solved, 1 unsolved (c), 0 unscored"
+    score = "2 solved, 1 unsolved, 0 unscored"
     summary = follow("--name numbers", 1)
     assert score in summary
     assert "--preload used" in summary
@@ -49,7 +49,7 @@ def test_guide_runs_judges_compares_and_escalates(tmp_path):
     assert re.search(r"gpt-4.1-nano +8/12", follow("--name sums", 1))
     assert "gpt-4.1-mini" in follow("--by model", 0)
     assert "pick: model=gpt-4.1-mini, as the cheapest in dollars" in follow("--pick cheapest", 0)
-    assert "12 succeeded" in follow("--escalate model=", 0)
+    assert "12 solved" in follow("--escalate model=", 0)
 
 
 def test_python_section_runs_as_a_script(tmp_path):

@@ -192,7 +192,7 @@ def test_run_directory_that_a_sandbox_can_write_gets_a_warning(work, capsys, fol
 def test_name_defaults_to_the_only_batch_or_job_of_a_run(work):
     maxwell(*RUN, "--out=batch", "--tasks-max=1", "--", "test", "-e", "ready", cwd=work)
     (work / "ready").touch()
-    assert "2 succeeded" in maxwell("resume", "--run=batch", cwd=work).err
+    assert "2 solved" in maxwell("resume", "--run=batch", cwd=work).err
     assert maxwell("retry", "--run=batch", cwd=work).code == 0
     assert maxwell("why", "--run=batch", cwd=work).out.startswith(b"quiz")
     maxwell("run", "--out=job", "--", "true", cwd=work)

@@ -138,7 +138,7 @@ def test_batch_of_a_fleet_file_gets_no_advice_that_would_be_refused(daemon, subm
     fleet = '[[process]]\nname = "fleet"\ncommand = ["false"]\ncount = 2\nparallel = 1\n'
     (tmp_path / "fleet.toml").write_text(fleet)
     submit("fleet.toml")
-    assert daemon.cli("wait", "fleet").err.endswith("2 tasks did not succeed (exit code 1)\n")
+    assert daemon.cli("wait", "fleet").err.endswith("2 × exit code 1 (fleet-1, fleet-2)\n")
 
 
 @pytest.mark.parametrize("lacks", ["dollars", "energy"])

@@ -60,7 +60,7 @@ def run(request, tmp_path, provider, shared_deployment):
 def test_reply_cut_at_the_agents_maximum_is_named_and_stays_unsolved(run):
     agent = (sys.executable, "ask.py", "{model}", "{tokens}", "hi")
     summary = run("--judge=grep -q stop", "--", *agent)
-    assert "2 solved, 1 unsolved (a), 0 unscored" in summary
+    assert "2 solved, 1 unsolved, 0 unscored" in summary
     assert f"1 reply {OWN_MAXIMUM}" in summary
     assert f"with exit code 1, after a reply was {OWN_MAXIMUM}" in summary
     assert f"1 reply {OWN_MAXIMUM}" in run.ask("why")
@@ -75,11 +75,11 @@ def test_reply_cut_at_the_agents_maximum_is_named_and_stays_unsolved(run):
 def test_crash_of_the_judge_is_named_and_stays_unsolved(run):
     Path("judge.py").write_text("assert {'a': True, 'b': False}[input()]")
     summary = run("--judge", f"{PYTHON} judge.py", "--", "echo", "{id}")
-    assert "1 solved, 2 unsolved (b, c), 0 unscored" in summary
+    assert "1 solved, 2 unsolved, 0 unscored" in summary
     assert "its judge crashed instead of rejecting an answer" in summary
     for text in (summary, run.ask("why")):
-        assert "1 failed: its judge crashed with KeyError (exit code 1)" in text
-        assert "1 failed: its judge rejected it with exit code 1" in text
+        assert "1 × its judge crashed with KeyError (exit code 1)" in text
+        assert "1 × wrong answer" in text
     assert "crashed with KeyError" in run.ask("why", task="-3")
     assert "crashed" not in run.ask("why", task="-2")
 
@@ -101,7 +101,7 @@ def test_misspelt_step_is_explained_once_and_needs_a_new_batch(run):
 
 def test_judge_is_not_blamed_for_a_failed_command(run):
     summary = run("--judge", f"{PYTHON} -c 'input()'", "--", "sh", "-c", "exit 2", "{id}")
-    assert "3 failed: exit code 2" in summary
+    assert "3 × exit code 2" in summary
     assert "judge keeps failing" not in summary
     assert "crashed" not in summary
 
@@ -144,7 +144,7 @@ def test_timeout_names_a_stalled_provider(run, stream):
     Path("tasks.csv").write_text("id,prompt\na,[[latency_ms=13000]]\n")
     agent = (sys.executable, "-IS", "ask.py", "gpt-4o", "200", "{prompt}", *stream)
     summary = run("--timeout=12s", "--judge=grep -q stop", "--", *agent)
-    assert "0 solved, 1 unsolved (a)" in summary
+    assert "0 solved, 1 unsolved" in summary
     for text in (summary, run.ask("why")):
         assert "wait for a reply from openai (gpt-4o)" in text
 
@@ -187,7 +187,7 @@ def test_misspelt_model_is_not_blamed_on_the_grade_or_the_answer(run, code):
     agent = (sys.executable, "ask.py", "gtp-41", "200", "{id}")
     summary = run("--total-spend-max=5USD", judge, r"--grade=grade (\d+)", "--", *agent)
     assert "0 solved, 0 unsolved, 3 unscored" in summary
-    assert "3 tasks did not succeed (exit code 1)" in summary
+    assert "unscored: 3 × exit code 1" in summary
     assert 'refused (no price is known for "gtp-41"' in summary
     assert "did you mean 'gpt-4.1'?" in summary
     assert "--grade" not in summary

@@ -127,16 +127,16 @@ def test_exceptions_are_counted_by_type_and_75_gives_no_verdict(project):
 
         tasks = ["good", "low", "key", "key", "assert", "text", "unsure", "broken agent"]
         run = maxwell.run_batch(agent, tasks, judge=judge, out="out")
-        assert "2 failed: its judge crashed with KeyError" in str(run)
+        assert "2 × its judge crashed with KeyError" in str(run)
     """)
     assert column(rows, "score") == ["solved", *["unsolved"] * 5, "unscored", "unsolved"]
     assert column(rows, "grade") == [0.25, *[-1.5] * 5, None, -1.5]
     assert 'case "assert": assert not answer' in rows[4]["judge_output"]
     for text in (project.errors, project.cli("why", "agent", "--run", "out").stdout):
-        assert "2 failed: its judge crashed with KeyError" in text
-        assert "1 failed: its judge crashed with AssertionError" in text
-        assert "1 failed: its judge crashed with TypeError" in text
-        assert "1 failed: its function raised TimeoutError" in text
+        assert "2 × its judge crashed with KeyError" in text
+        assert "1 × its judge crashed with AssertionError" in text
+        assert "1 × its judge crashed with TypeError" in text
+        assert "1 × its function raised TimeoutError" in text
 
 
 def test_result_that_is_no_boolean_is_named_in_the_judges_output(project):
@@ -165,7 +165,7 @@ def test_only_the_judges_return_value_accepts_and_grades(project):
     """)
     assert column(rows, "score") == ["unsolved", "unsolved", "solved", "solved"]
     assert [row.get("grade") for row in rows] == [None] * 4
-    assert "2 failed: its judge crashed with SystemExit" in project.errors
+    assert "2 × its judge crashed with SystemExit" in project.errors
     assert "should exit with 75" not in project.errors
 
 

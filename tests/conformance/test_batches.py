@@ -83,7 +83,7 @@ def test_submit_wait_reports_failed_indexes(kind, shared_deployment, work, journ
     command = ("sh", "-c", SCRIPT, journal)
     done = cli("submit", *flags, "--count=4", "--parallel=2", "--", *command, cwd=work)
     assert done.code == 1, done.err
-    assert "3 succeeded, 1 failed; failed indexes: 3" in done.err
+    assert "3 solved, 1 unsolved, 0 unscored" in done.err
     assert_script_ran(journal, work)
 
 

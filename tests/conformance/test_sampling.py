@@ -53,7 +53,7 @@ def test_shuffled_pilot_of_repetitions_meets_its_threshold(mode, shared_deployme
             solved_min="50%",
         )
         assert batch.wait() == 0
-        assert "2 solved, 2 unsolved (c/1, c/2), 0 unscored" in batch.printed
+        assert "2 solved, 2 unsolved, 0 unscored" in batch.printed
         assert "--solved-min 50% is reached: 2 of the pilot's 4 runs solved (50%)" in batch.printed
         assert "the whole list of 5 tasks (10 runs) would cost about " in batch.printed
         rows = batch.rows()

@@ -84,7 +84,7 @@ def test_resume_keeps_a_wrong_answer_and_retry_counts_its_extra_try(batch):
     assert batch.wait() == 1
     assert column(batch, "cause") == ["wrong_answer", "", ""]
     assert agent_runs() == ["a", "b", "c"]
-    assert_printed(batch, "2 solved, 1 unsolved (a), 0 unscored")
+    assert_printed(batch, "2 solved, 1 unsolved, 0 unscored")
 
     batch.retry()
     assert batch.wait() == 0

@@ -19,7 +19,7 @@ def test_comparison_counts_it_and_a_new_judge_can_accept_it(tmp_path):
     command = ["sh", "-c", AGENT, "{model}", "{id}"]
     done = cli("run", *options, "--judge=sh", "--", *command, cwd=tmp_path)
     reason = REASON.format("time")
-    assert "3 solved, 1 unsolved (b/weak), 0 unscored" in done.err
+    assert "3 solved, 1 unsolved, 0 unscored" in done.err
     assert reason in done.err
     assert "--judge COMMAND" in done.err
     assert ["weak", "1/2"] in [line.split()[1:3] for line in done.err.splitlines()]

@@ -51,8 +51,9 @@ def test_total_is_explained_and_calls_span_a_retry(deployment, provider, tmp_pat
         terms = {"tasks": numbers(4), "total_spend_max": "0.05USD", "cwd": tmp_path, "env": env}
         node.submit(command, name="paid", parallel=1, **terms).wait()
         why = home.request("why", "paid").splitlines()
-        assert {"1 failed: exit code 1", "spent 0.04 USD of 0.05 USD"} <= set(why)
-        assert any(line.startswith("per successful task: 0.04 USD and ") for line in why)
+        assert "spent 0.04 USD of 0.05 USD" in why
+        assert why[1].startswith("unsolved: 1 × exit code 1")
+        assert any(line.startswith("per solved task: 0.04 USD and ") for line in why)
         job_why = " ".join(home.request("why", "paid-1", "-v").split())
         assert ("and cost 0.02 USD" in job_why, "of 0.05 USD" in job_why) == (True, False)
         assert "run `maxwell resume paid --total-spend-max 0.11USD --node " in why[-1]

@@ -94,7 +94,7 @@ def test_total_stops_a_batch_and_a_retry_finishes_it(daemon, provider, work, iso
     with maxwell.connect_sync(daemon.state) as node:
         assert node.process(f"{name}-3").info().spend_max_microusd == 1_000_000
     done = on(daemon, *retry)
-    assert (done.code, "has succeeded" in done.err) == (0, True)
+    assert (done.code, "is solved" in done.err) == (0, True)
 
 
 def test_rejected_key_cancels_the_queue(daemon, provider, work, isolation):

@@ -59,7 +59,7 @@ def test_corrected_keys_change_the_score_and_run_no_agent(batch, tmp_path):
     batch.resume(tasks="tasks.csv", judge=JUDGE)
     assert finished() == ([False, True, False, True, True], "12345")
     if isinstance(batch, CommandLine):
-        assert "2 unsolved (Set/0, task_id=1)" in " ".join(batch.printed.split())
+        assert "(Set/0, task_id=1)" in " ".join(batch.printed.split())
         assert [row["key"] for row in batch.rows()] == ["7", "2", "8", "5", "4"]
 
     for task, expected in [("Set/0", "112345"), ("task_id=1", "1123345"), ("1", "11123345")]:

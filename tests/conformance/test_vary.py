@@ -42,7 +42,7 @@ def test_pilot_and_added_rows_have_every_variant(mode, shared_deployment):
             tasks_max=1,
         )
         assert batch.wait() == 1
-        assert "1 unsolved (a/y/1)" in batch.printed
+        assert "(a/y/1)" in batch.printed
         if mode == "run":
             assert "1 compared, 1 left out" in Path("out/comparison.svg").read_text()
         Path("more.csv").write_text("answer,id\nx,c\nx,a\n")

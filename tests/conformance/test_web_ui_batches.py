@@ -65,7 +65,7 @@ def test_batch_is_paged_filtered_and_linked(site, tmp_path):
                 await page.enter(control, "")
 
             await page.click("a[href='/?job=pack']")
-            await page.await_text("#progress-text", "100 % of 60 jobs done: 52 succeeded, 8 failed")
+            await page.await_text("#progress-text", "100 % of 60 jobs done: 52 solved, 8 unsolved")
             await page.screenshot(tmp_path / "batch.png")
             assert await page.texts("#one-command") == [shlex.join(COMMAND)]
             await page.enter("#jobs-status", "failed")
@@ -98,7 +98,7 @@ def test_largest_batch_opens_from_its_url(site, tmp_path):
 
     async def check():
         async with open_page(CHROMIUM, tmp_path, f"{url}&job=big&jobs-page=x&status=x") as page:
-            await page.await_text("#progress-text", "5 succeeded, 2 active, 99,993 queued")
+            await page.await_text("#progress-text", "0 unscored, 2 active, 99,993 queued")
             await page.await_text("#jobs tr", "big-5finished")
             await page.await_text("#batches", "99,993")
             await page.screenshot(tmp_path / "big.png")
@@ -141,9 +141,9 @@ def test_tasks_are_explained_listed_and_downloaded(site, tmp_path):
 
     async def check():
         async with open_page(CHROMIUM, tmp_path, f"{url}&job=eval") as page:
-            await page.await_text("#batch-details", "1 failed: exit code 3")
-            await page.await_text("#batch-details", "1 solved, 1 unsolved (eval-2), 0 unscored")
-            await page.await_text("#batch-details", "Per successful task")
+            await page.await_text("#batch-details", "unsolved: 1 × exit code 3 (eval-2)")
+            await page.await_text("#progress-text", "1 solved, 1 unsolved, 0 unscored")
+            await page.await_text("#batch-details", "Per solved task")
             await page.await_text("#tasks", f"eval-1{MARKUP}0solved")
             await page.screenshot(tmp_path / "tasks.png")
             await page.run(

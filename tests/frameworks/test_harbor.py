@@ -2,6 +2,7 @@
 
 import csv
 import os
+import re
 import shutil
 import sys
 from pathlib import Path
@@ -120,7 +121,7 @@ def test_oracle_needs_no_key_and_unsupported_task_stays_in_the_score(project, im
     options = ("--escalate", "agent=nop,oracle", "--parallel", "2", "--", "--agent", "{agent}")
     done = project.execute(*RECIPE, *options, timeout_s=1_200)
     assert done.returncode != 0
-    assert "1 unscored (gpu)" in done.stdout + done.stderr
+    assert re.search(r"unscored: 1 × .*\(gpu\)", done.stdout + done.stderr)
     assert steps(results(project)["linked"]) == ("0", "0", "1", "1"), done.stderr
     assert (shared.read_text(), (task / "task.toml").read_text()) == (dockerfile, SMALL)
 

@@ -56,11 +56,10 @@ def unconfirmed(cents):
 def test_wrong_answers_are_a_result_and_extra_tries_are_counted_apart():
     batch = new_batch(3, judge="check")
     run(batch, REJECTED, LOST, ACCEPTED)
-    score = "1 solved, 1 unsolved (t1), 1 unscored (t2); could be 33.3 to 66.7 % of the 3 attempted"
+    score = "1 solved, 1 unsolved, 1 unscored; could be 33.3 to 66.7 % of the 3 attempted"
     assert batch_summary(status(batch)).endswith(score)
-    assert batch_lines([status(batch)], None)[-1] == f"b: {score}"
+    assert batch_lines([status(batch)], None)[-1] == "b: could be 33.3 to 66.7 % of the 3 attempted"
     assert advised(batch) == ["resume b"]
-    assert "1 of them is unscored; to continue" in ending_hint(status(batch))
     run(batch := resumed(batch), ACCEPTED)
     assert advised(batch) == []
     run(batch := retried(batch), ACCEPTED)
@@ -146,7 +145,7 @@ def test_reservations_are_not_the_cost_of_a_success():
     batch = new_batch(2, total=300 * CENT)
     run(batch, replace(billed(SOLVED), used_uj=2 * 10**6), unconfirmed(46))
     batch.cursor.cancel(CRASH)
-    assert "per successful task: 0.01 USD and 2.00 J" in explain_batch(status(batch))
+    assert "per solved task: 0.01 USD and 2.00 J" in explain_batch(status(batch))
     assert advised(batch) == ["resume b"]
 
 
@@ -213,10 +212,13 @@ def test_interruption_is_not_blamed_for_earlier_failures():
         pass_delay(batch)
     batch.cursor.cancel(CTRL_C)
     batch.end_attempt(running, KILLED)
-    assert " s (interrupted by the user): 3 failed; score" in batch_summary(status(batch))
-    failures = "1 failed: its judge rejected it; 1 failed: not scored: exit code 75"
-    interrupted = "1 more failed because the batch stopped"  # With it, they add up to the 3.
-    assert f"are unscored; {failures}; {interrupted}; to continue" in ending_hint(status(batch))
+    outcome, *failures = explain_batch(status(batch)).splitlines()[:4]
+    assert " s (interrupted by the user): 0 solved, 1 unsolved, 2 unscored" in outcome
+    assert failures == [
+        "unsolved: 1 × wrong answer (t2)",
+        "unscored: 1 × exit code 75 (t3)",
+        "unscored: 1 × killed on request (t1)",
+    ]
     assert "for the first failure, see `maxwell why b-2`" in explain_batch(status(batch))
 
 

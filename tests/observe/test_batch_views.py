@@ -56,7 +56,6 @@ def test_hint_names_the_total_when_nothing_was_cancelled():
     )
     assert not ending_hint(status)
     assert ending_hint(replace(status, outcome="finished")) == (
-        "1 task did not succeed (the batch's --total-spend-max does not cover a call); "
         "to continue, run `maxwell resume eval --total-spend-max 1.02USD`"
     )
 
@@ -84,16 +83,12 @@ def test_hint_explains_a_loop_before_a_retry(others, job):
     assert hint.endswith("run `maxwell retry eval`")
 
 
-def test_looping_task_is_stopped_in_every_view():
-    status = batch(failed=1, failures={"loop": 1}, failed_indexes=(7,))
-    for text in (explain_batch(status), progress_line(status)):
-        assert "1 stopped" in text
-        assert "failed" not in text
-    mixed = batch(failed=3, failures={"loop": 1, "timeout": 2}, failed_indexes=(1, 2, 3))
-    assert "2 failed, 1 stopped; failed or stopped indexes: 1-3" in explain_batch(mixed)
-    columns = [line.split()[4:6] for line in batch_lines([mixed], None)]
-    assert columns == [["failed", "stopped"], ["2", "1"]]
-    assert "stopped" not in batch_lines([batch(failed=1)], None)[0]
+def test_a_status_without_scores_shows_no_estimate_as_its_score():
+    status = batch(failed=3, failures={"loop": 1, "timeout": 2})
+    outcome, *failures = explain_batch(status).splitlines()[:3]
+    assert outcome.endswith(": 0 solved, 3 unsolved or unscored")
+    assert failures == ["not solved: 2 × timed out", "not solved: 1 × stopped in a loop"]
+    assert batch_lines([status], None)[0].split()[3:6] == ["solved", "unsolved", "unscored"]
 
 
 @pytest.mark.parametrize(
@@ -118,14 +113,13 @@ def test_why_and_the_summary_state_the_same_energy(kind, basis):
     assert energy in explain_batch(status)
 
 
-def test_details_rank_failures_and_give_bits_per_joule():
+def test_details_give_bits_per_joule():
     failures, delays_ns = {"exit code 2": 1, "timeout": 5}, {"tokens": 10**9}
     status = batch(10**6, succeeded=4, failed=6, failures=failures, delays_ns=delays_ns)
     lines = detail_lines(replace(status, used_uj=8 * 10**6, bits_q32=16 << 32))
-    assert lines[:2] == ["5 failed: timed out", "1 failed: exit code 2"]
-    assert lines[2].startswith("per successful task: 0.25 USD and 2")
-    assert lines[3].endswith("or 2.00 bits per joule")
-    assert lines[4].startswith("time lost to the limit on tokens: 1")
+    assert lines[0].startswith("per solved task: 0.25 USD and 2")
+    assert lines[1].endswith("or 2.00 bits per joule")
+    assert lines[2].startswith("time lost to the limit on tokens: 1")
 
 
 def test_adopted_result_of_a_single_job_is_explained():

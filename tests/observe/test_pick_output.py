@@ -125,4 +125,4 @@ def test_only_unscored_runs_get_advice():
     assert not ending_hint(status("finished", pick, scores=Scores(unsolved=unsolved), **counts))
     scores = Scores(unsolved=TaskGroup(4), unscored=TaskGroup(1))
     hint = ending_hint(status("finished", pick, scores=scores, **counts))
-    assert hint.endswith("and 1 of them is unscored; to continue, run `maxwell resume b`")
+    assert hint == "to continue, run `maxwell resume b`"

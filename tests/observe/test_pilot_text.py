@@ -24,7 +24,7 @@ def pilot(*exits):
 
 def test_score_and_estimate_cover_the_pilot():
     ended = status(pilot(billed(ACCEPTED, CENT), billed(REJECTED, 3 * CENT)))
-    assert batch_summary(ended).endswith("1 solved, 1 unsolved (t2), 0 unscored")
+    assert batch_summary(ended).endswith("1 solved, 1 unsolved, 0 unscored")
     assert estimate_text(ended).startswith(
         "the whole list of 1,000 tasks would cost about 20.00 USD"
     )

@@ -56,6 +56,20 @@ def test_unscored_task_shows_the_end_of_its_errors_and_the_providers():
     ]
 
 
+def test_an_exception_is_named_first_however_long_its_message():
+    error = "agents.UsageLimitExceeded: the next request " + "is too much " * 14 + "for it"
+    outputs = TaskOutputs(job_errors="frame\n" * 50 + f"{error}\n", judge="FAILED\n")
+    values = dict.fromkeys("abc", "code\n" * 20)
+    lines = summary(outputs, replace(WRONG, error=error), values=values)
+    assert lines[2].startswith("  error     agents.UsageLimitExceeded: the next")
+    assert " ".join(lines).count("for it") == 1
+
+
+def test_a_judges_short_error_is_not_repeated():
+    lines = summary(TaskOutputs(judge="expected 42\n"), replace(WRONG, error="expected 42"))
+    assert [line for line in lines if "42" in line] == ["  judge     expected 42"]
+
+
 def test_extra_try_and_replaced_verdict_are_named():
     first = replace(WRONG, work=AttemptWork(replaced=(Judgement("solved"),)))
     second = replace(WRONG, number=2, verdict="solved")

@@ -214,13 +214,11 @@ class User:
     def _check_summary(self, rows):
         assert "no model call was counted" not in self._printed
         counts = Counter(row["score"] for row in rows)
-        if counts["solved"] == len(rows):
-            assert f"{len(rows)} succeeded" in self._printed
-        else:
-            unsolved = ", ".join(row["id"] for row in rows if row["score"] == "unsolved")
-            names = f" ({unsolved})" if unsolved else ""
-            text = f"score: {counts['solved']} solved, {counts['unsolved']} unsolved{names}"
-            assert f"{text}, {counts['unscored']} unscored" in self._printed
+        scores = ("solved", "unsolved", "unscored")
+        assert ", ".join(f"{counts[score]} {score}" for score in scores) in self._printed
+        for score in scores[1:]:
+            groups = re.findall(rf"^(?:maxwell: )?{score}: (\d+) ×", self._printed, re.MULTILINE)
+            assert sum(map(int, groups)) == counts[score], self._printed
         if any(row["extra_tries"] for row in rows):
             solved = sum(row["solved_without_extra_tries"] for row in rows)
             assert f"; {solved} solved without the" in self._printed

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, Literal
 from maxwell.config.batches import member_name
 from maxwell.config.variants import variants
 from maxwell.observe.batch_estimates import higher_total_microusd
-from maxwell.observe.batch_explanation import avoided_lines, failure_lines, ranked_failures
+from maxwell.observe.batch_explanation import avoided_lines
 from maxwell.observe.batch_scores import progress_of, scores_of
 from maxwell.observe.call_table import escaped
 from maxwell.observe.limit_advice import cost_argument, cut_notice, cut_text, higher_limit
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from maxwell.records.model_bill import ModelBill
 
 _UNREACHED_SERVICE: Final = re.compile(r"^its judge crashed with \S*(Timeout|Connect|RateLimit)")
-_FAILURES_SHOWN: Final = 3
 _REMEDIES: Final = {
     "credit": "add credit at the provider",
     "key": "export a valid key",
@@ -47,17 +46,13 @@ _REPAIRABLE: Final = frozenset(
 
 
 def ending_hint(batch: Process) -> str:
-    """Says why a finished batch has tasks left; otherwise empty.
-
-    Adds how to go on, unless `cut_warning` has that.
-    """
+    """Says how to go on with a finished batch, unless `cut_warning` does; otherwise empty."""
     progress = progress_of(batch)
     if batch.outcome is None or not (progress.failed or progress.cancelled):
         return ""
     if _has_complete_pick(progress):
         return "; ".join(_judge_advice(batch))  # Unsolved runs are what tells variants apart.
-    parts = _pick_failures(progress) or [_failure_text(batch), *_failures_before_stop(batch)]
-    parts += avoided_lines(progress)
+    parts = [*failure_clauses(progress), *avoided_lines(progress)]
     if progress.pick is None:  # A pick's statements have it.
         parts.append(unfilled_text(batch))
     if progress.omitted:
@@ -75,7 +70,7 @@ def cut_warning(process: Process) -> str:
     replies = total(process.models).truncated - process.batch.earlier_truncated
     if replies <= 0 or not (process.batch.failed and process.batch.retryable):
         return ""
-    text = f"{cut_text(replies)}, and such tasks count as failed"
+    text = f"{cut_text(replies)}, and such tasks are not solved"
     advice = next_step(process) if process.outcome else ""
     return f"{text}; {advice}" if advice else text
 
@@ -149,52 +144,6 @@ def _is_total_exhausted(batch: Process, causes: Collection[str]) -> bool:
         return True
     # While most of the total is left, it was another limit, such as the account's energy.
     return "other_limit" in causes and 2 * total(batch.models).cost_microusd >= limit
-
-
-def _pick_failures(progress: BatchProgress) -> list[str]:
-    """Gives a pick's errors by variant, and counts the failed runs that this leaves out."""
-    if progress.pick is None or not progress.pick.failures:
-        return []
-    parts = failure_clauses(progress)
-    named = sum(failure.runs for failure in progress.pick.failures)
-    if (more := scores_of(progress).unscored.count - named) > 0:
-        parts.append(f"{more:,} more {'is' if more == 1 else 'are'} unscored")
-    return parts
-
-
-def _failure_text(batch: Process) -> str:
-    progress = progress_of(batch)
-    if not (count := progress.failed + progress.cancelled - progress.omitted):
-        return ""
-    if is_clean_pilot(progress):
-        return ""
-    if batch.paused_by_user and not progress.failed:
-        return f"the pause left {format_count(count, row_noun(progress))}"
-    text = f"{format_count(count, row_noun(progress))} did not succeed"
-    failures = [words for words, _ in ranked_failures(progress.failures)]
-    if failures and not batch.reason:  # The outcome line has the reason.
-        more = "; …" if len(failures) > _FAILURES_SHOWN else ""
-        text += f" ({'; '.join(failures[:_FAILURES_SHOWN])}{more})"
-    if 0 < (unscored := _unscored(progress) - progress.omitted) < count:
-        text += f", and {unscored:,} of them {'is' if unscored == 1 else 'are'} unscored"
-    return text if progress.retryable else f"{text} on any step"
-
-
-def _failures_before_stop(batch: Process) -> list[str]:
-    """Lists the failures of a stopped batch that the reason for its stop does not explain.
-
-    The others are then counted too, so that the numbers add up to the failed tasks.
-    """
-    if not batch.reason:
-        return []
-    failures = dict(progress_of(batch).failures)
-    stopped = failures.pop(batch.reason, 0) + failures.pop(batch.cause or "", 0)
-    lines = failure_lines(failures)
-    if len(lines) > _FAILURES_SHOWN:
-        lines = [*lines[:_FAILURES_SHOWN], "…"]
-    if lines and stopped:
-        lines.append(f"{stopped:,} more failed because the batch stopped")
-    return lines
 
 
 def next_step(batch: Process) -> str:

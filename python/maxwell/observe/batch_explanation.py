@@ -1,14 +1,13 @@
-"""Explains a whole batch: its failures, its costs and its progress."""
+"""Explains a whole batch: its costs and its progress."""
 
 from __future__ import annotations
 
 import shlex
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from maxwell.config.batches import member_name
 from maxwell.observe.batch_estimates import payable_tasks, seconds_per_task
-from maxwell.observe.batch_format import task_counts
-from maxwell.observe.batch_scores import judge_error_text, progress_of, shown_scores
+from maxwell.observe.batch_scores import judge_error_text, progress_of, run_counts
 from maxwell.observe.batch_shares import confirmed_energy_uj, share_lines
 from maxwell.observe.call_table import label
 from maxwell.observe.limit_advice import limit_suffix
@@ -23,48 +22,18 @@ from maxwell.records.overruns import soft_overrun_text
 from maxwell.units import NS_PER_S, format_cost, format_count
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from maxwell.api.models import BatchProgress, Process
-
-CAUSE_WORDS: Final = {
-    "signal": "ended by a signal",
-    "trap": "trapped",
-    "start_failed": "could not be started",
-    "budget_exhausted": "ran out of credits",
-    "energy_max": "reached --energy-max",
-    "spend_max": "reached --spend-max",
-    "loop": "stopped in a loop",
-    "memory_max": "reached the memory limit",
-    "host_memory": "killed by the host for lack of memory",
-    "processes_max": "reached the limit on processes",
-    "timeout": "timed out",
-    "kill_requested": "killed on request",
-    "grant_ended": "the grant ended",
-    "node_shutdown": "the node shut down",
-    "node_lost": "the node was lost",
-    "supervisor_lost": "the supervisor was lost",
-    "vm_failed": "the VM failed",
-    "restore_failed": "could not be restored",
-    "judge_failed": "the judge gave no verdict; `maxwell logs JOB` has its output",
-    "results_missing": "the results are missing",
-}
-"""The keys of `BatchProgress.failures` that are not already in words."""
 
 
 def detail_lines(batch: Process) -> list[str]:
-    """Describes failures by cause, spending, the cost of a success, and the time lost to limits."""
+    """Describes spending, the cost of a success, and the time lost to limits."""
     progress = progress_of(batch)
-    lines = failure_lines(progress.failures)
-    if progress.judge_error:
-        lines.append(judge_error_text(progress))
+    lines = [judge_error_text(progress)] if progress.judge_error else []
     if (bill := total(batch.models)).reached_own_max:
         lines.append(own_max_text(bill))
     lines += avoided_lines(progress)
-    if cancelled := progress.cancelled - progress.omitted:
-        lines.append(f"{cancelled:,} cancelled: {batch.reason or 'the batch is ending'}")
     if progress.skipped:
-        lines.append(f"{progress.skipped:,} skipped: not needed for the pick, which can be wrong")
+        lines.append(f"skipped: {progress.skipped:,} × not needed for the pick, which can be wrong")
     if progress.total_spend_max_microusd is not None:
         lines.append(f"spent {_spending(batch)}")
         if uncounted := uncounted_text(batch.models):  # Without a total, `bill_text` has both.
@@ -122,7 +91,7 @@ def _cost_of_success(batch: Process) -> str:
         text += " and without unconfirmed calls"
     if uncounted_text(batch.models):
         text = f"at least {text}"
-    return f"per successful task: {text}"
+    return f"per solved task: {text}"
 
 
 def avoided_lines(progress: BatchProgress) -> list[str]:
@@ -155,12 +124,8 @@ def progress_line(batch: Process) -> str:
     may_end_early = progress.pick is not None and not progress.pick.has_ended
     parts = [f"{batch.name}: {ended:,} of {'at most ' if may_end_early else ''}{planned:,} done"]
     parts += filter(None, [pick_clause(progress)])
-    counts = task_counts(progress)
-    if (scores := shown_scores(progress)) is None:
-        failures = {key: counts[key] for key in ("failed", "stopped")}
-    else:
-        failures = {"unsolved": scores.unsolved.count, "unscored": scores.unscored.count}
-    parts += [f"{count:,} {key}" for key, count in failures.items() if count]
+    counts = run_counts(progress)
+    parts += [f"{counts[key]:,} {key}" for key in ("unsolved", "unscored") if counts[key]]
     parts.append(f"{progress.active:,} active")
     if batch.models or progress.total_spend_max_microusd is not None:
         parts.append(_spending(batch))
@@ -170,19 +135,6 @@ def progress_line(batch: Process) -> str:
         parts.append(f"{'at most' if may_end_early else 'about'} {seconds(pace_s * payable)} left")
         parts += [f"the total covers about {payable:,} more"] if payable < left else []
     return ", ".join(parts)
-
-
-def failure_lines(failures: Mapping[str, int]) -> list[str]:
-    return [
-        f"{count:,} {words}" if words == CAUSE_WORDS["loop"] else f"{count:,} failed: {words}"
-        for words, count in ranked_failures(failures)
-    ]
-
-
-def ranked_failures(failures: Mapping[str, int]) -> list[tuple[str, int]]:
-    """Returns each kind of failure in words, with its count, the most frequent first."""
-    groups = sorted(failures.items(), key=lambda item: -item[1])
-    return [(CAUSE_WORDS.get(cause, cause), count) for cause, count in groups]
 
 
 def _spending(batch: Process) -> str:

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from itertools import groupby
 from textwrap import wrap
 from typing import TYPE_CHECKING
 
-from maxwell.observe.batch_scores import loss_text, progress_of, score_text, shown_scores
+from maxwell.observe.batch_scores import loss_text, progress_of, run_counts, score_notes, score_text
 from maxwell.observe.column_fitting import Column, plain_lines, short_name
 from maxwell.observe.number_format import joules, seconds
 from maxwell.observe.pick_text import pick_clause
@@ -16,37 +15,22 @@ from maxwell.units import format_cost
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from maxwell.api.models import BatchProgress, Process
+    from maxwell.api.models import Process
     from maxwell.records.run_metrics import ProcessRecord
 
-_COUNTERS = {
-    "queued": 0, "active": 0, "succeeded": 0, "failed": 0, "stopped": 0, "cancelled": 2,
-    "omitted": 2, "skipped": 2,
-}  # fmt: skip
-"""The task states to show, with their column ranks."""
-_RARE_STATES = ("stopped", "omitted", "skipped")
-
-
-def task_counts(progress: BatchProgress) -> dict[str, int]:
-    """Counts tasks by the state that text shows, in which a looping task is not `failed`."""
-    stopped = progress.failures.get("loop", 0)
-    split = {
-        "failed": progress.failed - stopped,
-        "stopped": stopped,
-        "cancelled": progress.cancelled - progress.omitted,
-    }
-    return {key: split[key] if key in split else getattr(progress, key) for key in _COUNTERS}
+_COUNTERS = {"queued": 0, "active": 0, "solved": 0, "unsolved": 0, "unscored": 0, "skipped": 2}
+"""The counts to show, with their column ranks."""
 
 
 def batch_lines(batches: Sequence[Process], width: int | None) -> list[str]:
-    """Returns a header and one line per batch, and then the scores that say more."""
-    counts = [task_counts(b.batch) for b in batches if b.batch]
+    """Returns a header and one line per batch, and then what qualifies their scores."""
+    counts = [run_counts(b.batch) for b in batches if b.batch]
     columns = [
         Column(title="batch", cells=[short_name(b.name) for b in batches], rank=0, justify="left"),
         *(
             Column(title=key, cells=[f"{row[key]:,}" for row in counts], rank=rank)
             for key, rank in _COUNTERS.items()
-            if key not in _RARE_STATES or any(row[key] for row in counts)
+            if key != "skipped" or any(row[key] for row in counts)
         ),
         Column(title="age", cells=[seconds(b.age_ms / 1_000) for b in batches], rank=3),
         Column(title="energy", cells=[joules(b.energy_uj) for b in batches], rank=1),
@@ -55,21 +39,11 @@ def batch_lines(batches: Sequence[Process], width: int | None) -> list[str]:
     ]
     lines = plain_lines(columns, width)
     for batch in batches:
-        if score := _score(progress_of(batch)):
-            line = f"{short_name(batch.name)}: {score}"
+        progress = progress_of(batch)
+        if notes := [*score_notes(progress), *filter(None, [loss_text(progress)])]:
+            line = f"{short_name(batch.name)}: {'; '.join(notes)}"
             lines += wrap(line, width, subsequent_indent="  ") if width else [line]
     return lines
-
-
-def _score(progress: BatchProgress) -> str:
-    """Returns the score, unless the number of successes says it all."""
-    if (scores := shown_scores(progress)) is None:
-        return ""
-    loss = loss_text(progress)
-    if loss:
-        return f"{score_text(progress)}; {loss}"
-    is_mixed = progress.failed or progress.cancelled or scores.extra_tries
-    return score_text(progress) if is_mixed else ""
 
 
 def cost_columns(processes: Sequence[Process | ProcessRecord]) -> list[Column]:
@@ -95,30 +69,10 @@ def wait_columns(processes: Sequence[Process]) -> list[Column]:
 def batch_summary(status: Process) -> str:
     """Describes a batch's progress or result in one line."""
     progress = progress_of(status)
-    tasks = task_counts(progress)
-    counts = ", ".join(f"{n:,} {key}" for key, n in tasks.items() if n)
     is_paused = status.paused_by_user and status.outcome == "finished"
     state = "paused" if is_paused else status.outcome or status.state
     text = f"{status.name} {state} after {seconds(status.age_ms / 1_000)}"
     if status.reason and not is_paused:  # After a count, it would seem to explain those tasks.
         text += f" ({status.reason})"
-    text += f": {counts}"
-    if progress.failed and not (progress.columns and progress.scores):
-        more = ",…" if progress.failed > len(progress.failed_indexes) else ""
-        states = " or ".join(key for key in ("failed", "stopped") if tasks[key])
-        text += f"; {states} indexes: {_ranges(progress.failed_indexes)}{more}"
-    if score := _score(progress):
-        text += f"; score: {score}"
-    if pick := pick_clause(progress):
-        text += f"; {pick}"
-    return text + model_error_suffix(status)
-
-
-def _ranges(numbers: Sequence[int]) -> str:
-    """Abbreviates ascending numbers.
-
-    >>> _ranges([1, 2, 3, 7])
-    '1-3,7'
-    """
-    runs = ([n for _, n in run] for _, run in groupby(enumerate(numbers), lambda p: p[1] - p[0]))
-    return ",".join(f"{run[0]}-{run[-1]}" if len(run) > 1 else str(run[0]) for run in runs)
+    parts = [score_text(progress), loss_text(progress), pick_clause(progress)]
+    return f"{text}: {'; '.join(filter(None, parts))}{model_error_suffix(status)}"

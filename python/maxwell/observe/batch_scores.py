@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from maxwell.config.variants import varied_names
 from maxwell.observe.call_table import escaped
@@ -10,8 +10,12 @@ from maxwell.records.old_scores import estimated_scores
 from maxwell.units import format_count
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from maxwell.api.models import BatchProgress, Process
-    from maxwell.records.task_results import Scores, TaskGroup
+    from maxwell.records.task_results import Scores
+
+_SCORES: Final = ("solved", "unsolved", "unscored")
 
 
 def progress_of(batch: Process) -> BatchProgress:
@@ -24,43 +28,48 @@ def scores_of(progress: BatchProgress) -> Scores:
     return progress.scores or estimated_scores(progress.failures, progress.steps)
 
 
-def shown_scores(progress: BatchProgress) -> Scores | None:
-    """Returns None for a batch that only counts its jobs, and for an old status."""
-    scores = progress.scores
-    if scores is not None and (progress.columns or progress.has_judge or scores.extra_tries):
-        return scores
-    return None
+def run_counts(progress: BatchProgress) -> dict[str, int]:
+    """Counts the runs by their score or state. With those outside a pilot, they add up to all."""
+    unsolved = scores_of(progress).unsolved.count
+    return {
+        "solved": progress.succeeded,
+        "unsolved": unsolved,
+        "unscored": progress.failed - unsolved + progress.cancelled - progress.outside_pilot,
+        "skipped": progress.skipped,
+        "active": progress.active,
+        "queued": progress.queued,
+    }
 
 
-def score_text(progress: BatchProgress, *, has_names: bool = True) -> str:
-    """Gives the score, and also that without any extra tries. Empty unless scores are shown."""
-    if (scores := shown_scores(progress)) is None:
-        return ""
-    groups = {"unsolved": scores.unsolved, "unscored": scores.unscored} if has_names else {}
-    counts = dict(progress.score_counts)
-    counts["unscored"] -= progress.outside_pilot
-    text = ", ".join(
-        f"{counts[score]:,} {score}{_names(groups.get(score), counts[score])}"
-        for score in ("solved", "unsolved", "unscored")
-    )
-    if progress.skipped:
-        text += f", {progress.skipped:,} skipped"
+def score_text(progress: BatchProgress) -> str:
+    """Gives the counts of the runs, and what qualifies them."""
+    counts = run_counts(progress)
+    parts = [f"{count:,} {key}" for key, count in counts.items() if count or key in _SCORES]
+    if progress.scores is None and progress.failed:  # An estimate must not pass for a score.
+        parts[1:3] = [f"{counts['unsolved'] + counts['unscored']:,} unsolved or unscored"]
+    return "; ".join([", ".join(parts), *score_notes(progress)])
+
+
+def score_notes(progress: BatchProgress) -> list[str]:
+    """Gives the score without extra tries, and the range that unscored tasks leave open."""
+    if (scores := progress.scores) is None:
+        return []
+    notes: list[str] = []
     if scores.extra_tries:
         tries = "extra try" if scores.extra_tries == 1 else f"{scores.extra_tries:,} extra tries"
-        solved = counts["solved_without_extra_tries"]
-        text += f"; {solved:,} solved without the {tries}"
-    if scores.unscored.count and not varied_names(progress.vary):  # Each value has its own range.
-        text += _range_text(counts["solved"], counts["unsolved"], scores.unscored.count)
-    return text
+        solved = progress.score_counts["solved_without_extra_tries"]
+        notes.append(f"{solved:,} solved without the {tries}")
+    is_scored = progress.succeeded or scores.unsolved.count
+    if is_scored and scores.unscored.count and not varied_names(progress.vary):
+        notes.append(_range_text(progress.succeeded, scores.unsolved.count, scores.unscored.count))
+    return notes
 
 
 def _range_text(solved: int, unsolved: int, unscored: int) -> str:
-    """Gives the range of the share of the attempted tasks, unless nothing is known of it."""
-    if not (solved or unsolved):
-        return ""
+    """Gives the range of the share of the attempted tasks."""
     attempted = solved + unsolved + unscored
     low, high = 100 * solved / attempted, 100 * (solved + unscored) / attempted
-    return f"; could be {low:.1f} to {high:.1f} % of the {attempted:,} attempted"
+    return f"could be {low:.1f} to {high:.1f} % of the {attempted:,} attempted"
 
 
 def loss_text(progress: BatchProgress) -> str:
@@ -68,7 +77,7 @@ def loss_text(progress: BatchProgress) -> str:
     group = scores_of(progress).not_judged_again
     if not group.count:
         return ""
-    tasks = format_count(group.count, "task") + _names(group, group.count)
+    tasks = format_count(group.count, "task") + names_text(group.names, group.count)
     reasons = " or ".join(map(escaped, group.causes)) or "see `maxwell why JOB`"
     return f"an attempt of {tasks} could not be judged again: {reasons}"
 
@@ -81,9 +90,10 @@ def judge_error_text(progress: BatchProgress) -> str:
     return f"no task is solved, and the judge keeps failing with: {output}"
 
 
-def _names(group: TaskGroup | None, count: int) -> str:
-    if group is None or not group.names:
+def names_text(names: Mapping[int, str], count: int) -> str:
+    """Lists some of `count` tasks in parentheses, after a space. Empty without names."""
+    if not names:
         return ""
-    names = ", ".join(escaped(name) for _, name in sorted(group.names.items()))
-    more = count - len(group.names)
-    return f" ({names} and {more:,} more)" if more > 0 else f" ({names})"
+    text = ", ".join(escaped(name) for _, name in sorted(names.items()))
+    more = count - len(names)
+    return f" ({text} and {more:,} more)" if more > 0 else f" ({text})"

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.config.schema import RESERVE_PPM_DEFAULT
 from maxwell.observe.batch_advice import cut_warning, ending_hint
 from maxwell.observe.batch_explanation import detail_lines, excess_lines
+from maxwell.observe.batch_failures import failure_lines
 from maxwell.observe.batch_format import batch_lines, batch_summary, cost_columns, wait_columns
 from maxwell.observe.column_fitting import GAP, Column, plain_lines, short_name
 from maxwell.observe.discount_format import discount_lines
@@ -155,12 +156,17 @@ def exit_status_text(process: Process) -> str:
     return f"{process.name} {text}{model_error_suffix(process)}"
 
 
+def outcome_lines(process: Process) -> list[str]:
+    """Returns the exit status, and for a batch why any of its tasks are not solved."""
+    return [exit_status_text(process), *(failure_lines(process) if process.batch else ())]
+
+
 def explain_batch(batch: Process) -> str:
     """Describes a batch's progress, its bill, its failures and the waits of its model calls."""
     has_total = batch.batch and batch.batch.total_spend_max_microusd is not None
     bill = "; ".join([bill_text(batch, has_cost=not has_total), *delay_parts(total(batch.models))])
     savings = discount_lines(total(batch.models), batch.discounts)
-    lines = [exit_status_text(batch), bill, *_preload_lines(batch), *savings]
+    lines = [*outcome_lines(batch), bill, *_preload_lines(batch), *savings]
     lines += wait_lines(batch.call_wait)
     if batch.batch:  # A node also keeps the adopted results of single jobs among its batches.
         advice = soft_limit_advice(batch, batch.batch.total_spend_max_microusd, is_batch=True)
@@ -172,14 +178,15 @@ def explain_batch(batch: Process) -> str:
 def short_bill(process: Process) -> list[str]:
     """Returns the outcome, dollars and energy of a batch or job, from its status alone."""
     estimate = filter(None, [estimate_text(process)])
+    outcome = outcome_lines(process)
     if not (models := process.models):
-        return [exit_status_text(process), bill_text(process), *_preload_lines(process), *estimate]
+        return [*outcome, bill_text(process), *_preload_lines(process), *estimate]
     limit_microusd = process.spend_max_microusd
     if process.batch:
         limit_microusd = process.batch.total_spend_max_microusd
     overruns = excess_lines(process) or overrun_lines(models, is_soft=process.has_soft_limit)
     return [
-        exit_status_text(process),
+        *outcome,
         spending_line(models, limit_microusd, is_soft=process.has_soft_limit),
         _energy_text(process),
         *_preload_lines(process),

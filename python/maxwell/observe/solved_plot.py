@@ -67,7 +67,7 @@ def _draw(axes: Axes, progress: BatchProgress) -> None:
     count = progress.count - progress.skipped
     label = "all tasks that were not skipped" if progress.skipped else "all tasks"
     axes.axhline(count, color=INK, linestyle=":", linewidth=1, label=label)
-    axes.set_title(score_text(progress, has_names=False), fontsize="medium", loc="left")
+    axes.set_title(score_text(progress), fontsize="medium", loc="left")
     axes.set_xlim(left=0)
     axes.set_ylim(0, count * 1.05)
     axes.yaxis.set_major_locator(MaxNLocator(integer=True))

@@ -50,7 +50,12 @@ def summary_lines(facts: TaskFacts, *, state: str, width: int) -> list[str]:
     title = state if facts.job.outcome is None else _verdict(facts)
     (lines,) = fit([Excerpt(title, 3)], width=width, lines_max=3)
     lines.append("")
-    rows = [*_input_rows(facts.task.values), *_output_rows(facts), *_record_rows(facts)]
+    rows = [
+        *_error_rows(facts, width - _INDENT),
+        *_input_rows(facts.task.values),
+        *_output_rows(facts),
+        *_record_rows(facts),
+    ]
     excerpts = [excerpt for _, excerpt in rows]
     fitted = fit(excerpts, width=width - _INDENT, lines_max=_BODY_LINES_MAX)
     for (label, _), texts in zip(rows, fitted, strict=True):
@@ -73,6 +78,13 @@ def _verdict(facts: TaskFacts) -> str:
     return f"{title} ({reason})" if reason else title
 
 
+def _error_rows(facts: TaskFacts, width: int) -> Iterator[_Row]:
+    """Gives the start of the error, which names an exception. Outputs show only their ends."""
+    error = facts.attempt.error
+    if error and not (len(error) <= width and facts.outputs.judge.rstrip().endswith(error)):
+        yield "error", Excerpt(error, 3)
+
+
 def _input_rows(values: Mapping[str, str]) -> Iterator[_Row]:
     """Gives the first long values lines of their own, and lists the others together."""
     long_columns = [name for name, text in values.items() if len(text) > _SHORT_VALUE_LENGTH_MAX]
@@ -93,8 +105,9 @@ def _output_rows(facts: TaskFacts) -> Iterator[_Row]:
     outputs, work = facts.outputs, facts.attempt.work
     yield "answer", Excerpt(_or_no_output(outputs.job), 6, prefers_end=True)
     is_clean = work is not None and work.command.cause == "exited" and not work.command.exit_code
-    if outputs.job_errors.strip() and not (is_clean and outputs.job.strip()):
-        yield "stderr", Excerpt(outputs.job_errors, 4, prefers_end=True)
+    errors = outputs.job_errors.rstrip().removesuffix(facts.attempt.error)
+    if errors.strip() and not (is_clean and outputs.job.strip()):
+        yield "stderr", Excerpt(errors, 4, prefers_end=True)
     if was_judged(facts.attempt, has_judge=has_judge(facts.batch)):
         yield "judge", Excerpt(_or_no_output(outputs.judge), 5, prefers_end=True)
     elif has_judge(facts.batch):

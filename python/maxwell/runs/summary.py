@@ -27,10 +27,7 @@ def bill_lines(node: SyncNode, process: Process, verbose: int = 0) -> list[str]:
     is_pilot_done = is_clean_pilot(process.batch) if process.batch else False
     if process.batch and (process.models or is_pilot_done) and not verbose:
         lines = short_bill(process) + step_lines(process.batch) + _daily_lines(node, process)
-        if hint := ending_hint(process):
-            is_expected = process.exit_code == 0 or is_pilot_done
-            lines.append(hint if is_expected else f"warning: {hint}")
-        return lines
+        return [*lines, *filter(None, [ending_hint(process)])]
     try:
         lines = node.ask(requests.bill(process.name)).splitlines()
     except MaxwellError:  # The node has stopped or is unreachable.

@@ -148,7 +148,7 @@ def describe_idle(command: Command, status: Process, *, has_new_judge: bool) -> 
     nothing = f"nothing to {command}"
     is_decided = batch.pick is not None and batch.pick.is_decided
     if batch.succeeded == batch.count:
-        text = f"every task of {name} has succeeded; {nothing}"
+        text = f"every task of {name} is solved; {nothing}"
     elif (batch.skipped and not batch.omitted) or (batch.omitted and is_decided):
         text = f"{name} has made its pick, and has {nothing}"
         if batch.skipped:
@@ -159,7 +159,7 @@ def describe_idle(command: Command, status: Process, *, has_new_judge: bool) -> 
         text = f"the pilot of {name} has {nothing}; `maxwell resume {name}` runs the rest"
     else:
         rows = format_count(batch.count, row_noun(batch))
-        text = f"{name} has {nothing}; {batch.succeeded:,} of {rows} succeeded"
+        text = f"{name} has {nothing}; {batch.succeeded:,} of {rows} are solved"
     if has_new_judge or batch.has_judge:
         text += (
             "; to judge it again, also after editing the judge's script, run "

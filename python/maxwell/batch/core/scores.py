@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from msgspec.structs import replace
 
+from maxwell.batch.core.failure_groups import failure_of, for_reading, with_failure, without_failure
 from maxwell.records.grades import lowered_floor
 from maxwell.records.old_scores import obstacle_of_old_reason
 from maxwell.records.task_results import Scores, TaskGroup
@@ -53,6 +54,11 @@ def with_scores(progress: BatchProgress, scores: Scores) -> BatchProgress:
         "solved_without_extra_tries": progress.succeeded - scores.solved_by_extra_tries,
     }
     is_graded = progress.is_graded or scores.has_grades
+    unsolved, unscored = (
+        replace(group, failures=for_reading(group.failures))
+        for group in (scores.unsolved, scores.unscored)
+    )
+    scores = replace(scores, unsolved=unsolved, unscored=unscored)
     return replace(progress, scores=scores, score_counts=counts, is_graded=is_graded)
 
 
@@ -74,20 +80,32 @@ class _GroupTally:
         self._count = group.count
         self._names = dict(group.names)
         self._causes = dict(group.causes)
+        self._failures = list(group.failures)
 
     def count(self, index: int, cause: str, sign: int) -> None:
         self._count += sign
         if sign < 0:
             self._names.pop(index, None)
         elif len(self._names) < NAMES_MAX:
-            self._names[index] = self._results.name(index)[:_NAME_LENGTH_MAX]
+            self._names[index] = self._name(index)
         if (tasks := self._causes.get(cause, 0) + sign) <= 0:
             self._causes.pop(cause, None)
         elif cause in self._causes or len(self._causes) < _CAUSES_MAX:
             self._causes[cause] = tasks
 
+    def count_failure(self, index: int, result: TaskResult, sign: int) -> None:
+        self.count(index, _cause(result), sign)
+        if sign < 0:
+            self._failures = without_failure(self._failures, failure_of(result), index)
+        else:
+            failure = replace(failure_of(result), names={index: self._name(index)})
+            self._failures = with_failure(self._failures, failure)
+
+    def _name(self, index: int) -> str:
+        return self._results.name(index)[:_NAME_LENGTH_MAX]
+
     def group(self) -> TaskGroup:
-        return TaskGroup(self._count, self._names, self._causes)
+        return TaskGroup(self._count, self._names, self._causes, tuple(self._failures))
 
 
 class _Tally:
@@ -107,7 +125,7 @@ class _Tally:
         """Adds a task, or subtracts it."""
         if result.outcome == "failed":
             group = self._unsolved if result.score == "unsolved" else self._unscored
-            group.count(index, _cause(result), sign)
+            group.count_failure(index, result, sign)
         if loss := _loss(result):
             self._not_judged_again.count(index, loss, sign)
         if extra_tries := result.extra_tries:

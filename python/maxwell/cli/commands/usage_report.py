@@ -208,8 +208,7 @@ def _print_tasks(batch: ProcessView, *, csv: bool, json: bool) -> None:
             print_note(
                 f"maxwell: not listed: {rows} that the pilot left out; --csv and --json have them"
             )
-        if score := score_text(progress):
-            print_note(f"maxwell: score: {score}")
+        print_note(f"maxwell: {score_text(progress)}")
         for line in summary_lines(shown_comparison(batch, status)):
             print_note(f"maxwell: {line}")
     if progress.pick is not None and (csv or json):

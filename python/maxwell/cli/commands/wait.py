@@ -61,6 +61,7 @@ def command(
     from maxwell.cli.ui.threshold_outcome import has_threshold, report_exit_code
     from maxwell.client.requests import returncode
     from maxwell.observe.batch_advice import cut_warning, ending_hint
+    from maxwell.observe.batch_failures import failure_lines
     from maxwell.observe.process_list_format import exit_status_text
     from maxwell.runs.pause_notices import warn_while_waiting
 
@@ -99,9 +100,9 @@ def command(
             elif process.directory_id and not json:
                 option = shlex.join([name, "--download", f"{name}-files"])
                 print_note(f"maxwell: to get its files, run `maxwell wait {option}` within a day")
-            needs_hint = process.batch and not (json or settings.quiet or shows_bill)
-            if needs_hint and (hint := ending_hint(process)):
-                print_note(f"maxwell: {hint}")
+            if process.batch and not (json or settings.quiet or shows_bill):
+                for line in filter(None, [*failure_lines(process), ending_hint(process)]):
+                    print_note(f"maxwell: {line}")
             if has_threshold(process, solved_min):
                 threshold_codes.append(report_exit_code(client, process, settings, solved_min))
             return process

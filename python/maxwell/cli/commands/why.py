@@ -92,7 +92,7 @@ def command(
     prices, and changes that would let the process run longer. For a process that calls models,
     also shows dollars over time, and by model, tool, conversation and label.
 
-    For a batch, shows its score, failures by cause, dollars and joules per successful task, the
+    For a batch, shows its score, failures by cause, dollars and joules per solved task, the
     time lost to each limit, and the command that continues it, and compares the values of --vary.
     For one of its tasks, shows the input, the answer, the judge's reason and the cost, and with -v
     also everything above, and the reason for each verdict.

@@ -50,11 +50,8 @@ class BatchView {
       return part;
     }));
     $("progress").ariaValueNow = parseInt(percentDone(progress));
-    const stopped = progress.failures?.loop ?? 0, cancelled = progress.cancelled - (progress.omitted ?? 0);
-    const tasks = { ...progress, failed: progress.failed - stopped, stopped, cancelled };
-    const counts = [...BATCH_STATES, "stopped", "omitted", "skipped"].filter(state => tasks[state]).map(state => `${integer(tasks[state])} ${state}`);
     const bound = progress.pick && !progress.pick.has_ended ? "at most " : "";
-    setText($("progress-text"), `${percentDone(progress)} of ${bound}${integer(plannedCount(progress))} jobs done: ${counts.join(", ")}`);
+    setText($("progress-text"), `${percentDone(progress)} of ${bound}${integer(plannedCount(progress))} jobs done: ${scoreText(progress)}`);
     this.tasks.paint(batch);
     this.comparison.paint(batch);
     // After a resume, a retry, an escalation or a pick, the counters do not say which of the tasks have yet to start.

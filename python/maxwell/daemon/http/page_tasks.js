@@ -35,8 +35,8 @@ class TaskView {
       setNotice($("download-error"), "");
     }
     this.batch = batch;
-    const progress = batch.batch, score = scoreText(progress);
-    const details = [...score ? [`Score: ${score}`] : [], ...shareDetails(batch), ...batchDetails(batch)];
+    const progress = batch.batch, unfinished = progress.cancelled && `${integer(progress.cancelled)} left for maxwell resume${batch.reason ? `: ${batch.reason}` : ""}`;
+    const details = [...failureLines(progress), ...unfinished ? [unfinished] : [], ...shareDetails(batch), ...batchDetails(batch)];
     if (this.details !== details.join()) $("batch-details").replaceChildren(...details.map(line => make("li", "", line)));
     this.details = details.join();
     paintSteps(progress);

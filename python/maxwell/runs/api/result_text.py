@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from maxwell.observe.batch_advice import ending_hint
-from maxwell.observe.batch_explanation import failure_lines, progress_line
+from maxwell.observe.batch_explanation import progress_line
 from maxwell.observe.call_table import escaped
 from maxwell.observe.comparison_format import SUMMARY_GROUPS_MAX, comparison_lines
 from maxwell.observe.process_list_format import short_bill
@@ -38,8 +38,6 @@ class ShownComparison(Comparison, frozen=True, kw_only=True):
 def result_text(path: Path, status: Process, comparison: Comparison | None) -> str:
     """Returns the outcome, score, bill and comparison, without control characters."""
     lines = short_bill(status) if status.outcome else [progress_line(status)]
-    if status.outcome and status.batch:
-        lines += failure_lines(status.batch.failures)
     if status.outcome and (hint := ending_hint(status)):
         lines.append(hint)
     if comparison is not None:

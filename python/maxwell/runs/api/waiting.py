@@ -13,6 +13,8 @@ from maxwell.client.sync import SyncNode
 from maxwell.errors import MaxwellError
 from maxwell.observe.batch_advice import cut_warning, ending_hint
 from maxwell.observe.batch_explanation import progress_line
+from maxwell.observe.batch_failures import failure_lines
+from maxwell.observe.batch_scores import score_text
 from maxwell.observe.comparison_format import SUMMARY_GROUPS_MAX, comparison_lines
 from maxwell.runs.pause_notices import warn_while_waiting
 from maxwell.runs.summary import bill_lines
@@ -131,8 +133,9 @@ def _show_summary(
             display.warning(f"{status.name}: {text}")
     # A program gets no exit code, so even a quiet one must hear that results are missing.
     if display.is_quiet and status.batch:
-        unscored = status.batch.score_counts.get("unscored", 0) - status.batch.outside_pilot
-        if unscored > 0 and (hint := ending_hint(status)):
-            display.warning(f"{status.name}: {hint}")
+        unscored = [line for line in failure_lines(status) if line.startswith("unscored")]
+        if unscored:
+            parts = [score_text(status.batch), *unscored, ending_hint(status)]
+            display.warning(f"{status.name}: {'; '.join(filter(None, parts))}")
     if text := cut_warning(status):
         display.warning(text)

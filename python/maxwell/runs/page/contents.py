@@ -34,6 +34,9 @@ class Attempt(msgspec.Struct, kw_only=True, omit_defaults=True):
     number: int
     step: int = 0
     verdict: Verdict
+    failure: str = ""
+    """The way in which it is unsolved, such as `crash`."""
+    error: Text = ""
     reason: Text = ""
     grade: float | None = None
     is_deciding: bool = True
@@ -84,6 +87,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     about: str
     score: str
+    failures: list[str]
     score_counts: dict[Score, int]
     """The number of listed runs with each score."""
     notices: list[str]

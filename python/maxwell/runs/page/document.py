@@ -10,6 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.config.variants import has_repetitions
+from maxwell.observe.batch_failures import failure_lines
 from maxwell.observe.batch_scores import judge_error_text, loss_text, progress_of, score_text
 from maxwell.observe.batch_threshold import threshold_text
 from maxwell.observe.pages.assembly import assembled_page, content_policy, script_json
@@ -94,7 +95,8 @@ def report_page(
     summary = Summary(
         name=status.name,
         about=_about(status, listed),
-        score=_score(status),
+        score=score_text(progress),
+        failures=[*map(settings.redacted, failure_lines(status))],
         score_counts=dict(Counter(run.score for task in tasks for run in task.runs)),
         notices=[*map(settings.redacted, _score_notices(batch, status)), *notices],
         command=settings.command,
@@ -143,12 +145,6 @@ def _about(status: Process, listed: TaskListBuilder) -> str:
     return f"{' × '.join(sizes)} · submitted {submitted} UTC"
 
 
-def _score(status: Process) -> str:
-    progress = progress_of(status)
-    counts = f"{progress.succeeded:,} of {format_count(progress.count, 'job')} succeeded"
-    return score_text(progress, has_names=False) or counts
-
-
 def _score_notices(batch: ProcessView, status: Process) -> Iterator[str]:
     """Yields what a reader must know to interpret the score."""
     progress = progress_of(status)
@@ -183,7 +179,6 @@ def _omissions(shortened_count: int, left_out_count: int) -> Iterator[str]:
 def _shared_status(status: Process, settings: BatchSettings) -> dict[str, object]:
     progress = progress_of(status)
     return {
-        "reason": status.reason and settings.redacted(status.reason),
         "used_uj": status.used_uj,
         "energy_uj": status.energy_uj,
         "bits_q32": status.bits_q32,
@@ -192,10 +187,7 @@ def _shared_status(status: Process, settings: BatchSettings) -> dict[str, object
         "batch": {
             "count": progress.count,
             "succeeded": progress.succeeded,
-            "cancelled": progress.cancelled,
-            "omitted": progress.omitted,
             "skipped": progress.skipped,
-            "failures": {settings.redacted(key): n for key, n in progress.failures.items()},
             "delays_ns": progress.delays_ns,
             "total_spend_max_microusd": progress.total_spend_max_microusd,
             "escalate": progress.escalate,

@@ -73,7 +73,7 @@ class Card {
     head.append(...title ? [make("h3", "", title)] : [], this.verdict);
     this.parts[0].append(head, this.usage, this.reason);
     const deciding = tries.filter(({ attempt }) => attempt?.is_deciding ?? true);
-    const first = deciding.find(one => one.run.score === parameter("verdict")) ?? deciding[0] ?? tries.at(-1);
+    const first = deciding.find(one => hasVerdict(one.run, parameter("verdict"))) ?? deciding[0] ?? tries.at(-1);
     if (tries.length > 1) head.after(this.selector(title, tries, first));
     this.show(first);
   }
@@ -90,7 +90,7 @@ class Card {
     const { run, attempt } = shown, [, answer, judge, transcript] = this.parts;
     // A rejected answer without a number has only its task's grade.
     const grade = attempt?.grade ?? (attempt?.is_deciding ? run.grade : null);
-    this.verdict.replaceChildren(verdictBadge(scoreOf(shown)), grade === null ? "" : ` grade ${gradeNumber(grade)}`);
+    this.verdict.replaceChildren(verdictBadge(scoreOf(shown), attempt?.failure || scoreOf(shown)), grade === null ? "" : ` grade ${gradeNumber(grade)}`);
     setText(this.usage, usageText(shown));
     // A task can be unscored after a wrong answer, as when it has a step left.
     const state = run.score === "unscored" && (attempt?.is_deciding ?? true) && scoreOf(shown) !== run.score && "the task is unscored";

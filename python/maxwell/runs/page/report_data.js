@@ -12,8 +12,8 @@ function visible(text) {
 const readUsage = ([calls, cost_microusd, unconfirmed_microusd, energy_uj]) => ({ calls, cost_microusd, unconfirmed_microusd, energy_uj });
 
 // These two restore the default values, which the data omits.
-function readAttempt({ step = 0, reason = "", grade = null, is_deciding = true, answer = "", errors = "", judge_output = "", transcript = [], ...rest }) {
-  return { ...rest, step, reason, grade, is_deciding, answer, errors, judge_output, transcript, usage: readUsage(rest.usage) };
+function readAttempt({ step = 0, failure = "", error = "", reason = "", grade = null, is_deciding = true, answer = "", errors = "", judge_output = "", transcript = [], ...rest }) {
+  return { ...rest, step, failure, error, reason, grade, is_deciding, answer, errors, judge_output, transcript, usage: readUsage(rest.usage) };
 }
 
 function readRun({ variant = 0, repetition = 1, grade = null, reason = "", attempts = [], ...rest }) {
@@ -52,6 +52,10 @@ function navigate(changes) {
 const SCORES = ["solved", "unsolved", "unscored"];
 const SCORE_MARKS = { solved: "✓", unsolved: "✗", unscored: "?" };
 const verdictBadge = (score, text = score) => make("span", `verdict ${score}`, `${SCORE_MARKS[score]} ${text}`);
+const decidingAttempt = run => run.attempts.find(attempt => attempt.is_deciding);
+// The way in which a run is unsolved, or else its score.
+const labelOf = run => run.score === "unsolved" && decidingAttempt(run)?.failure || run.score;
+const hasVerdict = (run, verdict) => [run.score, labelOf(run)].includes(verdict);
 const countOf = (runs, score) => runs.filter(run => run.score === score).length;
 // The name that `why`, `logs` and `calls` take. Its number counts runs, so it can differ from the task's.
 const jobName = run => visible(run.name.split("@")[0]);

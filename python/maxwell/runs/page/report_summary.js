@@ -20,6 +20,7 @@ function paintScore() {
     part.style.flexGrow = summary.score_counts[score] ?? 0;
     return part;
   }));
+  $("failures").append(...summary.failures.map(line => make("li", "", line)));
   $("notices").append(...summary.notices.map(notice => make("li", "", `${notice[0].toUpperCase()}${notice.slice(1)}.`)));
   setNotice($("command"), summary.command);
 }

@@ -37,14 +37,14 @@ function filteredTasks() {
   const [text, verdict, variant] = FILTERS.map(id => $(id).value), mustDisagree = $("disagree").checked;
   const pattern = new RegExp(text.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&"), "i");
   return tasks.filter(task => {
-    const runs = task.runs.filter(run => (!verdict || run.score === verdict) && (!variant || run.variant === Number(variant)));
+    const runs = task.runs.filter(run => (!verdict || hasVerdict(run, verdict)) && (!variant || run.variant === Number(variant)));
     return runs.length && (!mustDisagree || hasDisagreement(task)) && (!text || containsMatch(textsOf(task, runs), pattern));
   });
 }
 
 function resultBadge(runs) {
   const [solved, unsolved, unscored] = SCORES.map(score => countOf(runs, score));
-  if (runs.length === 1) return verdictBadge(runs[0].score);
+  if (runs.length === 1) return verdictBadge(runs[0].score, labelOf(runs[0]));
   if (unscored === runs.length) return verdictBadge("unscored");
   const text = `${solved} of ${solved + unsolved}`;
   if (solved && unsolved) return make("span", "verdict mixed", text);
@@ -58,8 +58,21 @@ function resultCell(runs) {
   const extra = runs.filter(run => run.is_solved_by_extra_try).length, unscored = countOf(runs, "unscored");
   if (extra) cell.append(make("small", "", runs.length > 1 ? ` ${extra} by extra tries` : " by an extra try"));
   if (unscored && unscored < runs.length) cell.append(make("small", "", ` ${unscored} unscored`));
-  if (runs.length === 1) cell.append(" ", make("small", "job", jobName(runs[0])));
+  if (runs.length === 1) cell.append(" ", ...errorLine(runs[0]), make("small", "job", jobName(runs[0])));
+  else cell.append(...failureCounts(runs).map(([label, count]) => make("small", "", ` ${count} × ${label}`)));
   return cell;
+}
+
+function errorLine(run) {
+  const error = run.score === "solved" ? "" : preview(decidingAttempt(run)?.error ?? "");
+  return error ? [Object.assign(make("small", "error", `${error} `), { title: error })] : [];
+}
+
+// Returns each way in which some runs are unsolved with its count, the most frequent first.
+function failureCounts(runs) {
+  const counts = new Map();
+  for (const label of runs.filter(run => run.score === "unsolved").map(labelOf)) counts.set(label, 1 + (counts.get(label) ?? 0));
+  return [...counts].sort((a, b) => b[1] - a[1]);
 }
 
 // Returns the title and the runs of each column of results. Variants that do not fit share one.
@@ -112,7 +125,7 @@ class TaskList {
   addRow(task, columns) {
     const row = $("tasks").tBodies[0].appendChild(make("tr", "task")), button = make("button", "", preview(task.id));
     const total = key => task.runs.reduce((sum, run) => sum + run.usage[key], 0);
-    const answer = task.runs[0].attempts.find(attempt => attempt.is_deciding)?.answer ?? "";
+    const answer = decidingAttempt(task.runs[0])?.answer ?? "";
     button.title = button.textContent;
     row.appendChild(make("td", "id")).append(button);
     row.append(
@@ -151,6 +164,8 @@ function applyUrl() {
 }
 
 const taskList = new TaskList(), hasVariants = summary.variants.length > 1;
+const failureLabels = failureCounts(tasks.flatMap(task => task.runs)).map(([label]) => label).filter(label => label !== "unsolved");
+$("verdict").lastElementChild.before(...failureLabels.map(label => Object.assign(make("option", "", `unsolved: ${label}`), { value: label })));
 $("variant").hidden = !hasVariants;
 $("variant").append(...summary.variants.map((label, variant) => Object.assign(make("option", "", label), { value: variant })));
 $("disagree").parentElement.hidden = !hasVariants && !summary.has_repetitions;

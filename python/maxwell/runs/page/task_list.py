@@ -14,6 +14,7 @@ from maxwell.config.variants import (
     varied_names,
 )
 from maxwell.errors import MaxwellError
+from maxwell.observe.batch_failures import failure_label
 from maxwell.observe.batch_scores import progress_of
 from maxwell.observe.comparison_format import group_labels
 from maxwell.records.grades import task_grade
@@ -123,6 +124,8 @@ class TaskListBuilder:
             number=attempt.number,
             step=attempt.step,
             verdict=attempt.verdict,
+            failure=failure_label(attempt, has_judge=self._progress.has_judge),
+            error=keep(self._settings.redacted(attempt.error)),
             reason=keep(self._settings.redacted("; ".join(filter(None, reasons)))),
             grade=attempt.grade,
             is_deciding=is_deciding,

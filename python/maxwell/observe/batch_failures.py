@@ -1,0 +1,84 @@
+"""Says why a batch's tasks are unsolved or unscored."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from maxwell.observe.batch_scores import names_text, progress_of
+from maxwell.observe.call_table import escaped
+
+if TYPE_CHECKING:
+    from maxwell.api.models import Process
+    from maxwell.records.task_results import FailureGroup, TaskAttempt
+
+CAUSE_WORDS: Final = {
+    "wrong_answer": "wrong answer",
+    "signal": "ended by a signal",
+    "trap": "trapped",
+    "start_failed": "could not be started",
+    "budget_exhausted": "ran out of credits",
+    "energy_max": "reached --energy-max",
+    "spend_max": "reached --spend-max",
+    "loop": "stopped in a loop",
+    "memory_max": "reached the memory limit",
+    "host_memory": "killed by the host for lack of memory",
+    "processes_max": "reached the limit on processes",
+    "timeout": "timed out",
+    "kill_requested": "killed on request",
+    "grant_ended": "the grant ended",
+    "node_shutdown": "the node shut down",
+    "node_lost": "the node was lost",
+    "supervisor_lost": "the supervisor was lost",
+    "vm_failed": "the VM failed",
+    "restore_failed": "could not be restored",
+    "judge_failed": "the judge gave no verdict",
+    "results_missing": "the results are missing",
+}
+_LABELS: Final = {
+    "exited": "crash",
+    "signal": "crash",
+    "trap": "crash",
+    "loop": "loop",
+    "timeout": "timeout",
+    "spend_max": "dollar limit",
+    "energy_max": "energy limit",
+    "memory_max": "memory limit",
+    "processes_max": "process limit",
+}
+
+
+def failure_label(attempt: TaskAttempt, *, has_judge: bool) -> str:
+    """Names in a word or two the way in which an attempt is unsolved; empty if it is not."""
+    if attempt.verdict != "unsolved":
+        return ""
+    if attempt.obstacle == "judge_limit":
+        return "endless answer"
+    if attempt.cause == "exited" and not has_judge:  # The exit code is the verdict.
+        return f"exit code {attempt.exit_code}"
+    return _LABELS.get(attempt.cause) or CAUSE_WORDS.get(attempt.cause, "unsolved")
+
+
+def failure_lines(batch: Process) -> list[str]:
+    """Returns a line for each group of unsolved or unscored tasks. They add up to the score."""
+    progress = progress_of(batch)
+    scores = progress.scores
+    groups = {"unsolved": scores.unsolved, "unscored": scores.unscored} if scores else {}
+    failures = [(score, one) for score, group in groups.items() for one in group.failures]
+    if sum(one.count for _, one in failures) == progress.failed:
+        lines = [f"{score}: {_group_text(one)}" for score, one in failures]
+    else:  # A release up to 0.6.0 has counted them, without telling the scores apart.
+        score = " or ".join(score for score, group in groups.items() if group.count)
+        lines = [
+            f"{score or 'not solved'}: {count:,} × {escaped(CAUSE_WORDS.get(cause, cause))}"
+            for cause, count in sorted(progress.failures.items(), key=lambda item: -item[1])
+        ]
+    if (unfinished := progress.cancelled - progress.outside_pilot) > 0:
+        lines.append(f"unscored: {unfinished:,} × left unfinished")
+    return lines
+
+
+def _group_text(group: FailureGroup) -> str:
+    words = group.reason or CAUSE_WORDS.get(group.cause, group.cause)
+    text = escaped(": ".join(filter(None, [words, group.error])))
+    similar = ", and similar" if group.folds and group.count > 1 else ""
+    return f"{group.count:,} × {text}{similar}{names_text(group.names, group.count)}"
