@@ -53,6 +53,8 @@ def test_command_may_look_for_a_hidden_variable(submit):
     "judge",
     [
         "grep -qx {anwser}",
+        'grep -qF "{expected}"',
+        "test \"$(cat)\" = '{id}|{expected}'",
         "check {id} --want={expected}",
         'test "$(cat)" = "{anwser}"',
         "grep -q '^{anwser}$'",
@@ -63,12 +65,6 @@ def test_command_may_look_for_a_hidden_variable(submit):
 def test_judge_that_names_no_column_is_refused(submit, judge):
     with pytest.raises(ConfigError, match=r"^judge: .*(not a column|do not set)"):
         submit(judge=judge)
-
-
-@pytest.mark.parametrize("judge", ['grep -qF "{done}"', "grep -q flag{secret} {id}"])
-def test_judge_that_may_look_for_literal_braces_gets_a_warning(submit, judge):
-    (warning,) = submit(judge=judge, judge_only=["Answer"]).warnings
-    assert "stays as it is" in warning
 
 
 @pytest.mark.parametrize("quote", ["", "'", '"'])
@@ -87,6 +83,7 @@ def test_advised_spelling_gives_literal_braces(submit, quote):
         "awk '{print}'",
         'awk "{ print }" | awk {exit}',
         "jq -e '{answers}'",
+        "grep -q flag{secret} {id}",
         "find . -exec test -s {} + && { true; }",
         "xargs -I{x} test {x} = ${other}",
         "git rev-parse HEAD^{tree} @{u} # {note}",

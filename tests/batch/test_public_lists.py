@@ -33,15 +33,20 @@ def read(name, content, *words, on_warning=pytest.fail, **terms):
         ("t.jsonl", '{"task_id": 1, "text": "a"}', ["{task_id}", "{prompt}"], "{prompt} is not"),
         ("t.jsonl", TURNS, ["Say: {turns[0]}"], "be a whole argument"),
         ("t.jsonl", TURNS, ["{turns[2]}"], "must exist in its JSON"),
-        ("t.csv", "Which fruit?,Apple,A\nWhich metal?,Iron,B\n", ["{1}"], "add a header"),
-        ("t.csv", "question,answer\nx,5\ny,2\nTotal,7\n", ["{question}"], "'Total', runs as"),
+        ("t.csv", "Which fruit?,Apple,A\nWhich metal?,Iron,B\n", ["{1}"], "first row names"),
     ],
 )
-def test_a_doubtful_list_gets_a_warning(name, content, words, expected):
+def test_placeholder_that_a_list_cannot_fill_is_refused(name, content, words, expected):
+    with pytest.raises(ConfigError) as refusal:
+        read(name, content, "echo", *words)
+    assert expected in f"{refusal.value.message} {refusal.value.hint}"
+
+
+def test_last_row_that_may_be_a_summary_gets_a_warning():
     warnings = []
-    read(name, content, "echo", *words, on_warning=warnings.append)
+    read("t.csv", "q,answer\nx,5\ny,2\nTotal,7\n", "echo", "{q}", on_warning=warnings.append)
     (warning,) = warnings
-    assert expected in warning
+    assert "'Total', runs as" in warning
 
 
 @pytest.mark.parametrize(

@@ -73,7 +73,7 @@ def test_saved_forms_give_the_same_tasks(name, content):
 
 
 def test_json_values_keep_their_text():
-    texts = ["1.10", "1e400", "9" * 5000, "null", "true", '{"a": [1,  "\\u00e9"], "a": 2}']
+    texts = ["1.10", "1e400", "9" * 5000, "[null]", "true", '{"a": [1,  "\\u00e9"], "a": 2}']
     content = "".join(f'{{"v":  {text} }}\n' for text in texts)
     assert read("t.jsonl", content).rows == [[text] for text in texts]
 
@@ -153,20 +153,10 @@ def test_shell_variable_is_not_a_placeholder():
     assert TaskTemplate(["id"]).fill(["${id} {id}"], ["1"]) == ["${id} 1"]
 
 
-@pytest.mark.parametrize(
-    ("words", "warning"),
-    [
-        (["x", "{id}", "{promt}"], "did you mean 'prompt'?"),
-        (["x", "{}"], "expected one of: id, prompt"),
-        (["x", "{id}", "$MAXWELL_TASK_PROMT"], "did you mean 'MAXWELL_TASK_PROMPT'?"),
-        (["sh", "-ec", "echo {prompt}"], 'write "$MAXWELL_TASK_PROMPT"'),
-        (["sh", "-c", "awk '{print}' ${promt}", "{id}"], None),
-    ],
-)
-def test_likely_mistakes_get_a_warning(words, warning):
-    warnings = []
-    read_task_list(words, {"tasks": [{"id": "1", "prompt": "p"}]}, warnings.append)
-    assert [warning in text for text in warnings] == ([True] if warning else [])
+def test_null_is_an_empty_value():
+    expected = [["a", "b"], ["", "null"]]
+    assert table(read("t.jsonl", '{"a": null, "b": "null"}')) == expected
+    assert table(read_task_list([], {"tasks": [{"a": None, "b": "null"}]}, pytest.fail)) == expected
 
 
 @pytest.mark.parametrize(
@@ -371,7 +361,6 @@ def test_placeholders_take_the_spelling_of_their_columns():
 @pytest.mark.parametrize(
     "word",
     [
-        "{Name} {name}",
         "name = 1; print(f'{name}')",
         "[f'{name}' for name in x]",
         "${name}",
@@ -479,7 +468,7 @@ def test_damaged_files_give_a_valid_list_or_an_error():
         try:
             tasks = read(name, bytes(data), "{id}", on_warning=lambda _: None)
         except ConfigError as error:
-            assert error.message.startswith((name, "tasks"))  # noqa: PT017
+            assert error.message.startswith((name, "tasks", "command"))  # noqa: PT017
         else:
             assert check_tasks(TaskTemplate(tasks.columns), tasks.rows).size_bytes
             accepted += 1

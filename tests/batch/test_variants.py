@@ -98,12 +98,6 @@ def test_unused_name_gets_a_warning_unless_it_only_repeats():
     assert "MAXWELL_TASK_M" in warning
 
 
-def test_shell_script_gets_a_warning_only_for_special_characters():
-    assert not read({"n": ["a/b-1.5"]}, "sh -c {n}{repetition} {id}")[1]
-    _, (warning,) = read({"n": ["it's"]}, "sh -c {n} {id}")
-    assert "as code" in warning
-
-
 def test_list_keeps_its_own_repetition_column():
     tasks, _ = read({"n": [1, 2]}, "agent {n}", tasks=[{"repetition": 7}])
     assert accepted(tasks).columns == ["repetition", "n"]
@@ -118,7 +112,9 @@ def test_equal_task_is_added_with_all_its_variants():
 
 @pytest.mark.parametrize("vary", [{}, {"n": [1, 2]}])
 def test_only_an_upgraded_node_adopts_a_running_batch_with_variants(vary):
-    template = replace(new_batch(4).template, tasks=accepted(read(vary)[0]), cluster_job="{}")
+    template = replace(
+        new_batch(4).template, tasks=accepted(read(vary, "agent {prompt}")[0]), cluster_job="{}"
+    )
     rows = {"batches/b": msgspec.json.encode(template, enc_hook=str)}
     assert bool(restricted_keys((), rows)) == bool(vary)
 

@@ -70,7 +70,12 @@ def test_soft_limit_moves_no_released_column(tmp_path: Path) -> None:
     assert soft_header == header + b",has_soft_limit"
 
 
-def test_a_negative_number_stays_a_number_and_text_stays_text() -> None:
+@pytest.mark.parametrize("text", ["-", "-5+3", "-5 ", "-5\n=1", "--5", "-A1", "-1e", "-５"])
+def test_text_that_only_starts_like_a_number_is_escaped(text: str) -> None:
+    assert escape_formula(text) == f"'{text}"
+
+
+def test_a_negative_number_stays_a_number() -> None:
     kind = msgspec.defstruct("Call", [("saved_microusd", int), ("grade", float), ("note", str)])
     _, line = struct_csv(kind, [kind(-1250, -2.5, "-2")])
-    assert line == b"-1250,-2.5,'-2\r\n"
+    assert line == b"-1250,-2.5,-2\r\n"

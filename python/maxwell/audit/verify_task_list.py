@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from maxwell.audit.result import Check
 from maxwell.batch.task_lists.placeholders import is_used
 from maxwell.batch.task_lists.reader import TaskTerms, read_source
+from maxwell.batch.task_matching import is_same_value
 from maxwell.config.variants import REPETITION
 from maxwell.errors import BadReceipt
 from maxwell.units import format_count
@@ -42,7 +43,7 @@ def check_task_list(path: Path, score: SignedScore, tasks: Callable[[], Iterable
         for column, value in zip(expected.columns, expected.rows[number - 1], strict=True):
             if column not in task.values:
                 raise _differs(f"the batch lacks the column {column!r} of {path}")
-            if task.values[column] != value:
+            if not is_same_value(task.values[column], value):
                 raise _differs(f"{task.name!r} has another {column!r} than task {number} of {path}")
         added.update(dict.fromkeys(name for name in task.values if name not in expected.columns))
     detail = f"the batch has the {format_count(count, 'task')} of {path}"

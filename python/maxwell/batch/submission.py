@@ -61,14 +61,13 @@ def read_tasks(body: Submission) -> tuple[Submission, TaskTemplate | None]:
         process["folder"] = base or "."
     if below and body.directory:
         raise _conflict("tasks: a working directory that is uploaded cannot have placeholders")
-    command = process.get("command")
-    program = cast("list[object]", command)[:1] if isinstance(command, list) else []
+    program = _items(process.get("command"))[:1]
     if any(
         isinstance(word, str) and template.is_in(word) for word in (*program, process.get("module"))
     ):
         raise _conflict(
             "tasks: the program cannot have placeholders",
-            "to run each value as a script, use sh -c 'eval \"$MAXWELL_TASK_TASK\"'",
+            "to run each value as a script, use sh -c 'eval {task}'",
         )
     template = check_tasks(replace(template, folder=below), body.tasks.rows)
     template = template.with_other_id(body.tasks.rows)
@@ -78,11 +77,32 @@ def read_tasks(body: Submission) -> tuple[Submission, TaskTemplate | None]:
         first_task = body.tasks.rows[: rows_per_task(template.vary)]
         for step in range(len(parse_escalation(escalate).values)):
             check_tasks(template.for_attempt(escalate, 1, step), first_task)
+    _check_placeholders(process, template, body.tasks.rows)
     if process.setdefault("count", count) != count:
         raise _conflict(f"count: must be omitted or equal the number of tasks, {count:,}")
     is_default = body.has_default_parallel or ("parallel" not in process and "command" in process)
     process.setdefault("parallel", min(count, COUNT_MAX))
     return replace(body, process=process, has_default_parallel=is_default), template
+
+
+def _check_placeholders(
+    process: Mapping[str, object], tasks: TaskTemplate, rows: list[list[str]]
+) -> None:
+    from maxwell.batch.task_lists.task_values import check_values
+    from maxwell.batch.task_lists.unknown_names import check_command, check_settings
+
+    words = [str(word) for key in ("command", "args") for word in _items(process.get(key))]
+    check_command(words, tasks)
+    env = cast("dict[str, object]", env) if isinstance(env := process.get("env"), dict) else {}
+    names = env.keys() if tasks.variables is None else env.keys() & tasks.variables
+    check_settings({f"env: {name}": str(env[name]) for name in names}, tasks)
+    judge, escalate = (str(process.get(key) or "") for key in ("judge", "escalate"))
+    check_values(words, judge, escalate, tasks, rows)
+
+
+def _items(value: object) -> list[object]:
+    """The process is parsed later, so its values may still have any type."""
+    return cast("list[object]", value) if isinstance(value, list) else []
 
 
 def _check_run_options(body: Submission) -> None:

@@ -39,10 +39,10 @@ def corrected_list(
     ]
     outdated: defaultdict[tuple[str, ...], list[int]] = defaultdict(list)
     for index, row in _unmatched(known.rows, rows).items():
-        outdated[tuple(row[position] for position in fixed)].append(index)
+        outdated[_comparable(row[position] for position in fixed)].append(index)
     corrections: defaultdict[tuple[str, ...], list[list[str]]] = defaultdict(list)
     for row in _unmatched(rows, known.rows).values():
-        corrections[tuple(row[position] for position in fixed)].append(row)
+        corrections[_comparable(row[position] for position in fixed)].append(row)
 
     result = list(known.rows)
     for values, new_rows in corrections.items():
@@ -119,13 +119,23 @@ def _column_order(known: Sequence[str], given: Sequence[str]) -> list[int]:
     return [positions[variable] for variable in variables]
 
 
+def is_same_value(stored: str, given: str) -> bool:
+    """Returns whether a batch's value and that of a list are the same."""
+    return _comparable([stored]) == _comparable([given])
+
+
+def _comparable(row: Iterable[str]) -> tuple[str, ...]:
+    """A JSON null is empty, but releases up to 0.6.0 stored its text."""
+    return tuple("" if value == "null" else value for value in row)
+
+
 def _unmatched(rows: Iterable[list[str]], others: Iterable[list[str]]) -> dict[int, list[str]]:
     """Returns the rows, by number, that remain after each of `others` has matched an equal one."""
-    available = Counter(map(tuple, others))
+    available = Counter(map(_comparable, others))
     remaining: dict[int, list[str]] = {}
     for number, row in enumerate(rows, start=1):
-        if available[tuple(row)]:
-            available[tuple(row)] -= 1
+        if available[values := _comparable(row)]:
+            available[values] -= 1
         else:
             remaining[number] = row
     return remaining

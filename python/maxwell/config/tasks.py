@@ -132,6 +132,10 @@ class TaskTemplate(msgspec.Struct, frozen=True):
             provided[name] = values[step]
         return replace(self, provided=provided) if self.provided else self
 
+    def values(self, row: Sequence[str]) -> dict[str, str]:
+        """Returns the value of each placeholder."""
+        return self.provided | dict(zip(self.columns, row, strict=True))
+
     def fill(self, texts: Iterable[str], row: Sequence[str]) -> list[str]:
         """Replaces the placeholders in texts. A value is never searched for further ones.
 
@@ -141,7 +145,7 @@ class TaskTemplate(msgspec.Struct, frozen=True):
         Raises:
             ConfigError: MX1006 if the values add more than `FILLED_LENGTH_MAX` characters.
         """
-        values, length = self.provided | dict(zip(self.columns, row, strict=True)), 0
+        values, length = self.values(row), 0
 
         def value_of(found: re.Match[str]) -> str:
             nonlocal length
@@ -182,13 +186,15 @@ class TaskTemplate(msgspec.Struct, frozen=True):
         """Returns the job of a row, except for its working directory.
 
         Raises:
-            ConfigError: MX1006 as for `fill`.
+            ConfigError: MX1006 as for `filled_command`.
         """
+        from maxwell.config.shell_quoting import filled_command
+
         # A tenant's `env` is that of a host process.
         key, env = ("guest_env", config.guest_env) if config.is_tenant else ("env", config.env)
         return replace(
             config,
-            command=tuple(self.fill(config.command, row)),
+            command=tuple(filled_command(self, config.command, row)),
             args=tuple(self.fill(config.args, row)),
             image=config.image and self.fill([config.image], row)[0],
             task_variables=self.task_variables(dict(env)) if config.preload else (),

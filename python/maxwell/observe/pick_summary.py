@@ -19,7 +19,6 @@ from maxwell.observe.pick_text import (
     variant_labels,
 )
 from maxwell.observe.pilot_text import pilot_option
-from maxwell.observe.unfilled_placeholders import unfilled_text
 from maxwell.records.comparison import PickSummary
 from maxwell.records.pick import MARGIN_POINTS
 from maxwell.units import format_cost, format_count
@@ -47,7 +46,6 @@ def pick_summary(batch: Process, report: PickReport) -> PickSummary:
         *(f"errors: {clause}" for clause in failure_clauses(progress)),
         *_doubts(batch, pick, report),
         _saving(progress, pick, report),
-        unfilled_text(batch),
         next_step(batch) if _is_interrupted(batch, pick) else _completion(batch),
     ]
     return PickSummary(

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import csv
 import io
+import re
 from typing import TYPE_CHECKING, Final, cast
 
 import msgspec
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     from maxwell.records.run_metrics import ProcessRecord, RunRecord
 
 _FORMULA: Final = ("=", "+", "-", "@", "\t", "\r", "\n", "＝", "＋", "－", "＠")
+_NUMBER: Final = re.compile(r"-([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][-+]?[0-9]+)?")
 
 
 def processes_csv(record: RunRecord) -> bytes:
@@ -41,8 +43,6 @@ def struct_csv(kind: type[msgspec.Struct], items: Iterable[msgspec.Struct]) -> I
     def cell(value: object) -> object:
         if value is None or value is msgspec.UNSET:
             return ""
-        if isinstance(value, int | float) and value < 0:
-            return value  # As text, it would be escaped like a formula.
         return value if isinstance(value, str) else msgspec.json.encode(value).decode()
 
     yield spreadsheet_csv(kind.__struct_fields__, [])
@@ -81,7 +81,7 @@ def _row(process: ProcessRecord) -> dict[str, object]:
 def escape_formula(text: str) -> str:
     """Escapes text so that spreadsheets do not evaluate it as a formula.
 
-    >>> escape_formula("=1+1"), escape_formula("leech"), escape_formula("")
-    ("'=1+1", 'leech', '')
+    >>> [*map(escape_formula, ["=1+1", "leech", "", "-5", "-5+3"])]
+    ["'=1+1", 'leech', '', '-5', "'-5+3"]
     """
-    return f"'{text}" if text.startswith(_FORMULA) else text
+    return f"'{text}" if text.startswith(_FORMULA) and not _NUMBER.fullmatch(text) else text

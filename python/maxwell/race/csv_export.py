@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
-from decimal import Decimal
 from typing import TYPE_CHECKING
 
 from maxwell.observe.process_csv import spreadsheet_csv
@@ -25,17 +23,11 @@ def trials_csv(result: RaceResult) -> bytes:
     rows = (
         [
             *(getattr(trial, field) for field in fields),
-            *(_cell(trial.parameters.get(name, "")) for name in names),
+            *(trial.parameters.get(name, "") for name in names),
         ]
         for trial in result.trials
     )
     return spreadsheet_csv([*TRIAL_COLUMNS, *(f"param_{name}" for name in names)], rows)
-
-
-def _cell(parameter: str) -> str | Decimal:
-    """Keeps a negative number from being escaped as a formula."""
-    is_negative = re.fullmatch(r"-[0-9]*\.?[0-9]+([eE][-+]?[0-9]{1,3})?", parameter)
-    return Decimal(parameter) if is_negative else parameter
 
 
 def curves_csv(entries: Iterable[Entry]) -> bytes:

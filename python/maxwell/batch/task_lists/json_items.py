@@ -71,6 +71,8 @@ def _item(value: str, keys: Iterable[str]) -> str | None:
             else:
                 item = _OBJECT.decode(value)[key]
             value = bytes(item).decode()
+        if value == "null":
+            return ""
         return msgspec.json.decode(value, type=str) if value.startswith('"') else value
     except (msgspec.DecodeError, LookupError, ValueError, RecursionError):
         return None

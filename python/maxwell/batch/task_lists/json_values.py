@@ -63,7 +63,7 @@ def array_items(text: str, name: str) -> Iterator[tuple[str, str]]:
 def read_object(place: str, text: str) -> dict[str, str]:
     """Returns the strings of a JSON object, and the exact text of its other values.
 
-    A lone string is the value of `task`.
+    A null is empty. A lone string is the value of `task`.
     """
     if not text.startswith(("{", '"')):
         raise task_error(place, f"expected a JSON object or string, found {text[:40]!r}", _HINT)
@@ -82,7 +82,9 @@ def read_object(place: str, text: str) -> dict[str, str]:
             raise task_error(place, f"duplicate key {key[:80]!r}")
         start = _find(_VALUE, text, end)
         value, end = _DECODER.raw_decode(text, start)
-        values[key] = value if isinstance(value, str) else JsonText(text[start:end])
+        if not isinstance(value, str):
+            value = JsonText("" if value is None else text[start:end])
+        values[key] = value
     return values
 
 

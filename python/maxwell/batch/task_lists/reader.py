@@ -19,14 +19,11 @@ from maxwell.batch.task_lists.json_items import with_item_columns
 from maxwell.batch.task_lists.multiplication import multiplied, read_vary, unused_warnings
 from maxwell.batch.task_lists.placeholders import (
     check_names,
-    directory_warnings,
+    header_warnings,
     is_used,
     meant_columns,
-    name_warnings,
     other_spellings,
     respelled,
-    reuse_warnings,
-    shell_warnings,
 )
 from maxwell.batch.task_lists.rows import (
     TEXT_COLUMN,
@@ -37,6 +34,8 @@ from maxwell.batch.task_lists.rows import (
     size_error,
     task_error,
 )
+from maxwell.batch.task_lists.task_values import check_values
+from maxwell.batch.task_lists.unknown_names import check_command, check_settings, variable_warnings
 from maxwell.batch.task_numbers import numbered
 from maxwell.config.batches import BATCH_COUNT_MAX
 from maxwell.config.escalation import ATTEMPT
@@ -89,7 +88,7 @@ def read_task_list(
     on_warning: Callable[[str], None],
     variables: Iterable[str] | None = None,
 ) -> TaskList:
-    """Reads the `tasks` of a job, and warns about placeholders that are probably mistakes.
+    """Reads the `tasks` of a job, and checks its placeholders against them.
 
     The job must then go through `respelled_job`, because a node fills only exact placeholders.
 
@@ -247,12 +246,16 @@ def _check_job(
     columns = [column for column in tasks.columns if column not in added]
     provided = [*template.provided, *added]
     check_names(text, judge, columns, provided)
+    template = replace(template, vary=tasks.vary)
+    check_command(words, template)
+    env = terms.get("env") or {}
+    settings = {f"env: {name}": str(env[name]) for name in env.keys() & (tasks.variables or ())}
+    check_settings(settings | {"workdir": directory}, template)
+    check_values(words, judge, terms.get("escalate") or "", template, tasks.rows)
     for warning in chain(
-        name_warnings(text, columns, provided),
+        variable_warnings("command", text, template),
+        header_warnings(columns),
         unused_warnings(tasks.vary, f"{text}\0{judge}"),
-        shell_warnings(words, tasks),
-        directory_warnings(directory, template, tasks),
-        reuse_warnings(directory, template, tasks) if judge else (),
     ):
         on_warning(warning)
     if terms.get("carry") and terms.get("escalate") and f"{{{ATTEMPT}}}" not in text:
@@ -274,7 +277,7 @@ def judge_only_files(terms: TaskTerms) -> list[str]:
     given = terms.get("judge_only_files") or ()
     paths = [given] if isinstance(given, str | os.PathLike) else list(given)
     source = terms.get("tasks")
-    if terms.get("judge_only") and isinstance(source, str | os.PathLike):
+    if terms.get("judge") and isinstance(source, str | os.PathLike):
         path = "/dev/stdin" if source == "-" else os.fspath(source)
         if os.path.isfile(path):
             paths.append(path)
@@ -335,7 +338,7 @@ def _warn_about_values(tasks: TaskList, reading: Reading) -> None:
     """Warns about rows that may not be tasks, such as a total or a whole list in one line."""
     used = [index for index, name in enumerate(tasks.columns) if reading.is_used(name)]
     for number, row in enumerate(tasks.rows, start=1):
-        if empty := [tasks.columns[index] for index in used if row[index] in ("", "null")]:
+        if empty := [tasks.columns[index] for index in used if not row[index]]:
             reading.warn(f"task {number} has no value for {empty[0]!r}, and runs anyway")
             break
     else:
@@ -385,4 +388,4 @@ def _python_values(place: str, item: object) -> dict[str, str]:
 def _text(value: object) -> str:
     if isinstance(value, str | os.PathLike):
         return str.__str__(os.fspath(cast("str | os.PathLike[str]", value)))
-    return JsonText(json.dumps(value, ensure_ascii=False))
+    return JsonText("" if value is None else json.dumps(value, ensure_ascii=False))

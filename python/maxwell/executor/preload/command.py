@@ -7,8 +7,6 @@ import os
 import re
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
-from maxwell.config.escalation import ATTEMPT
-from maxwell.config.tasks import VARIABLE_PREFIX, variable_name
 from maxwell.executor.handle import encode_text
 from maxwell.executor.judge import JOIN_OUTPUT
 from maxwell.executor.preload.interpreter.messages import Task
@@ -78,17 +76,7 @@ def python_command(
     if isinstance(command, str):
         return command
     is_judge = argv[2].startswith(JOIN_OUTPUT)
-    derived = simple.derived
-    if not is_judge:  # A command's placeholders have already been filled in.
-        derived |= {name for name, value in simple.assigned.items() if _has_column(value, environ)}
-    return command._replace(derived_variables=frozenset(derived), joins_output=is_judge)
-
-
-def _has_column(text: str, environ: Mapping[str, str]) -> bool:
-    names = {name for name in environ if name.startswith(VARIABLE_PREFIX)} - {
-        variable_name(ATTEMPT)
-    }
-    return any(environ[name] and environ[name] in text for name in names)
+    return command._replace(derived_variables=frozenset(simple.derived), joins_output=is_judge)
 
 
 def _program(argv: Sequence[str], environ: Mapping[str, str], cwd: str) -> PythonCommand | str:

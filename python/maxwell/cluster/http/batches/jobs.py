@@ -18,6 +18,7 @@ from maxwell.cluster.core.state_schema import JudgedWork
 from maxwell.cluster.jobs.spec import SPEC_BYTES_MAX
 from maxwell.config.account_names import split_account
 from maxwell.config.batches import INDEX_VARIABLE, member_name
+from maxwell.config.shell_quoting import filled_command
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -78,7 +79,7 @@ class PortableBatch:
         else:
             tasks = self.tasks.for_attempt(escalate, result.next_attempt, result.next_step)
         for key in process.keys() & {"command", "args"}:
-            process[key] = tasks.fill(cast("list[str]", process[key]), values)
+            process[key] = filled_command(tasks, cast("list[str]", process[key]), values)
         env = cast("dict[str, str]", process.get("env", {}))
         process["env"] = tasks.environment(env, values)
         if spec.carried and tasks.folder:
