@@ -86,8 +86,7 @@ class Contest:
                 [sys.executable, *agent.arguments],
                 name=name,
                 tasks=TASKS,
-                judge="grep -qx {answer}",
-                judge_only=["answer"],
+                judge="grep -qxF -- {answer}",
                 parallel=PARALLEL,
                 preload=True,
             )

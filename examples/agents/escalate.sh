@@ -6,5 +6,5 @@ echo "Twelve sums go to the cheapest model. Those that the judge rejects go to t
 exec python3 "$here/scripted_provider.py" \
     maxwell run --name sums --tasks "$here/sums.csv" --total-spend-max 5USD --spend-max 0.30USD \
     --escalate model=gpt-4.1-nano,gpt-4.1-mini,gpt-4.1 \
-    --judge 'grep -qx {answer}' --judge-only answer "$@" \
+    --judge 'grep -qxF -- {answer}' "$@" \
     -- python3 "$here/ask.py" '{model}' '{question}'

@@ -6,8 +6,6 @@ import subprocess
 import pytest
 
 from maxwell.api.models import Submission
-from maxwell.api.node_address import Address
-from maxwell.client.submission import client_submission
 from maxwell.daemon.http.validation import read_submission
 from maxwell.errors import ConfigError
 from maxwell.executor.judge_only import hidden_paths
@@ -93,18 +91,6 @@ def test_advised_spelling_gives_literal_braces(submit, quote):
 )
 def test_braces_of_other_languages_are_accepted(submit, judge):
     assert submit(judge=judge, judge_only=["Answer"]).warnings == ()
-
-
-@pytest.mark.parametrize("name", ["{answer}", "$MAXWELL_TASK_ANSWER"])
-def test_column_that_only_the_judge_names_gets_a_warning(submit, name):
-    judge = f"check {{id}} {{hint}} {name}"
-    (warning,) = submit(judge=judge).warnings
-    assert "--judge-only Answer" in warning
-    assert submit(judge=judge, judge_only=["Answer"]).warnings == ()
-    warnings = []
-    terms = {"tasks": TASKS, "judge": judge}
-    client_submission(["agent", "{hint}"], terms, Address(socket="unused"), warnings.append)
-    assert warnings == [warning]
 
 
 def test_runs_are_hidden_however_deep_or_new_they_are(submit, tmp_path, monkeypatch):

@@ -1,4 +1,4 @@
-"""An agent that prints all that it can reach does not find a column of `--judge-only`."""
+"""An agent that prints all that it can reach does not find a judge-only column."""
 
 import shutil
 import subprocess
@@ -7,8 +7,11 @@ from pathlib import Path
 import pytest
 
 from conformance.deployment import cli, deploy
-from maxwell import connect_sync
+from maxwell import connect_sync, run_batch
+from maxwell.api.models import Submission
+from maxwell.client import requests
 from maxwell.errors import ConfigError
+from maxwell.records.task_results import TaskList
 from support.program import await_true
 
 LIST = "id,answer\na,secret-a\nb,secret-b\n"
@@ -28,10 +31,9 @@ def earlier_project(tmp_path_factory):
     path = tmp_path_factory.mktemp("project")
     (path / "tasks.csv").write_text(LIST)
     (path / "notes.txt").write_text("visible\n")
-    options = ("--tasks", "tasks.csv", "--confine", "--judge", "grep {answer}")
+    options = ("--tasks", "tasks.csv", "--confine", "--judge", "grep {answer}", "--reveal=answer")
     done = cli("run", *options, "--", "env", cwd=path)
     assert done.code == 0, done.err
-    assert done.err.count("--judge-only answer") == 1
     return path
 
 
@@ -56,7 +58,7 @@ def cluster(tmp_path_factory):
 
 
 def test_run_hides_the_answers(project):
-    options = ("--tasks", "tasks.csv", "--confine", "--judge", JUDGE, "--judge-only", "answer")
+    options = ("--tasks", "tasks.csv", "--confine", "--judge", JUDGE)
     done = cli("run", *options, "--", "sh", "-c", EVERYTHING, cwd=project)
     assert done.code == 0, done.err
     assert "--judge-only" not in done.err
@@ -82,6 +84,31 @@ def test_resumed_run_hides_its_results_in_the_working_directory(tmp_path):
     assert done.code == 0, done.err
     done = cli("resume", "sh", "--run", ".", cwd=work)
     assert done.code == 0, done.err
+
+
+@pytest.mark.parametrize("kind", ["node", "cluster"])
+@pytest.mark.parametrize("revealed", [[], ["answer"]])
+def test_node_hides_the_key_of_a_plain_http_submission(kind, revealed, request, tmp_path):
+    value = "it's `false` $15"
+    process = {"name": f"http-{len(revealed)}", "folder": str(tmp_path), "reveal": revealed}
+    process["command"] = ["sh", "-c", 'echo "{question}"; env | grep -c ^MAXWELL_TASK_ANSWER=']
+    process["judge"] = """test "$(cat)" = "{question}\n{answer}" """
+    tasks = TaskList(["question", "answer"], [[value, str(len(revealed))]])
+    body = Submission(process=process, tasks=tasks, folder=str(tmp_path), carry=kind == "cluster")
+    with connect_sync(request.getfixturevalue(kind).home.state) as client:
+        client.ask(requests.submit(body))
+        assert client.process(process["name"]).wait().batch.succeeded == 1
+
+
+def test_function_gets_a_question_that_the_judge_names_but_no_key(tmp_path):
+    tasks = [{"question": "q", "expected": "e", "answer": "a"}]
+    run = run_batch(
+        lambda row: f"{row['question']} {len(row)}",
+        tasks,
+        judge='test "$(cat)" = "{question} 1" && test {expected}{answer} = ea',
+        out=tmp_path / "out",
+    )
+    assert run.score.solved == 1
 
 
 def test_judge_has_the_answer_after_its_node_restarts(project, tmp_path):
@@ -115,7 +142,7 @@ def test_node_hides_the_answers_in_every_run(project, kind, mode, request):
         request.getfixturevalue("vm_environment")
     subprocess.run(["git", "init", "-q"], check=True)
     subprocess.run(["git", "add", "tasks.csv"], check=True)
-    terms = {"tasks": "tasks.csv", "judge_only": ["answer"], "carry": kind == "cluster"}
+    terms = {"tasks": "tasks.csv", "carry": kind == "cluster"}
     terms |= {} if mode == "plain" else {mode: True}
     agent = ["sh", "-c", VARIABLES if mode == "plain" else EVERYTHING]
     judge = JUDGE + "; test {id} != b"

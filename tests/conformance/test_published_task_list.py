@@ -26,25 +26,22 @@ def write_list(path, rows):
 
 @pytest.fixture(scope="module")
 def directory(tmp_path_factory):
-    """Has a shuffled pilot of two models in `run`, its copy in `public`, and its `stderr`."""
+    """Has a shuffled pilot of two models in `run`, and its copy in `public`."""
     directory = tmp_path_factory.mktemp("published")
     write_list(directory / "test.jsonl", ROWS)
     (directory / "judge.sh").write_text('test -n "$MAXWELL_TASK_ANSWER"\n')
-    done = cli(
+    cli(
         directory,
         "run --name=gsm --out=run --tasks=test.jsonl --tasks-max=2 --shuffle=1 --transcripts "
         "--vary=model=small,large --judge='sh judge.sh' -- echo {model} {question}",
     )
-    (directory / "stderr").write_text(done.err)
     assert cli(directory, "report --run=run --share=public").code == 0
     return directory
 
 
-def test_answer_key_that_only_a_script_reads_gets_a_warning(directory):
-    text = " ".join((directory / "stderr").read_text().split())
-    assert "'answer' looks like an answer key" in text
-    assert "--judge-only answer" in text
-    assert "'level'" not in text
+def test_answer_key_that_only_a_script_reads_is_judge_only(directory):
+    (run,) = json.loads((directory / "run/history.json").read_text())["runs"]
+    assert run["options"]["judge_only"] == ["answer"]
 
 
 def test_number_of_a_task_lists_its_job_for_each_model(directory):

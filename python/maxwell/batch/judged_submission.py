@@ -24,11 +24,11 @@ def check_judged_job(job: ProcessConfig, tasks: TaskTemplate | None) -> list[str
             raise ConfigError("judge_only: requires tasks", code="MX1009", hint="pass --tasks FILE")
         return warnings
     warnings += check_judge_columns(job, tasks)
-    if job.judge_only and job.confine and not job.vm:  # A VM never gets a repository.
+    if job.judge_only_files and job.confine and not job.vm:  # A VM never gets a repository.
         from maxwell.executor.judge_only import tracking_repositories
 
         warnings += [
-            f"the jobs cannot use {repository}, because it tracks a file that --judge-only hides; "
+            f"the jobs cannot use {repository}, because it tracks a file that is hidden from them; "
             "keep task lists and run directories out of a repository that the jobs need"
             for repository in sorted(tracking_repositories(job.judge_only_files))
         ]

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 _BATCH_ONLY: Final = {
     *("tasks", "tasks_max", "count", "parallel", "failures_max"),
     *("repeat", "shuffle", "solved_min", "pick", "pick_margin"),
-    *("total_spend_max", "vary", "escalate", "judge_only", "preload"),
+    *("total_spend_max", "vary", "escalate", "judge_only", "reveal", "preload"),
 }
 _RUN_OPTIONS: Final = {"out", "sandboxes", "image_cache_max", *NODE_FLAGS}
 _BATCH_HELP: Final = (

@@ -201,14 +201,13 @@ def _read_tasks(
         env=job.get("env"),
         image=job.get("image"),
         judge=job.get("judge"),
-        judge_only=job.get("judge_only", ()),
         escalate=job.get("escalate"),
     )
     return read_task_list(words, terms, on_warning)
 
 
 def _with_hidden_list(job: dict[str, object], source: _Tasks) -> dict[str, object]:
-    """Hides a further list from the jobs of a batch with `judge_only`, like its first."""
+    """Hides a further list from the jobs of a judged batch, like its first."""
     from maxwell.batch.task_lists.reader import TaskTerms, judge_only_files
 
     files = judge_only_files(cast("TaskTerms", job | {"tasks": source}))

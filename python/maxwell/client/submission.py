@@ -163,7 +163,10 @@ class Terms(TypedDict, total=False):
     grade: str | None
     """A regular expression whose one group captures a grade in the judge's output."""
     judge_only: Sequence[str]
-    """Columns of `tasks` that only the judge gets."""
+    """Columns of `tasks` that only the judge gets, besides answer keys and those that only it
+    names."""
+    reveal: Sequence[str]
+    """Columns that the job gets, although they would be judge-only by default."""
     judge_only_files: Sequence[str | os.PathLike[str]]
     """Files with those columns, besides that of `tasks`, which a sandboxed job must not see."""
     retries: int | None
@@ -209,28 +212,11 @@ def client_submission(
             "tasks": tasks,
             "judge_only_files": judge_only_files(terms),
         }
-        if terms.get("judge"):
-            _warn_of_exposed_columns(words, terms, tasks, on_warning)
         if is_command and not address.requires_upload:
             make_base_directory(tasks, terms)
     if is_command:
         terms = _with_virtual_environment(terms, address)
     return submission(target, terms, is_away=address.is_remote)
-
-
-def _warn_of_exposed_columns(
-    words: Sequence[str], terms: Terms, tasks: TaskList, on_warning: Callable[[str], None]
-) -> None:
-    """The node adds the same warnings to the batch's status, which a program may never read."""
-    from maxwell.batch.task_lists.judge_columns import exposure_warnings
-    from maxwell.batch.task_lists.reader import job_text
-    from maxwell.config.variants import added_columns
-
-    text = job_text(words, terms, tasks.variables or ())
-    exempt = [str(column) for column in terms.get("judge_only") or ()]
-    exempt += added_columns(tasks.vary, tasks.columns)
-    for warning in exposure_warnings(str(terms.get("judge")), text, tasks.columns, exempt):
-        on_warning(warning)
 
 
 def submission(
@@ -305,7 +291,7 @@ def submission(
         from maxwell.client.carried_paths import carried_paths
 
         carried = carried_paths(process, tasks)
-    return Submission(
+    work = Submission(
         process=process,
         inputs=inputs,
         folder=directory,
@@ -321,6 +307,11 @@ def submission(
         pick=terms.get("pick"),
         pick_margin=terms.get("pick_margin"),
     )
+    if tasks is None or "judge" not in process or is_away:
+        return work
+    from maxwell.batch.task_lists.answer_keys import with_hidden_keys
+
+    return with_hidden_keys(work)
 
 
 def _with_repeat_field(tasks: TaskList) -> TaskList:

@@ -529,8 +529,14 @@ JOB_OPTIONS: Final = (
     JobOption(
         "judge_only", schema=8, read=_texts, workload="command", requires=("judge", None),
         flag=Flag("--judge-only", "COLUMN", BATCHES, "submit",
-            "Give this column of --tasks, or each of a,b, only to the judge. With --confine or "
-            "--vm, also hide the list's file and run directories from the job.", repeats=True),
+            "Give this column of --tasks, or each of a,b, only to the judge. That is the default "
+            "for an answer key, and for a column that only the judge names.", repeats=True),
+    ),
+    JobOption(
+        "reveal", schema=SCORES_SCHEMA, workload="command", requires=("judge", None),
+        flag=Flag("--reveal", "COLUMN", BATCHES, "submit",
+            "Give the job this column of --tasks, although it seems to be meant for the judge.",
+            repeats=True),
     ),
     JobOption(
         "judge_only_files", schema=8, read=_absolute_paths, workload="command",

@@ -6,8 +6,7 @@ A judge's placeholders stand for variables, so they ignore case and punctuation.
 from __future__ import annotations
 
 import os
-import shlex
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from maxwell.batch.task_lists.placeholders import (
     has_placeholder,
@@ -20,12 +19,10 @@ from maxwell.config.variants import added_columns
 from maxwell.errors import ConfigError, choices_hint
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Sequence
 
     from maxwell.config.schema import ProcessConfig
     from maxwell.config.tasks import TaskTemplate
-
-_ANSWER_KEYS: Final = ("answer", "solution", "canonical_solution")
 
 
 def check_judge_columns(job: ProcessConfig, tasks: TaskTemplate) -> list[str]:
@@ -61,33 +58,7 @@ def check_judge_columns(job: ProcessConfig, tasks: TaskTemplate) -> list[str]:
     return [
         *(f"{name} is not set for the job, because only the judge gets it" for name in unset),
         *variable_warnings("judge", job.judge, tasks),
-        *exposure_warnings(job.judge, job_text, tasks.columns, [*job.judge_only, *added]),
     ]
-
-
-def exposure_warnings(
-    judge: str, job_text: str, columns: Sequence[str], exempt: Sequence[str]
-) -> Iterator[str]:
-    """Yields a warning for each column that seems to be for the judge, but that the job gets too.
-
-    A judge's script can read a variable that its command does not name, so the usual names of an
-    answer key count too.
-    """
-    harmless = {*map(variable_name, ("id", *exempt))}
-    for column in columns:
-        variable = variable_name(column)
-        if variable in harmless or is_named(column, job_text):
-            continue
-        if is_named(column, judge):
-            finding = f"only the judge names the column {column!r}"
-        elif variable in map(variable_name, _ANSWER_KEYS):
-            finding = f"the column {column!r} looks like an answer key"
-        else:
-            continue
-        yield (
-            f"{finding}, but the job can read it in {variable}; to hide it, start the batch with "
-            f"--judge-only {shlex.quote(column)}, and with --confine or --vm for the list's file"
-        )
 
 
 def _check_hidden(column: str, columns: Sequence[str], uses: dict[str, str]) -> None:

@@ -25,7 +25,7 @@ _NEW_BATCH: Final = {
     "--total-spend-max COST": "Dollar limit for the whole batch, such as 5USD.",
     "--judge COMMAND": "Shell command that reads a job's output on standard input, and exits "
     "with 0 if the task is solved.",
-    "--judge-only COLUMN": "Give this column to the judge, but not to the job.",
+    "--judge-only COLUMN": "Keep this column from the job, like the answer key.",
     "--judge-timeout TIME": "Time limit for the judge; default 5min.",
     "--vary NAME=A,B": "Compare A and B as {NAME} on every task.",
     "--pick best|cheapest": "Run only what helps to choose a value of --vary.",
@@ -70,7 +70,7 @@ _RUN: Final = ShortPage(
     examples=(
         "maxwell run --spend-max 0.50USD -- python agent.py",
         "maxwell run --name quiz --tasks tasks.csv --total-spend-max 5USD \\",
-        "  --judge 'grep -qx {answer}' --judge-only answer \\",
+        "  --judge 'grep -qxF -- {answer}' \\",
         "  --vary model=gpt-4.1-mini,gpt-4.1 -- python agent.py {model} {question}",
         "maxwell why --run runs/quiz-1     # the score, the cost and the failures",
         "maxwell resume --run runs/quiz-1  # continue after a pilot or Ctrl-C",
@@ -97,7 +97,7 @@ _SUBMIT: Final = ShortPage(
     examples=(
         "maxwell submit --name trainer --energy-max 50kJ -- python train.py",
         "maxwell submit --name quiz --tasks tasks.csv --total-spend-max 5USD --wait \\",
-        "  --judge 'grep -qx {answer}' --judge-only answer -- agent {question}",
+        "  --judge 'grep -qxF -- {answer}' -- agent {question}",
     ),
 )
 
@@ -118,9 +118,9 @@ _RESUME: Final = ShortPage(
         }
     },
     examples=(
-        "maxwell resume --run runs/quiz-1                              # after Ctrl-C",
-        "maxwell resume --run runs/quiz-1 --judge 'grep -qix {answer}' # a new judge",
-        "maxwell resume quiz --total-spend-max 10USD --wait            # on a node",
+        "maxwell resume --run runs/quiz-1                    # after Ctrl-C",
+        "maxwell resume quiz --total-spend-max 10USD --wait  # on a node",
+        "maxwell resume quiz --judge 'grep -qixF -- {answer}'",
     ),
 )
 

@@ -28,6 +28,7 @@ _BATCH_FLAGS: Final = (
     "--grade",
     "--judge",
     "--judge-only",
+    "--reveal",
     "--judge-timeout",
     "--preload",
     "--total-spend-max",

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shlex
 import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
+from maxwell.batch.task_lists.answer_keys import is_answer_key
+from maxwell.batch.task_lists.placeholders import is_named
 from maxwell.batch.task_lists.reader import judge_only_files, read_source
 from maxwell.config import process_name
 from maxwell.config.job_rules import is_enabled
@@ -23,6 +26,7 @@ from maxwell.runs.functions.columns import (
     row_columns,
 )
 from maxwell.runs.functions.package import Package, Role, package_of
+from maxwell.runs.functions.runner import PICKLE_FILE, SETTINGS_FILE
 from maxwell.runs.functions.store import store_directory
 
 if TYPE_CHECKING:
@@ -67,6 +71,8 @@ def prepare(
         role = Role(command_columns(columns, hidden), is_confined=is_confined)
         packages.append(package_of(command, role, _environment(terms)))
         command = _use_as_command(packages[0], terms)
+        if isinstance(judge, str) and (shared := _shared_columns(packages[0], role, judge)):
+            terms["reveal"] = [*(terms.get("reveal") or ()), *shared]
     if callable(judge):
         job = terms | {"command": command}
         package, judge_terms = prepare_judge(judge, terms, job, columns)
@@ -140,13 +146,28 @@ def _read_columns(
     if terms.get("tasks") is None:
         return []
     terms["vary"] = listed_vary(terms.get("vary"))
-    judge = None if callable(terms.get("judge")) else terms.get("judge")
-    task_terms = cast("TaskTerms", terms | {"judge": judge})
+    task_terms = cast("TaskTerms", terms)
+    judge = None if callable(terms.get("judge")) else task_terms.get("judge")
     cells = JsonCells()
     words = [*_words(command), *_words(terms.get("args"))]
-    tasks = read_source(words, task_terms, on_warning, cells.add_row)
+    tasks = read_source(words, task_terms | {"judge": judge}, on_warning, cells.add_row)
     terms |= {"tasks": tasks, "judge_only_files": judge_only_files(task_terms)}
     return row_columns(tasks, cells, terms)
+
+
+def _shared_columns(package: Package, role: Role, judge: str) -> list[str]:
+    """Returns the columns that a judge's command names and a function needs, such as a question."""
+    names = (column.name for column in role.columns if is_named(column.name, judge))
+    return [name for name in names if not is_answer_key(name) and _mentions(package, name)]
+
+
+def _mentions(package: Package, column: str) -> bool:
+    """Looks for a column's name as a string or in a template, in a function and its modules."""
+    modules = json.loads(package.files[SETTINGS_FILE])["modules"].values()
+    code = package.files[PICKLE_FILE] + "".join(one["source"] for one in modules).encode()
+    name = column.encode()
+    pickled = bytes([len(name) % 256]) + name  # A pickle puts the length first.
+    return any(text in code for text in (pickled, b"'%b'" % name, b'"%b"' % name, b"{%b}" % name))
 
 
 def _use_as_command(package: Package, terms: dict[str, Any]) -> list[str]:

@@ -1,0 +1,140 @@
+"""Chooses the columns that a new batch gives only to its judge, without being told to."""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.batch.task_lists.placeholders import is_named
+from maxwell.batch.task_lists.rows import task_error
+from maxwell.config.tasks import (
+    ID_COLUMN,
+    OTHER_ID_COLUMNS,
+    VARIABLE_PREFIX,
+    shell_variable_name,
+    variable_name,
+)
+from maxwell.config.variants import REPETITION
+from maxwell.errors import ConfigError, choices_hint
+from maxwell.executor.named_code import named_code
+from maxwell.executor.python_modules import read_text
+from maxwell.records.function_command import function_of
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from maxwell.api.models import Submission
+    from maxwell.records.task_results import TaskList
+
+_KEY_NAMES: Final = frozenset(map(variable_name, ("answer", "solution", "canonical_solution")))
+_COMPUTED_VARIABLE: Final = re.compile(rf"{VARIABLE_PREFIX}(?!\w)")
+
+
+class _Job(msgspec.Struct, frozen=True):
+    """The keys of a submitted process that show who uses a column."""
+
+    command: list[str] = []
+    judge: str = ""
+    env: dict[str, object] = {}
+    image: str = ""
+    folder: str = ""
+    judge_folder: str = ""
+    judge_only: list[str] = []
+    reveal: list[str] = []
+
+
+def with_hidden_keys(body: Submission) -> Submission:
+    """Adds the columns that are meant for the judge to the `judge_only` of a new batch.
+
+    A client does so that the run's history lists them, and the node again for other clients.
+
+    Raises:
+        ConfigError: MX1006 if `reveal` names no column, MX1009 if it is unclear who gets one.
+    """
+    if body.tasks is None or body.process is None or body.is_retry:
+        return body
+    try:
+        job = msgspec.convert(body.process, _Job)
+    except msgspec.ValidationError:
+        return body  # The parser of the process says what is wrong.
+    if not job.judge:
+        return body
+    _check_revealed(job, body.tasks.columns)
+    if not (keys := _keys(job, body.tasks, Path(body.folder))):
+        return body
+    return replace(body, process={**body.process, "judge_only": [*job.judge_only, *keys]})
+
+
+def _check_revealed(job: _Job, columns: Sequence[str]) -> None:
+    for column in job.reveal:
+        if variable_name(column) not in map(variable_name, columns):
+            problem = f"{column[:80]!r} is not a column of the tasks"
+            raise task_error("reveal", problem, choices_hint(column, columns))
+        if variable_name(column) in map(variable_name, job.judge_only):
+            raise ConfigError(f"reveal: {column!r} is also judge-only", code="MX1009")
+
+
+def _keys(job: _Job, tasks: TaskList, base: Path) -> list[str]:
+    names = job.env.keys() if tasks.variables is None else job.env.keys() & tasks.variables
+    job_text = "\0".join([*job.command, job.image, job.folder, *(str(job.env[n]) for n in names)])
+    job_code = _code(job.command, job, base)
+    judge_code = _code(["sh", "-c", job.judge], job, base) if not function_of(job.judge) else ""
+    added = (_id_column(tasks.columns), REPETITION, *tasks.vary)
+    columns = [name for name in tasks.columns if name not in added]
+    # A job that shows the use of no column may read any, as an installed program can.
+    shows_use = any(is_named(name, job_text) or _reads(job_code, name) for name in columns)
+    decided = {*map(variable_name, (*job.judge_only, *job.reveal))}
+    keys: list[str] = []
+    for column in columns:
+        if variable_name(column) in decided or is_named(column, job_text):
+            continue
+        if is_answer_key(column):
+            keys.append(column)
+        elif _reads(job_code, column):
+            if is_named(column, job.judge):
+                raise _contested(column)
+        elif is_named(column, job.judge) or (shows_use and _reads(judge_code, column)):
+            keys.append(column)
+    return keys
+
+
+def is_answer_key(column: str) -> bool:
+    """Returns whether a column's name alone makes it judge-only."""
+    return variable_name(column) in _KEY_NAMES
+
+
+def _id_column(columns: Sequence[str]) -> str:
+    by_name = {column.lower(): column for column in columns}
+    return next((by_name[n] for n in (ID_COLUMN, *OTHER_ID_COLUMNS) if n in by_name), "")
+
+
+def _code(words: Sequence[str], job: _Job, base: Path) -> str:
+    """Returns the texts of a command's own files that mention a task's variables."""
+    if function_of(words):
+        return ""
+    folders = dict.fromkeys(base / folder for folder in (job.folder, job.judge_folder))
+    env = {**os.environ, **{name: str(value) for name, value in job.env.items()}}
+    paths = dict.fromkeys(path for folder in folders for path in named_code(words, folder, env))
+    return "\0".join(text for text in map(read_text, paths) if VARIABLE_PREFIX in text)
+
+
+def _reads(code: str, column: str) -> bool:
+    """Also accepts a name in quotes, if the code puts the names of variables together."""
+    variables = "|".join(map(re.escape, {variable_name(column), shell_variable_name(column)}))
+    if re.search(rf"({variables})(?!\w)", code):
+        return True
+    name = re.escape(variable_name(column).removeprefix(VARIABLE_PREFIX))
+    return bool(_COMPUTED_VARIABLE.search(code) and re.search(rf"""(?i)["']{name}["']""", code))
+
+
+def _contested(column: str) -> ConfigError:
+    return ConfigError(
+        f"the judge names the column {column!r}, which the job's code reads too",
+        code="MX1009",
+        hint=f"pass --reveal {column!r} if the job needs it, or --judge-only {column!r} for a key",
+    )
