@@ -18,7 +18,7 @@ jobs:
           persist-credentials: false
       # A release restores no cache.
       - run: make dist
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: dist
           path: dist/
