@@ -92,6 +92,11 @@ def test_other_uses_of_python_are_refused(line):
     assert isinstance(python_command([sys.executable, *line.split()], {}, "/"), str)
 
 
+def test_python_without_the_gil_is_recognized(tmp_path):
+    (tmp_path / "python3.14t").symlink_to(sys.executable)
+    assert python_command(["python3.14t", "a.py"], {"PATH": str(tmp_path)}, "/").target == "a.py"
+
+
 def test_random_options_are_read_or_refused():
     generator = random.Random(0)
     for _ in range(2_000):

@@ -359,3 +359,19 @@ def test_script_seeds_its_own_random_numbers(project):
     """
     project.write("agent.py", source)
     assert {result.code for result in project.run_both()} == {0}
+
+
+def test_submodules_that_python_imports_lazily_are_found(project):
+    project.install("lib/__init__.py")
+    project.install("lib/part.py", "VALUE = 1")
+    source = """
+        __lazy_modules__ = ["email", "lib.part"]
+        import concurrent.futures, lib.part
+        from concurrent.futures import thread
+        from email import utils
+        print(lib.part.VALUE, thread.__name__, utils.quote("a"))
+        print(concurrent.futures.ProcessPoolExecutor, concurrent.futures.process.BrokenProcessPool)
+    """
+    project.write("agent.py", source)
+    assert {result.code for result in project.run_both()} == {0}
+    assert project.warnings == []

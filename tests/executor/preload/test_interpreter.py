@@ -99,6 +99,20 @@ def test_abrupt_ending(project, source, code):
     assert {result.code for result in project.run_both()} == {code}
 
 
+def test_script_has_its_annotations(project):
+    project.write("agent.py", "import __main__\nsize: int = 1\nprint(__main__.__annotations__)")
+    assert {result.stdout for result in project.run_both()} == {"{'size': <class 'int'>}\n"}
+
+
+def test_untested_version_of_python_starts_the_ordinary_way(project):
+    project.install("lib.py")
+    (project.packages / "later.pth").write_text("import sys; sys.version_info = (3, 99, 0)")
+    project.write("agent.py", "import lib")
+    assert {result.code for result in project.run()} == {0}
+    assert not any(project.shared("lib"))
+    assert "it needs Python 3.10 to" in project.warnings[0]
+
+
 def test_missing_script_has_the_interpreters_message(project):
     assert {result.code for result in project.run_both()} == {2}
 

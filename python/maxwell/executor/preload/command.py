@@ -20,7 +20,7 @@ _NOT_FOUND: Final = "its program was not found"
 _OTHER_PROGRAM: Final = "its program is not Python or a Python script; run Python directly"
 NOT_PYTHON: Final = (_NEEDS_SHELL, _NOT_FOUND, _OTHER_PROGRAM)
 """The results of `python_command` for a command that may have nothing to do with Python."""
-_PYTHON: Final = re.compile(r"python[\d.]*")
+_PYTHON: Final = re.compile(r"python[\d.]*t?")
 _SHELLS: Final = ("sh", "/bin/sh", "/usr/bin/sh")
 _HEAD_BYTES: Final = 4_096
 _SHEBANG: Final = re.compile(r"#![ \t]*(\S+)[ \t]*(\S*)[ \t]*\n")

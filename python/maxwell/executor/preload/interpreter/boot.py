@@ -9,10 +9,13 @@ import sys
 PACKAGE = "_maxwell_preload"
 DIRECTORY = os.path.dirname(__file__)
 VERSION_MIN = (3, 10)
+VERSION_MAX = (3, 15)
+"""The newest that is tested. Preloading relies on the internals of `importlib`."""
 
 if __name__ == "__main__":
-    if sys.version_info < VERSION_MIN:
-        os.write(int(sys.argv[1]), b'["refused", "it needs Python 3.10 or later"]')
+    if not VERSION_MIN <= sys.version_info[:2] <= VERSION_MAX:
+        refusal = b'["refused", "it needs Python %d.%d to %d.%d"]' % (VERSION_MIN + VERSION_MAX)
+        os.write(int(sys.argv[1]), refusal)
         sys.exit(1)
     startup_modules = frozenset(sys.modules)
     if os.path.realpath(sys.path[0]) == os.path.realpath(DIRECTORY):

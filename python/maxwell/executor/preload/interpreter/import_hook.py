@@ -31,9 +31,9 @@ def intercept_imports(around: Callable[[str], AbstractContextManager[object]]) -
     """Runs each import within `around(name)`, instead of within any earlier such function."""
 
     @as_machinery
-    def find_and_load(name: str, import_: object) -> object:
+    def find_and_load(name: str, *arguments: object, **keywords: object) -> object:
         with around(name):
-            return _find_and_load(name, import_)
+            return _find_and_load(name, *arguments, **keywords)
 
     _BOOTSTRAP["_find_and_load"] = find_and_load
 

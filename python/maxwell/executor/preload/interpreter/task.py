@@ -36,7 +36,9 @@ class FreshInterpreter:
     def __init__(self, startup_modules: frozenset[str]) -> None:
         # Each task fills in this module, because libraries such as `multiprocessing` keep it.
         main = sys.modules["__main__"] = ModuleType("__main__")
-        vars(main).update(__loader__=BuiltinImporter, __annotations__={}, __builtins__=builtins)
+        vars(main).update(__loader__=BuiltinImporter, __builtins__=builtins)
+        if sys.version_info < (3, 14):  # Later versions compute them, unless they exist.
+            vars(main).update(__annotations__={})
         self._search_path = list(sys.path)
         self._filters = list(warnings.filters)
         own_modules = map(package_of, sys.modules.keys() - startup_modules)
