@@ -120,7 +120,7 @@ def test_exceptions_are_counted_by_type_and_75_gives_no_verdict(project):
             match answer:
                 case "key": return {}[answer * 3_000]
                 case "assert": assert not answer
-                case "text": return "no"
+                case "text": return "no" + 1
                 case "unsure": sys.exit(75)
                 case "low": return False, -1.5
             return numpy.float64(1) > 0, numpy.float32(0.25)
@@ -139,18 +139,32 @@ def test_exceptions_are_counted_by_type_and_75_gives_no_verdict(project):
         assert "1 × its function raised TimeoutError" in text
 
 
-def test_result_that_is_no_boolean_is_named_in_the_judges_output(project):
+def test_result_that_is_no_truth_value_is_no_verdict(project):
     rows = project.rows("""
-        results = {"forgotten": None, "rating": 7, "plain": False}
+        results = {"right": True, "no match": None, "rating": 7, "checks": [False] * 3}
         judge = lambda row, answer: results[answer]
-        run = maxwell.run_batch(lambda row: row["task"], list(results), judge=judge, out="out")
+        run = maxwell.run_batch(lambda row: row["task"], list(results), judge=judge, parallel=1)
     """)
-    assert column(rows, "score") == ["unsolved", "solved", "unsolved"]
-    assert [row["judge_output"].strip() for row in rows] == [
-        "maxwell: the judge returned None, which counts as false",
-        "maxwell: the judge returned 7, which counts as true",
-        "",
-    ]
+    assert column(rows, "score") == ["solved", "unsolved", "unscored", "unscored"]
+    assert "the judge must return a truth value" in rows[2]["judge_output"]
+
+
+def test_preloaded_jobs_have_the_scripts_settings_and_their_own_random_numbers(project):
+    project.write("solver.py", "import numpy\nMODEL = 'small'\nRNG = numpy.random.default_rng(0)")
+    rows = project.rows("""
+        import solver
+        from random import random
+        solver.MODEL = "large"
+        ask = lambda row: [solver.MODEL, random(), solver.RNG.random()]
+        run = maxwell.run_batch(ask, ["a", "b"], judge=lambda *_: False, repeat=2, parallel=1)
+        first = run.rows()
+        run.retry()
+        assert not {*(row["job_output"] for row in first)} & {r["job_output"] for r in run.rows()}
+    """)
+    answers = [json.loads(text) for text in column(rows, "job_output")]
+    assert column(answers, 0) == ["large"] * 4
+    assert len({*column(answers, 1), *column(answers, 2)}) == 8
+    assert "warning" not in project.errors
 
 
 def test_only_the_judges_return_value_accepts_and_grades(project):

@@ -103,6 +103,8 @@ def test_environment_and_caches_are_the_jobs_own(monkeypatch):
     [
         (lambda: 0, {}, "cannot be called with the row:"),
         (["true"], {"judge": lambda answer: 0}, "cannot be called with the row and the answer"),
+        (["true"], {"judge": script("def ask(row, answer): assert answer")}, "returns nothing"),
+        (script("def ask(row): next(ids)", ids=iter([1])), {}, "holds an iterator"),
         (lambda row: (yield), {}, "not yield it"),
         (script("def ask(row): lock", lock=threading.Lock()), {}, "in the variable `lock`"),
         (lambda row: 0, {"vm": True}, "vm: cannot be used with a function"),
@@ -145,7 +147,7 @@ def test_own_modules_are_found_without_being_imported(tmp_path, monkeypatch):
     for name, text in files.items():
         (tmp_path / name).write_text(text)
     monkeypatch.syspath_prepend(tmp_path)
-    assert list(own_modules(["own_top"])) == ["own_kit", "own_kit.a", "own_kit.b", "own_top"]
+    assert list(own_modules(["own_top"])[0]) == ["own_kit", "own_kit.a", "own_kit.b", "own_top"]
     assert "own_kit" not in sys.modules
 
 

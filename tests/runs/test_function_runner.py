@@ -24,6 +24,10 @@ class Point:
     x: int
 
 
+class Verdict(enum.Enum):
+    WRONG = 1
+
+
 class Colour(enum.StrEnum):
     RED = "red"
 
@@ -62,7 +66,7 @@ def test_answer_text(value, text):
     [
         *(
             (value, (True, None))
-            for value in (True, np.True_, 2, 1.0, re.match("", ""), ["a", "b"])
+            for value in (True, np.True_, 1, np.int64(1), 1.0, re.match("", ""))
         ),
         *((value, (False, None)) for value in (False, np.False_, 0, None, "", [], np.array([0]))),
         ((True, 3), (True, 3.0)),
@@ -80,6 +84,8 @@ def test_verdict(result, verdict):
     "result",
     [
         *("no", 0.1, np.float32(0.1), {"correct": False}, Point(0), iter([False]), (False,)),
+        *(2, -1, np.int64(7), 10.0, [False] * 3, ["a", "b"], {False}, object(), Verdict.WRONG),
+        *([True, False], (True, np.False_), (7, 0.5), float("nan")),
         *((False, 0, ""), (True, "0.5"), (0.5, True), (True, float("nan")), np.array([1, 0])),
     ],
 )

@@ -22,7 +22,7 @@ import msgspec
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-_NEVER_SAVED: Final = frozenset({"__main__", "maxwell", *sys.builtin_module_names})
+_NEVER_SAVED: Final = frozenset({"__main__", "cloudpickle", "maxwell", *sys.builtin_module_names})
 _LIBRARY_DIRECTORIES: Final = frozenset({"site-packages", "dist-packages", "lib-dynload"})
 
 
@@ -34,8 +34,8 @@ class SavedModule(msgspec.Struct, frozen=True):
     directories: list[str] | None
 
 
-def own_modules(names: Iterable[str]) -> dict[str, SavedModule]:
-    """Returns the user's modules among `names`, and those that they import, directly or not."""
+def own_modules(names: Iterable[str]) -> tuple[dict[str, SavedModule], set[str]]:
+    """Follows `names` through the user's imports. Returns those modules, and the libraries."""
     saved: dict[str, SavedModule] = {}
     specs: dict[str, ModuleSpec | None] = {}
     pending = list(names)
@@ -51,7 +51,8 @@ def own_modules(names: Iterable[str]) -> dict[str, SavedModule]:
         if spec is not None and (module := _saved(spec)) is not None:
             saved[name] = module
             pending += _source_imports(name, module)
-    return dict(sorted(saved.items()))
+    others = {name for name in specs.keys() - saved if name.partition(".")[0] not in _NEVER_SAVED}
+    return dict(sorted(saved.items())), others
 
 
 def imported_names(code: CodeType, package: str | None) -> Iterator[str]:

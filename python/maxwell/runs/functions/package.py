@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import dis
 import functools
 import hashlib
 import inspect
+import itertools
 import json
 import os
 import re
@@ -17,8 +19,10 @@ import msgspec
 from maxwell.errors import ConfigError
 from maxwell.records.function_command import RUNNER_FILE
 from maxwell.runs.functions import runner
-from maxwell.runs.functions.own_modules import is_library_path
-from maxwell.runs.functions.pickling import pickled
+from maxwell.runs.functions.module_changes import ModuleChanges
+from maxwell.runs.functions.own_modules import SavedModule, is_library_path, own_modules
+from maxwell.runs.functions.pickling import FunctionPickler
+from maxwell.runs.functions.process_settings import advance, setting_calls
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -51,7 +55,10 @@ def package_of(function: Callable[..., object], role: Role, environ: Mapping[str
     name = function_name(function)
     subject = f"{'judge' if role.is_judge else 'command'}: the function {name}"
     _check_signature(function, subject, ("row", "answer") if role.is_judge else ("row",))
-    data, modules = pickled(function, subject, environ)
+    if role.is_judge and _returns_only_none(function):
+        hint = "return True for a right answer, and False for a wrong one"
+        raise ConfigError(f"{subject} returns nothing", code="MX1006", hint=hint)
+    data, modules = _pickled(function, subject, environ)
     path = [os.path.abspath(entry) for entry in map(str, sys.path)]
     # A confined job could plant a module in the user's directory for its judge to import.
     reads_own_files = not (role.is_judge and role.is_confined)
@@ -73,6 +80,29 @@ def package_of(function: Callable[..., object], role: Role, environ: Mapping[str
     return Package(name, hashlib.sha256(digests).hexdigest(), files)
 
 
+def _pickled(
+    function: Callable[..., object], subject: str, environ: Mapping[str, str]
+) -> tuple[bytes, dict[str, SavedModule]]:
+    """Returns `runner.PICKLE_FILE`, and the user's modules that loading or calling may import."""
+    trial = FunctionPickler(subject, environ, {})
+    trial.add(function)
+    names = trial.module_names
+    while True:  # A changed value can lead to further modules.
+        modules, libraries = own_modules(names)
+        changes = ModuleChanges(modules, libraries, subject, environ)
+        if changes.module_names <= {*names, *modules}:
+            break
+        names |= changes.module_names
+    pickler = FunctionPickler(subject, environ, changes.replaced_functions)
+    pickler.add(function)
+    for module in modules.values():
+        pickler.check_keys(module.source.encode(errors="surrogatepass"), f", in {module.path}")
+    state = changes.imports, [*map(tuple, changes.changes)], setting_calls(libraries)
+    data = pickler.add(state)
+    advance(pickler.generators)
+    return data, modules
+
+
 def function_name(function: object) -> str:
     """Returns a name without characters that mean something in a command, such as braces.
 
@@ -83,6 +113,20 @@ def function_name(function: object) -> str:
         function = function.func
     name = str(getattr(function, "__name__", function.__class__.__name__))
     return re.sub(r"\W", "", name)[:_NAME_LENGTH_MAX] or "function"
+
+
+def _returns_only_none(function: object) -> bool:
+    """Recognizes a forgotten `return`, which would reject every answer."""
+    if not inspect.isfunction(function):
+        return False
+    returns_none: list[bool] = []
+    for before, one in itertools.pairwise(dis.get_instructions(function)):
+        if one.opname == "RETURN_CONST":
+            returns_none.append(one.argval is None)
+        elif one.opname == "RETURN_VALUE":
+            is_constant = before.opname == "LOAD_CONST" and not one.is_jump_target
+            returns_none.append(is_constant and before.argval is None)
+    return bool(returns_none) and all(returns_none)
 
 
 def _check_signature(

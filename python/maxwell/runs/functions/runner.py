@@ -8,10 +8,13 @@ in a sandbox, and behaves the same when a later release resumes the run.
 
 from __future__ import annotations
 
+import gc
+import importlib
 import json
 import os
 import pickle
 import sys
+from contextlib import contextmanager, suppress
 from importlib.machinery import (
     BYTECODE_SUFFIXES,
     EXTENSION_SUFFIXES,
@@ -25,20 +28,89 @@ from importlib.machinery import (
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
+    from collections.abc import Generator
     from types import CodeType, ModuleType
 
 PICKLE_FILE: Final = "function.pickle"
+"""Has two pickles that share objects: the function, and the state that `_restore` takes."""
 SETTINGS_FILE: Final = "settings.json"
 _REJECTED: Final = 1
 _NOT_SCORED: Final = 75
 _CANNOT_RUN: Final = 126
-"""A judge with this exit code stops its batch before more answers are paid for."""
+"""It is no verdict, and stops the batch before more answers are paid for."""
 _MESSAGE_LENGTH_MAX: Final = 200
 _LOADERS: Final = (
     (ExtensionFileLoader, EXTENSION_SUFFIXES),
     (SourceFileLoader, SOURCE_SUFFIXES),
     (SourcelessFileLoader, BYTECODE_SUFFIXES),
 )
+
+
+class _Generators:
+    """Gives each job its own random numbers, where a loop would go on in one sequence.
+
+    A generator that was copied, or that a module seeds on import, starts alike in every job. It is
+    seeded again from its next number and the attempt, so a seeded script stays repeatable.
+    """
+
+    def __init__(self) -> None:
+        self.attempt = ""
+        """Tells this call from the batch's others. Empty while nothing is to be seeded."""
+
+    @contextmanager
+    def separating(self) -> Generator[None]:
+        """Seeds the generators that the block creates or changes, unless an outer block will."""
+        attempt, self.attempt = self.attempt, ""
+        if not attempt:
+            yield
+            return
+        before = self._states()
+        try:
+            yield
+        finally:
+            self.attempt = attempt
+        for generator, state in self._states().items():
+            if before.get(generator) != state:
+                self._seed(generator)
+
+    @staticmethod
+    def _states() -> dict[Any, bytes]:
+        """Only the garbage collector knows all generators, and it omits the preloaded ones."""
+        readers: dict[type, Any] = {}
+        found: list[Any] = []
+        if random := sys.modules.get("random"):
+            readers[random.Random] = random.Random.getstate
+            found.append(random._inst)
+        if numpy := sys.modules.get("numpy.random"):
+            readers[numpy.BitGenerator] = lambda generator: generator.state
+            found.append(numpy.get_bit_generator())
+        if torch := sys.modules.get("torch"):
+            readers[torch.Generator] = lambda generator: generator.get_state().tolist()
+            found.append(torch.default_generator)
+        kinds = tuple(readers)
+        found += (one for one in gc.get_objects() if issubclass(type(one), kinds))
+        return {
+            one: pickle.dumps(read(one))
+            for one in found
+            for kind, read in readers.items()
+            if isinstance(one, kind)
+        }
+
+    def _seed(self, generator: Any) -> None:
+        import random
+
+        def mixed(number: object) -> int:
+            return random.Random(f"{number} {self.attempt}").getrandbits(63)  # noqa: S311
+
+        if isinstance(generator, random.Random):
+            random.Random.seed(generator, mixed(random.Random.getrandbits(generator, 128)))
+        elif hasattr(generator, "random_raw"):
+            generator.__init__(mixed(generator.random_raw(4).tolist()))
+        else:
+            generator.manual_seed(mixed(generator.get_state().tolist()))
+
+
+_GENERATORS: Final = _Generators()
 
 
 class _SavedLoader(SourceFileLoader):
@@ -53,6 +125,10 @@ class _SavedLoader(SourceFileLoader):
 
     def get_code(self, fullname: str | None) -> CodeType:
         return compile(self._source, self.path, "exec", dont_inherit=True)
+
+    def exec_module(self, module: ModuleType) -> None:
+        with _GENERATORS.separating():
+            super().exec_module(module)
 
 
 class _SavedFinder(FileFinder):
@@ -76,7 +152,7 @@ class _SavedFinder(FileFinder):
         return spec
 
 
-def _set_up_imports(home: str, settings: dict[str, Any]) -> None:
+def set_up_imports(home: str, settings: dict[str, Any]) -> None:
     modules = settings["modules"]
     finders: dict[str, Any] = sys.path_importer_cache
     finders[home] = _SavedFinder(home, modules, reads_files=False)
@@ -92,24 +168,76 @@ def _load(home: str, settings: dict[str, Any]) -> Any:
     version = "{}.{}".format(*sys.version_info)
     if version != settings["python"]:
         raise RuntimeError(f"it was pickled by Python {settings['python']}, and this is {version}")
-    _set_up_imports(home, settings)
-    with open(os.path.join(home, PICKLE_FILE), "rb") as file:
-        return pickle.load(file)  # noqa: S301 - the user's own function, from a sealed run
+    set_up_imports(home, settings)
+    numbers = [os.environ.get(f"MAXWELL_{name}") for name in ("INDEX", "TASK_ATTEMPT")]
+    _GENERATORS.attempt = f"{numbers} {settings['is_judge']}"
+    with open(os.path.join(home, PICKLE_FILE), "rb") as file, _GENERATORS.separating():
+        unpickler = pickle.Unpickler(file)  # noqa: S301 - the user's own function, from a sealed run
+        function = unpickler.load()
+        _restore(*unpickler.load())
+    return function
+
+
+def _restore(modules: list[str], changes: list[Any], calls: list[Any]) -> None:
+    """Repeats what the script did to its modules after importing them; see `module_changes`."""
+    for name in modules:
+        with suppress(Exception):  # It fails again if the function does need it.
+            importlib.import_module(name)
+    for path, action, value in changes:
+        owner = value_at(path[:-1])
+        how, key = path[-1]
+        if action == "fill":
+            container = value_at(path)
+            container.clear()
+            (container.extend if isinstance(value, list) else container.update)(value)
+        elif how == "attribute":
+            _set_attribute(owner, key, action, value)
+        elif action == "delete":
+            (vars(owner) if how == "variable" else owner).pop(key, None)
+        else:
+            (vars(owner) if how == "variable" else owner)[key] = value
+    for call in calls:
+        call()
+
+
+def _set_attribute(owner: Any, name: str, action: str, value: Any) -> None:
+    """Also changes a frozen object, which the script has replaced with another."""
+    base: Any = type if isinstance(owner, type) else object
+    if action == "delete":
+        base.__delattr__(owner, name)
+    else:
+        base.__setattr__(owner, name, value)
+
+
+def value_at(path: Any) -> Any:
+    """Follows a path of `module_state`."""
+    value: Any = None
+    for how, key in path:
+        if how == "module":
+            value = importlib.import_module(key)
+        elif how == "item":
+            value = value[key]
+        elif how == "variable" or isinstance(value, type):
+            value = vars(value)[key]
+        else:
+            value = getattr(value, key)
+    return value
 
 
 def _row(columns: list[dict[str, Any]]) -> dict[str, Any]:
     row: dict[str, Any] = {}
+    index = int(os.environ["MAXWELL_INDEX"])
     for column in columns:
         if (data := os.environb.get(column["variable"].encode())) is not None:
-            row[column["name"]] = _value(column, data.decode())
+            row[column["name"]] = column_value(column, data.decode(), index)
     return row
 
 
-def _value(column: dict[str, Any], text: str) -> Any:
+def column_value(column: dict[str, Any], text: str, index: int) -> Any:
     """Undoes the conversion to text; see `columns.Column`."""
     if text in column["json_texts"]:
         text = column["json_texts"][text]
-    elif not column["is_json"] or int(os.environ["MAXWELL_INDEX"]) in column["string_indexes"]:
+    elif not column["is_json"] or index in column["string_indexes"]:
         return text
     if not text:
         return None
@@ -179,7 +307,7 @@ def verdict_of(result: Any) -> tuple[bool, float | None]:
     truth, grade = result
     if grade is None:
         return _truth(truth), None
-    if not hasattr(grade, "__float__"):
+    if _is_boolean(grade) or not hasattr(grade, "__float__"):
         raise TypeError(f"the judge's grade must be a number, not {grade!r:.80}")
     if not abs(float(grade)) < float("inf"):
         raise ValueError(f"the judge's grade must be finite, not {grade}")
@@ -187,31 +315,26 @@ def verdict_of(result: Any) -> tuple[bool, float | None]:
 
 
 def _is_pair(result: Any) -> bool:
-    kind: Any = result.__class__
-    if not issubclass(kind, tuple | list) or len(result) != 2:
-        return False
-    # Another list, such as that of `re.findall`, is a truth value itself.
-    return issubclass(kind, tuple) or result[0].__class__.__name__ == "bool" or not result[0]
+    return issubclass(result.__class__, tuple | list) and len(result) == 2
+
+
+def _is_boolean(value: Any) -> bool:
+    """NumPy's has the same name."""
+    return value.__class__.__name__ == "bool"
 
 
 def _truth(value: Any) -> bool:
+    """Python also calls 2, -1, "no" and `[False]` true, which would raise the score.
+
+    An empty value is false, because `found and found[0] == key` returns one.
+    """
     if not value:
         return False
-    if _is_doubtful(value):
-        expected = "a truth value, or a pair of that and a grade"
-        raise TypeError(f"the judge must return {expected}, not {value!r:.80}")
-    return True
-
-
-def _is_doubtful(value: Any) -> bool:
-    """Python calls "no", 0.1 and `{"correct": False}` true, which would raise the score."""
     kind: Any = value.__class__
-    if hasattr(kind, "as_integer_ratio"):
-        return value % 1 != 0
-    if hasattr(kind, "__bool__"):
-        return False
-    marks = ("__next__", "model_dump", "__dataclass_fields__")
-    return issubclass(kind, str | bytes | tuple | dict) or any(hasattr(kind, m) for m in marks)
+    if kind.__name__ in ("Match", "BooleanTrue") or (hasattr(kind, "__float__") and value == 1):
+        return True  # The classes are those of `re` and SymPy.
+    expected = "a truth value, or a pair of that and a grade"
+    raise TypeError(f"the judge must return {expected}, not {value!r:.80}")
 
 
 def _answer(function: Any, settings: dict[str, Any], stdout: int) -> int:
@@ -225,12 +348,11 @@ def _judge(function: Any, settings: dict[str, Any]) -> int:
     output = sys.stdin.buffer.read().decode(errors="replace")
     answer = answer_of(output, is_from_function=settings["judges_function"])
     result = _call(function, _row(settings["columns"]), answer)
-    is_accepted, grade = verdict_of(result)
-    if result is None or (result.__class__ is int and result not in (0, 1)):
-        # This is often a forgotten `return`, or a rating that was meant as a grade.
-        _end_line()
-        truth = "true" if is_accepted else "false"
-        print(f"maxwell: the judge returned {result}, which counts as {truth}", file=sys.__stderr__)
+    try:
+        is_accepted, grade = verdict_of(result)
+    except Exception as error:  # The judge is at fault, not the answer.
+        _report(error, "cannot use the judge's result:")
+        return _CANNOT_RUN
     if grade is not None:
         _end_line()
         print(f"maxwell: grade: {grade!r}", file=sys.__stderr__)
