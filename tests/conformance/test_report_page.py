@@ -3,6 +3,7 @@
 import asyncio
 import base64
 import json
+import shlex
 import shutil
 import subprocess
 import sys
@@ -123,7 +124,10 @@ def test_variants_are_compared_filtered_and_shown_side_by_side(sums, tmp_path):
         await page.run("document.querySelector('.task button').focus()")
         await page.send("Input.dispatchKeyEvent", type="keyDown", key="Enter", text="\r")
         assert await page.texts(".opened dt") == ["question", "answer (judge only)"]
-        assert await page.texts(".card .head") == ["gpt-4.1-nano✗ unsolved", "gpt-4.1-mini✓ solved"]
+        assert await page.texts(".card .head") == [
+            "gpt-4.1-nano✗ wrong answer",
+            "gpt-4.1-mini✓ solved",
+        ]
         question = "Add 486 and 379."
         assert await page.texts(".card pre") == [
             *("86", "expected 865", question, "86"),
@@ -135,6 +139,40 @@ def test_variants_are_compared_filtered_and_shown_side_by_side(sums, tmp_path):
         assert left == right
 
     browse(tmp_path, check)
+
+
+def test_list_tells_a_wrong_answer_from_a_crash_a_loop_and_a_timeout(tmp_path):
+    python = shlex.quote(sys.executable)
+    (tmp_path / "agent.sh").write_text(f"""case $1 in
+        right) echo 42;;
+        wrong) echo 41;;
+        crash) {python} -c 'raise KeyError("choices")';;
+        loop) {python} {shlex.quote(str(AGENTS / "deployer.py"))};;
+    esac""")
+    (tmp_path / "tasks.csv").write_text("id\nright\nwrong\ncrash\nloop\n")
+    judge = ("--judge", 'read got; echo "got $got"; [ "$got" = 42 ]')
+    options = ("--tasks", "tasks.csv", "--out", "run", "--on-loop", "stop", *judge)
+    with_mock(tmp_path, "run", *options, "--", "sh", "agent.sh", "{id}")
+    write_page(tmp_path)
+
+    async def check(page):
+        verdicts = ["✓ solved", "✗ wrong answer", "✗ crash", "✗ loop"]
+        assert await page.texts(".task .verdict") == verdicts
+        assert await page.texts(".task .error") == ["got 41 ", "KeyError: 'choices' "]
+        assert sorted(await page.texts("#failures li")) == [
+            "unsolved: 1 × exit code 1: KeyError: 'choices' (crash)",
+            "unsolved: 1 × stopped in a loop (loop)",
+            "unsolved: 1 × wrong answer: got 41 (wrong)",
+        ]
+        await page.enter("#verdict", "crash")
+        assert await listed(page) == ["crash"]
+
+    browse(tmp_path, check)
+    slow = tmp_path / "slow"
+    slow.mkdir()
+    run_batch(slow, [{"id": "600"}], "--timeout", "1s", *judge, "--", "sleep", "{id}")
+    write_page(slow)
+    browse(slow, lambda page: page.await_text(".task .verdict", "✗ timeout"))
 
 
 def test_each_repetition_of_a_variant_has_the_name_that_other_commands_take(tmp_path):
@@ -241,18 +279,18 @@ def test_escalation_shows_each_attempt_with_its_grade(tmp_path):
         tmp_path, rows, "--escalate", "size=2,6", "--grade", r"got (\d+)",
         "--judge", 'read size; echo got $size; [ "$size" -ge {needs} ]', "--", "echo", "{size}",
     )  # fmt: skip
-    assert "contains the judge's output" in write_page(tmp_path)
+    assert "the judge's output" in write_page(tmp_path)
 
     async def check(page):
         assert await page.texts("td.result") == [
             "✓ solved 2.00 quiz-1",
             "✓ solved 6.00 quiz-2",
-            "✗ unsolved 6.00 quiz-3",
+            "✗ wrong answer 6.00 got 6 quiz-3",
         ]
         await page.await_text("#steps", "2621")
         await open_task(page, 1)
         assert await page.texts(".card .head") == [
-            "attempt 1, size=2✗ unsolved grade 2.00",
+            "attempt 1, size=2✗ wrong answer grade 2.00",
             "attempt 2, size=6✓ solved grade 6.00",
         ]
         assert await page.texts(".card pre") == ["2", "got 2", "6", "got 6"]
@@ -274,11 +312,11 @@ def test_repetitions_retries_and_unscored_tasks_are_told_apart(tmp_path):
     async def check(page):
         await page.await_text("#score", "5 solved, 1 unsolved, 2 unscored; 3 solved without")
         assert (await page.texts("#groups th"))[0] == "kind"
-        results = ["✓ 2 of 2", "1 of 2", "✓ 2 of 2 2 by extra tries", "? unscored"]
+        results = ["✓ 2 of 2", "1 of 2 1 × wrong answer", "✓ 2 of 2 2 by extra tries", "? unscored"]
         assert await page.texts("td.result") == results
         await open_task(page, 2)
         assert (await page.texts(".card .head"))[:2] == [
-            "repetition 1, attempt 1✗ unsolved",
+            "repetition 1, attempt 1✗ wrong answer",
             "repetition 1, attempt 2, extra try✓ solved",
         ]
         assert await page.texts(".card pre") == ["try 1", "try 2"] * 2

@@ -52,7 +52,7 @@ def test_batch_is_paged_filtered_and_linked(site, tmp_path):
 
     async def check():
         async with open_page(CHROMIUM, tmp_path, url) as page:
-            await page.await_text("#gone", "52 of 60 jobs succeeded")
+            await page.await_text("#gone", "52 solved, 8 unsolved")
             assert sorted(await page.texts("#gone a")) == ["failed-job", "pack"]
             await page.enter("#filter", "failed (exit")
             await page.await_text("#gone-count", "10 of 62")
