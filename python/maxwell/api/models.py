@@ -436,6 +436,10 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     """`paused` or `crowded`, if that may have made the command of a batch's job fail."""
     has_spent_default_budget: bool | msgspec.UnsetType = msgspec.UNSET
     """True if the command of a batch's job has ended because it used up that budget by itself."""
+    error: str | msgspec.UnsetType = msgspec.UNSET
+    """The line of output with which the command of a batch's job, or else its judge, failed."""
+    error_kind: str | msgspec.UnsetType = msgspec.UNSET
+    """`variable`, `setup`, `outage`, `answer` or `crash`, if Maxwell recognizes that error."""
     judging: Judging | msgspec.UnsetType = msgspec.UNSET
     """Set once a job's command has finished and gone to its judge, whatever became of that."""
     batch: BatchProgress | msgspec.UnsetType = msgspec.UNSET
