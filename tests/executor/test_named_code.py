@@ -59,6 +59,7 @@ COMMANDS = {
     "awk -f check.awk data.py": "check.awk",
     "grep -f data.py agent.py": "",
     "python3 - data.py": "",
+    "sh -c 'cat > data.py; python3 data.py'": "",
     "python3 missing.py data.py": "",
 }
 

@@ -20,6 +20,7 @@ from maxwell.api.abridged_text import (
 )
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
 from maxwell.records.batch_standing import Standing
+from maxwell.records.code_versions import BatchCode
 from maxwell.records.exit_causes import Cause, cause_of_old_record, is_old_conflict
 from maxwell.records.gateway_load import GatewayLoad
 from maxwell.records.gpu_bill import GpuBill
@@ -168,11 +169,14 @@ class Submission(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknow
     is_resume: bool = False
     """With `is_retry`, whether to run only what is unfinished, and give no task another try."""
     has_new_judge: bool = False
-    """With `is_resume`, whether `judge` first judges the kept attempts again, even if unchanged."""
+    """With `is_resume`, whether `judge` first judges the kept attempts again, even if unchanged.
+    A pilot then keeps its size by default."""
+    allows_new_agent: bool = False
+    """With `is_retry`, whether the agent's code may have changed since its first verdict."""
     task_ids: list[str] = []
     """The only tasks that a retry runs, from the first step: IDs, job names or indexes."""
     withheld_env: list[str] = []
-    """The variables that the node did not keep for a retry, and will not keep this time."""
+    """The variables that the node did not keep for a retry, and which `env` must have again."""
     carry_node: str = ""
     """For a retry, the cluster node that has the `carry` directory, if it forwarded the batch."""
     sandbox: NewSandbox | None = None
@@ -273,6 +277,13 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
     """Set if it runs only the rows that help to choose a variant."""
     skipped: int = 0
     """The rows that `pick` has ended without. No other count includes them."""
+    code: BatchCode | None = None
+    """The versions of its agent and its judge. Releases up to 0.6.0 did not record them."""
+
+    @property
+    def has_judge_files(self) -> bool:
+        """Whether its judge has code whose edit would give a `resume` work."""
+        return bool(self.code and self.code.judges and self.code.judges[-1].files)
 
     @property
     def grade_floor(self) -> float | None:

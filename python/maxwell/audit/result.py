@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from maxwell.audit.score_tally import Tally
+from maxwell.records.code_versions import BatchCode
 from maxwell.records.pick import Pick
 
 if TYPE_CHECKING:
@@ -54,6 +55,8 @@ class SignedScore(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a pick has left tasks without a run, so that the variants ran different ones."""
     rows_per_task: int = 1
     """How often the tallies count each task of the list: once for each variant and repetition."""
+    code: BatchCode | None = None
+    """The versions of the agent and the judge. Releases up to 0.6.0 did not record them."""
 
 
 class Audit(msgspec.Struct, kw_only=True):

@@ -230,7 +230,7 @@ def _recomputed(
         tasks_sha256=totals.tasks_digest.hex(),
         commands=[command for command, _ in groupby(run.command for run in runs)],
         judges=judges,
-        replaced_judges=max(0, len(judges) - 1),
+        replaced_judges=max(1, len(judges), len(progress.code.judges if progress.code else ())) - 1,
         resumes=sum(run.action == "resume" for run in runs),
         retries=sum(run.action == "retry" for run in runs),
         billed_microusd=totals.billed_microusd,
@@ -239,6 +239,7 @@ def _recomputed(
         pick=pick,
         is_partial=bool(whole.skipped) or (pick is not None and whole.unscored_in_pilot > 0),
         rows_per_task=rows_per_task(progress.vary),
+        code=progress.code,
     )
 
 

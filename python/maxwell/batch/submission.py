@@ -30,7 +30,7 @@ from maxwell.records.threshold import parse_solved_min
 from maxwell.units import format_cost, parse_cost_microusd
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Mapping
 
     from maxwell.api.models import Submission
     from maxwell.batch.core.template import BatchTemplate
@@ -109,7 +109,7 @@ def _check_run_options(body: Submission) -> None:
     process = body.process or {}
     if body.is_retry and "name" not in process:
         raise _conflict("is_retry: requires the name of a batch, whose tasks the node has")
-    for field in ("is_resume", "has_new_judge", "task_ids"):
+    for field in ("is_resume", "has_new_judge", "allows_new_agent", "task_ids"):
         if getattr(body, field) and not body.is_retry:
             raise _conflict(f"{field}: requires is_retry")
     if body.is_retry and body.tasks is not None and not body.is_resume:
@@ -170,6 +170,7 @@ def without_run_options(body: Submission) -> Submission:
         pick_margin=None,
         is_resume=False,
         has_new_judge=False,
+        allows_new_agent=False,
         task_ids=[],
     )
 
@@ -188,27 +189,6 @@ def retry_submission(body: Submission, tasks: TaskTemplate | None) -> str:
         process["env"] = {name: env[name] for name in env.keys() - withheld}
     kept = replace(without_run_options(body), process=process, is_retry=True, withheld_env=withheld)
     return msgspec.json.encode(kept).decode()
-
-
-def check_withheld(
-    process: Mapping[str, object], missing: list[str], on_warning: Callable[[str], None]
-) -> None:
-    """Raises `ConfigError` (MX1004) if a batch's next run lacks a variable that it needs."""
-    # A job that inherited a whole environment has many secrets that are not meant for it.
-    needed = [name for name in missing if is_provider_variable(name) or "env_only" not in process]
-    if needed:
-        raise ConfigError(
-            f"batch {process.get('name')!r} was submitted with {', '.join(sorted(needed))}, "
-            "which the node does not keep",
-            code="MX1004",
-            hint="export each, or pass it with --env, --env-file or Python's env; if no task is "
-            f"left to run and the judge does not need it, pass --env {needed[0]}=",
-        )
-    if missing:
-        on_warning(
-            f"continuing without {', '.join(sorted(missing))}, which the node does not keep; pass "
-            "--env NAME=VALUE if the jobs need a value"
-        )
 
 
 def has_job_limit(template: BatchTemplate, submission: str) -> bool:

@@ -7,8 +7,10 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from maxwell.cli.commands.submit import send_work, start_work
+from maxwell.cli.options.help_layout import Option
 from maxwell.cli.options.job import read_variables
 from maxwell.cli.ui.console import print_note, print_warning
+from maxwell.config.job_options import BATCHES
 from maxwell.config.job_rules import check_values, process_table
 
 if TYPE_CHECKING:
@@ -19,6 +21,15 @@ if TYPE_CHECKING:
 
 wait_option: Final = click.option(
     "--wait", is_flag=True, help="Wait for the batch, and exit as `maxwell wait` does."
+)
+new_agent_option: Final = click.option(
+    "--allow-new-agent",
+    cls=Option,
+    heading=BATCHES,
+    is_flag=True,
+    default=None,
+    help="Continue although the agent's code has changed since its first verdict. The score then "
+    "shows both versions.",
 )
 
 
@@ -67,8 +78,7 @@ class RunStarter:
         else:
             has_started = bool(start_work(client, work, self._settings))
         if not has_started:
-            note = describe_idle(self._command, status, has_new_judge=bool(self._terms["judge"]))
-            return self.follow(client, status, note)
+            return self.follow(client, status, describe_idle(self._command, status))
         self.started.append(status.name)
         return code
 

@@ -35,7 +35,8 @@ class ResumeTerms(RetryTerms, total=False):
     """A list whose new rows are added to the batch. With a `judge`, it may also correct the
     `judge_only` values of earlier rows. Any other change is refused."""
     tasks_max: int | None
-    """Runs only this many tasks from the start of the list; all of them if omitted."""
+    """Runs only this many tasks from the start of the list; by default all, unless a
+    `judge` is given to a pilot."""
     solved_min: str | None
     """Replaces the share of tasks that the batch must solve, if there is anything to run."""
     pick: Literal["best", "cheapest", "none"] | None
@@ -88,7 +89,10 @@ class NextRunRequest:
         for word in sorted(terms.keys() - _OPTIONS[command]):
             hint = choices_hint(word, _OPTIONS[command])
             raise ConfigError(f"a {command} has no option {word!r}", code="MX1001", hint=hint)
-        self._is_resume = command == "resume"
+        batch = status.batch
+        # With every task solved, an edited judge is all that can give a retry work.
+        may_only_judge = bool(batch and batch.succeeded == batch.count and batch.has_judge_files)
+        self._is_resume = command == "resume" or (may_only_judge and not terms.get("task"))
         self._status = status
         self._terms = dict(terms)
         self._task_ids = _task_ids(self._terms.pop("task", None))
@@ -114,7 +118,8 @@ class NextRunRequest:
         has_new_pick = self._pick is not None or self._pick_margin is not None
         # The node decides whether a pick needs more rows, and refuses a threshold for one.
         affects_pick = batch.pick is not None and bool(self._solved_min or self._tasks_max)
-        return is_changed or has_new_pick or affects_pick or batch.has_unfinished
+        may_be_open = batch.has_unfinished or batch.has_judge_files
+        return is_changed or has_new_pick or affects_pick or may_be_open
 
     def kept_submission(self) -> requests.ApiRequest[Submission]:
         """Requests the argument of `submission`."""
@@ -136,7 +141,7 @@ class NextRunRequest:
         terms = cast("RetryTerms", dict(self._terms))
         if batch.columns and (env := terms.get("env")):
             terms["env"] = _respelled_variables(env, batch.columns)
-        work = retry_submission(kept, terms, address, on_warning, inherits=inherits)
+        work = retry_submission(kept, terms, address, inherits=inherits)
         process = work.process or {}
         tasks = None
         if self._tasks is not None:
@@ -163,11 +168,9 @@ class NextRunRequest:
 
     def _pilot_notice(self) -> str:
         """Says what a resume starts beyond a pilot, if it may be meant for the pilot alone."""
-        from maxwell.observe.pilot_text import lifted_limit_notice, rest_notice
+        from maxwell.observe.pilot_text import lifted_limit_notice
 
-        if self._has_new_judge:
-            return rest_notice(self._status, self._tasks_max, has_list=self._tasks is not None)
-        if self._tasks_max is not None:
+        if self._has_new_judge or self._tasks_max is not None:
             return ""
         return lifted_limit_notice(self._status, ends_pick=self._pick == "none")
 

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, TypedDict, cast
 
 from msgspec.structs import replace
 
-from maxwell.batch.submission import check_withheld
 from maxwell.client.submission import utf8_variables, with_caller_environment
 from maxwell.client.upload_selection import pack, uploads_directory
 from maxwell.client.upload_sources import was_uploaded
@@ -18,7 +17,7 @@ from maxwell.gateway.shared.environment import is_provider_variable
 from maxwell.gateway.shared.providers import server_variables
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Mapping, Sequence
 
     from maxwell.api.models import Process, Submission
     from maxwell.api.node_address import Address
@@ -50,6 +49,8 @@ class RetryTerms(TypedDict, total=False):
     """False keeps no further transcripts."""
     env: Mapping[str, str] | None
     """Variables to add or replace. If omitted, keys come from the caller's environment."""
+    allow_new_agent: bool | None
+    """Whether to continue although the agent's code has changed since its first verdict."""
 
 
 def has_tasks_left(status: Process) -> bool:
@@ -84,7 +85,6 @@ def retry_submission(
     kept: Submission,
     terms: RetryTerms,
     address: Address,
-    on_warning: Callable[[str], None],
     *,
     inherits: bool | None = None,
 ) -> Submission:
@@ -94,13 +94,11 @@ def retry_submission(
         kept: what the node kept of the batch's last submission.
         terms: the options to change.
         address: the node.
-        on_warning: called if the caller lacks a variable that the jobs may not need.
         inherits: whether to take keys from this process's environment, as `maxwell submit` does.
             By default, it does if the batch had keys and `terms` has no `env`.
 
     Raises:
-        ConfigError: MX1004 if a key is missing, MX2023 if the batch's files were not uploaded
-            from here.
+        ConfigError: MX2023 if the batch's files were not uploaded from here.
     """
     process = (kept.process or {}) | process_table({**terms, "env": None})
     for switch in ("soft_limit", "preload", "transcripts"):
@@ -117,11 +115,15 @@ def retry_submission(
     # A provider's address and key both come from the caller, so neither meets a stranger's.
     wanted = {*kept.withheld_env, *server_variables(offered)}
     env |= {k: v for k, v in offered.items() if k in wanted or is_provider_variable(k)}
+    if process.get("env_only") and not address.requires_upload:  # It had this environment.
+        own = utf8_variables(os.environ)
+        lacking = (name for name in kept.withheld_env if name in own and name not in env)
+        env |= {name: own[name] for name in lacking if not is_provider_variable(name)}
     env |= given
-    check_withheld(process, [name for name in kept.withheld_env if name not in env], on_warning)
     work = replace(
         kept,
         process=process | ({"env": env} if env else {}),
+        allows_new_agent=bool(terms.get("allow_new_agent")),
         has_default_parallel=kept.has_default_parallel and terms.get("parallel") is None,
     )
     return _with_local_sources(work, address) if address.requires_upload else work

@@ -58,6 +58,12 @@ class _Place(NamedTuple):
         return Path(os.path.normpath(self.folder / word))
 
 
+class _SimpleCommand(NamedTuple):
+    words: list[str]
+    outputs: list[str]
+    """The files to which it is redirected."""
+
+
 def named_code(words: Sequence[str], folder: Path, env: Mapping[str, str]) -> list[Path]:
     """Returns the absolute paths of the files, with the command's own script first.
 
@@ -74,11 +80,13 @@ def named_code(words: Sequence[str], folder: Path, env: Mapping[str, str]) -> li
 class _Search:
     def __init__(self) -> None:
         self.files: dict[Path, None] = {}
+        self._written: set[Path] = set()
+        """The files that a script has written so far. If it runs one, that is its work."""
 
     def _add(self, path: Path) -> bool:
         """Returns whether the path is one more file of the user."""
         path = Path(os.path.normpath(path))
-        if path in self.files or len(self.files) >= FILES_MAX:
+        if path in self.files or path in self._written or len(self.files) >= FILES_MAX:
             return False
         if is_library(path) or str(path).startswith(("/dev/std", "/dev/fd/", "/proc/")):
             return False
@@ -145,13 +153,15 @@ class _Search:
     def _script(self, text: str, place: _Place, home: Path) -> None:
         """Searches the text of a shell script that is in the directory `home`."""
         place = place._replace(depth=place.depth + 1)
-        for written in _simple_commands(_OWN_DIRECTORY.sub("${0}", text)):
-            for word in written:
+        for unexpanded, outputs in _simple_commands(_OWN_DIRECTORY.sub("${0}", text)):
+            for word in unexpanded:
                 if "$(" in word and place.depth <= _DEPTH_MAX:
                     self._script(word.partition("$(")[2], place, home)
             known = {**place.env, "PWD": str(place.folder), "0": str(home)}
-            words = [_expanded(word, known) for word in written]
+            words = [_expanded(word, known) for word in unexpanded]
             rest, env = _unwrapped(words, place.env)
+            copies = rest[-1:] if rest and rest[0] in {"tee", "cp", "mv"} else ()
+            self._written.update(place.path(_expanded(one, known)) for one in (*outputs, *copies))
             if not rest:
                 place = place._replace(env={k: v for k, v in env.items() if "$" not in v})
             elif rest[0] == "cd":
@@ -249,21 +259,23 @@ def _unwrapped(
     return [], env
 
 
-def _simple_commands(script: str) -> Iterator[list[str]]:
-    """Splits a script roughly as a shell does, and drops its redirections."""
+def _simple_commands(script: str) -> Iterator[_SimpleCommand]:
+    """Splits a script roughly as a shell does."""
     script = re.sub(r"(?m)^[ \t]*+#.*|[ \t]#[^\"\n]*+$|\\\n", " ", script).replace("`", ";")
     lexer = shlex.shlex(f"{script}\n", posix=True, punctuation_chars=_OPERATORS)
     lexer.whitespace, lexer.whitespace_split, lexer.commenters = " \t\r", True, ""
-    words: list[str] = []
-    is_target = False
+    command, redirection = _SimpleCommand([], []), ""
     with suppress(ValueError):  # A shell has more kinds of quoting.
         for token in lexer:
             if not token or token.strip(_OPERATORS):
-                words += [] if is_target else [token]
-                is_target = False
-            elif not (is_target := token.rstrip("&|").endswith(("<", ">"))):
-                yield words
-                words = []
+                if redirection != "<":
+                    (command.outputs if redirection else command.words).append(token)
+                redirection = ""
+            elif (last := token.rstrip("&|")[-1:]) in {"<", ">"}:
+                redirection = last
+            else:
+                yield command
+                command = _SimpleCommand([], [])
 
 
 def _expanded(word: str, variables: Mapping[str, str]) -> str:

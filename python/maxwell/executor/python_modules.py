@@ -64,7 +64,7 @@ class ModuleSearch:
     ) -> None:
         listed = env["PYTHONPATH"].split(":") if env.get("PYTHONPATH") else []
         self._folder = folder
-        self._roots = [*roots, *(folder / entry for entry in listed)]
+        self._roots = [*roots, *(Path(os.path.normpath(folder / entry)) for entry in listed)]
         self._mapped: dict[str, Path] = {}
         for site in _site_directories(prefix, env):
             for file in sorted(site.glob("*.pth")):

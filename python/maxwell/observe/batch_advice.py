@@ -192,8 +192,7 @@ def _judge_advice(batch: Process) -> list[str]:
 
 
 def _new_judge_command(batch: Process) -> str:
-    pilot = pilot_option(progress_of(batch))
-    return f"maxwell resume {shlex.quote(batch.name)}{pilot} --judge COMMAND"
+    return f"maxwell resume {shlex.quote(batch.name)} --judge COMMAND"
 
 
 def _resume_advice(batch: Process) -> str:

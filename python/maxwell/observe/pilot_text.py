@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.config.variants import original_task, pilot_rows
+from maxwell.config.variants import original_task
 from maxwell.observe.batch_scores import progress_of, scores_of
 from maxwell.observe.model_call_format import uncounted_text
 from maxwell.observe.number_format import joules
@@ -40,25 +40,6 @@ def estimate_text(batch: Process) -> str:
     else:
         caveat = f"chosen at random (--shuffle {progress.shuffle.seed})"
     return f"{text}; a rough estimate from {sample}, {caveat}"
-
-
-def rest_notice(batch: Process, tasks_max: int | None, *, has_list: bool = False) -> str:
-    """Says what `resume --judge` starts beyond a pilot, given its `tasks_max`; empty if nothing.
-
-    `has_list` says that it has `--tasks`, of which only the node knows the new rows.
-    """
-    progress = progress_of(batch)
-    end = min(pilot_rows(progress.vary, tasks_max) or progress.count, progress.count)
-    rows = end - (progress.count - progress.outside_pilot)
-    if rows <= 0:
-        return ""
-    cost = _projected_cost(batch, rows) or "an unknown cost"
-    if has_list and end == progress.count:
-        cost += ", and any new rows of --tasks"
-    return (
-        f"after judging the pilot again, this starts {_rows_text(progress, rows)} outside it, for "
-        f"{cost}; to judge only the pilot, pass{pilot_option(progress)}"
-    )
 
 
 def lifted_limit_notice(batch: Process, *, ends_pick: bool = False) -> str:

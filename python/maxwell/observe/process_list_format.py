@@ -9,6 +9,7 @@ from maxwell.observe.batch_advice import cut_warning, ending_hint
 from maxwell.observe.batch_explanation import detail_lines, excess_lines
 from maxwell.observe.batch_failures import failure_lines
 from maxwell.observe.batch_format import batch_lines, batch_summary, cost_columns, wait_columns
+from maxwell.observe.code_format import version_lines
 from maxwell.observe.column_fitting import GAP, Column, plain_lines, short_name
 from maxwell.observe.discount_format import discount_lines
 from maxwell.observe.limit_advice import soft_limit_advice
@@ -158,7 +159,9 @@ def exit_status_text(process: Process) -> str:
 
 def outcome_lines(process: Process) -> list[str]:
     """Returns the exit status, and for a batch why any of its tasks are not solved."""
-    return [exit_status_text(process), *(failure_lines(process) if process.batch else ())]
+    if not process.batch:
+        return [exit_status_text(process)]
+    return [exit_status_text(process), *failure_lines(process), *version_lines(process.batch.code)]
 
 
 def explain_batch(batch: Process) -> str:

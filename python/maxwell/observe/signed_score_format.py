@@ -6,6 +6,7 @@ import shlex
 from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.call_table import escaped
+from maxwell.observe.code_format import code_rows
 from maxwell.observe.pick_summary import CAN_BE_WRONG, choice_lines
 from maxwell.records.function_command import function_of
 from maxwell.units import format_cost, format_count, format_energy
@@ -53,6 +54,7 @@ def score_rows(score: SignedScore) -> Iterator[tuple[str, str]]:
     for judge in score.judges[:-1]:
         yield "judge", f"replaced: {_judge_text(judge)}"
     yield "judge", _judge_text(score.judges[-1]) if score.judges else "none recorded"
+    yield from code_rows(score.code)
 
 
 def _label(variant: Tally) -> str:

@@ -142,6 +142,8 @@ def _redacted_options(work: Submission) -> dict[str, Any]:
         options["chosen_tasks"] = len(work.task_ids)
     if work.has_new_judge:
         options["has_new_judge"] = True
+    if work.allows_new_agent:
+        options["allow_new_agent"] = True
     return options
 
 

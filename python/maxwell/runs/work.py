@@ -138,7 +138,7 @@ def next_submission(
     return work
 
 
-def describe_idle(command: Command, status: Process, *, has_new_judge: bool) -> str:
+def describe_idle(command: Command, status: Process) -> str:
     """Explains why a `resume` or a `retry` has nothing to run."""
     from maxwell.observe.batch_advice import row_noun
     from maxwell.observe.pilot_text import pilot_option
@@ -160,9 +160,6 @@ def describe_idle(command: Command, status: Process, *, has_new_judge: bool) -> 
     else:
         rows = format_count(batch.count, row_noun(batch))
         text = f"{name} has {nothing}; {batch.succeeded:,} of {rows} are solved"
-    if has_new_judge or batch.has_judge:
-        text += (
-            "; to judge it again, also after editing the judge's script, run "
-            f"`maxwell resume {name}{pilot_option(batch)} --judge COMMAND`"
-        )
+    if batch.has_judge:
+        text += f"; to judge it again, run `maxwell resume {name} --judge COMMAND`"
     return text

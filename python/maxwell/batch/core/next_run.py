@@ -41,8 +41,9 @@ class RunRequest(msgspec.Struct, frozen=True):
             batch that does not escalate an extra try.
         has_new_judge: whether a judge was given, even the same one. `resume` then judges the kept
             attempts again, and so does `retry` if the batch stopped because its judge was suspect.
+        has_changed_judge: whether its command or code differs. Both then judge them again.
         chosen: the only tasks that a retry runs, from the first step; empty for all.
-        tasks_max: the size of the pilot. By default, `retry` keeps it and `resume` ends it.
+        tasks_max: the size of the pilot. By default, only a `resume` without a judge ends it.
         pick: the new goal of `--pick`; `none` to run every row, and None to keep the batch's.
         pick_margin: the new margin. By default, it stays unless the goal changes.
         adds_rows: whether the list has grown.
@@ -50,6 +51,7 @@ class RunRequest(msgspec.Struct, frozen=True):
 
     command: Command = "retry"
     has_new_judge: bool = False
+    has_changed_judge: bool = False
     chosen: frozenset[int] = frozenset()
     tasks_max: int | None = None
     pick: Goal | Literal["none"] | None = None
@@ -98,6 +100,12 @@ def _restarted(result: TaskResult) -> TaskResult:
     )
 
 
+def _with_extra_try(result: TaskResult) -> TaskResult:
+    """Gives a task that awaits a new judge another attempt, should that judge reject it."""
+    number = result.next_attempt
+    return replace(result, restarted_at=number, first_extra=result.first_extra or number)
+
+
 def _abandoned(attempt: TaskAttempt) -> TaskAttempt:
     assert attempt.work is not None, "BUG: there was nothing to judge"
     work = replace(attempt.work, awaits_judge=False, is_abandoned=True)
@@ -118,6 +126,7 @@ class NextRun:
 
     Attributes:
         changes_pick: whether the goal or the margin differs from that of the last run.
+        earlier_results: the results with which the batch finished.
 
     Raises:
         MaxwellError: MX1009 or MX2031 if the batch's results do not allow the request.
@@ -138,13 +147,23 @@ class NextRun:
         self._cursor: Final = ended.for_next_run()
         self._plan_pick(ended)
         self._changed: dict[int, TaskResult] = {}
-        self._judges_again = request.has_new_judge and (
-            request.command == "resume" or (ended.is_judge_suspect and not request.chosen)
+        self._has_new_judge = request.has_new_judge or request.has_changed_judge
+        gives_tries = request.command == "retry" and not (ended.is_judge_suspect or request.chosen)
+        self._judges_again = request.has_changed_judge or (
+            request.has_new_judge and not (gives_tries or request.chosen)
         )
+        self._gives_extra_tries = gives_tries and not config.escalate
+        if self._judges_again and request.chosen:
+            raise ConfigError(
+                "task: the judge has changed, so the other tasks must be judged again first",
+                code="MX1009",
+                hint="run `maxwell resume` with that --judge, and then retry the task",
+            )
         self._provisional = dict(results.all_provisional()) if ended.provisional else {}
 
         # A retry by an earlier release began again at index 1, and may have stopped early.
         known = results.all()
+        self.earlier_results: Final = known
         self._cursor.last_index = max(map(ended.turn_of, (*known, *request.chosen)), default=0)
         self._plan_extent(ended, self._vary)
         for index in self._cursor.taken_indexes():
@@ -166,7 +185,7 @@ class NextRun:
 
     def _plan_checks(self, ended: BatchCursor) -> None:
         cursor = self._cursor
-        if self._request.has_new_judge:
+        if self._has_new_judge:
             cursor.has_judge_finished = False
         elif cursor.has_judge_finished is None:
             cursor.has_judge_finished = any(map(was_judged, self._results.all().values()))
@@ -186,7 +205,8 @@ class NextRun:
         cursor, request, count = self._cursor, self._request, self._config.count
         started = original_task(vary, cursor.last_index)
         tasks_max = request.tasks_max
-        if tasks_max is None and request.command == "retry" and ended.tasks_max is not None:
+        keeps_pilot = request.command == "retry" or request.has_new_judge
+        if tasks_max is None and keeps_pilot and ended.tasks_max is not None:
             tasks_max = max(original_task(vary, ended.tasks_max), started)
         if tasks_max is not None and tasks_max < started:
             raise ConfigError(
@@ -221,7 +241,7 @@ class NextRun:
 
     def _next_result(self, index: int, result: TaskResult) -> TaskResult:
         request = self._request
-        if request.has_new_judge and result.judged_next is not None:
+        if self._has_new_judge and result.judged_next is not None:
             result = replace(result, history=tuple(map(without_reached_limits, result.history)))
         if index in request.chosen:
             if result.solution is not None or result.outcome == "succeeded":
@@ -236,6 +256,7 @@ class NextRun:
         if self._judges_again:
             result = replace(result, history=tuple(map(withdrawn, result.history)))
             if result.judged_next is not None:
+                result = _with_extra_try(result) if self._gives_extra_tries else result
                 return replace(without_interruptions(result), outcome="queued")
         return continued(self._config, result, request.command)
 
@@ -243,6 +264,13 @@ class NextRun:
     def task_count(self) -> int:
         """The number of tasks that it would queue."""
         return self._cursor.unstarted(self._config.count)
+
+    @property
+    def may_run_command(self) -> bool:
+        """Returns False if it would only judge kept attempts."""
+        if self._config.escalate or self._gives_extra_tries:
+            return True
+        return any(result.judged_next is None for _, result in self.queued())
 
     @property
     def has_work(self) -> bool:

@@ -7,13 +7,14 @@ from pathlib import Path
 
 import msgspec
 
+from maxwell.batch.core.versions import TrackedCode
 from maxwell.config.escalation import parse_escalation
 from maxwell.config.schema import ProcessConfig
 from maxwell.config.tasks import TaskTemplate
 
 
 class BatchTemplate(msgspec.Struct, frozen=True):
-    """A batch as it was submitted. It changes only when its total is raised."""
+    """A batch as it was submitted. Only its total and its `code` can change."""
 
     config: ProcessConfig
     """Its `total_spend_max_microusd` is the batch's total, from which all other uses derive."""
@@ -25,6 +26,7 @@ class BatchTemplate(msgspec.Struct, frozen=True):
     vm_backend: str = ""
     fleet_warnings: tuple[str, ...] = ()
     tasks: TaskTemplate | None = None
+    code: TrackedCode | None = None
 
     @property
     def submitted_at(self) -> str:

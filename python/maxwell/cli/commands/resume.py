@@ -17,7 +17,7 @@ from maxwell.cli.daemon_connection import (
     node_option,
     print_names,
 )
-from maxwell.cli.next_run import RunStarter, reject_image_cache_max, wait_option
+from maxwell.cli.next_run import RunStarter, new_agent_option, reject_image_cache_max, wait_option
 from maxwell.cli.options.help_layout import Command, Option
 from maxwell.cli.options.image_cache import image_cache_option
 from maxwell.cli.options.job import (
@@ -50,6 +50,7 @@ if TYPE_CHECKING:
 @tasks_max_option
 @solved_min_option
 @pick_options
+@new_agent_option
 @job_flags("retry")
 @image_cache_option
 @wait_option
@@ -74,10 +75,10 @@ def command(
     For a job, returns once it can run. One that is out of credits or at a limit needs `maxwell
     fund`. The options of limits, variables and tasks apply only to batches.
 
-    A batch gives no failed or rejected attempt another try. With --judge, it first judges the kept
-    attempts again. It keeps every option that you omit, except --tasks-max, and takes keys from
-    this shell. --total-spend-max includes what it has already spent. --run implies --wait, and
-    needs no NAME.
+    A batch gives no failed or rejected attempt another try. With --judge, or if the judge's code
+    has changed, it first judges the kept attempts again. It keeps every option that you omit, but
+    --tasks-max only with --judge, and takes keys from this shell. --total-spend-max includes what
+    it has already spent. --run implies --wait, and needs no NAME.
 
     \b
     Examples:

@@ -16,7 +16,7 @@ from maxwell.cli.daemon_connection import (
     node_option,
     print_json,
 )
-from maxwell.cli.next_run import RunStarter, reject_image_cache_max, wait_option
+from maxwell.cli.next_run import RunStarter, new_agent_option, reject_image_cache_max, wait_option
 from maxwell.cli.options.help_layout import Command, Option
 from maxwell.cli.options.image_cache import image_cache_option
 from maxwell.cli.options.job import job_flags
@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     help="Run only this task, from the first step: its ID as the summary shows it, or else its "
     "index or job name. Repeatable.",
 )
+@new_agent_option
 @job_flags("retry")
 @image_cache_option
 @wait_option

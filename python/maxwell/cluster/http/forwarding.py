@@ -13,12 +13,14 @@ from starlette.requests import Request
 from starlette.routing import Route
 
 from maxwell.api import models as api
+from maxwell.batch.code_digests import found_code
 from maxwell.cluster.http.account_home_lookup import home_down_error
 from maxwell.cluster.http.peer_process_lookup import PeerProcesses
 from maxwell.cluster.http.submit import CarriedDirectory
 from maxwell.cluster.jobs.spec import is_portable, to_submit_request, upload_files
 from maxwell.cluster.jobs.vms.images import with_image_digest
 from maxwell.cluster.jobs.vms.portability import is_plain_vm, pin_reason
+from maxwell.config.tasks import TaskTemplate
 from maxwell.daemon.http.handlers import read_submit_body
 from maxwell.daemon.http.responses import encode, error_response, json_response
 from maxwell.daemon.http.validation import read_json_body
@@ -30,6 +32,7 @@ if TYPE_CHECKING:
 
     from starlette.types import ASGIApp, Receive, Scope, Send
 
+    from maxwell.batch.core.versions import FoundCode
     from maxwell.cluster.http.account_home_lookup import HomeNodes
     from maxwell.cluster.http.handlers import ClusterHandlers
     from maxwell.cluster.http.job_request_router import JobLocator
@@ -186,6 +189,8 @@ class HomeForwarder:
             if spec.has_new_judge:
                 await asyncio.to_thread(_check_new_judge, parsed.processes[0])
         directory = await self._handlers.router.pack(submission)
+        if directory is not None:
+            directory = replace(directory, code=await self._code_of(spec))
         forwarded = _ForwardedSubmission(spec, directory, spec.has_default_parallel)
         return self._proxy.to(
             node,
@@ -194,6 +199,17 @@ class HomeForwarder:
             body=encode(forwarded),
             files=(*spec.files.values(), *([directory.digest] if directory else [])),
         )
+
+    async def _code_of(self, spec: api.Submission) -> FoundCode | None:
+        """Reads the code in the directory that a batch carries from this node."""
+        parsed = await to_submit_request(spec, self._uploads)
+        config, tasks = parsed.processes[0], parsed.tasks
+        if not config.is_template:
+            return None
+        earlier = await self._locator.peer_process(config.name) if spec.is_retry else None
+        if earlier is not None and (batch := earlier.batch) and batch.columns:
+            tasks = TaskTemplate(list(batch.columns), folder=batch.task_folder, vary=batch.vary)
+        return await asyncio.to_thread(found_code, config, tasks)
 
     async def _accept(self, request: Request) -> ASGIApp:
         forwarded = await read_json_body(request, _ForwardedSubmission, has_tasks=True)

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from maxwell.api.models import CarriedPaths
 from maxwell.batch.core.total import has_pacing_limit
+from maxwell.batch.core.versions import FoundCode
 from maxwell.batch.submission import retry_submission, without_run_options
 from maxwell.cluster.core.job_status import decode_error, failure_of, name_taken_error
 from maxwell.cluster.core.row_versions import required_schema
@@ -84,6 +85,8 @@ class CarriedDirectory(msgspec.Struct, frozen=True):
     excluded: tuple[str, ...] = ()
     patterns: tuple[str, ...] = ()
     """The patterns of its ignore file and of `exclude`."""
+    code: FoundCode | None = None
+    """That of a batch, which a node that only has the archive cannot read."""
 
     def add_patterns(self, spec: api.Submission) -> api.Submission:
         """Returns a job that keeps the patterns even if the ignore file changes."""
@@ -231,7 +234,8 @@ class SubmissionRouter:
             kept = _retry_submission(submission, job.parsed, job.row)
             if job.row.encrypted_env:  # It is replicated.
                 kept = self._member.env.encrypt_json(kept)
-            return await self._submit_pinned(job.spec, batch_template=job.row, kept=kept)
+            code = directory and directory.code
+            return await self._submit_pinned(job.spec, job.row, kept=kept, code=code)
         return await self._start(job, submission, directory)
 
     def _check_peers_support(self, template: JobRow) -> None:
@@ -433,10 +437,12 @@ class SubmissionRouter:
         *,
         warnings: tuple[str, ...] = (),
         kept: str = "",
+        code: FoundCode | None = None,
     ) -> list[str]:
         """Submits a pinned process or a batch to the engine, under a cluster-wide unique name.
 
-        `kept` is the submission that retries a batch with a `batch_template`.
+        `kept` is the submission that retries a batch with a `batch_template`, and `code` is
+        `CarriedDirectory.code`.
         """
         if batch_template is None:
             check_in_place(submission)
@@ -469,7 +475,9 @@ class SubmissionRouter:
                         return await self._submit_local(named, warnings)
                     request = await to_submit_request(named, self._uploads)
                     warnings = request.warnings + batch_template.warnings
-                    request = replace(request, warnings=warnings, retry_submission=kept)
+                    request = replace(
+                        request, warnings=warnings, retry_submission=kept, found_code=code
+                    )
                     names = await self.batches.submit(request, batch_template)
                     await pinned.wait_superseded(names)
                     return names

@@ -16,7 +16,7 @@ from maxwell.api.daily_usage import read_daily_usage
 from maxwell.api.log_files import log_path
 from maxwell.api.metrics_snapshot import MetricsSnapshot
 from maxwell.api.state_dir import DATABASE_FILE
-from maxwell.batch.submission import check_withheld, with_total
+from maxwell.batch.submission import with_total
 from maxwell.config.batches import member_name
 from maxwell.config.job_names import unqualified_name
 from maxwell.config.umask import umask_hint
@@ -372,7 +372,8 @@ class Handlers:
             await self._refuse_batch_options(name)
         role = "holder" if query.flag("as_holder") else "owner"
         status = await self._pause_or_resume(messages.Resume(name, role))
-        has_stopped = status.outcome and status.batch and status.batch.has_unfinished
+        batch = status.batch
+        has_stopped = status.outcome and batch and (batch.has_unfinished or batch.has_judge_files)
         lacks_grant = grant_of(status.account) and not REQUEST_GRANT.get()
         if has_stopped and not lacks_grant and not query.flag("only_unpause"):
             status = await self._resume_batch(name)
@@ -391,15 +392,13 @@ class Handlers:
 
     async def _resume_batch(self, name: str) -> api.Process:
         submission = await self._next_submission(name, is_resume=True)
-        warnings: list[str] = []
         try:
-            check_withheld(submission.process or {}, submission.withheld_env, warnings.append)
-        except ConfigError as error:
-            error.hint = _RESUME_HINT
+            await self.take(submission)
+        except MaxwellError as error:
+            if error.code in {"MX1004", "MX1009"}:  # It needs a variable, or `allows_new_agent`.
+                error.hint = _RESUME_HINT
             raise
-        await self.take(submission)
-        status = await self._status(name)
-        return replace(status, warnings=(*status.warnings, *warnings))
+        return await self._status(name)
 
     async def kill(self, request: Request) -> Response:
         reason = (await read_json_body(request, api.Kill)).reason

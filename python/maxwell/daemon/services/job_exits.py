@@ -133,6 +133,7 @@ class JobExits:
             self._engine.forget(entry)
             return
         if entry.judge.is_next:
+            self._batches.before_judge(entry.config)
             is_deferred = self._shutdown.has_begun
             if judge := add_judge(self._engine, self._persistent, entry, is_deferred=is_deferred):
                 self._new_judges.append(judge)

@@ -445,6 +445,8 @@ class SubmissionManager:
                 if next_run is None:
                     self._reply(pending, messages.SubmitResult([]))
                     return
+                code = self._batches.retries.next_code(pending.request, next_run)
+                pending = pending._replace(request=replace(pending.request, code=code))
             entries = self._add_processes(pending, compiled, next_run)
         except MaxwellError as error:
             if compiled.resources is not None:

@@ -13,6 +13,7 @@ import msgspec
 from maxwell.batch.core.cursor import BatchCursor
 from maxwell.batch.core.results import ProvisionalResult
 from maxwell.batch.core.template import BatchTemplate
+from maxwell.batch.core.versions import TrackedCode
 from maxwell.config.batches import member_name
 from maxwell.config.job_names import split_grant_suffix
 from maxwell.config.tasks import TaskTemplate
@@ -45,6 +46,7 @@ class BatchRecord(msgspec.Struct, frozen=True):
             release up to 0.4.0 wrote the record.
         is_held: whether the node's owner has paused a grant's batch. Unlike the cursor's
             `paused_by`, it outlasts a kill by the holder.
+        code: that of its template.
     """
 
     submitted_s: float
@@ -58,6 +60,7 @@ class BatchRecord(msgspec.Struct, frozen=True):
     carried: str = ""
     judge_digest: str | None = None
     is_held: bool = False
+    code: TrackedCode | None = None
 
 
 class TaskChanges(msgspec.Struct):

@@ -194,8 +194,8 @@ _NEW: Final = {"vary": _unchanged, "repeat": _integer, "shuffle": _integer, "out
 _NODE: Final = {"sandboxes": _switch, "power": _text, "model_power": _text, "cells": _count}
 _OWN: Final[dict[Operation, Mapping[str, _Reader]]] = {
     "run_batch": {**_COMMON, **_LIST, **_PICK, **_NEW, **_NODE},
-    "resume": {**_COMMON, **_LIST, **_PICK},
-    "retry": {**_COMMON, "task": _texts},
+    "resume": {**_COMMON, **_LIST, **_PICK, "allow_new_agent": _switch},
+    "retry": {**_COMMON, "task": _texts, "allow_new_agent": _switch},
 }
 """The options that are not in the table of job options."""
 

@@ -182,7 +182,7 @@ class BatchResult:
                     node, command, status, terms, env_files, on_warning=display.warning
                 )
                 if work is None or not run_to_end(node, work, self.name, display):
-                    display.note(describe_idle(command, status, has_new_judge="judge" in terms))
+                    display.note(describe_idle(command, status))
         self._refresh()
         return self
 

@@ -15,6 +15,7 @@ from maxwell.batch.redaction import REDACTED, Redactor
 from maxwell.config.variants import REPETITION, varied_names
 from maxwell.errors import ConfigError
 from maxwell.observe.batch_scores import progress_of
+from maxwell.observe.code_format import code_rows
 from maxwell.runs.page.contents import Settings
 from maxwell.runs.page.excerpts import encodable
 from maxwell.units import format_cost
@@ -81,9 +82,10 @@ class BatchSettings:
             return self.redacted(self._status.quoted)
 
     def listed(self) -> list[Settings]:
-        if not self._entries:
-            return [Settings("Settings", list(self._status_values()))]
-        return list(map(_entry_settings, self._entries))
+        listed = list(map(_entry_settings, self._entries))
+        listed = listed or [Settings("Settings", list(self._status_values()))]
+        rows = list(code_rows(self._progress.code))
+        return [*listed, Settings("Code", rows)] if rows else listed
 
     def value(self, value: str) -> str:
         """Returns a value of `--vary` or `--escalate` without its secrets."""

@@ -84,6 +84,7 @@ class BatchArchive:
             cursor=replace(cursor, total_spent_microusd=spent_microusd),
             submission=record.submission if may_run_again else "",
             template=_for_corrections(batch.template) if cursor.provisional else None,
+            code=batch.template.code or record.code,
         )
         self._tasks.save(name, record)
 

@@ -8,9 +8,11 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from maxwell.batch.core.template import BatchTemplate
+from maxwell.batch.core.versions import TrackedCode
 from maxwell.batch.directories.layout import identified
 from maxwell.batch.submission import has_job_limit
 from maxwell.config.account_names import split_account
+from maxwell.daemon.services.batches.code_checks import code_of
 from maxwell.daemon.services.batches.directory_checks import shared_directory_warnings
 from maxwell.daemon.services.batches.first_run import first_cursor
 from maxwell.daemon.services.batches.retries import judge_digest, paused_by_owner
@@ -84,6 +86,7 @@ class BatchControl:
             is_replicated=template.is_portable,
             carried=request.carried,
             judge_digest=judge_digest(config),
+            code=template.code,
         )
         store.save(config.name, record)
         if (limit := config.total_spend_max_microusd) is not None:
@@ -94,6 +97,9 @@ class BatchControl:
     def _template(
         self, config: ProcessConfig, admitted: PreparedWorkload, request: Submit
     ) -> BatchTemplate:
+        code = request.code
+        if not request.is_retry and (found := code_of(config, request, request.tasks)):
+            code = TrackedCode.first(found)
         return BatchTemplate(
             replace(config, env=()) if request.cluster_job else config,  # The row has them.
             Path(request.folder),
@@ -108,6 +114,7 @@ class BatchControl:
             fleet_warnings=request.fleet_warnings,
             vm_backend="" if admitted.vm is None else admitted.vm.backend,
             tasks=request.tasks,
+            code=code,
         )
 
     def resume(self, name: str, admitted: PreparedWorkload) -> None:

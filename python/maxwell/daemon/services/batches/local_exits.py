@@ -18,6 +18,12 @@ class LocalExits:
     def __init__(self, registry: BatchRegistry) -> None:
         self._registry = registry
 
+    def before_judge(self, config: ProcessConfig) -> None:
+        """Notes that a job's command has ended, and that its judge is next."""
+        batch = self._registry.active.get(config.batch)
+        if batch is not None and config.index in batch.core.cursor.active:
+            self._registry.watch(batch).before_judge(config)
+
     def on_process_exit(self, config: ProcessConfig, exited: Process) -> None:
         """Adds the usage of a process, whose job may restart."""
         if (batch := self._registry.active.get(config.batch)) is not None:
@@ -30,6 +36,7 @@ class LocalExits:
         if batch is None or config.index not in batch.core.cursor.active:
             return
         if exited is not None:
+            exited = self._registry.watch(batch).checked_exit(config, exited)
             batch.core.cursor.add_warnings(exited, batch.core.template)
         batch.core.end_attempt(config.index, exited)
         self._registry.save_exit(batch, config.index)

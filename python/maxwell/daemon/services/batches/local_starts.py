@@ -161,6 +161,9 @@ class LocalStarts:
                 batch.wait = Wait("credits", start_wait(self._engine.economy, config, credits))
             return False  # Active jobs refund their balances when they exit.
         batch.wait = None
+        if not self._registry.watch(batch).allows_start():
+            self._registry.save(batch)
+            return False
         self._start(batch, batch.admitted)
         return True
 

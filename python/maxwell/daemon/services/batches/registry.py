@@ -8,6 +8,7 @@ from maxwell.batch.core.batch import Batch
 from maxwell.batch.core.total import Spending
 from maxwell.daemon.services.batches.active_batch import ActiveBatch
 from maxwell.daemon.services.batches.change_log import ChangeLog
+from maxwell.daemon.services.batches.code_watch import CodeWatch
 from maxwell.daemon.services.batches.directories import TaskDirectories
 from maxwell.daemon.storage.cursor_store import CursorStore
 from maxwell.daemon.storage.task_store import StoredResults
@@ -63,6 +64,7 @@ class BatchRegistry:
         self._sponsors = sponsors
         self._publish = publish
         self.active: Final[dict[str, ActiveBatch]] = {}
+        self._watches: dict[str, CodeWatch] = {}
         self.changes: Final = ChangeLog()
         self.directories: Final = TaskDirectories(persistent.tasks)
         cursors = self._cursors.load()
@@ -110,6 +112,16 @@ class BatchRegistry:
         self._enforce_total(batch)
         self.changes.resend(batch)
 
+    def watch(self, batch: ActiveBatch) -> CodeWatch:
+        """Returns the watch on the code of a batch whose jobs run on this node alone."""
+
+        def save_template() -> None:
+            self._persistent.batches[batch.number] = batch.core.template
+
+        if batch.name not in self._watches:
+            self._watches[batch.name] = CodeWatch(batch.core, self._clock, save_template)
+        return self._watches[batch.name]
+
     def start_attempt(self, batch: ActiveBatch) -> int:
         """Takes a batch's next task from its queue, saves that, and returns the task's index."""
         index = batch.core.start_attempt(self.spending(batch))
@@ -131,6 +143,8 @@ class BatchRegistry:
             self._cursors.save(batch.number, core.config, core.cursor)
             self.changes.mark(batch)
             return
+        if not core.template.is_portable:
+            self.watch(batch).before_close()
         core.close()
         self._archive.save_record(core)
         self.finish(batch, batch.status())
@@ -147,6 +161,7 @@ class BatchRegistry:
     def remove(self, batch: ActiveBatch) -> None:
         """Deletes a batch, except for its task list and results."""
         del self.active[batch.name]
+        self._watches.pop(batch.name, None)
         del self._persistent.batches[batch.number]
         self._cursors.delete(batch.number, batch.core.config, batch.core.cursor)
         self._totals.close(batch.name)

@@ -13,15 +13,16 @@ from maxwell.batch.core.results import has_succeeded
 from maxwell.batch.core.template import step_values
 from maxwell.batch.judged_submission import check_judged_job
 from maxwell.batch.task_matching import chosen_by_other_id, chosen_indexes, chosen_variants
+from maxwell.batch.withheld_variables import check_withheld
 from maxwell.config.job_names import unqualified_name
 from maxwell.config.tasks import LIST_BYTES_MAX, OTHER_ID_COLUMNS, check_tasks
+from maxwell.daemon.services.batches.code_checks import CodeChange, code_of
 from maxwell.daemon.services.batches.pick_checks import check_next_pick
 from maxwell.daemon.services.batches.queries import missing_tasks
 from maxwell.daemon.storage.task_store import StoredResults
 from maxwell.errors import ConfigError, GrantError, NodeError
 from maxwell.executor.judge import check_judge
 from maxwell.observe.batch_advice import continue_command, total_option
-from maxwell.records.function_command import requires_grade
 from maxwell.units import format_count
 
 if TYPE_CHECKING:
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
 
     from maxwell.api.models import BatchProgress, Process
     from maxwell.batch.core.cursor import BatchCursor
+    from maxwell.batch.core.versions import TrackedCode
     from maxwell.config import ProcessConfig
     from maxwell.config.tasks import TaskTemplate
     from maxwell.daemon.rpc.messages import Submit
@@ -78,11 +80,13 @@ class RetryChecks:
         has_task_directories = bool(record.tasks and record.tasks.folder)
         _check_settings(config, batch.batch, has_task_directories=has_task_directories)
         check_next_pick(config, request, batch)
-        if not request.is_resume:
-            _check_stays_ungraded(config, batch.batch)
-        if config.judge and record.judge_digest not in (None, judge_digest(config)):
-            request = replace(request, has_new_judge=True)
-        if request.has_new_judge or config.judge_only:
+        found = code_of(config, request, record.tasks)
+        has_changed_judge = bool(config.judge) and (
+            record.judge_digest not in (None, judge_digest(config))
+            or CodeChange(record.code, found).has_new_judge
+        )
+        request = replace(request, found_code=found, has_changed_judge=has_changed_judge)
+        if request.has_new_judge or has_changed_judge or config.judge_only:
             warnings = check_judged_job(config, record.tasks)
             request = replace(request, warnings=(*request.warnings, *warnings))
         else:  # An earlier release may have accepted it with fewer checks.
@@ -114,6 +118,7 @@ class RetryChecks:
         wanted = RunRequest(
             command="resume" if request.is_resume else "retry",
             has_new_judge=request.has_new_judge,
+            has_changed_judge=request.has_changed_judge,
             chosen=self._chosen(config.name, record, request.task_ids),
             tasks_max=request.tasks_max,
             pick=cast('Goal | Literal["none"] | None', request.pick),
@@ -134,6 +139,7 @@ class RetryChecks:
                     hint=f"`maxwell report {batch.name}` compares its variants",
                 )
             return None
+        check_withheld(batch.name, request.missing_env)
         if shortfall := next_run.shortfall():
             if request.task_rows or wanted != RunRequest(wanted.command):  # It has other options.
                 advice = f"repeat the command with `{total_option(batch, next_run.task_count)}`"
@@ -142,6 +148,17 @@ class RetryChecks:
             hint = f"the total includes what the batch has spent so far; {advice}"
             raise ConfigError(shortfall, code="MX1006", hint=hint)
         return next_run
+
+    def next_code(self, request: Submit, next_run: NextRun) -> TrackedCode | None:
+        """Returns the code of a planned run, or raises as `CodeChange.adopted` does."""
+        record = self._tasks.record(request.processes[0].name)
+        assert record is not None, "BUG: the run was not planned"
+        return CodeChange(record.code, request.found_code).adopted(
+            next_run.earlier_results,
+            record.tasks.vary if record.tasks else {},
+            runs_command=next_run.may_run_command,
+            allows_new_agent=request.allows_new_agent,
+        )
 
     def _find(self, config: ProcessConfig, request: Submit) -> tuple[Process, BatchRecord]:
         if (batch := self._finished.get(config.name)) is None:
@@ -214,15 +231,6 @@ def _check_settings(
     has_same_values = step_values(config) == tuple(step.value for step in ended.steps)
     if not (has_same_name and has_same_values):
         raise ConfigError("escalate: a retry cannot change it", code="MX1009")
-
-
-def _check_stays_ungraded(config: ProcessConfig, ended: BatchProgress) -> None:
-    if requires_grade(config.grade) and not ended.is_graded:
-        raise ConfigError(
-            "grade: a retry would leave the tasks that it does not repeat without grades",
-            code="MX1009",
-            hint="pass --grade to `maxwell resume` first, which grades the kept attempts",
-        )
 
 
 def _replaces_list(config: ProcessConfig, request: Submit) -> bool:

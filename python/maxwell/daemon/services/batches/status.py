@@ -161,6 +161,7 @@ def _progress(template: BatchTemplate, cursor: BatchCursor, *, has_finished: boo
         attempt_cost_microusd=_attempt_cost_microusd(cursor),
         pick=cursor.pick,
         skipped=skipped,
+        code=template.code and template.code.versions,
     )
     return progress if cursor.scores is None else with_scores(progress, cursor.scores)
 

@@ -1,0 +1,105 @@
+"""Reads the digests of the code that a batch's command and judge name."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import re
+import stat
+import subprocess
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from maxwell.batch.core.template import step_values
+from maxwell.batch.core.versions import Code, FoundCode
+from maxwell.config.tasks import TaskTemplate
+from maxwell.config.variants import variants
+from maxwell.executor.named_code import named_code
+from maxwell.records.function_command import function_of
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from maxwell.config import ProcessConfig
+
+_VARIANTS_MAX: Final = 256
+"""The variants that are searched if they name different code. Each takes some milliseconds."""
+_GIT_TIMEOUT_S: Final = 2
+
+
+def found_code(config: ProcessConfig, tasks: TaskTemplate | None) -> FoundCode | None:
+    """Returns None if a batch has no score, or runs no code from this machine's files."""
+    is_scored = tasks is not None or bool(config.judge)
+    if not (is_scored and config.command) or config.is_tenant or config.directory_id:
+        return None
+    tasks = tasks or TaskTemplate([])
+    agent, variant_files = _code(config.command, config.command, config, tasks)
+    judge = None
+    if config.judge:
+        judge, _ = _code(config.judge, ["sh", "-c", config.judge], config, tasks)
+    return FoundCode(agent=agent, judge=judge, variant_files=variant_files)
+
+
+def file_digest(path: str) -> str:
+    """Returns the SHA-256 of a regular file; empty if there is none to read."""
+    with suppress(OSError), open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
+        if stat.S_ISREG(os.fstat(file.fileno()).st_mode):
+            return hashlib.file_digest(file, "sha256").hexdigest()
+    return ""
+
+
+def _code(
+    given: str | Sequence[str], words: Sequence[str], config: ProcessConfig, tasks: TaskTemplate
+) -> tuple[Code, list[list[str]]]:
+    """Returns an agent or a judge, and `FoundCode.variant_files`."""
+    if function := function_of(given):  # Its digest covers its modules.
+        sha256, commit = function.sha256, _git_commit(config.folder)
+        return Code(command_sha256=sha256, function_sha256=sha256, git_commit=commit), []
+    common = _files(words, config, tasks, {})
+    values = variants(tasks.vary)
+    variant_files: list[list[str]] = []
+    if values[0] and not (common and common == _files(words, config, tasks, values[0])):
+        variant_files = [_files(words, config, tasks, one) for one in islice(values, _VARIANTS_MAX)]
+    paths = dict.fromkeys(path for files in (*variant_files, common) for path in files)
+    code = Code(
+        command_sha256=hashlib.sha256(json.dumps(given).encode()).hexdigest(),
+        files={path: digest for path in paths if (digest := file_digest(path))},
+        git_commit=_git_commit(Path(next(iter(paths))).parent if paths else config.folder),
+    )
+    return code, variant_files
+
+
+def _files(
+    words: Sequence[str], config: ProcessConfig, tasks: TaskTemplate, variant: dict[str, str]
+) -> list[str]:
+    """Searches each step of a variant. A task's own directory has only work, and is not found."""
+    folder = Path(os.path.normpath((config.folder or Path("/")) / tasks.folder))
+    env = dict(config.env) if config.env_only else {**os.environ, **dict(config.env)}
+    commands: dict[tuple[str, ...], None] = {}
+    for value in step_values(config) or [""]:
+        provided = {config.escalate.partition("=")[0]: value}
+        commands[*TaskTemplate([], provided=provided | variant).fill(words, [])] = None
+    paths = [path for command in commands for path in named_code(command, folder, env)]
+    if config.vm:  # Any other path is that of its image.
+        shared = (config.folder, config.judge_folder, *(entry.host for entry in config.dirs))
+        paths = [path for path in paths if any(one and path.is_relative_to(one) for one in shared)]
+    return [name for name in dict.fromkeys(map(str, paths)) if name.isprintable()]
+
+
+def _git_commit(directory: Path | None) -> str:
+    if directory is None or not any(
+        os.path.exists(one / ".git") for one in (directory, *directory.parents)
+    ):
+        return ""
+    command = ["git", "-C", str(directory), "rev-parse", "--verify", "--quiet", "HEAD"]
+    env = {name: value for name, value in os.environ.items() if not name.startswith("GIT_")}
+    with suppress(OSError, subprocess.TimeoutExpired):
+        done = subprocess.run(  # noqa: S603 - the directory is only an argument
+            command, env=env, capture_output=True, timeout=_GIT_TIMEOUT_S, check=False
+        )
+        if re.fullmatch(rb"[0-9a-f]{40,64}\n", done.stdout):
+            return done.stdout.decode().strip()
+    return ""

@@ -1,0 +1,154 @@
+"""Keeps one score to one agent and one judge, by comparing the digests of their files."""
+
+from __future__ import annotations
+
+import hashlib
+from pathlib import PurePath
+from posixpath import commonpath
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.records.code_versions import BatchCode, CodeVersion
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable
+
+    from maxwell.records.task_results import TaskResult
+
+Digests: TypeAlias = dict[str, str]
+"""The SHA-256 of files by their absolute paths, with a command's own script first."""
+_FILES_SHOWN: Final = 20
+"""Every status of the batch has them."""
+_NAMES_MAX: Final = 3
+
+
+class Code(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """An agent or a judge, as it was on disk at one time.
+
+    Attributes:
+        command_sha256: identifies its command line.
+        function_sha256: that of the function that it runs, if any.
+    """
+
+    command_sha256: str = ""
+    function_sha256: str = ""
+    files: Digests = {}
+    git_commit: str = ""
+
+    def without(self, paths: Collection[str]) -> Code:
+        return replace(self, files={k: v for k, v in self.files.items() if k not in paths})
+
+    def changed_files(self, earlier: Code) -> list[str]:
+        paths = {**self.files, **earlier.files}
+        return [path for path in paths if self.files.get(path) != earlier.files.get(path)]
+
+    def differs_from(self, earlier: Code) -> bool:
+        return (self.command_sha256, self.files) != (earlier.command_sha256, earlier.files)
+
+    def version(self) -> CodeVersion:
+        if not self.files:
+            return CodeVersion(sha256=self.function_sha256, git_commit=self.git_commit)
+        root = commonpath([PurePath(path).parent for path in self.files])
+        named = {str(PurePath(path).relative_to(root)): sha for path, sha in self.files.items()}
+        listing = "".join(f"{named[name]}  {name}\n" for name in sorted(named))
+        return CodeVersion(
+            sha256=hashlib.sha256(listing.encode()).hexdigest(),
+            files=dict(list(named.items())[:_FILES_SHOWN]),
+            file_count=len(named),
+            git_commit=self.git_commit,
+        )
+
+
+class FoundCode(msgspec.Struct, frozen=True, kw_only=True):
+    """What a batch's command and judge name now.
+
+    Attributes:
+        variant_files: the agent's files for each variant; empty if all have the same.
+    """
+
+    agent: Code
+    judge: Code | None = None
+    variant_files: list[list[str]] = []
+
+
+class TrackedCode(msgspec.Struct, frozen=True, kw_only=True):
+    """The code that a batch's jobs must run.
+
+    Attributes:
+        work: files that look like code, but that its jobs have turned out to write.
+        rewritten: the judge's files that changed before its first verdict, and so may be work.
+    """
+
+    agent: Code
+    judge: Code | None = None
+    versions: BatchCode = BatchCode()
+    work: frozenset[str] = frozenset()
+    rewritten: frozenset[str] = frozenset()
+
+    @classmethod
+    def first(cls, found: FoundCode, scored_before: int = 0) -> TrackedCode:
+        """Starts the record, which a batch of a release up to 0.6.0 does after some verdicts."""
+        agents = (replace(found.agent.version(), scored_before=scored_before),)
+        judges = () if found.judge is None else (found.judge.version(),)
+        versions = BatchCode(agents=agents, judges=judges)
+        return cls(agent=found.agent, judge=found.judge, versions=versions)
+
+    def with_agent(self, agent: Code, *, scored_before: int, has_answers: bool) -> TrackedCode:
+        """Adopts another agent. Unless the last one `has_answers`, it leaves no trace."""
+        earlier = self.versions.agents
+        version = replace(agent.version(), scored_before=scored_before)
+        if not has_answers:
+            last = max(n for n, one in enumerate(earlier) if not one.is_unplanned)
+            version = replace(version, scored_before=earlier[last].scored_before)
+            earlier = earlier[:last]
+        elif earlier[-1].is_unplanned and earlier[-1].sha256 == version.sha256:
+            return replace(self, agent=agent)
+        versions = replace(self.versions, agents=(*earlier, version))
+        return replace(self, agent=agent, versions=versions)
+
+    def with_unplanned_agent(self, agent: Code, scored_before: int) -> TrackedCode:
+        """Shows an edit that running attempts may have seen. No further attempt may use it."""
+        version = replace(agent.version(), scored_before=scored_before, is_unplanned=True)
+        agents = self.versions.agents
+        if agents[-1].sha256 == version.sha256:
+            return self
+        return replace(self, versions=replace(self.versions, agents=(*agents, version)))
+
+    def with_judge(self, judge: Code, *, replaces_verdicts: bool) -> TrackedCode:
+        earlier = self.versions.judges if replaces_verdicts else self.versions.judges[:-1]
+        versions = replace(self.versions, judges=(*earlier, judge.version()))
+        return replace(self, judge=judge, versions=versions)
+
+    def with_work(self, paths: Iterable[str]) -> TrackedCode:
+        """Stops counting files as code."""
+        code = replace(self, work=self.work.union(paths))
+        if (agent := self.agent.without(code.work)) != self.agent:
+            *earlier, last = self.versions.agents
+            version = replace(agent.version(), scored_before=last.scored_before)
+            agents = self.versions.agents if last.is_unplanned else (*earlier, version)
+            code = replace(code, agent=agent, versions=replace(self.versions, agents=agents))
+        if self.judge is not None and (judge := self.judge.without(code.work)) != self.judge:
+            code = code.with_judge(judge, replaces_verdicts=False)
+        return code
+
+
+def has_verdict(result: TaskResult) -> bool:
+    """Returns whether any judge has accepted or rejected one of a task's attempts."""
+    return result.score != "unscored" or any(
+        attempt.verdict != "interrupted" or (attempt.work is not None and attempt.work.replaced)
+        for attempt in result.history
+    )
+
+
+def has_answer(result: TaskResult) -> bool:
+    """Returns whether a task has an attempt that counts, or that will once it is judged."""
+    return has_verdict(result) or result.judged_next is not None
+
+
+def describe_files(paths: Collection[str]) -> str:
+    """Names changed files in a message."""
+    names = ", ".join(PurePath(path).name for path in list(paths)[:_NAMES_MAX])
+    more = len(paths) - _NAMES_MAX
+    return f"{names} and {more:,} more" if more > 0 else names or "its command"

@@ -1,0 +1,108 @@
+"""Compares the code on disk with that of a finished batch, before its next run spends anything."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from maxwell.batch.code_digests import found_code
+from maxwell.batch.core.versions import TrackedCode, describe_files, has_answer, has_verdict
+from maxwell.config.variants import variant_numbers
+from maxwell.errors import ConfigError
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from maxwell.batch.core.versions import Code, FoundCode
+    from maxwell.config import ProcessConfig
+    from maxwell.config.tasks import TaskTemplate
+    from maxwell.config.variants import Vary
+    from maxwell.daemon.rpc.messages import Submit
+    from maxwell.records.task_results import TaskResult
+
+
+def code_of(config: ProcessConfig, request: Submit, tasks: TaskTemplate | None) -> FoundCode | None:
+    """Returns a submitted batch's code. Another node may have its directory, and have read it."""
+    is_elsewhere = bool(request.cluster_job) and config.folder == Path("/")
+    return request.found_code if is_elsewhere else found_code(config, tasks)
+
+
+class CodeChange:
+    """The difference between a batch's `tracked` code and what is `found` now.
+
+    Either is None if it is unknown, as for a batch of a release up to 0.6.0.
+    """
+
+    def __init__(self, tracked: TrackedCode | None, found: FoundCode | None) -> None:
+        self._tracked = tracked
+        self._found = found
+        self._agent: Code | None = None
+        self._judge: Code | None = None
+        self._lost_judge = ""
+        if tracked is not None and found is not None:
+            self._agent = _if_changed(found.agent.without(tracked.work), tracked.agent)
+            if found.judge is not None:
+                self._judge = _if_changed(found.judge.without(tracked.work), tracked.judge)
+            self._lost_judge = _lost_script(self._judge, tracked.judge)
+        self.has_new_judge: Final = self._judge is not None and not self._lost_judge
+
+    def adopted(
+        self,
+        results: Mapping[int, TaskResult],
+        vary: Vary,
+        *,
+        runs_command: bool,
+        allows_new_agent: bool,
+    ) -> TrackedCode | None:
+        """Returns the code of a next run that has work.
+
+        Raises:
+            ConfigError: MX1009 if a changed agent needs consent, MX1015 if the judge is gone.
+        """
+        code, scored = self._tracked, sum(map(has_verdict, results.values()))
+        if code is None:
+            return self._found and TrackedCode.first(self._found, scored)
+        if self._lost_judge:
+            raise ConfigError(
+                f"judge: {self._lost_judge} no longer exists",
+                code="MX1015",
+                hint="restore it, or pass another --judge",
+            )
+        if self._judge is not None:
+            code = code.with_judge(self._judge, replaces_verdicts=scored > 0)
+        if self._agent is None or not runs_command:
+            return code
+        changed = self._agent.changed_files(code.agent)
+        affected = self._affected(results, vary, changed)
+        if not allows_new_agent and any(map(has_verdict, affected)):
+            raise ConfigError(
+                f"the agent has changed since its first verdict ({describe_files(changed)}), so "
+                f"the score would mix two agents",
+                code="MX1009",
+                hint="run a new batch, or restore the agent; or repeat the command with "
+                "--allow-new-agent, and the score shows both versions",
+            )
+        has_answers = any(map(has_answer, affected))
+        return code.with_agent(self._agent, scored_before=scored, has_answers=has_answers)
+
+    def _affected(
+        self, results: Mapping[int, TaskResult], vary: Vary, changed: list[str]
+    ) -> list[TaskResult]:
+        """Returns the results of the variants that use a changed file."""
+        variant_files = self._found.variant_files if self._found else []
+        if not changed or {*changed}.difference(*variant_files):
+            return list(results.values())
+        spared = {n for n, files in enumerate(variant_files) if {*files}.isdisjoint(changed)}
+        numbers = variant_numbers(vary)
+        return [one for n, one in results.items() if numbers[(n - 1) % len(numbers)] not in spared]
+
+
+def _if_changed(found: Code, earlier: Code | None) -> Code | None:
+    return found if earlier is None or found.differs_from(earlier) else None
+
+
+def _lost_script(found: Code | None, earlier: Code | None) -> str:
+    """Returns the script of an unchanged command if it is gone. That is no new judge."""
+    if found is None or earlier is None or found.command_sha256 != earlier.command_sha256:
+        return ""
+    return "" if found.files else next(iter(earlier.files), "")

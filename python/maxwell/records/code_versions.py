@@ -1,0 +1,31 @@
+"""The versions of the agent and of the judge behind a batch's score."""
+
+from __future__ import annotations
+
+import msgspec
+
+
+class CodeVersion(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The user's code that a command or a judge named at one time."""
+
+    sha256: str = ""
+    """That of a function, or else of the output of `sha256sum` for all files, sorted by name.
+    Empty if it named no code."""
+    files: dict[str, str] = {}
+    """The SHA-256 of the first 20 files, by their paths from the directory that has them all."""
+    file_count: int = 0
+    git_commit: str = ""
+    """The commit that was checked out. The files may have differed from it."""
+    scored_before: int = 0
+    """The number of rows that had a verdict on an earlier agent's answer when it took over."""
+    is_unplanned: bool = False
+    """Whether it appeared while attempts were running, which may have used either version."""
+
+
+class BatchCode(msgspec.Struct, frozen=True, kw_only=True):
+    """The versions, oldest first."""
+
+    agents: tuple[CodeVersion, ...] = ()
+    """Those whose answers the score may include."""
+    judges: tuple[CodeVersion, ...] = ()
+    """Each has replaced the verdicts of the one before."""

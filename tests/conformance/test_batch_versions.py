@@ -1,0 +1,219 @@
+"""One score has one agent and one judge, and every task has the variables of the first."""
+
+import csv
+import hashlib
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import maxwell
+from conformance.deployment import Daemon, cli, output_of
+from maxwell.errors import ConfigError
+
+AGENT = ("--", sys.executable, "-B", "agent.py", "{id}")
+JUDGE = ("--judge", "sh judge.sh")
+
+
+class Project:
+    """Four tasks, whose answer is 42. The agent of a task also runs any script `on-ID`."""
+
+    def __init__(self, selector):
+        self._selector = selector
+        Path("tasks.csv").write_text("id\nt1\nt2\nt3\nt4\n")
+        Path("answers.py").write_text("ANSWER = 42\n")
+        Path("judge.sh").write_text("grep -qx 42\n")
+        Path("agent.py").write_text(
+            "import os, sys, answers\n"
+            "os.system(f'T={sys.argv[1]}; echo $T >> ran; test -e on-$T && . ./on-$T')\n"
+            "print(answers.ANSWER)\n"
+        )
+
+    def start(self, *words, **options):
+        is_node = self._selector[0] == "--node"
+        first = ("submit", "--wait", *self._selector) if is_node else ("run", "--out", "out")
+        return cli(*first, "--name", "b", "--tasks", "tasks.csv", *words, **options)
+
+    def again(self, command, *words, **options):
+        return cli(command, "b", "--wait", *self._selector, *words, **options)
+
+    def scores(self):
+        rows = csv.DictReader(output_of("report", "b", "--csv", *self._selector).splitlines())
+        return [row["score"] for row in rows]
+
+    def ran(self):
+        return sorted(Path("ran").read_text().split())
+
+
+@pytest.fixture
+def run(tmp_path, monkeypatch):
+    (tmp_path / "project").mkdir()
+    monkeypatch.chdir(tmp_path / "project")
+    return Project(("--run", "out"))
+
+
+@pytest.fixture(params=["standalone", "node"])
+def project(request, run, tmp_path):
+    if request.param == "standalone":
+        yield run
+        return
+    daemon = Daemon(tmp_path / "state")
+    daemon.start()
+    try:
+        daemon.await_ready()
+        yield Project(("--node", str(daemon.state)))
+    finally:
+        daemon.stop()
+
+
+def test_edited_judge_judges_again_and_edited_agent_needs_consent(project):
+    Path("judge.sh").write_text("grep -qx 41\n")
+    project.start("--tasks-max", "2", *JUDGE, *AGENT)
+    Path("judge.sh").write_text("grep -q 42\n")
+    Path("answers.py").write_text("ANSWER = 420\n")
+
+    refused = project.again("resume")
+    assert refused.code == 2
+    assert "answers.py" in refused.err
+    assert "--allow-new-agent" in refused.err
+    assert project.ran() == ["t1", "t2"]
+
+    done = project.again("resume", "--allow-new-agent")
+    assert project.scores() == ["solved"] * 4
+    assert project.ran() == ["t1", "t2", "t3", "t4"]
+    assert "the agent has 2 versions" in done.err
+    assert "after 2 verdicts" in done.err
+
+    Path("judge.sh").write_text("grep -qx 42\n")
+    Path("answers.py").write_text("ANSWER = 0\n")  # No agent runs, so this needs no consent.
+    done = project.again("resume")
+    assert project.scores() == ["solved", "solved", "unsolved", "unsolved"]
+    assert "the agent has 2 versions" in done.err
+
+
+def test_audit_and_page_show_the_signed_digests_and_the_commit(run):
+    git = ["git", "-c", "user.name=a", "-c", "user.email=a@example.com"]
+    for words in (["init", "-q"], ["commit", "-q", "--allow-empty", "-m", "x"]):
+        subprocess.run([*git, *words], check=True)
+    commit = subprocess.check_output([*git, "rev-parse", "HEAD"], text=True).strip()
+    run.start(*JUDGE, *AGENT)
+
+    code = json.loads(output_of("audit", "out", "--json"))["score"]["code"]
+    listing = subprocess.check_output(["sha256sum", "agent.py", "answers.py"])
+    sha256 = hashlib.sha256(listing).hexdigest()
+    assert [(one["sha256"], one["git_commit"]) for one in code["agents"]] == [(sha256, commit)]
+    assert code["judges"][0]["files"] == {"judge.sh": hashlib.sha256(b"grep -qx 42\n").hexdigest()}
+    output_of("report", "--run", "out", "--html", "page.html")
+    for text in (output_of("audit", "out"), Path("page.html").read_text()):
+        assert sha256[:12] in text
+        assert commit[:12] in text
+
+
+def test_retry_judges_again_before_its_extra_tries(run):
+    Path("judge.sh").write_text('test "$MAXWELL_TASK_ID" != t1\n')
+    run.start(*JUDGE, *AGENT)
+    Path("judge.sh").write_text('test "$MAXWELL_TASK_ID" != t2\n')
+
+    assert run.again("retry", "--task", "t1").code == 2
+    run.again("retry")
+
+    assert run.scores() == ["solved", "unsolved", "solved", "solved"]
+    assert run.ran() == ["t1", "t2", "t2", "t3", "t4"]
+
+
+def test_new_judge_keeps_the_size_of_a_pilot(run):
+    run.start("--tasks-max", "2", "--judge", "false", *AGENT)
+
+    done = run.again("resume", *JUDGE)
+
+    assert run.ran() == ["t1", "t2"]
+    assert run.scores()[:2] == ["solved"] * 2
+    assert "outside" not in done.err
+
+
+def test_edit_of_the_judge_stops_the_batch_and_gives_no_verdict(project):
+    Path("on-t2").write_text("echo false > judge.sh")
+
+    done = project.start("--parallel", "1", *JUDGE, *AGENT)
+
+    assert "the judge was edited" in done.err
+    assert project.scores() == ["solved", "unscored", "unscored", "unscored"]
+    Path("judge.sh").write_text("grep -qx 42\n")
+    project.again("resume")
+    assert project.scores() == ["solved"] * 4
+    assert project.ran() == ["t1", "t2", "t3", "t4"]
+
+
+def test_edit_of_the_agent_stops_the_batch(run):
+    Path("on-t1").write_text("echo ANSWER = 7 > answers.py")
+
+    done = run.start("--parallel", "1", *JUDGE, *AGENT)
+
+    assert "the agent was edited" in done.err
+    assert "the agent has 2 versions" in done.err
+    assert run.again("resume").code == 2
+    assert run.ran() == ["t1"]
+    done = run.again("resume", "--allow-new-agent")
+    assert run.scores() == ["solved", "unsolved", "unsolved", "unsolved"]
+    assert "the agent has 2 versions" in done.err
+
+
+def test_variant_that_is_repaired_before_its_first_verdict_needs_no_consent(run):
+    Path("good.sh").write_text("echo 42")
+    Path("bad.sh").write_text("exit 75")
+    Path("tasks.csv").write_text("id\nt1\n")
+    run.start("--vary", "agent=good,bad", *JUDGE, "--", "sh", "{agent}.sh")
+    Path("bad.sh").write_text("echo 42")
+
+    done = run.again("resume")
+
+    assert run.scores() == ["solved"] * 2
+    assert "versions" not in done.err
+
+
+@pytest.mark.parametrize("is_left_over", [False, True])
+def test_work_that_the_judge_imports_is_not_its_code(run, is_left_over):
+    Path("check.py").write_text("import solution\nassert solution.TASK\n")
+    for task in ("t1", "t2", "t3", "t4"):
+        Path(f"on-{task}").write_text(f"echo 'TASK = {task != 't1'}  # {task}' > solution.py")
+    if is_left_over:
+        Path("solution.py").write_text("TASK = None")
+    judge = ("--judge", f"echo >> judged; {sys.executable} -B check.py")
+
+    run.start("--parallel", "1", "--tasks-max", "3", *judge, *AGENT)
+    run.again("resume")
+
+    assert run.scores() == ["unsolved", "solved", "solved", "solved"]
+    assert Path("judged").read_text() == "\n" * 4
+
+
+def test_python_asks_for_consent_too(run):
+    command = [sys.executable, "-B", "agent.py", "{id}"]
+    result = maxwell.run_batch(command, tasks="tasks.csv", judge="sh judge.sh", tasks_max=1)
+    Path("answers.py").write_text("ANSWER = 7\n")
+
+    with pytest.raises(ConfigError, match="agent has changed"):
+        result.resume()
+
+    assert result.resume(allow_new_agent=True).score.unsolved == 3
+    assert "the agent has 2 versions" in str(result)
+
+
+@pytest.mark.parametrize("source", [("--env-file", "tools.env"), ("--env", "SEARCH_KEY"), ()])
+def test_resume_runs_no_task_without_a_secret(run, source):
+    Path("tools.env").write_text("SEARCH_KEY=42\n")
+    first_shell = {**os.environ, "SSH_AUTH_SOCK": "/gone"}
+    first_shell |= {} if "--env-file" in source else {"SEARCH_KEY": "42"}
+    agent = ("--", "sh", "-c", "echo $SEARCH_KEY")
+    run.start("--tasks-max", "2", *source, *JUDGE, *agent, environ=first_shell)
+
+    refused = run.again("resume")
+
+    assert refused.code == 2
+    assert "SEARCH_KEY" in refused.err
+    run.again("resume", "--env-file", "tools.env")
+    assert run.scores() == ["solved"] * 4
+    assert run.again("resume").code == 0  # Nothing is left that could need it.
