@@ -13,6 +13,8 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from maxwell.batch.core.template import step_values
 from maxwell.batch.core.versions import Code, FoundCode
 from maxwell.config.tasks import TaskTemplate
@@ -39,7 +41,8 @@ def found_code(config: ProcessConfig, tasks: TaskTemplate | None) -> FoundCode |
     agent, variant_files = _code(config.command, config.command, config, tasks)
     judge = None
     if config.judge:
-        judge, _ = _code(config.judge, ["sh", "-c", config.judge], config, tasks)
+        as_judge = replace(config, project_folder=config.judge_folder)
+        judge, _ = _code(config.judge, ["sh", "-c", config.judge], as_judge, tasks)
     return FoundCode(agent=agent, judge=judge, variant_files=variant_files)
 
 
@@ -82,7 +85,11 @@ def _files(
     for value in step_values(config) or [""]:
         provided = {config.escalate.partition("=")[0]: value}
         commands[*TaskTemplate([], provided=provided | variant).fill(words, [])] = None
-    paths = [path for command in commands for path in named_code(command, folder, env)]
+    project = None if config.vm else config.project_folder or config.judge_folder
+    paths: list[Path] = []
+    for command in commands:  # See `own_files.commands`.
+        found = named_code(command, folder, env)
+        paths += found or (named_code(command, project, env) if project else ())
     if config.vm:  # Any other path is that of its image.
         shared = (config.folder, config.judge_folder, *(entry.host for entry in config.dirs))
         paths = [path for path in paths if any(one and path.is_relative_to(one) for one in shared)]

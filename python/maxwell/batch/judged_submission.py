@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import TYPE_CHECKING
 
-from maxwell.batch.directory_hints import command_problem, separation_hint
+from maxwell.batch.directories.shared_files import check_unshared, workdir_option
 from maxwell.batch.task_lists.judge_columns import check_judge_columns
 from maxwell.config.tasks import variable_name
 from maxwell.errors import ConfigError
+from maxwell.executor.confine.project_view import uv_environment, uv_projects
 from maxwell.executor.judge import check_judge
+from maxwell.executor.judge_only import list_files, tracking_repositories
+from maxwell.executor.own_files.ownership import Ownership, real
 
 if TYPE_CHECKING:
     from maxwell.config.schema import ProcessConfig
@@ -24,9 +28,8 @@ def check_judged_job(job: ProcessConfig, tasks: TaskTemplate | None) -> list[str
             raise ConfigError("judge_only: requires tasks", code="MX1009", hint="pass --tasks FILE")
         return warnings
     warnings += check_judge_columns(job, tasks)
-    if job.judge_only_files and job.confine and not job.vm:  # A VM never gets a repository.
-        from maxwell.executor.judge_only import tracking_repositories
-
+    # A VM never gets a repository, and neither does an attempt's empty directory.
+    if job.judge_only_files and job.confine and not (job.vm or job.attempts_folder):
         warnings += [
             f"the jobs cannot use {repository}, because it tracks a file that is hidden from them; "
             "keep task lists and run directories out of a repository that the jobs need"
@@ -36,20 +39,45 @@ def check_judged_job(job: ProcessConfig, tasks: TaskTemplate | None) -> list[str
 
 
 def _check_files(job: ProcessConfig, tasks: TaskTemplate | None) -> list[str]:
-    """Checks the judge's files, and the command's script, which usually needs the same repair."""
     if job.judge_folder is None:
         return []
-    has_task_directories = bool(tasks and tasks.folder)
-    problem = command_problem(job, has_task_directories=has_task_directories)
-    try:
-        warnings = check_judge(
-            job,
-            has_task_directories=has_task_directories,
-            separation_hint=separation_hint(job, tasks),
-        )
-    except ConfigError as error:
-        if not (problem and error.code == "MX1015" and error.hint):
-            raise
-        hint = f"{error.hint}; also, {problem}"
-        raise ConfigError(error.message, code=error.code, hint=hint) from error
-    return [*warnings, problem] if problem else warnings
+    hint = f"give the job a directory of its own with {workdir_option(tasks)}"
+    if (job.is_template or job.batch) and job.project_folder and not job.attempts_folder:
+        hint = f"submit the batch without --workdir, or {hint}"
+    warnings = check_judge(
+        job, has_task_directories=bool(tasks and tasks.folder), separation_hint=hint
+    )
+    if job.folder == job.judge_folder == Path("/"):
+        return warnings  # The node that has the carried directory checks the files.
+    if tasks is not None:
+        check_unshared(job, tasks)
+    if job.attempts_folder or (job.confine and tasks and tasks.folder):
+        _check_sandboxes(Ownership(replace(job, folder=Path("/{task}"))))
+    elif job.confine and tasks:
+        _check_sandboxes(Ownership(job))
+    return warnings
+
+
+def _check_sandboxes(files: Ownership) -> None:
+    """Refuses what the sandboxes of a batch visibly cannot give."""
+    job = files.job
+    named = {real(files.judge_home / name) for name in files.judge_paths.read}
+    for name in list_files(job):
+        if real(name) in named:
+            raise ConfigError(
+                f"judge: it names the task list {name}, which its sandbox hides",
+                code="MX1060",
+                hint="read the task's columns from placeholders such as {answer}, or from "
+                "variables such as MAXWELL_TASK_ANSWER",
+            )
+    for paths, home in (
+        (files.command_paths, files.project),
+        (files.judge_paths, files.judge_home),
+    ):
+        runs_uv = "uv" in paths.programs and job.attempts_folder and uv_projects(home)
+        if runs_uv and uv_environment(home, files.env) is None:
+            raise ConfigError(
+                f"the uv project in {home} has no environment, and a sandbox cannot create one",
+                code="MX1060",
+                hint="run `uv sync` first",
+            )

@@ -39,6 +39,8 @@ class RetryTerms(TypedDict, total=False):
     memory_max: str | None
     deadline: str | None
     parallel: int | None
+    dirs: Sequence[str]
+    """Directories or files to mount besides the batch's."""
     judge: str | None
     judge_timeout: str | None
     grade: str | None
@@ -101,6 +103,11 @@ def retry_submission(
         ConfigError: MX2023 if the batch's files were not uploaded from here.
     """
     process = (kept.process or {}) | process_table({**terms, "env": None})
+    if added := terms.get("dirs"):
+        base = "" if address.is_remote else os.path.abspath(".")
+        here = [os.path.join(base, os.path.expanduser(text)) for text in added]
+        earlier = cast("Sequence[str]", (kept.process or {}).get("dirs", ()))
+        process["dirs"] = list(dict.fromkeys([*earlier, *here]))
     for switch in ("soft_limit", "preload", "transcripts"):
         if terms.get(switch) is False:
             process.pop(switch, None)

@@ -254,6 +254,9 @@ def submission(
             process["folder"], directory = os.fspath(terms.get("cwd") or ""), os.path.abspath(".")
         if "judge" in process and not is_away:
             process["judge_folder"] = os.path.abspath(".")
+            is_copied = terms.get("carry") or requests_vm(process)
+            if is_enabled(process, "confine") and not (terms.get("cwd") or is_copied):
+                del process["folder"]  # In a batch, the node gives each attempt its own.
         is_isolated = is_enabled(process, "confine") or "image" in process
         if not (is_away or terms.get("carry") or is_isolated):
             process["env_only"] = True

@@ -26,6 +26,7 @@ from maxwell.config.sandbox import read_allow_hosts
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from pathlib import Path
 
     from maxwell.config.table_reader import Table
 
@@ -127,6 +128,15 @@ def _switch(table: Table, key: str) -> bool:
 
 def _texts(table: Table, key: str) -> tuple[str, ...]:
     return table.texts(key)
+
+
+def _absolute_path(table: Table, key: str) -> Path:
+    from pathlib import Path
+
+    if not (path := table.text(key, default="")).startswith("/") or "\0" in path:
+        text = f"{key}: expected an absolute path, found {path[:80]!r}"
+        table.report_error(key, text, code="MX1006")
+    return Path(path)
 
 
 def _absolute_paths(table: Table, key: str) -> tuple[str, ...]:
@@ -288,7 +298,8 @@ JOB_OPTIONS: Final = (
         "folder", keyword="cwd", workload="command", pins="unless_carried",
         flag=Flag("--workdir --folder", "DIR", ENVIRONMENT, "submit",
             "Working directory of a command. Required for a remote node, except with --vm. With "
-            "a grant, it is a local directory to upload.  [default: the current directory]"),
+            "a grant, it is a local directory to upload.  [default: the current directory; in a "
+            "judged batch with --confine, an empty one for each attempt]"),
     ),
     JobOption(
         "stdin", is_grantable=True, is_file=True,
@@ -340,9 +351,10 @@ JOB_OPTIONS: Final = (
     ),
     JobOption(
         "dirs", requires=("confine", True), pins="always",
-        flag=Flag("--dir", "HOST[:GUEST][:ro]", ISOLATION, "run submit race",
-            "Mount a host directory for a module or a confined command; :ro makes it read-only. "
-            "For a command, GUEST defaults to the host path.", repeats=True),
+        flag=Flag("--dir", "HOST[:GUEST][:ro]", ISOLATION, "run submit race retry",
+            "Mount a host directory for a module or a confined command, or a file under "
+            "--confine; :ro makes it read-only. For a command, GUEST defaults to the host path.",
+            repeats=True),
     ),
     JobOption(
         "allow_hosts", read=read_allow_hosts, workload="command",
@@ -525,6 +537,14 @@ JOB_OPTIONS: Final = (
     ),
     JobOption(
         "judge_folder", workload="command", requires=("judge", None),
+    ),
+    JobOption(
+        "project_folder", schema=SCORES_SCHEMA, read=_absolute_path, workload="command",
+        requires=("judge", None), pins="always",
+    ),
+    JobOption(
+        "attempts_folder", schema=SCORES_SCHEMA, read=_absolute_path, workload="command",
+        requires=("confine", True), pins="always",
     ),
     JobOption(
         "judge_only", schema=8, read=_texts, workload="command", requires=("judge", None),

@@ -8,7 +8,7 @@ or a list of `host:guest:options` strings::
 
     dirs = ["data:/work", "tools:/tools:ro"]
 
-A command may omit the guest path to use the host path.
+A command may omit the guest path to use the host path. Outside a VM, it may also mount a file.
 
 A host path must exist. It is relative to the fleet file, the cache directory (`cache:fleet/out`) or
 an installed package (`pypi:package/share`).
@@ -19,16 +19,15 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from itertools import pairwise
-from pathlib import PurePosixPath
+from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, cast
 
+from maxwell.config.job_rules import requests_vm, runs_command
 from maxwell.config.schema import DirConfig
 from maxwell.errors import ModuleError, choices_hint
 from maxwell.module_resolver import resolve_file, resolve_folder
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from maxwell.config.table_reader import Table
 
 
@@ -147,6 +146,9 @@ def _make_mount(
         )
     if not host or "\0" in host:
         table.fail("dirs", f"dirs: missing or invalid host path for {guest!r}", code="MX1015")
+    file = base_dir / os.path.expanduser(host)
+    if runs_command(table.data) and not requests_vm(table.data) and os.path.isfile(file):
+        return DirConfig(guest=str(path), host=Path(os.path.normpath(file)), read_only=read_only)
     try:
         directory = resolve_folder(host, base_dir)
     except ModuleError as error:

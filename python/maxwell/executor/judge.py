@@ -32,6 +32,8 @@ _OWN_DIRECTORY: Final = "give the job a directory of its own with --workdir"
 
 def judge_config(job: ProcessConfig, exit_code: int) -> ProcessConfig:
     """Returns what a driver launches as a job's judge. Its stdout joins its stderr."""
+    from maxwell.executor.judge_only import list_files
+
     env = dict(job.env) | {EXIT_CODE_VARIABLE: str(exit_code)}
     env |= {ascii_variable(k): v for k, v in env.items() if k.startswith(VARIABLE_PREFIX)}
     return replace(
@@ -39,8 +41,8 @@ def judge_config(job: ProcessConfig, exit_code: int) -> ProcessConfig:
         command=("/bin/sh", "-c", JOIN_OUTPUT + with_variables(job.judge, env), "judge"),
         env=tuple(env.items()),
         judge_only=(),
-        judge_only_files=(),
-        dirs=(*job.dirs, *_judge_mounts(job, _writable(job) if job.confine else [])),
+        judge_only_files=list_files(job),
+        dirs=(*job.dirs, *_judge_mounts(job)),
         guest_folder=job.guest_folder and str(job.folder),  # Its command names this node's copy.
     )
 
@@ -64,14 +66,20 @@ def check_judge(
     if job.folder == job.judge_folder == Path("/"):
         return []  # The node that has the carried directory checks the files.
     home, words = _real(job.judge_folder), script_words(job.judge)
-    cwd = job.folder / "{task}" if has_task_directories else job.folder
+    cwd = job.folder / "{task}" if has_task_directories or job.attempts_folder else job.folder
     writable = _writable(replace(job, folder=cwd))
+    named = _named_script(words)
+    is_moved = job.confine or not os.path.exists(cwd / named)
+    if named and not job.vm and is_moved and os.path.isfile(home / named):
+        # See `own_files.commands`.
+        words = [str(home / word) if word == named else word for word in words]
+        named = str(home / named)
     program = _program(words)
-    if named := named_script(words):
+    if named:
         _check_program(named, job, cwd, home, os.R_OK if program[1:] else os.X_OK)
     if not job.confine:
         return []
-    check_directories(_judge_mounts(job, writable), _real(cwd), os.environ)
+    check_directories(_judge_mounts(replace(job, folder=cwd)), _real(cwd), os.environ)
     is_exposed = any(map(home.is_relative_to, writable))
     # Elsewhere, a file among the arguments is the work to be judged.
     for word in words if is_exposed else program:
@@ -81,15 +89,17 @@ def check_judge(
         real, links = resolve_symlinks(path)
         if any(one.is_relative_to(root) for one in (real, *links) for root in writable):
             hint = f"keep the judge's files outside the job's directories: {separation_hint}"
+            if not (is_exposed or os.path.exists(home / word)):
+                hint = f"there is no {home / word}; to run a file of the job, write '$PWD/{word}'"
             raise ConfigError(f"judge: the job could alter {path}", code="MX1060", hint=hint)
     warning = f"the job can alter any file in {home} that its judge reads; {separation_hint}"
     return [warning] if is_exposed else []
 
 
-def named_script(words: Sequence[str]) -> str:
+def _named_script(words: Sequence[str]) -> str:
     """Returns the path with which a command names its script or program; empty without one.
 
-    >>> [named_script(words) for words in (["python3", "-u", "a.py"], ["./a", "b"], ["grep", "a"])]
+    >>> [_named_script(w) for w in (["python3", "-u", "a.py"], ["./a", "b"], ["grep", "a"])]
     ['a.py', './a', '']
     """
     program = _program(words)
@@ -102,6 +112,8 @@ def named_script(words: Sequence[str]) -> str:
 def _program(words: Sequence[str]) -> list[str]:
     """Returns a command's program, followed by its script if it is an interpreter."""
     command = [word for word in words if not _MODIFIER.fullmatch(word)]
+    if command[:2] == ["uv", "run"]:
+        command = ["python", *command[2:]] if "".join(command[2:3]).endswith(".py") else command[2:]
     is_script = len(command) > 1 and bool(_INTERPRETER.fullmatch(command[0]))
     return command[: 1 + is_script]
 
@@ -124,18 +136,15 @@ def _check_program(word: str, job: ProcessConfig, cwd: Path, home: Path, mode: i
             raise ConfigError(f"judge: cannot execute {word}", code="MX1015", hint=hint)
     elif os.path.isfile(home / word) and not os.path.exists(path):
         text = f"judge: {word} is not in the job's directory, where the judge runs"
-        hint = f"use {home / word}"
-        if cwd != job.folder and not job.confine:
-            hint += f", or '$PWD/{word}' in single quotes if each task has its own copy"
-        raise ConfigError(text, code="MX1015", hint=hint)
+        raise ConfigError(text, code="MX1015", hint=f"use {home / word}")
 
 
-def _judge_mounts(job: ProcessConfig, writable: list[Path]) -> list[DirConfig]:
-    """Returns the submitted directory, read-only, if a sandboxed judge names a path in it."""
-    if not job.confine or job.judge_folder is None:
+def _judge_mounts(job: ProcessConfig) -> list[DirConfig]:
+    """Returns the submitted directory, read-only, if a judge in a VM names a path in it."""
+    if not job.vm or job.judge_folder is None:
         return []
     home, words = _real(job.judge_folder), script_words(job.judge)
-    if any(map(home.is_relative_to, writable)):
+    if any(map(home.is_relative_to, _writable(job))):
         return []
     paths = [Path(word[word.index("/") :]) for word in words if "/" in word]
     # The submitter's $PWD may lead through a link.

@@ -26,6 +26,7 @@ from maxwell.executor.confine.env_secret_masking import (
 from maxwell.executor.confine.git_repository import find_repository
 from maxwell.executor.confine.mounts import is_system_path
 from maxwell.gateway.engine.bypass.bypass_detection import read_regular_file
+from maxwell.records.directory_use import ATTEMPTS_DIR
 from maxwell.records.run_directory import BATCH_FILE, NODE_DIR, SAVED_DIR
 
 if TYPE_CHECKING:
@@ -37,6 +38,7 @@ RUN_ENTRIES: Final = ("results.csv", "history.json", NODE_DIR, SAVED_DIR)
 """The parts of a run directory that reveal its list."""
 _DATABASE: Final = "node.db"
 _DOWNLOADED_LOGS: Final = "maxwell-logs"
+_TABLE_SUFFIXES: Final = (".csv", ".tsv", ".json", ".jsonl", ".ndjson", ".xlsx", ".parquet", ".gz")
 _BATCH_FILE_BYTES_MAX: Final = 1 << 20
 _COMPRESSED_INDEX: Final = b"DIRC\0\0\0\4"
 """Starts a git index that abbreviates its paths, so that a search can miss one."""
@@ -53,12 +55,19 @@ def hides_files(job: ProcessConfig) -> bool:
     return bool(job.judge_only or job.judge_only_files)
 
 
+def list_files(job: ProcessConfig) -> tuple[str, ...]:
+    """Returns the `judge_only_files` that hold all tasks of a batch, which no judge gets either."""
+    if not (job.batch or job.is_template):
+        return ()
+    return tuple(name for name in job.judge_only_files if name.lower().endswith(_TABLE_SUFFIXES))
+
+
 def with_earlier_runs(job: ProcessConfig, *, has_task_directories: bool) -> ProcessConfig:
     """Adds the records in a job's directories to its hidden files. Lists every directory."""
     if not (hides_files(job) and job.confine):
         return job
     roots = _visible_roots(replace(job, folder=None) if has_task_directories else job)
-    found = (str(path) for root in roots for path in _find_records(root, is_bounded=False))
+    found = (str(path) for root in roots for path in find_records(root, is_bounded=False))
     storable = filter(str.isprintable, found)  # `hidden_paths` finds a name that is not UTF-8.
     return replace(job, judge_only_files=tuple(dict.fromkeys([*job.judge_only_files, *storable])))
 
@@ -72,7 +81,7 @@ def hidden_paths(job: ProcessConfig) -> tuple[str, ...]:
         return ()
     paths = {_reachable_part(_real(name)) for name in job.judge_only_files}
     for root in _visible_roots(job):
-        paths.update(map(_real, _find_records(root, is_bounded=True)))
+        paths.update(map(_real, find_records(root)))
     paths |= tracking_repositories(paths)
     return tuple(str(path) for path in sorted(paths) if os.path.exists(path))
 
@@ -122,8 +131,8 @@ def _visible_roots(job: ProcessConfig) -> set[Path]:
     return roots - {Path("/")}  # It stands for a directory that another node carries.
 
 
-def _find_records(root: Path, *, is_bounded: bool) -> Iterator[Path]:
-    """Yields the run directories, node states and downloaded logs in a tree, nearest first."""
+def find_records(root: Path, *, is_bounded: bool = True) -> Iterator[Path]:
+    """Yields the runs, attempts, node states and downloaded logs in a tree, nearest first."""
     # The job needs `root` itself, so only the records in it are hidden.
     if _is_state(root):
         yield from root.glob("*")
@@ -150,7 +159,8 @@ def _find_records(root: Path, *, is_bounded: bool) -> Iterator[Path]:
 def _may_be_record(directory: Path) -> bool:
     if not os.access(directory, os.R_OK | os.X_OK):  # A job could open it with chmod.
         return True
-    return directory.name == _DOWNLOADED_LOGS or _is_run(directory) or _is_state(directory)
+    is_named = directory.name in {_DOWNLOADED_LOGS, ATTEMPTS_DIR}
+    return is_named or _is_run(directory) or _is_state(directory)
 
 
 def _is_state(directory: str | Path) -> bool:

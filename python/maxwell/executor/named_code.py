@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 import re
-import shlex
 import tomllib
 from contextlib import suppress
 from itertools import islice
@@ -18,9 +17,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.executor.confine.interpreter import find_program
 from maxwell.executor.python_modules import ModuleSearch, is_library, read_text
+from maxwell.executor.shell_commands import simple_commands
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
 FILES_MAX: Final = 2_000
 """The search ends here, so that checking the files before each job takes a few milliseconds."""
@@ -38,7 +38,6 @@ _WRAPPER_OPTION: Final = re.compile(r"-.*|[\d.]+[smhd]?|KILL|TERM|INT|\{\}", re.
 _ASSIGNMENT: Final = re.compile(r"([A-Za-z_]\w*)=(.*)", re.DOTALL)
 _VARIABLE: Final = re.compile(r"\$(?:(\w+)|\{(\w+)\})")
 _OWN_DIRECTORY: Final = re.compile(r"""\$\(dirname [^()\n]{1,40}\)|\$\{0%/\*\}""")
-_OPERATORS: Final = "();<>|&\n"
 _RUN_OPTIONS_WITH_VALUE: Final = re.compile(
     r"-[pPwfiC]|--(with(-editable|-requirements)?|python|project|directory|package|env-file|extra"
     r"|(no-|only-)?group|(default-)?index|(extra-)?index-url|find-links|(cache-dir|config-file))"
@@ -56,12 +55,6 @@ class _Place(NamedTuple):
 
     def path(self, word: str) -> Path:
         return Path(os.path.normpath(self.folder / word))
-
-
-class _SimpleCommand(NamedTuple):
-    words: list[str]
-    outputs: list[str]
-    """The files to which it is redirected."""
 
 
 def named_code(words: Sequence[str], folder: Path, env: Mapping[str, str]) -> list[Path]:
@@ -153,7 +146,7 @@ class _Search:
     def _script(self, text: str, place: _Place, home: Path) -> None:
         """Searches the text of a shell script that is in the directory `home`."""
         place = place._replace(depth=place.depth + 1)
-        for unexpanded, outputs in _simple_commands(_OWN_DIRECTORY.sub("${0}", text)):
+        for unexpanded, _, outputs in simple_commands(_OWN_DIRECTORY.sub("${0}", text)):
             for word in unexpanded:
                 if "$(" in word and place.depth <= _DEPTH_MAX:
                     self._script(word.partition("$(")[2], place, home)
@@ -257,25 +250,6 @@ def _unwrapped(
         elif not (is_wrapped and (_WRAPPER_OPTION.fullmatch(word) or words[index - 1] == "-u")):
             return words[index:], env
     return [], env
-
-
-def _simple_commands(script: str) -> Iterator[_SimpleCommand]:
-    """Splits a script roughly as a shell does."""
-    script = re.sub(r"(?m)^[ \t]*+#.*|[ \t]#[^\"\n]*+$|\\\n", " ", script).replace("`", ";")
-    lexer = shlex.shlex(f"{script}\n", posix=True, punctuation_chars=_OPERATORS)
-    lexer.whitespace, lexer.whitespace_split, lexer.commenters = " \t\r", True, ""
-    command, redirection = _SimpleCommand([], []), ""
-    with suppress(ValueError):  # A shell has more kinds of quoting.
-        for token in lexer:
-            if not token or token.strip(_OPERATORS):
-                if redirection != "<":
-                    (command.outputs if redirection else command.words).append(token)
-                redirection = ""
-            elif (last := token.rstrip("&|")[-1:]) in {"<", ">"}:
-                redirection = last
-            else:
-                yield command
-                command = _SimpleCommand([], [])
 
 
 def _expanded(word: str, variables: Mapping[str, str]) -> str:

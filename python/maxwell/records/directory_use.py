@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Final
 
 import msgspec
+
+ATTEMPTS_DIR: Final = ".maxwell-attempts"
+"""In a project, it holds the directories of the confined batches that have no `--workdir`."""
 
 
 class DirectoryUse(msgspec.Struct, frozen=True):
@@ -24,7 +27,8 @@ class TaskDirectory(msgspec.Struct, frozen=True):
     Attributes:
         path: its components up to the last one with a placeholder.
         below: the remaining components, such as `src` in `{id}/{attempt}/src`.
-        is_per_attempt: whether `{attempt}` is in it, so that it must have no other run's files.
+        is_per_attempt: whether it must have no other run's files, because a judge reads it or
+            `{attempt}` is in it.
     """
 
     use: DirectoryUse

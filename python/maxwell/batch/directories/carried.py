@@ -10,6 +10,7 @@ import re
 import stat
 from typing import TYPE_CHECKING
 
+from maxwell.batch.directories.prepared import check_unchanged
 from maxwell.batch.directories.records import RECORDS_DIR, current_record
 from maxwell.config.escalation import ATTEMPT
 
@@ -27,7 +28,7 @@ class EarlierAttempts:
     Args:
         root: the carried directory, without links.
         workdir: the part of the working directory that has no placeholders, relative to `root`.
-        tasks: a template that `has_attempt_folder`.
+        tasks: a template whose directories are exclusive.
     """
 
     def __init__(self, root: Path, workdir: str, tasks: TaskTemplate) -> None:
@@ -43,7 +44,11 @@ class EarlierAttempts:
         self._pattern = re.compile(pattern, re.DOTALL)
 
     def is_excluded(self, entry: TreeEntry) -> bool:
-        """Returns whether to omit an entry and its contents."""
+        """Returns whether to omit an entry and its contents.
+
+        Raises:
+            ConfigError: MX1015 if it has both the user's files and another run's work.
+        """
         if not stat.S_ISDIR(entry.status.st_mode):
             return False
         path = self._root / entry.path
@@ -52,9 +57,11 @@ class EarlierAttempts:
         if entry.name == RECORDS_DIR:
             return True
         record = current_record(path)
-        if record is None or not record.is_created or record.use.run_id == self._run_id:
+        if record is None or record.use.run_id == self._run_id:
             return False
-        return self._has_form(path, record.use)
+        if has_form := self._has_form(path, record.use):
+            check_unchanged(path, self._run_id)
+        return has_form and record.is_created
 
     def _has_form(self, path: Path, use: DirectoryUse) -> bool:
         original_name = path.name.partition(f".{use.run_id}")[0]

@@ -1,4 +1,4 @@
-"""Gives an attempt its directory. Under `{attempt}`, another run's directory is renamed aside.
+"""Gives an attempt its directory. If it is exclusive, another run's directory is renamed aside.
 
 A kill between any two steps is harmless: a directory's new record is written before it is renamed,
 and a directory that was created but not yet recorded is empty, so the next claim adopts it.
@@ -63,11 +63,6 @@ def claim(base: Path, directory: TaskDirectory) -> Claim:
         path = make_directory(base, whole_path(directory))
         stack.pop_all()
     return Claim(path, file)
-
-
-def is_renamed_first(base: Path, directory: TaskDirectory) -> bool:
-    """Returns whether `claim` would rename an existing directory aside."""
-    return _must_give_way(current_record(_root(base, directory)), directory)
 
 
 def refusal(base: Path, directory: TaskDirectory) -> ConfigError | None:
@@ -135,7 +130,7 @@ def _take(file: RecordFile, base: Path, directory: TaskDirectory) -> None:
 
 
 def _share(file: RecordFile, directory: TaskDirectory) -> None:
-    """The tasks of one run may share any directory, and runs may share one without `{attempt}`."""
+    """The tasks of one run may share any directory, and runs any that is not exclusive."""
     if not file.try_lock(is_exclusive=False):
         raise in_use_error(file)
     if directory.is_per_attempt and not _is_own(file.read(), directory.use):

@@ -40,12 +40,19 @@ def identified(tasks: TaskTemplate | None, batch: str, submitted_s: float) -> Ta
     return replace(tasks, run_id=run_id_of(batch, submitted_s))
 
 
-def task_directory(tasks: TaskTemplate, row: Sequence[str], use: DirectoryUse) -> TaskDirectory:
+def is_exclusive(tasks: TaskTemplate, *, is_judged: bool) -> bool:
+    """Returns whether a batch's directories must have no other run's files."""
+    return tasks.has_attempt_folder or (is_judged and bool(tasks.folder))
+
+
+def task_directory(
+    tasks: TaskTemplate, row: Sequence[str], use: DirectoryUse, *, is_judged: bool = False
+) -> TaskDirectory:
     """Returns a row's directory. `tasks` has a `folder`, and is the template of the attempt."""
     varying, below = tasks.split_at_last_placeholder()
     (path,) = tasks.fill([varying], row)
     use = replace(use, depth=len(PurePath(path).parts))
-    return TaskDirectory(use, path, below, tasks.has_attempt_folder)
+    return TaskDirectory(use, path, below, is_exclusive(tasks, is_judged=is_judged))
 
 
 def whole_path(directory: TaskDirectory) -> str:

@@ -99,6 +99,10 @@ class RecordFile:
         record = Record(use, is_created, directory_id(directory or self.path), _identity(self._fd))
         os.pwrite(self._fd, msgspec.json.encode(record).ljust(_RECORD_BYTES), 0)
 
+    def first_use_ns(self) -> int:
+        """Returns when the directory got its first record, or else its latest."""
+        return birth_time_ns(self._fd) or os.fstat(self._fd).st_mtime_ns
+
     def try_lock(self, *, is_exclusive: bool) -> bool:
         """Takes or converts the lock. Jobs share it, and a rename needs it exclusively."""
         kind = fcntl.F_WRLCK if is_exclusive else fcntl.F_RDLCK

@@ -23,6 +23,13 @@ from maxwell.executor.confine.init import AGENT
 from maxwell.executor.confine.interpreter import find_program, passwd_home, resolve_symlinks
 from maxwell.executor.confine.mounts import HOME, MountPlan, unsafe_directory_reason
 from maxwell.executor.confine.probe import SandboxProbe
+from maxwell.executor.confine.project_view import (
+    ProjectView,
+    show_project,
+    show_uv_project,
+    uses_uv,
+    view_programs,
+)
 from maxwell.executor.confine.seccomp import seccomp_filter
 from maxwell.executor.confine.signal_proxy import (
     FILES_VARIABLE,
@@ -45,6 +52,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from maxwell.config.schema import DirConfig
+    from maxwell.executor.confine.interpreter import Program
     from maxwell.executor.confine.network import NetworkPolicy
 
 VARIABLES: Final = ("PATH", "LANG", "TERM", "PYTHONUNBUFFERED")
@@ -70,12 +78,14 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         kept: paths in the working directory to make read-only, such as the run's output.
         env_files: absolute paths of further files in which provider keys are masked, as in `.env`.
         hidden: resolved files and directories that only a judge may read, outermost first.
+        view: what a judged job, or its judge, may read of its project.
     """
 
     env: tuple[str, ...] = ()
     kept: tuple[str, ...] = ()
     env_files: tuple[str, ...] = ()
     hidden: tuple[str, ...] = ()
+    view: ProjectView | None = None
 
     def wrap(
         self,
@@ -113,27 +123,31 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
             {} if gateway_address is None else gateway_variables(environ) | retained_keys(environ)
         )
         with SandboxProbe() as probe:
-            mounts = MountPlan(directory, environ, dirs)
+            view = self.view or ProjectView(directory)
+            mounts = MountPlan(directory, environ, dirs, view.cwd)
+            show_project(mounts, view, environ)
             init_python = find_program(_base_python(), environ, directory)
             assert init_python is not None, "BUG: Python interpreter not found; please report"
             is_guest_cli = bool(sockets) and tuple(argv[:2]) == ("maxwell", "guest")
             program = init_python if is_guest_cli else find_program(argv[0], environ, directory)
             if program is None:
                 raise ModuleError(f"command not found: {argv[0]}", code="MX1105")
-            python = find_program("python3", environ, directory)
-            for found in filter(None, (init_python, python, program)):
-                for path in found.needs:
-                    mounts.expose_installation(path)
-                    if path.name == "site-packages" and path.is_relative_to(passwd_home()):
-                        # Python finds the user's packages through HOME.
-                        mounts.link_into_home(path)
-                mounts.follow(found.path)
-            defaults = {"HOME": str(HOME)} | expose_repository(mounts, environ)
+            python = find_program("python3", environ, view.home)
+            tools = list(view_programs(view, environ))
+            for found in filter(None, (init_python, python, program, *tools)):
+                _expose_installation(mounts, found)
+            for tool in tools:
+                _expose_tool(mounts, tool.path)
+            defaults = {"HOME": str(HOME)}
+            if view.cwd is None:
+                defaults |= expose_repository(mounts, environ)
             if "/" not in argv[0]:
                 _expose_tool(mounts, program.path)
-            if program.path.name in {"uv", "uvx"}:
+            if program.path.name in {"uv", "uvx"} or uses_uv(view):
                 defaults |= _expose_uv(mounts, environ)
-            _hide_judge_files(mounts, self.hidden)
+            if uses_uv(view):
+                defaults |= show_uv_project(mounts, view.home, environ)
+            _hide_judge_files(mounts, sorted({*map(Path, self.hidden), *view.hidden}))
             for path in (sys.prefix, *self.kept):
                 mounts.protect(directory / path)
             _protect_own_data(mounts)
@@ -195,9 +209,17 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         return found | {"PATH": ":".join(directories)}
 
 
-def _hide_judge_files(mounts: MountPlan, paths: Sequence[str]) -> None:
+def _expose_installation(mounts: MountPlan, program: Program) -> None:
+    for path in program.needs:
+        mounts.expose_installation(path)
+        if path.name == "site-packages" and path.is_relative_to(passwd_home()):
+            mounts.link_into_home(path)  # Python finds the user's packages through HOME.
+    mounts.follow(program.path)
+
+
+def _hide_judge_files(mounts: MountPlan, paths: Sequence[Path]) -> None:
     """A hidden file stays readable, so that copying or searching its directory does not fail."""
-    for path in map(Path, paths):
+    for path in paths:
         if path.is_dir():
             mounts.conceal(path)
         elif mounts.is_visible(path):

@@ -59,6 +59,7 @@ class MountPlan:
         cwd: the writable working directory.
         environ: the caller's environment.
         dirs: additional directories to mount.
+        shown_as: the working directory's path in the sandbox, if it differs from the host's.
 
     Attributes:
         directories: the resolved working directory and additional directories.
@@ -69,9 +70,14 @@ class MountPlan:
     """
 
     def __init__(
-        self, cwd: Path, environ: Mapping[str, str], dirs: Sequence[DirConfig] = ()
+        self,
+        cwd: Path,
+        environ: Mapping[str, str],
+        dirs: Sequence[DirConfig] = (),
+        shown_as: Path | None = None,
     ) -> None:
         self.cwd = cwd
+        self._shown_as = shown_as or cwd
         self.files: list[bytes] = []
         check_working_directory(cwd, environ)
         check_directories(dirs, cwd, environ)
@@ -90,7 +96,9 @@ class MountPlan:
         for secret in (*_secrets(), *_homes(environ)):
             if self.is_visible(secret) and secret not in _PLACEHOLDER_HOMES:
                 self._hide(secret)
-        for path, is_read_only in sorted(({cwd: False} | self._requested).items()):
+        self._rules[self._shown_as] = ("--bind", str(cwd), str(self._shown_as))
+        own = {} if shown_as else {cwd: False}
+        for path, is_read_only in sorted((own | self._requested).items()):
             self._pin(path)
             self._rules[path] = ("--ro-bind" if is_read_only else "--bind", str(path), str(path))
             if path in self._read_only:
@@ -215,7 +223,7 @@ class MountPlan:
             parts += rule[2:] if rule[0] in {"--size", "--perms"} and not supports_size else rule
         for directory in (*self._read_only, Path("/")):
             parts += ("--remount-ro", str(directory))
-        return [*parts, "--chdir", str(self.cwd)]
+        return [*parts, "--chdir", str(self._shown_as)]
 
     def _rule(self, path: Path) -> tuple[str, ...] | None:
         for directory in (path, *path.parents):
@@ -294,7 +302,7 @@ def check_directories(dirs: Sequence[DirConfig], cwd: Path, environ: Mapping[str
     used = [cwd, *hosts.values()]
     for entry, real in hosts.items():
         reason, hint = unsafe_directory_reason(real, environ), "mount a more specific directory"
-        if not os.path.isdir(real):
+        if not (os.path.isdir(real) or os.path.isfile(real)):
             reason, hint = "no such directory", "create the directory"
         if entry.read_only and real in writable:
             reason, hint = "it is listed as both read-only and writable", "remove one entry"

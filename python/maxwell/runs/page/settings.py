@@ -26,7 +26,9 @@ if TYPE_CHECKING:
     from maxwell.api.models import Process
     from maxwell.records.comparison import Comparison, PickSummary
 
-_LOCAL_PATHS: Final = frozenset({"folder", "judge_folder", "judge_only_files"})
+_LOCAL_PATHS: Final = frozenset(
+    {"folder", "judge_folder", "project_folder", "attempts_folder", "judge_only_files"}
+)
 """Options that Maxwell adds, and that mean nothing on another machine."""
 _QUOTED_CHARS_MIN: Final = 7
 """A note that shares this many characters with a secret counts as quoting it."""

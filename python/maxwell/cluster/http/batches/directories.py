@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from maxwell.api.models import Submission
 from maxwell.batch.directories.carried import EarlierAttempts
-from maxwell.batch.directories.layout import task_directory
+from maxwell.batch.directories.layout import is_exclusive, task_directory
 from maxwell.config.escalation import ATTEMPT
 from maxwell.config.tasks import TaskTemplate, split_workdir, task_template
 from maxwell.records.directory_use import DirectoryUse
@@ -30,7 +30,7 @@ _PATH_LENGTH_MAX: Final = 4_096
 async def earlier_attempts(
     submission: Submission, root: Path, locator: JobLocator
 ) -> EarlierAttempts | None:
-    """Returns the directories to leave out of `root`, if the job's directory has `{attempt}`."""
+    """Returns the directories to leave out of `root`, if the batch's directories are exclusive."""
     process = submission.process or {}
     tasks = None
     if submission.is_retry and submission.carried:
@@ -39,7 +39,7 @@ async def earlier_attempts(
         _, folder = split_workdir(process, submission.tasks.columns)
         tasks = task_template(submission.tasks.columns, process.get("escalate"))
         tasks = replace(tasks, folder=folder)
-    if tasks is None or not tasks.has_attempt_folder:
+    if tasks is None or not is_exclusive(tasks, is_judged="judge" in process):
         return None
     return EarlierAttempts(root, submission.carried.workdir if submission.carried else ".", tasks)
 
@@ -68,6 +68,7 @@ def results_directory(template: JobRow, tasks: TaskTemplate, task: Task) -> Task
         tasks.for_attempt(escalate, result.next_attempt, result.next_step),
         [task.values[column] for column in tasks.columns],
         DirectoryUse(tasks.run_id, task.index, result.next_attempt),
+        is_judged="judge" in (spec.process or {}),
     )
     path = os.path.join(spec.carried.workdir, directory.path)
     return replace(directory, path=path) if len(path) <= _PATH_LENGTH_MAX else None

@@ -13,7 +13,6 @@ from maxwell.batch.directories.layout import identified
 from maxwell.batch.submission import has_job_limit
 from maxwell.config.account_names import split_account
 from maxwell.daemon.services.batches.code_checks import code_of
-from maxwell.daemon.services.batches.directory_checks import shared_directory_warnings
 from maxwell.daemon.services.batches.first_run import first_cursor
 from maxwell.daemon.services.batches.retries import judge_digest, paused_by_owner
 from maxwell.daemon.services.job_limits import check_raise
@@ -109,7 +108,6 @@ class BatchControl:
                 *self._engine.driver_of(config).start_warnings(config),
                 *admitted.warnings,
                 *request.warnings,
-                *shared_directory_warnings(config, request),
             ),
             fleet_warnings=request.fleet_warnings,
             vm_backend="" if admitted.vm is None else admitted.vm.backend,

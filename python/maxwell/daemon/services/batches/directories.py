@@ -6,10 +6,12 @@ import os
 from typing import TYPE_CHECKING
 
 from maxwell.batch.directories.claims import Loss, claim
+from maxwell.batch.directories.defaults import attempt_directory, make_attempt_directory
 from maxwell.batch.directories.kept_work import GONE, REUSED_BY_ATTEMPT, claim_kept
-from maxwell.batch.directories.layout import run_id_of, task_directory
+from maxwell.batch.directories.layout import is_exclusive, run_id_of, task_directory, whole_path
+from maxwell.batch.directories.prepared import check_unchanged
 from maxwell.config.escalation import ATTEMPT
-from maxwell.config.tasks import variable_name
+from maxwell.config.tasks import resolve_directory, variable_name
 from maxwell.errors import ConfigError
 from maxwell.records.directory_use import DirectoryUse
 
@@ -40,12 +42,21 @@ class TaskDirectories:
         result = batch.result(index)
         if base is None:
             return None
+        if (attempts := batch.config.attempts_folder) is not None:
+            if result.judged_next is None:
+                return make_attempt_directory(attempts, index, result.next_attempt)
+            path = attempt_directory(attempts, index, result.judged_next.number)
+            return path if os.path.isdir(path) else GONE
         if tasks is None or not tasks.folder:
             return GONE if result.judged_next and not os.path.isdir(base) else base
         if (row := self._tasks.row(batch.config.name, index)) is None:
             raise ConfigError("its task list is on another node", code="MX2002")
         if result.judged_next is None:
-            held = claim(base, _directory(batch, index, row, result.next_attempt, result.next_step))
+            directory = _directory(batch, index, row, result.next_attempt, result.next_step)
+            if batch.config.judge:
+                path = resolve_directory(base, whole_path(directory))
+                check_unchanged(path, directory.use.run_id)
+            held = claim(base, directory)
         else:
             held = _claim_for_judge(base, batch, index, row, result.judged_next)
         if isinstance(held, Loss):
@@ -60,9 +71,9 @@ class TaskDirectories:
             ConfigError: MX1015 if the job cannot have it back now.
         """
         tasks = batch.template.tasks
-        if tasks is None or not tasks.has_attempt_folder or not (folder and os.path.isdir(folder)):
+        if tasks is None or not is_exclusive(tasks, is_judged=bool(batch.config.judge)):
             return
-        if self.enter(batch, index) != folder:
+        if folder and os.path.isdir(folder) and self.enter(batch, index) != folder:
             raise ConfigError(f"another run has taken {folder}", code="MX1015")
 
     def leave(self, batch: str, index: int) -> None:
@@ -76,7 +87,8 @@ def _directory(batch: Batch, index: int, row: list[str], number: int, step: int)
     assert template.tasks is not None, "BUG: the batch has no task list"
     run_id = template.tasks.run_id or run_id_of(batch.config.name, template.submitted_s)
     tasks = template.tasks.for_attempt(batch.config.escalate, number, step)
-    return task_directory(tasks, row, DirectoryUse(run_id, index, number))
+    use = DirectoryUse(run_id, index, number)
+    return task_directory(tasks, row, use, is_judged=bool(batch.config.judge))
 
 
 def _claim_for_judge(
@@ -90,5 +102,6 @@ def _claim_for_judge(
             return REUSED_BY_ATTEMPT
     # A judge that spells out the directory's path would otherwise read another run's files.
     text = "\n".join((batch.config.judge, *(value for _, value in batch.config.env)))
-    needs_path = f"{{{ATTEMPT}}}" in text or variable_name(ATTEMPT) in text
+    names = (f"{{{ATTEMPT}}}", variable_name(ATTEMPT), f"{base}/{{", f"{base}/$")
+    needs_path = any(name in text for name in names)
     return claim_kept(base, directory, needs_path=needs_path)

@@ -5,12 +5,14 @@ from __future__ import annotations
 import os
 from functools import cache, partial
 from itertools import islice
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.batch.core.results import NOT_RUN
 from maxwell.batch.core.template import step_count
 from maxwell.batch.directories.claims import refusal
-from maxwell.batch.directories.layout import task_directory
+from maxwell.batch.directories.layout import is_exclusive, task_directory
+from maxwell.batch.directories.prepared import check_unchanged
 from maxwell.batch.directories.records import RecordState, probe
 from maxwell.daemon.services.batches.first_run import first_cursor
 from maxwell.records.directory_use import DirectoryUse
@@ -31,9 +33,10 @@ _CHECKED_TASKS_MAX: Final = 10_000
 def check_unused(
     store: TaskStore, config: ProcessConfig, request: Submit, next_run: NextRun | None
 ) -> None:
-    """Raises `ConfigError` (MX1015) if another run is using the directory of a coming attempt."""
+    """Raises `ConfigError` (MX1015) if a coming attempt's directory is not free of other runs."""
     base, tasks = config.folder, request.tasks
-    if base is None or tasks is None or not tasks.has_attempt_folder:
+    is_judged = bool(config.judge)
+    if base is None or tasks is None or not is_exclusive(tasks, is_judged=is_judged):
         return
     varying, below = tasks.split_at_last_placeholder()
     suffixes = ["/".join(("", *below[:depth])) for depth in range(len(below) + 1)]
@@ -48,9 +51,12 @@ def check_unused(
             if state is RecordState.MISSING:
                 break  # No run has come this far with the task.
             if state is RecordState.LOCKED:
-                directory = task_directory(template, row, DirectoryUse(tasks.run_id, index, number))
+                use = DirectoryUse(tasks.run_id, index, number)
+                directory = task_directory(template, row, use, is_judged=is_judged)
                 if (error := refusal(base, directory)) is not None:
                     raise error
+            elif is_judged:
+                check_unchanged(Path(path + suffixes[-1]), tasks.run_id)
 
 
 def _coming_tasks(
@@ -68,13 +74,3 @@ def _coming_tasks(
         row = request.task_rows[index - known - 1] if is_added else store.row(config.name, index)
         if row is not None and result.judged_next is None:
             yield index, row, result
-
-
-def shared_directory_warnings(config: ProcessConfig, request: Submit) -> Iterator[str]:
-    """Warns if a new judge cannot see each attempt's own files. A cluster keeps those."""
-    has_own_files = request.cluster_job or (request.tasks and request.tasks.folder)
-    if request.is_resume and request.has_new_judge and config.command and not has_own_files:
-        yield (
-            "the tasks share one directory, so a judge that reads files sees them as they are "
-            "now, not as each attempt left them"
-        )

@@ -6,6 +6,8 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING, ClassVar, NamedTuple
 
+from msgspec.structs import replace
+
 from maxwell.config.schema import COMMAND_MEMORY_MAX_BYTES
 from maxwell.engine.core.driver import Driver
 from maxwell.engine.drivers.model_calls.aws_credentials import with_passed_keys
@@ -130,6 +132,8 @@ def prepare_launch(
     """
     config = launch_config(entry)
     argv, limit = config.command, config.memory_max_bytes
+    if entry.config.judge and (config.confine or config.folder != config.judge_folder):
+        argv, environ, confinement = _with_own_files(entry, argv, environ, confinement)
     host_environ, network, sockets = open_services(
         entry, calls, environ, cwd=cwd, confinement=confinement
     )
@@ -154,6 +158,28 @@ def prepare_launch(
     return LaunchSpec(
         argv, environ, host_environ, limit if limit < COMMAND_MEMORY_MAX_BYTES else None
     )
+
+
+def _with_own_files(
+    entry: ProcessEntry,
+    argv: Sequence[str],
+    environ: Mapping[str, str],
+    confinement: Confinement | None,
+) -> tuple[Sequence[str], Mapping[str, str], Confinement | None]:
+    """Gives a judged job's command, or its judge, the files of the project that belong to it."""
+    from maxwell.executor.own_files.commands import project_command
+    from maxwell.executor.own_files.links import link_project_files
+    from maxwell.executor.own_files.ownership import Ownership
+    from maxwell.executor.own_files.views import command_view, judge_view
+
+    files, is_judge = Ownership(entry.config), entry.job.judged_exit is not None
+    argv, variables = project_command(files, argv, is_judge=is_judge)
+    if entry.config.attempts_folder:
+        link_project_files(files, argv, is_judge=is_judge)
+    if confinement is not None:
+        view = judge_view(files) if is_judge else command_view(files)
+        confinement = replace(confinement, env=(*confinement.env, *variables), view=view)
+    return argv, {**environ, **variables}, confinement
 
 
 def _warn_of_missing_devices(entry: ProcessEntry) -> None:

@@ -1,0 +1,97 @@
+"""Refuses a judge that visibly reads one file for all variants or repetitions of a task."""
+
+from __future__ import annotations
+
+import glob
+import os
+import re
+import shlex
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from maxwell.config.batches import INDEX_VARIABLE
+from maxwell.config.escalation import ATTEMPT
+from maxwell.config.tasks import VARIABLE_PREFIX, variable_name
+from maxwell.config.variants import changing_names
+from maxwell.errors import ConfigError
+from maxwell.executor.own_files.named_paths import FILE_NAME, UNKNOWN, NamedPaths, shape
+from maxwell.executor.own_files.ownership import Ownership, real
+from maxwell.executor.python_modules import read_text
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from maxwell.config.schema import ProcessConfig
+    from maxwell.config.tasks import TaskTemplate
+
+
+def workdir_option(tasks: TaskTemplate | None) -> str:
+    """Returns the option that gives each attempt a directory."""
+    if tasks is None:
+        return "`mkdir work` and --workdir work"
+    names = [tasks.id_column or "id", *changing_names(tasks.vary), ATTEMPT]
+    placeholders = (f"{{{name}}}" for name in dict.fromkeys(names))
+    return f"--workdir {shlex.quote('/'.join(['work', *placeholders]))}"
+
+
+def check_unshared(job: ProcessConfig, tasks: TaskTemplate) -> None:
+    """Raises `ConfigError` (MX1009) if one row of a task could be judged on another's file."""
+    if not (names := changing_names(tasks.vary)):
+        return
+    env = tasks.environment(dict(job.env), [f"{{{column}}}" for column in tasks.columns])
+    files = Ownership(replace(job, env=tuple(env.items())))
+    has_own_directories = bool(tasks.folder or job.attempts_folder)
+    for name in sorted(_work_files(files, names)):
+        if has_own_directories and not _is_outside(name, files):
+            continue
+        name = re.sub(rf"\$\{{{VARIABLE_PREFIX}(\w+)\}}", lambda m: f"{{{m[1].lower()}}}", name)
+        placeholders = " and ".join(f"{{{one}}}" for one in names)
+        hint = f"put {placeholders} in the file's name"
+        if not os.path.isabs(name):
+            hint = f"give each attempt a directory with {workdir_option(tasks)}, or {hint}"
+        problem = f"variants or repetitions would share {name}, and be judged on each other's work"
+        raise ConfigError(f"judge: {problem}", code="MX1009", hint=hint)
+
+
+def _is_outside(name: str, files: Ownership) -> bool:
+    """Returns whether a path leads to the same file from the directories of all attempts."""
+    if not os.path.isabs(name):
+        return False
+    return not files.job.confine or files.is_writable(real(shape(name).partition("*")[0]))
+
+
+def _work_files(files: Ownership, names: Sequence[str]) -> Iterator[str]:
+    """Yields the paths that the judge reads, that jobs write, and that lack one of `names`."""
+    command = NamedPaths(files.judge_command)
+    if "cd" in command.programs:
+        return
+    written = {*map(shape, files.command_paths.written)}
+    for name in command.read:
+        has_other_variable = any(VARIABLE_PREFIX not in one for one in re.findall(r"\$\S+", name))
+        if has_other_variable or _tells_apart(name, names) or name.startswith("/dev/"):
+            continue
+        is_file = name in command.opened or FILE_NAME.fullmatch(UNKNOWN.sub("x", name))
+        if shape(name) in written or (is_file and not _exists(name, files)):
+            yield name
+    # A script can choose a file in many ways, but only if it knows the variant.
+    text = "\n".join([files.judge_command[-1], *map(read_text, files.judge_code)])
+    may_choose = _tells_apart(text, names)
+    modules = (f"{module}.py" for module in files.judge_paths.modules)
+    for name in {*files.judge_paths.read, *modules} - command.read:
+        is_fixed = not UNKNOWN.search(name) and name not in files.judge_paths.written
+        if shape(name) in written - {"*", "/dev/null"} and (is_fixed or not may_choose):
+            yield name
+
+
+def _tells_apart(text: str, names: Sequence[str]) -> bool:
+
+    return INDEX_VARIABLE in text or all(variable_name(name) in text for name in names)
+
+
+def _exists(name: str, files: Ownership) -> bool:
+    """A file that exists before the batch starts, and that no job visibly writes, is an input."""
+    pattern = "*".join(map(glob.escape, shape(name).split("*")))
+    return any(
+        next(glob.iglob(pattern, root_dir=root), None) for root in (files.folder, files.judge_home)
+    )

@@ -1,0 +1,75 @@
+"""Makes relative paths in an attempt's directory lead to the project's files that it may read.
+
+Only `--dir` and the paths that a script spells out need a link, so most directories stay empty.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from maxwell.executor.own_files.named_paths import NamedPaths, shape
+from maxwell.executor.own_files.ownership import TEST_RUNNER, real
+from maxwell.executor.own_files.views import batch_files, judge_secrets, top_names
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from maxwell.executor.own_files.ownership import Ownership
+
+
+def link_project_files(files: Ownership, words: Sequence[str], *, is_judge: bool) -> None:
+    """Replaces the links for the command, or the judge, that is about to start as `words`.
+
+    Whatever the attempt has left under the name of one of its judge's files is renamed.
+    """
+    home = files.judge_home if is_judge else files.project
+    own = _judge_names(files, words) if is_judge else _script_names(files, words)
+    for entry in files.folder.iterdir():  # The job may also have linked its answer to the key.
+        if entry.is_symlink() and home in Path(os.path.normpath(entry.readlink())).parents:
+            entry.unlink()
+    given = {name: files.project / name for name in _given_names(files)}
+    for name, target in (given | {name: home / name for name in own}).items():
+        link = files.folder / name
+        if is_judge and name in own and os.path.lexists(link):
+            _set_aside(link)
+        with suppress(FileExistsError):
+            link.symlink_to(target)
+
+
+def _script_names(files: Ownership, words: Sequence[str]) -> set[str]:
+    """Returns the entries that hold the code which the command's shell scripts start."""
+    named = NamedPaths(words, (file for file in files.command_code if file.suffix != ".py")).read
+    paths = {files.project / name for name in named if not os.path.isabs(name)}
+    return top_names(paths.intersection(files.command_code), files.project)
+
+
+def _judge_names(files: Ownership, words: Sequence[str]) -> set[str]:
+    named = NamedPaths(words, files.judge_code).read
+    tops = {shape(name).partition("/")[0] for name in named}
+    code, data, tests = (
+        top_names(paths, files.judge_home)
+        for paths in (files.judge_code, files.judge_data, files.tests)
+    )
+    if TEST_RUNNER.search(files.job.judge) or any("*" in top for top in tops):
+        tops |= (data - code) | (data & tests)
+    return tops & (code | data)
+
+
+def _given_names(files: Ownership) -> set[str]:
+    """Returns the entries of the project that lead to what `--dir` shows at its own path."""
+    given = [real(entry.host) for entry in files.job.dirs if Path(entry.guest) == entry.host]
+    if files.project in given:
+        hidden = judge_secrets(files) | batch_files(files, ())
+        given = [path for path in files.project.iterdir() if path not in hidden]
+        given = [path for path in given if path.name not in {".git", *files.work}]
+    return top_names(given, files.project)
+
+
+def _set_aside(path: Path) -> None:
+    free = path
+    while os.path.lexists(free):
+        free = free.with_name(f"{free.name}~")
+    path.rename(free)

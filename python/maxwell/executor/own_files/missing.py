@@ -1,0 +1,89 @@
+"""Recognises a failure for lack of a file that the project has, but that a sandbox did not show."""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from maxwell.executor.judge_only import find_records
+from maxwell.executor.own_files.ownership import real
+from maxwell.executor.own_files.views import (
+    ATTEMPT_PATH,
+    batch_files,
+    command_view,
+    judge_secrets,
+    judge_view,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from maxwell.executor.own_files.ownership import Ownership
+
+_ABSENCE: Final = re.compile(
+    r"(?i)no such file|not ?found|does not exist|cannot (open|find)|can't open|no .{0,40} found"
+    r"|no module named|ENOENT"
+)
+_MODULE: Final = re.compile(r"No module named '?([\w.]+)")
+_PATH: Final = re.compile(r"""'([^']+)'|"([^"]+)"|([^\s'"`:,()]+)""")
+_FRAME: Final = re.compile(r'^ *File "([^"\n]+)", line \d', re.MULTILINE)
+_LIBRARY_FRAME: Final = re.compile(r"<frozen |.*/lib(64)?/python[\d.]+t?/|.*/dist-packages/")
+
+
+def missing_file(files: Ownership, error: str, output: str, *, is_judge: bool) -> Path | None:
+    """Returns the file of the project that an error names, relative to the project.
+
+    What is hidden on purpose does not count, and neither does what an answer's code asks for.
+
+    Args:
+        files: the job.
+        error: the line with which its command or its judge has failed.
+        output: the end of the output that has this line.
+        is_judge: whether it comes from the judge.
+    """
+    if not _ABSENCE.search(error) or files.is_writable(files.project):
+        return None
+    code = {*files.command_code, *(files.judge_code if is_judge else ())}
+    frames = [name for name in _FRAME.findall(output) if not _LIBRARY_FRAME.match(name)]
+    is_own = (Path(name) in code or _is_shown_code(name, files) for name in frames)
+    if not all(is_own) or (is_judge and not frames):
+        return None
+    view = judge_view(files) if is_judge else command_view(files)
+    given = [real(entry.host) for entry in files.job.dirs]
+    hidden = batch_files(files, ()) | {files.project / ".git", *find_records(files.project)}
+    hidden |= set[Path]() if is_judge else judge_secrets(files)
+    hidden |= {files.project / name for name in files.work}
+    for path in _candidates(error, files):
+        is_other = not any(map(path.is_relative_to, (*view.shown, *given, *hidden)))
+        if is_other and files.project in path.parents and os.path.exists(path):
+            return path.relative_to(files.project)
+    return None
+
+
+def _is_shown_code(name: str, files: Ownership) -> bool:
+    """A sandbox cannot write to the project, so a frame there is the user's."""
+    path = Path(name)
+    return files.project in path.parents and not files.is_writable(path)
+
+
+def _candidates(error: str, files: Ownership) -> Iterator[Path]:
+    if module := _MODULE.search(error):
+        name = module[1].replace(".", "/")
+        roots = {files.project, files.project / "src", *(f.parent for f in files.command_code[:1])}
+        yield from (root / f"{name}{end}" for root in sorted(roots) for end in (".py", ""))
+        return
+    for found in _PATH.finditer(error):
+        name = found[1] or found[2] or found[3].rstrip(".")
+        if found[3] is None or re.search(r"[./]", name) or error.startswith(":", found.end()):
+            yield _in_project(name, files)
+
+
+def _in_project(name: str, files: Ownership) -> Path:
+    """Returns what a path would have meant if the job had run in the project."""
+    path = Path(os.path.normpath(name))
+    for directory in (ATTEMPT_PATH, files.folder):
+        if path.is_relative_to(directory):
+            path = path.relative_to(directory)
+    return Path(os.path.normpath(files.project / path))

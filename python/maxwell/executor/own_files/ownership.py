@@ -1,0 +1,166 @@
+"""Divides the files of a project between a job's command and its judge."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from maxwell.config.shell_quoting import with_variables
+from maxwell.config.tasks import VARIABLE_PREFIX
+from maxwell.executor.judge_only import without_judge_columns
+from maxwell.executor.named_code import named_code
+from maxwell.executor.own_files.named_paths import FILE_NAME, UNKNOWN, NamedPaths, shape
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+
+    from maxwell.config.schema import ProcessConfig
+
+TEST_RUNNER: Final = re.compile(r"\b(pytest|unittest)\b")
+_TESTS: Final = ("tests", "test", "test_*.py", "*_test.py", "conftest.py", "pytest.ini")
+_JUDGE_NAME: Final = re.compile(r"test|check|judge|grade|eval|verif|scor|expect")
+"""A task may well name such a file, as in "make test_sort.py pass", but it is not the work."""
+_VALUE_LENGTH_MAX: Final = 128
+
+
+class Ownership:
+    """What one job and its judge name. All paths are absolute, and directories are resolved.
+
+    Attributes:
+        project: the directory from which the command's relative scripts are found.
+        judge_home: the same for the judge, which `resume --judge` may have set elsewhere.
+        folder: the job's working directory.
+    """
+
+    def __init__(self, job: ProcessConfig) -> None:
+        assert job.judge_folder is not None, "BUG: the job has no judge"
+        assert job.folder is not None, "BUG: the job has no directory"
+        self.job: Final = job
+        self.project: Final = real(job.project_folder or job.judge_folder)
+        self.judge_home: Final = real(job.judge_folder)
+        self.folder: Final = real(job.folder)
+        self.env: Final = dict(job.env) if job.env_only else {**os.environ, **dict(job.env)}
+        self.judge_command: Final = ("sh", "-c", with_variables(job.judge, self.env))
+
+    @cached_property
+    def command_code(self) -> list[Path]:
+        return self._code(self.job.command, self.project)
+
+    @cached_property
+    def command_paths(self) -> NamedPaths:
+        return NamedPaths(self.job.command, self.command_code)
+
+    @cached_property
+    def judge_code(self) -> list[Path]:
+        return [file for file in self._all_judge_code if not self._is_work(file)]
+
+    @cached_property
+    def judge_paths(self) -> NamedPaths:
+        """Leaves out the code that the judge shares with the command."""
+        own = (file for file in self.judge_code if file not in self.command_code)
+        return NamedPaths(self.judge_command, own)
+
+    @cached_property
+    def work(self) -> set[str]:
+        """The relative paths that both sides name: the judge means the attempt's file by them.
+
+        The project may have a file of that name too, left by an earlier run of the command.
+        """
+        modules = self.judge_paths.modules - sys.stdlib_module_names
+        names = {*self.judge_paths.read, *(f"{name}.py" for name in modules)}
+        names = {os.path.normpath(one) for name in names for one in self._filled(name)}
+        return {name for name in names if name[0] != "/" and self._is_work(self.judge_home / name)}
+
+    @cached_property
+    def tests(self) -> set[Path]:
+        """The project's tests, by their usual names."""
+        return {path for pattern in _TESTS for path in self.judge_home.glob(pattern)}
+
+    @cached_property
+    def judge_data(self) -> set[Path]:
+        """The other existing files and directories of the project that the judge names."""
+        home = self.judge_home
+        directories = {file.parent for file in self.judge_code if file not in self.command_code}
+        found = set(self.tests) if TEST_RUNNER.search(self.job.judge) else set[Path]()
+        for name in (one for read in self.judge_paths.read for one in self._filled(read)):
+            bases = [home, *directories, *([self.folder] if name.startswith("../") else [])]
+            paths = (real(base / name) for base in bases if os.path.exists(base / name))
+            found.update(path for path in paths if home in path.parents)
+        return {path for path in found if not (self._is_work(path) or self.is_writable(path))}
+
+    def is_writable(self, path: Path) -> bool:
+        """Returns whether a sandboxed job can change a path."""
+        roots = (self.folder, *(real(entry.host) for entry in self.job.dirs if not entry.read_only))
+        return self.job.confine and any(map(path.is_relative_to, roots))
+
+    @cached_property
+    def _all_judge_code(self) -> list[Path]:
+        return self._code(self.judge_command, self.judge_home)
+
+    def _code(self, command: Sequence[str], home: Path) -> list[Path]:
+        files = [*map(_in_real_directory, named_code(command, home, self.env))]
+        if any(map(self.is_writable, files)):  # A job could make it import any file of the host.
+            files = [file for file in files if home in real(file).parents]
+        if any("../" in word for word in command):
+            above = map(_in_real_directory, named_code(command, self.folder, self.env))
+            files += (f for f in above if home in real(f).parents and not self.is_writable(f))
+        return files
+
+    def _is_work(self, path: Path) -> bool:
+        if self.judge_home not in path.parents or path in self.command_code:
+            return False
+        name = str(path.relative_to(self.judge_home))
+        return name in self._written or (name in self._mentioned and not _JUDGE_NAME.search(name))
+
+    @cached_property
+    def _written(self) -> set[str]:
+        names = self.command_paths.written
+        return {os.path.normpath(one) for name in names for one in self._filled(name, is_cut=False)}
+
+    @cached_property
+    def _mentioned(self) -> set[str]:
+        """The files that the command, its code or its task names, also in a sentence."""
+        env = without_judge_columns(self.job).env
+        texts = [*self.command_paths.texts, *(v for k, v in env if k.startswith(VARIABLE_PREFIX))]
+        return {os.path.normpath(name) for text in texts for name in FILE_NAME.findall(text)}
+
+    def _filled(self, name: str, *, is_cut: bool = True) -> Iterator[str]:
+        """Yields what a path may stand for: the directory before its unknown part, if it has one.
+
+        Otherwise, that part is taken to be one of the task's values.
+        """
+        name = re.sub(r"^(\$\{0%/\*\}|\$\w+|\$\{\w+\}|\{[^{}]*\})?/", _without_base, name)
+        if not UNKNOWN.search(name):
+            yield name
+        elif is_cut and (directory := os.path.dirname(shape(name).partition("*")[0])):
+            yield directory
+        elif shape(name) != "*" or VARIABLE_PREFIX in name:
+            yield from (shape(name).replace("*", value) for value in self._values)
+
+    @cached_property
+    def _values(self) -> set[str]:
+        values = (value for name, value in self.job.env if name.startswith(VARIABLE_PREFIX))
+        return {one for one in values if 0 < len(one) <= _VALUE_LENGTH_MAX and one.isprintable()}
+
+
+def _without_base(found: re.Match[str]) -> str:
+    """A variable that starts a path usually holds the script's directory."""
+    return "" if found[1] and VARIABLE_PREFIX not in found[1] else found[0]
+
+
+def real(path: str | Path) -> Path:
+    return Path(os.path.realpath(path))
+
+
+def _in_real_directory(file: Path) -> Path:
+    return real(file.parent) / file.name
+
+
+def outermost(paths: Iterable[Path]) -> list[Path]:
+    """Sorts paths, and drops those that are inside another."""
+    given = set(paths)
+    return sorted(path for path in given if given.isdisjoint(path.parents))

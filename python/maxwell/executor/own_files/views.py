@@ -1,0 +1,108 @@
+"""Lists what the sandbox of a judged job shows of its project, and what that of its judge shows."""
+
+from __future__ import annotations
+
+from itertools import takewhile
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from maxwell.executor.confine.project_view import ProjectView
+from maxwell.executor.judge_only import find_records, list_files, tracking_repositories
+from maxwell.executor.own_files.named_paths import NamedPaths
+from maxwell.executor.own_files.ownership import TEST_RUNNER, outermost, real
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from maxwell.executor.own_files.ownership import Ownership
+
+ATTEMPT_PATH: Final = Path("/run/attempt")
+"""Where a sandbox shows an attempt's directory, unless the batch has a `--workdir`."""
+_NODE_SUFFIXES: Final = frozenset({".js", ".mjs", ".cjs", ".ts"})
+
+
+def command_view(files: Ownership) -> ProjectView:
+    """Returns the view of a job's command: its code, and nothing that belongs to its judge."""
+    shown = _with_packages(files.command_code, files.project)
+    hidden = judge_secrets(files)
+    hidden |= tracking_repositories(hidden)
+    hidden |= batch_files(files, shown)
+    return ProjectView(
+        home=files.project,
+        shown=tuple(outermost(shown)),
+        hidden=tuple(outermost(hidden)),
+        programs=_programs(files.command_paths),
+        cwd=ATTEMPT_PATH if files.job.attempts_folder else None,
+    )
+
+
+def judge_view(files: Ownership) -> ProjectView:
+    """Returns the view of a job's judge: its own files and the command's code."""
+    home = files.judge_home
+    shown = files.judge_data | _with_packages([*files.judge_code, *files.command_code], home)
+    shown |= {file.parent for file in files.judge_code if home in file.parent.parents}
+    if TEST_RUNNER.search(files.job.judge):
+        shown.add(home / "pyproject.toml")
+    named = NamedPaths(files.judge_command).read
+    if not files.job.batch or any(real(name) == home for name in named if name[0] == "/"):
+        shown.add(home)
+    # The submitter's $PWD may lead through a link.
+    ways = {one for name in named if name[0] == "/" for one in (Path(name), *Path(name).parents)}
+    cwd = ATTEMPT_PATH if files.job.attempts_folder else None
+    own = {home, *files.judge_data, *files.judge_code} - {*map(real, list_files(files.job))}
+    hidden = batch_files(files, shown) - own if files.job.batch else set[Path]()
+    return ProjectView(
+        home=home,
+        shown=tuple(outermost(shown)),
+        hidden=tuple(outermost(hidden)),
+        programs=_programs(files.judge_paths),
+        cwd=cwd,
+        ways=tuple(sorted(way for way in ways if real(way) == home)),
+        aliases=tuple((home / name, (cwd or files.folder) / name) for name in sorted(files.work)),
+    )
+
+
+def judge_secrets(files: Ownership) -> set[Path]:
+    """Returns the judge's files and the tests, apart from those that the job is meant to have."""
+    given = [real(entry.host) for entry in files.job.dirs]
+    given = [path for path in given if not files.project.is_relative_to(path)]
+    data = (p for p in files.judge_data | files.tests if not any(map(p.is_relative_to, given)))
+    needed = {one for path in (*files.command_code, *given) for one in (path, *path.parents)}
+    secrets = {*data, *files.judge_code} - needed
+    return {path for path in secrets if not files.is_writable(path)}
+
+
+def top_names(paths: Iterable[Path], home: Path) -> set[str]:
+    return {path.relative_to(home).parts[0] for path in paths if home in path.parents}
+
+
+def _with_packages(code: Iterable[Path], home: Path) -> set[Path]:
+    """A package may load any of its modules and data files."""
+    found: set[Path] = set()
+    for file in code:
+        inside = takewhile(lambda one: not home.is_relative_to(one), file.parents)
+        found.update([file, *takewhile(lambda one: (one / "__init__.py").is_file(), inside)])
+        if file.suffix in _NODE_SUFFIXES:
+            found.update((home / "node_modules", home / "package.json"))
+    return found
+
+
+def batch_files(files: Ownership, shown: Iterable[Path]) -> set[Path]:
+    """Returns the list, and the runs and other attempts that a sandbox would show."""
+    job = files.job
+    given = [real(entry.host) for entry in job.dirs]
+    found = {*map(real, job.judge_only_files)}
+    found |= tracking_repositories(found)
+    for root in outermost([*shown, *given]):
+        found.update(find_records(root) if root.is_dir() else ())
+    if job.batch:
+        for name in top_names([files.folder], files.project):
+            needed = (*files.command_code, *files.judge_code, *files.judge_data, *given)
+            if not any(path.is_relative_to(files.project / name) for path in needed):
+                found.add(files.project / name)
+    return found - {files.folder}
+
+
+def _programs(paths: NamedPaths) -> tuple[str, ...]:
+    """`uv` may also follow a program such as `timeout`."""
+    return tuple(sorted(paths.programs | (paths.read & {"uv"})))

@@ -1,0 +1,49 @@
+"""Splits a shell script into its commands, roughly as a shell does."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+_OPERATORS: Final = "();<>|&\n"
+
+
+class SimpleCommand(NamedTuple):
+    """A command's words, and the files of its redirections. Variables are not expanded."""
+
+    words: list[str]
+    inputs: list[str]
+    outputs: list[str]
+
+
+def simple_commands(script: str) -> Iterator[SimpleCommand]:
+    """Yields the commands of a script, up to any quoting that it cannot follow.
+
+    >>> [*simple_commands("sort < a 2>&1 > 'b c'")]
+    [SimpleCommand(words=['sort', '2'], inputs=['a'], outputs=['b c'])]
+    """
+    script = re.sub(r"(?m)^[ \t]*+#.*|[ \t]#[^\"\n]*+$|\\\n", " ", script).replace("`", ";")
+    lexer = shlex.shlex(f"{script}\n", posix=True, punctuation_chars=_OPERATORS)
+    lexer.whitespace, lexer.whitespace_split, lexer.commenters = " \t\r", True, ""
+    command = SimpleCommand([], [], [])
+    redirection = ""
+    with suppress(ValueError):
+        for token in lexer:
+            if token and not token.strip(_OPERATORS):
+                redirection = token if token.rstrip("&|").endswith(("<", ">")) else ""
+                if not redirection:
+                    yield command
+                    command = SimpleCommand([], [], [])
+                continue
+            if not redirection:
+                command.words.append(token)
+            elif redirection == "<":
+                command.inputs.append(token)
+            elif redirection.endswith(">"):
+                command.outputs.append(token)
+            redirection = ""
