@@ -5,6 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from maxwell.batch.directories.shared_files import check_unshared, workdir_option
 from maxwell.batch.task_lists.judge_columns import check_judge_columns
 from maxwell.config.tasks import variable_name
