@@ -7,6 +7,7 @@ data or work.
 
 from __future__ import annotations
 
+import fnmatch
 import os
 import re
 import tomllib
@@ -24,6 +25,8 @@ if TYPE_CHECKING:
 
 FILES_MAX: Final = 2_000
 """The search ends here, so that checking the files before each job takes a few milliseconds."""
+_TEST_DIRECTORIES_MAX: Final = 200
+"""An argument of `pytest` may be any directory, such as the root."""
 _DEPTH_MAX: Final = 16
 """The limit on commands that start each other."""
 _PYTHON: Final = re.compile(r"(python|pypy)[\d.]*t?")
@@ -66,7 +69,8 @@ def named_code(words: Sequence[str], folder: Path, env: Mapping[str, str]) -> li
         env: its variables.
     """
     search = _Search()
-    search.command(words, _Place(folder, env))
+    with suppress(OSError, ValueError):  # A word can be an impossible path. The job reports that.
+        search.command(words, _Place(folder, env))
     return list(search.files)
 
 
@@ -203,8 +207,11 @@ class _Search:
             if word.startswith("-") or not word:
                 continue
             tests = [path] if path.suffix == ".py" else []
-            if os.path.isdir(path):
-                tests = sorted(islice(path.rglob("test_*.py"), FILES_MAX))
+            for directory, below, names in islice(os.walk(path), _TEST_DIRECTORIES_MAX):
+                below[:] = sorted(one for one in below if not one.startswith((".", "__")))
+                tests += (
+                    Path(directory, one) for one in sorted(fnmatch.filter(names, "test_*.py"))
+                )
             for test in (one for file in tests for one in (file, file.with_name("conftest.py"))):
                 if test.parent == place.folder:
                     self._add(test)
