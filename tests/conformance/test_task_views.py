@@ -57,7 +57,7 @@ def test_total_is_explained_and_calls_span_a_retry(deployment, provider, tmp_pat
         job_why = " ".join(home.request("why", "paid-1", "-v").split())
         assert ("and cost 0.02 USD" in job_why, "of 0.05 USD" in job_why) == (True, False)
         assert "run `maxwell resume paid --total-spend-max 0.11USD --node " in why[-1]
-        assert f"maxwell: warning: {why[-1]}" in home.cli("wait", "paid").err.splitlines()
+        assert f"maxwell: {why[-1]}" in home.cli("wait", "paid").err.splitlines()
         batch, gaps = retry(node, "paid", env, total_spend_max="0.21USD"), []
         followed = [call.job for call in batch.calls(follow=True, on_gap=gaps.append)]
         assert batch.wait().exit_code == 0
