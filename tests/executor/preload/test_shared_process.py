@@ -58,7 +58,8 @@ def test_it_holds_no_key_or_column_and_ends_with_the_batch(project, daemon, node
     project.borrow("dotenv")
     project.install("lib.py", "import dotenv; dotenv.load_dotenv()")
     project.write("../.env", "OTHER_KEY=from-the-file\n")
-    agent = project.write("agent.py", WAITING_AGENT)
+    # Python lists the script's directory, so the tasks' directories must not be in it.
+    agent = project.write("src/agent.py", WAITING_AGENT)
     tasks = [f"column-{task}" for task in TASKS]
     with serving() as provider:
         env = provider.environ("openai") | {"MODE": "{task}", "SERVICE_TOKEN": "own-token"}

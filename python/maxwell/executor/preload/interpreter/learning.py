@@ -50,7 +50,7 @@ class TaskImports:
 
     def _around(self, name: str) -> AbstractContextManager[object]:
         """Returns the context in which a module is loaded; see `intercept_imports`."""
-        if name in sys.modules:
+        if name in sys.modules or sys.is_finalizing():
             return nullcontext()
         if name in self._shared.by_module:
             self._shared.reveal(name, partial(self.report, "differs"))

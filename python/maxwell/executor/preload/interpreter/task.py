@@ -124,7 +124,9 @@ def _load_program(task: Task, main: ModuleType) -> Callable[[], object]:
     path = os.path.join(os.getcwd(), target)
     with open(path, "rb") as file:
         code = compile(file.read(), path, "exec", dont_inherit=True)
-    vars(main).update(__file__=path, __cached__=None, __loader__=SourceFileLoader("__main__", path))
+    vars(main).update(__file__=path, __loader__=SourceFileLoader("__main__", path))
+    if sys.version_info < (3, 15):
+        vars(main).update(__cached__=None)
     return partial(exec, code, vars(main))
 
 
