@@ -470,6 +470,30 @@ test-one-framework: $(DEV_STAMP) build $(ONE_FRAMEWORK_STAMP) ## Runs only the O
 	@.ci/system-packages ip
 	MAXWELL_TEST_FRAMEWORKS='$(CURDIR)/$(ONE_FRAMEWORK)' tools/loopback-only $(PY) -m pytest --tier ci tests/frameworks
 
+# The native module uses the stable ABI, so the newest Python imports it from the source tree.
+# The pinned NumPy has no wheel for it.
+NEWEST_VERSION := 3.15
+NEWEST := build/python-$(NEWEST_VERSION)
+NEWEST_PINS := requirements/run.txt requirements/extras.txt requirements/dev.txt
+NEWEST_STAMP := build/stamps/newest-$(NEWEST_VERSION)-$(call pins,$(NEWEST_PINS))
+NEWEST_PACKAGES := anthropic|boto3|google-genai|hypothesis|openai|pandas|pytest.*|python-dotenv|wasmtime
+$(NEWEST_STAMP): | $(BASE_STAMP)
+	@rm -rf build/stamps/newest-* $(NEWEST)
+	@if ! command -v micromamba >/dev/null; then \
+		printf 'error: micromamba is not on PATH\n\nhint: install it, to have Python $(NEWEST_VERSION) installed\n' >&2; exit 1; fi
+	micromamba create --quiet --yes --prefix '$(CURDIR)/$(NEWEST)/base' --channel conda-forge python=$(NEWEST_VERSION)
+	@$(NEWEST)/base/bin/python -m venv --without-pip $(NEWEST)/venv
+	@{ grep -vE '^(maturin|numpy|uv)==' requirements/run.txt; \
+		grep -hE '^($(NEWEST_PACKAGES))==' $(NEWEST_PINS); } >$(NEWEST)/requirements.txt
+	@$(INSTALL) $(NEWEST)/venv --only-binary :all: --requirement $(NEWEST)/requirements.txt
+	@echo '$(CURDIR)/python' >$(NEWEST)/venv/lib/python$(NEWEST_VERSION)/site-packages/maxwell.pth
+	@mkdir -p $(@D) && touch $@
+
+.PHONY: test-newest-python
+test-newest-python: build test-system $(NEWEST_STAMP) ## Tests functions and preloading on the newest Python; needs micromamba.
+	$(NEWEST)/venv/bin/python -m pytest -m '' $(PARALLEL) -W ignore::hypothesis.errors.HypothesisWarning \
+		tests/runs/test_function_*.py tests/conformance/test_batch_functions.py tests/executor/preload
+
 .PHONY: test-arm64-setup test-arm64
 test-arm64-setup: $(DEV_STAMP) build guests dist
 	@.ci/system-packages qemu-system-aarch64 mkfs.ext4 zstd

@@ -124,8 +124,8 @@ def _returns_only_none(function: object) -> bool:
         if one.opname == "RETURN_CONST":
             returns_none.append(one.argval is None)
         elif one.opname == "RETURN_VALUE":
-            is_constant = before.opname == "LOAD_CONST" and not one.is_jump_target
-            returns_none.append(is_constant and before.argval is None)
+            is_constant = before.opname in ("LOAD_CONST", "LOAD_COMMON_CONSTANT")
+            returns_none.append(is_constant and before.argval is None and not one.is_jump_target)
     return bool(returns_none) and all(returns_none)
 
 
