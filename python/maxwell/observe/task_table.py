@@ -103,6 +103,7 @@ class TaskTable:
         self._columns = tuple(columns)
         own = {"index", "name", *RESULT_COLUMNS, *last}
         self._titles = input_titles(self._columns, own)
+        self.column_titles: Final = dict(zip(self._columns, self._titles, strict=True))
         taken = {*own, *self._titles}
         self._score_titles = [unused_title(column, taken) for column in _SCORE_COLUMNS]
         self._grade_titles = [] if grade_floor is None else [unused_title(_GRADE_COLUMN, taken)]

@@ -21,6 +21,7 @@ from maxwell.batch.redaction import secret_variables
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.records.batch_run import BatchRunFile
 from maxwell.records.run_directory import BATCH_FILE, HISTORY_FILE, NODE_DIR, SAVED_DIR
+from maxwell.runs.column_types import TYPES_FILE
 from maxwell.runs.disclosure import disclosure_text
 from maxwell.runs.page.settings import BatchSettings
 from maxwell.runs.result_writer import write_results
@@ -102,7 +103,7 @@ def _require_unused(source: Path, target: Path) -> None:
 
 
 def _copy_files(run: SavedRun, target: Path) -> None:
-    for path in files_below(run.files.path, [SCORE_FILE, *COVERED_PATHS]):
+    for path in files_below(run.files.path, [SCORE_FILE, TYPES_FILE, *COVERED_PATHS]):
         (target / path).parent.mkdir(parents=True, exist_ok=True)
         with run.files.require(path) as source, (target / path).open("xb") as copy:
             shutil.copyfileobj(source, copy)

@@ -16,6 +16,7 @@ from maxwell.runs.api.keywords import is_module, read_command, read_keywords, ta
 from maxwell.runs.api.result import BatchResult
 from maxwell.runs.api.waiting import holding, run_to_end, showing_hints
 from maxwell.runs.batch_run import BatchRun
+from maxwell.runs.column_types import save_column_types
 from maxwell.runs.functions import prepare
 from maxwell.runs.launch import claim_new_run, take_node_flags
 from maxwell.runs.sandboxes import RunSandboxes
@@ -85,6 +86,7 @@ def run_batch(
     with holding(run_dir, display), showing_hints(display), run.running(sandboxes) as node:
         display.note(f"running {name} in {run_dir.path}")
         node.functions.keep(job)
+        save_column_types(run_dir.path, job.columns)
         run_to_end(node, work, name, display)
     return BatchResult(run_dir.path)
 

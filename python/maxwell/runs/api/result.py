@@ -19,6 +19,7 @@ from maxwell.runs.api.keywords import read_keywords, take_env_files
 from maxwell.runs.api.result_text import ShownComparison, preformatted, result_text
 from maxwell.runs.api.waiting import holding, run_to_end, showing_hints
 from maxwell.runs.batch_run import BatchRun
+from maxwell.runs.column_types import ColumnTypes
 from maxwell.runs.reading import read_run
 from maxwell.runs.work import describe_idle, next_submission
 from maxwell.units import format_cost
@@ -82,11 +83,18 @@ class BatchResult:
         return None if progress_of(self.status).pick is None else self.compare().pick
 
     def rows(self) -> list[dict[str, Any]]:
-        """Returns the rows of `maxwell report --json`, which `pandas.DataFrame` accepts."""
+        """Returns the rows of `maxwell report --json`, which `pandas.DataFrame` accepts.
+
+        The columns of a list that was given to `run_batch` have their own types.
+        """
         with self._reading() as batch:
             progress = progress_of(self.status)
             table = TaskTable.of(progress)
-            rows = [table.row(task) for task in batch.tasks(outputs=True)]
+            types, titles = ColumnTypes(self.path), table.column_titles.items()
+            rows = [
+                table.row(task) | {title: types.value(task, name) for name, title in titles}
+                for task in batch.tasks(outputs=True)
+            ]
             if len(rows) < progress.count:
                 raise NodeError(
                     f"the table of {self.name!r} broke off after {len(rows):,} of "

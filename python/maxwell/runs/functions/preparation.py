@@ -51,7 +51,7 @@ class PreparedJob(NamedTuple):
 def prepare(
     command: object, terms: Mapping[str, Any], on_warning: Callable[[str], None]
 ) -> PreparedJob:
-    """Replaces a callable command and judge. Reads the tasks if there is one, and writes nothing.
+    """Replaces a callable command and judge. Reads the tasks, and writes nothing.
 
     Raises:
         ConfigError: MX1006 if a function cannot run in a job, MX1009 if an option rules it out.
@@ -59,7 +59,8 @@ def prepare(
     terms = dict(terms)
     judge = terms.get("judge")
     if not (callable(command) or callable(judge)):
-        return PreparedJob(command, terms)
+        columns = _read_columns(command, terms, on_warning)
+        return PreparedJob(command, terms, columns=columns)
     _check_options(terms, has_function_command=callable(command))
     columns = _read_columns(command, terms, on_warning)
     is_confined = is_enabled(terms, "confine")
