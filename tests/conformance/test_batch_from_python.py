@@ -41,6 +41,25 @@ def cli(*words):
     return subprocess.run(command, capture_output=True, text=True, timeout=HANG_S, check=False)
 
 
+@pytest.mark.parametrize("command", ["echo {heat}", lambda row: 0], ids=["command", "function"])
+def test_rows_have_the_types_of_the_list(command):
+    tasks = [
+        {"id": 30, "name": False, "weight": 2.0, "mixed": "7", "tags": ["a"], "code": "007"},
+        {"id": 4, "name": True, "weight": None, "mixed": 7, "tags": {}, "code": "true"},
+    ]
+    run = maxwell.run_batch(command, tasks, vary={"heat": [0.5, 1]}, shuffle=1, out="out")
+    assert cli("report", "--run", "out", "--share", "copy").returncode == 0
+    expected = [task | {"heat": heat} for task in tasks for heat in (0.5, 1)]
+    for rows in (run.rows(), maxwell.open_run("copy").rows()):
+        found = [{key: row.get(f"task_{key}", row[key]) for key in expected[0]} for row in rows]
+        assert repr(found) == repr(expected)
+
+
+def test_stated_scale_widens_the_interval_of_a_mean_grade():
+    run = maxwell.run_batch("echo 2", ["a", "b"], judge="cat", grade=r"(\d)", grade_max=10)
+    assert 2 < run.compare().groups[0].grade.high <= 10
+
+
 def test_run_is_read_and_continued_as_by_the_command_line(tmp_path, capfd, monkeypatch):
     run = maxwell.run_batch(
         ["sh", "-c", 'echo "$1" | tee -a started; echo "$GREETING$2"', "sh", "{word}", "{style}"],
@@ -61,7 +80,8 @@ def test_run_is_read_and_continued_as_by_the_command_line(tmp_path, capfd, monke
     assert run.path == tmp_path / "runs/words-1"
     assert run.score == maxwell.BatchScore(2, 2, 0, solved_without_extra_tries=2)
     assert run.score.share == 0.5
-    assert run.rows() == json.loads(cli("report", "--run", "runs/words-1", "--json").stdout)
+    exported = json.loads(cli("report", "--run", "runs/words-1", "--json").stdout)
+    assert run.rows() == [row | {"repetition": 1} for row in exported]
     frame = pd.DataFrame(run.rows()).set_index(["id", "style"])
     assert frame.loc[("a", "x"), ["job_output", "judge_output"]].tolist() == [
         "one\nhi x\n",

@@ -207,6 +207,7 @@ OPTIONS = {
         "--escalate": Option("m=a,b", "", None),
         "--judge": Option("false", "command", process_has("cause", "wrong_answer")),
         "--grade": Option("(1)", "", None),
+        "--grade-max": Option("10", "", None),
         "--judge-timeout": Option("1min", "", None),
         "--judge-only": Option("answer", "", None),
         "--top-up": Option(None, SINGLE, None),

@@ -108,6 +108,20 @@ def test_intervals_cover_the_true_mean_grade(name):
     assert 0.93 <= differences <= 0.98
 
 
+@pytest.mark.parametrize("top", [None, 10])
+def test_interval_covers_the_mean_if_most_samples_lack_the_highest_grade(top):
+    random, tasks, unit = np.random.default_rng(1), 12, top or 1
+    hits = []
+    for _ in range(COMPARISONS):
+        shares = np.where(random.random(tasks) < 0.05, 1.0, random.uniform(0, 0.1, tasks))
+        grades = (shares * unit).tolist()
+        by_task = {task: [grade] for task, grade in enumerate(grades)}
+        tally = GroupTally(("a",), dict.fromkeys(range(tasks), 1), tasks, grades_by_task=by_task)
+        (group,) = ranked_groups([tally], GradeScale(grades, top))
+        hits.append(group.grade.low <= (0.05 + 0.95 * 0.05) * unit <= group.grade.high)
+    assert fmean(hits) >= 0.93
+
+
 def grade_table_lines():
     for name, weights in GRADE_WEIGHTS.items():
         cells = [

@@ -277,6 +277,8 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
     """Set if it runs only the rows that help to choose a variant."""
     skipped: int = 0
     """The rows that `pick` has ended without. No other count includes them."""
+    grade_max: int | None = None
+    """The highest possible grade, if the submission states it."""
     code: BatchCode | None = None
     """The versions of its agent and its judge. Releases up to 0.6.0 did not record them."""
 

@@ -162,6 +162,8 @@ class Terms(TypedDict, total=False):
     """The judge's time limit, such as `30s`; five minutes by default."""
     grade: str | None
     """A regular expression whose one group captures a grade in the judge's output."""
+    grade_max: int | None
+    """The highest grade that the judge can give."""
     judge_only: Sequence[str]
     """Columns of `tasks` that only the judge gets, besides answer keys and those that only it
     names."""

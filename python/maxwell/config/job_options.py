@@ -46,6 +46,8 @@ DISK_BYTES_MIN: Final = 16 << 20
 DISK_BYTES_MAX: Final = 1 << 40
 _USER_OR_GROUP: Final = r"[A-Za-z0-9_][A-Za-z0-9_.@$-]{0,63}"
 _ID_MAX: Final = 2**31 - 1
+_GRADE_MAX: Final = 2**53
+"""Grades are floats, which are exact up to this."""
 
 LIMITS: Final = "Limits"
 ENVIRONMENT: Final = "Environment"
@@ -534,6 +536,13 @@ JOB_OPTIONS: Final = (
         flag=Flag("--grade", "REGEX", BATCHES, "submit retry",
             "Pattern whose one group captures a grade in the judge's output. The last finite match "
             "counts, and higher is better."),
+    ),
+    JobOption(
+        "grade_max", schema=SCORES_SCHEMA, workload="command", requires=("judge", None),
+        read=lambda table, key: table.integer(key, default=1, minimum=1, maximum=_GRADE_MAX),
+        flag=Flag("--grade-max", "N", BATCHES, "submit",
+            "Highest grade that the judge can give, for the interval of a mean grade.  "
+            "[default: 1, or the highest so far]", values="count"),
     ),
     JobOption(
         "judge_folder", workload="command", requires=("judge", None),

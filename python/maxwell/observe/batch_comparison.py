@@ -180,7 +180,7 @@ class ComparisonBuilder:
         if (floor := self._progress.grade_floor) is None:
             return None
         grades = [grade for runs in counts.attempted.values() for grade in runs.grades]
-        return GradeScale([floor, *grades])
+        return GradeScale([floor, *grades], self._progress.grade_max)
 
     def _with_extra_tries(self, groups: list[ComparedGroup]) -> list[ComparedGroup]:
         """Adds each group's score in a second comparison, in which extra tries count."""

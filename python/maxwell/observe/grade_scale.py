@@ -12,14 +12,17 @@ if TYPE_CHECKING:
 
 
 class GradeScale:
-    """The smallest range that holds 0 and all given grades, which may be any finite numbers."""
+    """The smallest range that holds 0, `top` and all grades, which may be any finite numbers.
 
-    def __init__(self, grades: Collection[float]) -> None:
+    A sample can lack the highest grade, so the top is 1 if none is stated and no grade is negative.
+    """
+
+    def __init__(self, grades: Collection[float], top: float | None = None) -> None:
         self.lowest = min(0.0, min(grades, default=0.0))
-        self.highest = max(0.0, max(grades, default=0.0))
+        self.highest = max([top or 0.0, *grades])
         self.is_known = self.lowest < self.highest
-        if not self.is_known:
-            self.highest = 1.0
+        if top is None and self.lowest == 0:
+            self.highest = max(1.0, self.highest)
         # Measured in this unit, the width neither overflows nor vanishes.
         self._unit = max(-self.lowest, self.highest)
         self._start = self.lowest / self._unit

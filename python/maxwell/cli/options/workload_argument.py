@@ -26,6 +26,7 @@ _MODULES: Final = ("pypi:", "samples:", "cache:")
 _BATCH_FLAGS: Final = (
     "--escalate",
     "--grade",
+    "--grade-max",
     "--judge",
     "--judge-only",
     "--reveal",

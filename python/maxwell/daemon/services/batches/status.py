@@ -157,6 +157,7 @@ def _progress(template: BatchTemplate, cursor: BatchCursor, *, has_finished: boo
         judge_error=_judge_error(cursor, has_finished=has_finished),
         has_judge=bool(config.judge),
         is_graded=requires_grade(config.grade),
+        grade_max=config.grade_max,
         is_judge_suspect=cursor.is_judge_suspect,
         attempt_cost_microusd=_attempt_cost_microusd(cursor),
         pick=cursor.pick,
