@@ -1,6 +1,6 @@
 //! Detects that the machine or its container has killed one of a tree's processes to free memory.
 //!
-//! A memory cgroup counts its own victims. Without one, the only evidence is that the command dies
+//! A memory cgroup counts its own victims. Without one, the only evidence is that the command fails
 //! just after the machine's count has risen.
 
 use crate::kernel_files::{counter, read};

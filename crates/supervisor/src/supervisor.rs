@@ -34,8 +34,6 @@ use crate::watchdog::SignalProbe;
 const TERM_DELAY_NS: u64 = 100_000_000;
 /// Delay between SIGTERM and SIGKILL for remaining descendants.
 const KILL_DELAY_NS: u64 = 5_000_000_000;
-/// The exit code of a runner whose VM has failed.
-const RUNNER_FAILURE: i32 = 125;
 /// The sampling interval while descendants remain after the command's exit.
 const CLEANUP_INTERVAL_NS: u64 = 5_000_000;
 /// The supervisor's CPU time after which it reports on a scheduled command that has not changed.
@@ -444,9 +442,8 @@ impl Supervisor {
             self.report_excess(excess);
             self.main.kill_at_ns = Some(now_ns);
         }
-        // A runner outlives its monitor, and then fails.
-        let has_lost_vm = self.settings.program == Program::Runner && status == RUNNER_FAILURE;
-        if self.sampler.host_kills.take(&self.tree, now_ns, was_killed || has_lost_vm) {
+        // A command that outlives the victim, such as its child or its VM, may fail with any code.
+        if self.sampler.host_kills.take(&self.tree, now_ns, status != 0) {
             self.inherited.channel.report("host_oom", &[]);
         }
         self.inherited.channel.report("ended", &[Signed(status)]);
