@@ -490,7 +490,7 @@ class Gateway:
 
     def _settle(self, call: Call, record: CallRecord, answer: Answer | None = None) -> None:
         request = call.request
-        self._unanswered.on_settled(request.id, record)
+        self._unanswered.on_settled(request, record)
         if record.prepaid_uj:
             self._owner.on_prepaid(record.prepaid_uj)
         overrun = self.calls.settle(call, record, answer)

@@ -16,26 +16,41 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from maxwell.gateway.engine.call_state import Call
+    from maxwell.gateway.shared.billing_ipc import Reserve
     from maxwell.records.model_bill import Bill, CallRecord
 
 _ERROR: Final = "the job gave up on a call that was waiting to be sent"
 _USUAL_WAIT_NS: Final = NS_PER_S
 """Any call may wait this long for its funds, as when another node approves them."""
+_FORGONE_MAX: Final = 64
+"""One is enough to excuse a job, and its client is unlikely to repeat all of so many."""
+
+
+def _identity(request: Reserve) -> tuple[str, int]:
+    """Returns what a request has in common with its client's repeats of it."""
+    return request.call.model, 0 if request.demand is None else request.demand.size_bytes
 
 
 class UnansweredCall:
-    """A job's latest call that was declined or has waited in vain, until a provider responds."""
+    """A job's latest call that was declined or has waited in vain, until a provider responds.
+
+    If the job goes on without a call that has waited in vain, that call remains unanswered.
+    """
 
     def __init__(self) -> None:
         self._call: CallRecord | None = None
         self._error = _ERROR
         self._last_answered_id = 0
+        self._forgone: dict[tuple[str, int], tuple[CallRecord, str]] = {}
+        """The overdue calls that have not been repeated, each with its error."""
 
     def on_overdue(self, call: Call) -> None:
         """Takes in a call that waits no longer."""
         if call.request.call.operation != UNCOUNTED:
             self._call = call.request.call
             self._error = YIELDED_ERROR if call.has_yielded else _ERROR
+            if len(self._forgone) < _FORGONE_MAX:
+                self._forgone[_identity(call.request)] = self._call, self._error
 
     def on_late_reply(self, call: Call, now_ns: int) -> None:
         """Takes in a settled call whose client had gone, if a wait may be to blame for that."""
@@ -54,7 +69,7 @@ class UnansweredCall:
             if call.phase is Phase.RATE_LIMITED or call.waited_ns(now_ns) > _USUAL_WAIT_NS:
                 self.on_overdue(call)
 
-    def on_settled(self, request_id: int, call: CallRecord) -> None:
+    def on_settled(self, request: Reserve, call: CallRecord) -> None:
         """Takes in the end of one attempt to send a call."""
         if call.refused or call.operation == UNCOUNTED:
             return
@@ -62,10 +77,13 @@ class UnansweredCall:
             self._call, self._error = call, _ERROR
         elif call.status or not (call.failed or call.estimated):
             self._call = None
-            self._last_answered_id = max(self._last_answered_id, request_id)
+            self._last_answered_id = max(self._last_answered_id, request.id)
+            self._forgone.pop(_identity(request), None)
 
     def report(self, bill: Bill) -> None:
         """Adds the error to an ended job's bill, unless that has a more specific one."""
+        if self._call is None and self._forgone:
+            self._call, self._error = next(iter(self._forgone.values()))
         if self._call is None:
             return
         if self._error == YIELDED_ERROR or not last_errors(bill.models()):

@@ -50,6 +50,7 @@ class Demand(msgspec.Struct, array_like=True, gc=False):
         retries: how often the provider has declined the request.
         retry_after_ms: the wait that it then asked for; -1 if the call has backed off already.
         patience_ms: how long it may wait for the sake of better batches without risking a time-out.
+        size_bytes: the size of the request, which is the same when its client sends it again.
     """
 
     limit: str
@@ -67,6 +68,7 @@ class Demand(msgspec.Struct, array_like=True, gc=False):
     retries: int = 0
     retry_after_ms: int = 0
     patience_ms: int = UNKNOWN_PATIENCE_MS
+    size_bytes: int = 0
 
     def units(self, input_tokens: int, cached_tokens: int, output_tokens: int) -> Units:
         """Returns what the provider counts for this call, given its usage."""

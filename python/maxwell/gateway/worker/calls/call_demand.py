@@ -89,6 +89,7 @@ class DemandEstimate:
             may_wait=may_wait,
             retries=retries,
             retry_after_ms=retry_after_ms,
+            size_bytes=self._size_bytes,
         )
 
     @property
