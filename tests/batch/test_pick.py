@@ -675,3 +675,15 @@ def test_faults_repeat_no_verdict_and_the_table_can_be_completed(seed):
         drive(batch, exit_of)
     assert verdicts == dict.fromkeys(rows(batch), 1)
     assert all((row.score == "solved") == is_solved(n) for n, row in rows(batch).items())
+
+
+def test_resume_gives_no_new_tries_to_a_variant_that_declines_only_some_answers():
+    def exit_of(batch, index):
+        is_flaky = model_of(batch, index) == "a" and place_of(batch, index) % 4
+        return billed(DECLINED if is_flaky else SOLVED)
+
+    batch = picking("ab", 12, judge="check")
+    drive(batch, exit_of)
+    batch = resumed(batch)
+    drive(batch, lambda *_: billed(SOLVED))
+    assert (figures(batch), choice(batch)) == ((0.25, CENT), "b")

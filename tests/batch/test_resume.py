@@ -188,35 +188,6 @@ def test_75_is_an_ordinary_failure_without_a_judge_or_steps():
     assert scores(batch).unsolved.count == 1
 
 
-@pytest.mark.parametrize(
-    ("code", "outputs", "answers", "stops"),
-    [
-        (2, "eee", "xxy", True),
-        (1, "eee", "xyz", False),
-        (2, "eef", "xyz", False),
-        (2, "eee", "xxx", False),
-        (2, ["", "", ""], "xyz", False),
-        (2, "ee", "xy", False),
-    ],
-)
-def test_identical_errors_stop_a_batch_before_its_second_step(code, outputs, answers, stops):
-    batch = new_batch(len(outputs), judge="j", escalate=STEPS)
-    run(batch, *(judged(code, *pair) for pair in zip(outputs, answers, strict=True)))
-    assert batch.has_work != stops
-    batch = resumed(batch) if stops else batch
-    run(batch, judged(code, "e"))
-    assert history(batch, 1) == [(0, "unsolved"), (1, "unsolved")]
-
-
-def test_second_step_waits_for_the_first_while_the_judge_is_suspect():
-    batch = new_batch(3, judge="j", escalate=STEPS, parallel=3)
-    first, second, _ = (batch.start_attempt(spending(batch)) for _ in range(3))
-    batch.end_attempt(first, judged(2, "error"))
-    assert not batch.has_next
-    batch.end_attempt(second, REJECTED)
-    assert batch.has_next
-
-
 def test_retry_of_chosen_tasks_begins_at_the_first_step_and_leaves_the_others():
     batch = new_batch(4, escalate="m=a,b")
     run(batch, WRONG, WRONG, SOLVED)

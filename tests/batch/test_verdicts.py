@@ -1,4 +1,4 @@
-"""An attempt is unsolved only if its job had a full chance, and some failures end the batch."""
+"""An attempt is unsolved only if its job had a fair chance, and some failures end the batch."""
 
 import msgspec
 import pytest
@@ -14,6 +14,8 @@ from maxwell.records.uncounted_calls import no_calls_warning
 
 BROKEN_JUDGE = replace(WRONG, outcome="trapped", cause="judge_failed", exit_code=127)
 CUT = billed(SOLVED, truncated=1)
+TOO_LARGE = replace(WRONG, outcome="out_of_memory", cause="memory_max")
+BANKRUPT = replace(WRONG, outcome="bankrupt", cause="budget_exhausted")
 
 
 def exit_with(code):
@@ -49,7 +51,15 @@ def test_judge_decides_the_status_of_its_job(command, judge, cause, exit_code):
         (replace(WRONG, outcome="deadline", cause="timeout"), {}, "unsolved", "timeout"),
         (replace(WRONG, outcome="bankrupt", cause="loop"), {}, "unsolved", "loop"),
         (billed(WRONG, last_error="404"), {}, "interrupted", "exited"),
-        (billed(WRONG, last_error="400"), {}, "unsolved", "exited"),
+        (billed(WRONG, last_error="400 unsupported_value"), {}, "interrupted", "exited"),
+        (billed(WRONG, last_error="400 context_length_exceeded"), {}, "unsolved", "exited"),
+        (TOO_LARGE, {}, "unsolved", "memory_max"),
+        (TOO_LARGE, {"has_default_memory_max": True}, "interrupted", "memory_max"),
+        (replace(WRONG, setback="paused"), {}, "interrupted", "exited"),
+        (replace(WRONG, cause="timeout", setback="crowded"), {}, "interrupted", "timeout"),
+        (replace(WRONG, cause="loop", setback="paused"), {}, "unsolved", "loop"),
+        (BANKRUPT, {}, "interrupted", "budget_exhausted"),
+        (replace(BANKRUPT, has_spent_default_budget=True), {}, "unsolved", "budget_exhausted"),
         (billed(WRONG, error="404"), {}, "unsolved", "exited"),
         (billed(SOLVED, blocker="key"), {}, "interrupted", "provider_key"),
         (billed(WRONG, refused=1), {"spend_max": CENT}, "unsolved", "exited"),
@@ -57,7 +67,8 @@ def test_judge_decides_the_status_of_its_job(command, judge, cause, exit_code):
         (billed(WRONG, refused=1, refusal="unbounded"), {}, "unsolved", "exited"),
         (CUT, {"spend_max": CENT}, "unsolved", "spend_max"),
         (CUT, {"total": CENT}, "interrupted", "spend_max"),
-        (CUT, {"total": CENT, "judge": "check"}, "solved", ""),
+        (CUT, {"total": CENT, "judge": "check"}, "interrupted", "spend_max"),
+        (CUT, {"spend_max": CENT, "judge": "check"}, "solved", ""),
         (BROKEN_JUDGE, {"judge": "check"}, "interrupted", "judge_failed"),
     ],
 )

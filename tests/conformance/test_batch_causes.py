@@ -76,7 +76,6 @@ def test_crash_of_the_judge_is_named_and_stays_unsolved(run):
     Path("judge.py").write_text("assert {'a': True, 'b': False}[input()]")
     summary = run("--judge", f"{PYTHON} judge.py", "--", "echo", "{id}")
     assert "1 solved, 2 unsolved, 0 unscored" in summary
-    assert "its judge crashed instead of rejecting an answer" in summary
     for text in (summary, run.ask("why")):
         assert "1 × its judge crashed with KeyError (exit code 1)" in text
         assert "1 × wrong answer" in text
@@ -88,7 +87,7 @@ def test_judge_that_always_crashes_starts_no_escalation(run):
     Path("judge.py").write_text("import missing")
     agent = ("sh", "-c", "echo {id} {step} | tee -a started")
     summary = run("--escalate=step=cheap,dear", "--judge", f"{PYTHON} judge.py", "--", *agent)
-    assert "its judge seems broken" in summary
+    assert "0 unsolved, 3 unscored" in summary
     assert "dear" not in Path("started").read_text()
 
 

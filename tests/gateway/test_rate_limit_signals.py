@@ -15,6 +15,7 @@ from maxwell.gateway.worker.providers.rate_limit_signals import (
     read_error,
 )
 from maxwell.gateway.worker.serving.client_timeouts import header_timeout_s
+from maxwell.records.request_errors import is_about_input
 
 NOW_S = 1_800_000_000
 DATE = "Fri, 15 Jan 2027 08:00:00 GMT"
@@ -165,6 +166,41 @@ def test_any_response_is_read(headers, text):
 )
 def test_summary_omits_the_message(status, text, summary):
     assert error_summary(status, text) == summary
+
+
+@pytest.mark.parametrize(
+    ("status", "code", "message"),
+    [
+        (400, "context_length_exceeded", "Your input exceeds the context window of this model."),
+        (400, "invalid_request_error", "prompt is too long: 208310 tokens > 200000 maximum"),
+        (400, "INVALID_ARGUMENT", "The input token count (1200293) exceeds the maximum allowed"),
+        (400, "ValidationException", "Input is too long for requested model."),
+        (400, "content_filter", "The response was filtered"),
+        (400, "invalid_request_error", "Output blocked by content filtering policy"),
+        (400, "tool_use_failed", "Failed to call a function. Please adjust your prompt."),
+        (403, "", "This model requires moderation. Your input was flagged for violence."),
+        (413, "request_too_large", ""),
+        (200, "invalid_prompt", ""),
+    ],
+)
+def test_refusal_for_content_or_length(status, code, message):
+    assert is_about_input(error_summary(status, error(code=code, message=message)))
+
+
+@pytest.mark.parametrize(
+    ("status", "code", "message"),
+    [
+        (400, "unsupported_value", "'temperature' does not support 0 with this model."),
+        (400, "unsupported_value", "'messages[0].role' does not support 'system' with this model."),
+        (400, "invalid_request_error", "max_tokens: 100000 > 64000, which is the maximum allowed"),
+        (400, "invalid_function_parameters", "Invalid schema for function 'search'"),
+        (422, "", "Extra inputs are not permitted: seed"),
+        (429, "rate_limit_exceeded", "Request too large for gpt-4o on tokens per min"),
+        (504, "", "The wait is too long"),
+    ],
+)
+def test_other_refusal(status, code, message):
+    assert not is_about_input(error_summary(status, error(code=code, message=message)))
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, Literal
@@ -26,10 +25,10 @@ if TYPE_CHECKING:
     from maxwell.api.models import BatchProgress, Process
     from maxwell.records.model_bill import ModelBill
 
-_UNREACHED_SERVICE: Final = re.compile(r"^its judge crashed with \S*(Timeout|Connect|RateLimit)")
 _REMEDIES: Final = {
     "credit": "add credit at the provider",
     "key": "export a valid key",
+    "crash": "repair what causes the error",
     "start_failed": "remove what kept the jobs from starting",
     "host_memory": "make more memory available",
 }
@@ -183,11 +182,6 @@ def _judge_advice(batch: Process) -> list[str]:
     if progress.judge_error or rejects_all:
         command = _new_judge_command(batch)
         parts.append(f"if the judge is broken, `{command}` judges the kept attempts again")
-    if any(map(_UNREACHED_SERVICE.search, progress.failures)):
-        parts.append(
-            "a judge that cannot reach its model should exit with 75, which gives no verdict; "
-            f"`{_new_judge_command(batch)}` judges the kept attempts again"
-        )
     return parts
 
 
@@ -210,7 +204,7 @@ def _resume_advice(batch: Process) -> str:
         text = f"{_misspelling_advice(progress, bill)}; otherwise, make it available, and then "
     text += "".join(f"{step}, and then " for step in _remedies(batch))
     new_judge = f"run `{command} --judge COMMAND` with a corrected judge"
-    if progress.is_judge_suspect:
+    if progress.is_judge_suspect and "crash" not in causes:
         text += f"{new_judge}; if the judge is right, `{command}` overrules the stop"
     elif "no_grade" in causes:
         text += (
@@ -223,6 +217,8 @@ def _resume_advice(batch: Process) -> str:
         text += f"run `{command}`"
     if model := _unknown_step(batch):
         text += f"; that keeps --escalate, so if {model} is misspelt, start a new batch"
+    if "memory_max" in causes:
+        text += "; a job that reached the default memory limit needs a --memory-max"
     if "budget_exhausted" in causes:
         text += "; a job that ran out of credits needs more --funds"
     if "judge_declined" in causes:

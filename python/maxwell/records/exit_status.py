@@ -14,6 +14,13 @@ Setback: TypeAlias = Literal["paused", "crowded"]
 
 `crowded` means that it timed out after longer waits for a core than its clock leaves out.
 """
+ErrorKind: TypeAlias = Literal["", "variable", "setup", "outage", "answer", "crash"]
+"""What an error says about its cause.
+
+A `variable` is not set. After a `setup` error, such as a failed import, the program cannot run as
+it stands. An `outage` is that of a model's provider. `answer` is typical of reading, running or
+rejecting an answer. `crash` is any other crash, and an ordinary message has no kind.
+"""
 
 
 class ExitStatus(msgspec.Struct, frozen=True):
@@ -26,6 +33,13 @@ class ExitStatus(msgspec.Struct, frozen=True):
     exit_code: int | None = None
     unsupported: tuple[str, ...] = ()
     setback: Setback | msgspec.UnsetType = msgspec.UNSET
+    error: str | msgspec.UnsetType = msgspec.UNSET
+    """The line of output with which the command of a batch's job, or else its judge, failed."""
+    error_kind: ErrorKind | msgspec.UnsetType = msgspec.UNSET
+
+    @property
+    def is_clean(self) -> bool:
+        return self.cause == "exited" and not self.exit_code
 
     def message(self, op: str) -> dict[str, object]:
         """Returns the `kill` or `stop` message with which a cell records this status."""

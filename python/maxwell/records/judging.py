@@ -12,14 +12,15 @@ from maxwell.records.model_bill import ModelBill
 Verdict: TypeAlias = Literal["solved", "unsolved", "interrupted"]
 Obstacle: TypeAlias = Literal[
     "", "total", "daily", "grant", "credit", "key", "spend_max", "conversation", "other_limit",
-    "conflict", "judge_declined", "judge_limit", "no_grade",
+    "conflict", "judge_declined", "judge_limit", "no_grade", "crash",
 ]  # fmt: skip
 """Refines the `Cause` of a failure, where that does not tell its remedy.
 
 The first five are a `Blocker`. The next three cut or refused a call: the job's own dollar limit,
 that of a conversation, or an unknown one. `conflict` is `Process.has_conflicts`, and
 `judge_declined` is a judge's `NOT_SCORED`. `no_grade` is `Judging.lacks_grade`. `judge_limit` is an
-answer that counts as wrong because its judge kept reaching a limit on it.
+answer that counts as wrong because its judge kept reaching a limit on it. `crash` is a task
+that `batch.core.crash_checks` has left unscored.
 """
 NOT_SCORED: Final = 75
 """The exit code, `EX_TEMPFAIL`, with which a batch's command or judge reports an error."""
@@ -65,6 +66,7 @@ class Judgement(msgspec.Struct, frozen=True, omit_defaults=True):
     exit_code: int | None = None
     obstacle: str = ""
     grade: float | None = None
+    error: str = ""
 
 
 class JudgeCost(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -91,6 +93,8 @@ class AttemptWork(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     awaits_judge: bool = False
     hindrance: Judgement | None = None
     """Replaces a rejection, if the provider or a shared limit denied the command a full chance."""
+    withheld: Judgement | None = None
+    """A rejection after a crash, which counts once the command or judge has shown that it works."""
     replaced: tuple[Judgement, ...] = ()
     """The verdicts of earlier judges, oldest first."""
     loss: str = ""

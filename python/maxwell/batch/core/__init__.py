@@ -7,11 +7,11 @@ and its judge. A driver calls `batch.Batch`, which takes each task through these
    attempt, if the total has room for it (`total`): `index_queue` in the order of the list,
    `escalation` by solved tasks per cost, or `pick_queue` by what a variant's attempt would tell.
 2. The driver runs the job. If it has a judge, `judge` turns the judge's exit into the job's.
-3. `verdicts` calls the attempt solved, unsolved or interrupted, `attempts` adds that to the task's
-   result, and `follow_ups` decides whether the task gets another job. `judge_limits` rejects an
-   answer on which the judge never finishes.
-4. `cursor` and `scores` count the result. `stop_rules` and `judge_checks` cancel the rest if they
-   could not succeed.
+3. `verdicts` calls the attempt solved, unsolved or interrupted, by the table in `fair_chance`.
+   `attempts` adds that to the task's result, and `follow_ups` decides whether the task gets another
+   job. `judge_limits` rejects an answer on which the judge never finishes.
+4. `cursor` and `scores` count the result. `stop_rules`, `crash_stops` and `judge_checks` cancel the
+   rest if they could not succeed.
 
 `next_run` resumes or retries a batch that has finished, and `old_attempts` completes the records of
 earlier releases for that. `cluster_exits`, `node_tallies` and `charges` apply only to jobs that a

@@ -82,7 +82,7 @@ class Agenda:
         if self._picks is None:
             has_others = self._cursor.unstarted(count) > len(self._lone_tasks)
         else:  # Most rows may never start, and the next ones may depend on this result.
-            has_attempt = self.has_attempt(count, first_step_only=False)
+            has_attempt = self.has_attempt(count)
             has_others = has_attempt or self.has_judge or self.has_delayed
         if not has_others:
             self._enqueue(*self._lone_tasks.popleft())
@@ -122,9 +122,9 @@ class Agenda:
         """Whether the next job runs only a judge."""
         return bool(self._waiting_judges)
 
-    def has_attempt(self, count: int, *, first_step_only: bool) -> bool:
+    def has_attempt(self, count: int) -> bool:
         """Returns whether a batch of `count` tasks has an attempt that is not delayed."""
-        return self._attempts.has_attempt(count, first_step_only=first_step_only)
+        return self._attempts.has_attempt(count)
 
     def has_room(self, config: ProcessConfig, spending: Spending) -> bool:
         """Returns whether the total covers the next job. A judge starts anyway: most are free."""

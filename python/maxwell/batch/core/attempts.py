@@ -6,16 +6,17 @@ from typing import TYPE_CHECKING, Final, cast
 
 from msgspec.structs import replace
 
+from maxwell.batch.core.fair_chance import declines_score, is_spoiled
 from maxwell.batch.core.judge import needs_judge
 from maxwell.batch.core.judge_limits import with_reached_limit, without_reached_limits
 from maxwell.batch.core.old_attempts import inferred_work
 from maxwell.batch.core.verdicts import (
-    declines_score,
-    failed_by_yielding,
     hindrance_of,
     judgement_of,
     was_answered,
+    was_held_up,
 )
+from maxwell.records.energy_kind import rests_on_default
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.judging import (
     CLEAN_EXIT,
@@ -79,7 +80,7 @@ def _after_attempt(
             result_id=exited.result_id or "",
             node=exited.node or "",
             work=work,
-            is_discarded=has_declined and was_answered(exited) and not failed_by_yielding(exited),
+            is_discarded=has_declined and was_answered(exited) and not was_held_up(exited),
         )
         if _is_hindrance_to_blame(attempt, exited):
             attempt = with_verdict(attempt, judgement)
@@ -91,6 +92,8 @@ def _after_attempt(
 def _work_of(template: BatchTemplate, exited: Process, attempt: TaskAttempt) -> AttemptWork | None:
     if exited.outcome is None or exited.cause == "results_missing":
         return None
+    if is_spoiled(template.config, exited):
+        return None
     if exited.judging:
         command = exited.judging.command
     elif exited.cause == "exited" and declines_score(template.config, exited):
@@ -99,12 +102,12 @@ def _work_of(template: BatchTemplate, exited: Process, attempt: TaskAttempt) -> 
         return inferred_work(attempt)
     else:  # The batch can still be given a judge.
         cause = cast("Cause", exited.cause)
-        command = ExitStatus(exited.outcome, cause, exited.reason or "", exited.exit_code)
+        reason = exited.reason or ""
+        command = ExitStatus(exited.outcome, cause, reason, exited.exit_code, error=exited.error)
         if not needs_judge(command, is_judge=False):
             return None
-    is_clean = command.cause == "exited" and not command.exit_code
     return AttemptWork(
-        command=CLEAN_EXIT if is_clean else command,
+        command=CLEAN_EXIT if command.is_clean else command,
         awaits_judge=bool(exited.judging) and not _has_verdict(exited),
         hindrance=hindrance_of(template, exited, command),
         reached_limits=with_reached_limit((), exited),
@@ -157,7 +160,7 @@ def _judged_again(attempt: TaskAttempt, exited: Process, judgement: Judgement) -
     assert work is not None, "BUG: there was nothing to judge"
     if exited.cause == WORK_GONE:
         return given_up(attempt, judgement.reason)
-    work = _with_judge_cost(work, exited)
+    work = replace(_with_judge_cost(work, exited), withheld=None)
     if exited.judging and exited.judging.exit_code is not None:
         work = replace(work, judge_pid=exited.pid, judge_result_id=exited.result_id or "")
     attempt = replace(attempt, work=work)
@@ -176,7 +179,19 @@ def with_verdict(attempt: TaskAttempt, judgement: Judgement) -> TaskAttempt:
     assert work is not None, "BUG: there was nothing to judge"
     if judgement.verdict != "solved":
         judgement = work.hindrance or replace(judgement, verdict="unsolved")
-    return replace(_with_judgement(attempt, judgement), work=replace(work, awaits_judge=False))
+    work = replace(work, awaits_judge=False, withheld=None)
+    return replace(_with_judgement(attempt, judgement), work=work)
+
+
+def withheld(attempt: TaskAttempt, *, is_judge: bool) -> TaskAttempt:
+    """Returns an unsolved attempt without its verdict, for `crash_checks`."""
+    if attempt.verdict != "unsolved" or attempt.work is None:
+        return attempt
+    rejection = _judgement_in(attempt)
+    cause = "judge_failed" if is_judge else attempt.cause
+    unscored = replace(rejection, verdict="interrupted", cause=cause, obstacle="crash")
+    work = replace(attempt.work, awaits_judge=is_judge, withheld=rejection)
+    return replace(_with_judgement(attempt, unscored), work=work)
 
 
 def kept_attempt(attempt: TaskAttempt) -> KeptAttempt:
@@ -190,20 +205,21 @@ def kept_attempt(attempt: TaskAttempt) -> KeptAttempt:
     )
 
 
+def for_new_judge(attempt: TaskAttempt) -> TaskAttempt:
+    """Returns an attempt without the limits and the crash that the last judge has met on it."""
+    attempt = without_reached_limits(attempt)
+    if attempt.work is None or not (attempt.awaits_judge and attempt.work.withheld):
+        return attempt
+    return replace(attempt, error="", obstacle="", work=replace(attempt.work, withheld=None))
+
+
 def withdrawn(attempt: TaskAttempt) -> TaskAttempt:
     """Returns an attempt that awaits a new judge, if it has work that was judged."""
-    attempt = without_reached_limits(attempt)
+    attempt = for_new_judge(attempt)
     work = attempt.work
-    if work is None or work.awaits_judge or work.is_abandoned:
+    if work is None or work.awaits_judge or work.is_abandoned or work.withheld is not None:
         return attempt
-    old = Judgement(
-        attempt.verdict,
-        attempt.cause,
-        attempt.reason,
-        attempt.exit_code,
-        attempt.obstacle,
-        attempt.grade,
-    )
+    old = _judgement_in(attempt)
     work = replace(work, awaits_judge=True, replaced=(*work.replaced, old), loss="")
     return replace(_with_judgement(attempt, _WITHDRAWN), work=work)
 
@@ -239,6 +255,18 @@ def _concluded(result: TaskResult) -> TaskResult:
     )
 
 
+def _judgement_in(attempt: TaskAttempt) -> Judgement:
+    return Judgement(
+        attempt.verdict,
+        attempt.cause,
+        attempt.reason,
+        attempt.exit_code,
+        attempt.obstacle,
+        attempt.grade,
+        attempt.error,
+    )
+
+
 def _with_judgement(attempt: TaskAttempt, judgement: Judgement) -> TaskAttempt:
     return replace(
         attempt,
@@ -247,6 +275,7 @@ def _with_judgement(attempt: TaskAttempt, judgement: Judgement) -> TaskAttempt:
         reason=judgement.reason,
         exit_code=judgement.exit_code,
         obstacle=judgement.obstacle,
+        error=judgement.error,
         grade=None if judgement.verdict == "interrupted" else judgement.grade,
     )
 
@@ -284,4 +313,7 @@ def _with_usage(before: TaskResult, exited: Process) -> TaskResult:
         unconfirmed_uj=before.unconfirmed_uj + bill.unconfirmed_uj,
         delay_ns=before.delay_ns + bill.delay_ns,
         pids=pids[-PIDS_MAX:],
+        has_default_energy=(
+            before.has_default_energy or rests_on_default(exited.models, exited.used_uj)
+        ),
     )

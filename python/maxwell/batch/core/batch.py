@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from maxwell.batch.core.agenda import Agenda
 from maxwell.batch.core.attempts import after_job, given_up, with_attempt, with_verdict
 from maxwell.batch.core.charges import apply_charges
+from maxwell.batch.core.crash_stops import CrashStops
 from maxwell.batch.core.follow_ups import after_verdict, followed_up, is_repeated
 from maxwell.batch.core.judge_limits import is_known_to_reach_limit, limit_judgement
 from maxwell.batch.core.pick_queue import PickQueue
@@ -23,6 +24,8 @@ from maxwell.batch.core.verdicts import blocker_of
 from maxwell.records.exit_causes import Cancellation
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from maxwell.api.models import Process
     from maxwell.batch.core.cursor import BatchCursor
     from maxwell.batch.core.results import TaskResults
@@ -67,6 +70,7 @@ class Batch:
         self.results: Final = results
         self.has_finished: Final = has_finished
         self._agenda = self._load()
+        self._crashes: Final = CrashStops(self)
 
     def _load(self) -> Agenda:
         cursor = self.cursor
@@ -111,9 +115,7 @@ class Batch:
             return True
         if self.cursor.new_judge_check is not None:
             return False
-        check = self.cursor.first_step_check
-        is_suspect = check is not None and check.rejections > 0
-        return self._agenda.has_attempt(self.config.count, first_step_only=is_suspect)
+        return self._agenda.has_attempt(self.config.count)
 
     @property
     def awaits_results(self) -> bool:
@@ -154,6 +156,8 @@ class Batch:
     def close(self) -> None:
         """Completes the cursor of a batch that has no work left."""
         cursor = self.cursor
+        if cursor.cancellation is not None:  # Otherwise, the last job's end has done this.
+            self._crashes.conclude(is_idle=True)
         cursor.close(self.config.count)
         self._conclude_pick()  # That may have reversed a pause.
         if cursor.cancellation and cursor.has_follow_ups and self.results.is_recorded():
@@ -212,6 +216,15 @@ class Batch:
         """
         return self._agenda.take(self.config, spending)
 
+    def skip_if_stopped(self, index: int) -> bool:
+        """Ends a job before its start and returns True, if its variant's first tasks crashed."""
+        if (result := self._crashes.skipped(index)) is None:
+            return False
+        self._record(index, None, self.result(index), result)
+        self._finish(index, result)
+        self._conclude()
+        return True
+
     def put_back(self, index: int) -> None:
         """Reverses `start_attempt` for a job that has not run, and never will."""
         before = self.result(index)
@@ -250,7 +263,9 @@ class Batch:
                 about the task or the batch.
         """
         judged = self.result(index).judged_next
-        result = self.record_attempt(index, exited, problem, blames_node=blames_node)
+        result = self.record_attempt(
+            index, exited, problem, blames_node=blames_node, is_evidence=not blames_node
+        )
         self._finish(index, result)
         attempt = result.history[-1]
         if judged is not None:
@@ -284,11 +299,22 @@ class Batch:
         return judged.cause == attempt.cause == "judge_failed"
 
     def record_attempt(
-        self, index: int, exited: Process | None, problem: str = "", *, blames_node: bool = False
+        self,
+        index: int,
+        exited: Process | None,
+        problem: str = "",
+        *,
+        blames_node: bool = False,
+        is_evidence: bool = False,
     ) -> TaskResult:
-        """The part of `end_attempt` that a correction repeats: stores and counts the result."""
+        """The part of `end_attempt` that a correction repeats: stores and counts the result.
+
+        With `is_evidence`, the job shows whether the batch's command and judge work.
+        """
         before = self.result(index)
         result = after_job(self.template, replace(before, has_step_left=False), exited, problem)
+        if is_evidence and exited is not None:
+            result = self._crashes.examine(index, before, result, exited)
         if self.cursor.has_judge_finished:
             result = _with_limit_verdict(result)
         queued = followed_up(self.config, before, result, exited, blames_node=blames_node)
@@ -322,6 +348,24 @@ class Batch:
         if self.cursor.scores is not None:
             self.cursor.scores = changed(self.cursor.scores, self.results, index, old, new)
 
+    def failed_tasks(self) -> Iterator[tuple[int, TaskResult]]:
+        """Yields the tasks whose last attempt has failed, and that `revise` can change."""
+        if not (self.cursor.failed and self.results.is_recorded()):
+            return
+        for index, result in self.results.all().items():
+            has_failed = result.history and self.cursor.current(index, result).outcome == "failed"
+            if has_failed and self.results.provisional(index) is None:
+                yield index, result
+
+    def revise(self, index: int, old: TaskResult, new: TaskResult, queued: TaskResult) -> None:
+        """Replaces a failed task's result with `queued`, or with `new` if no job can follow."""
+        new = self._queued_if_possible(index, new, queued)
+        self.cursor.remove_failure(index, None, old)
+        self.cursor.change_steps(old, new)
+        self.cursor.count(index, None, new)
+        self.replace_result(index, old, new)
+        self._agenda.add(index, new)
+
     def _apply_stop_rules(self, exited: Process | None, result: TaskResult) -> None:
         blocker = blocker_of(exited) if self.template.heeds_blockers else ""
         cancellation = after_failure(self.config, self.cursor, result, blocker)
@@ -330,8 +374,9 @@ class Batch:
             self.cursor.cancel(cancellation, is_total=is_total)
 
     def _conclude(self) -> bool:
-        """Ends the checks of the judge and the pick if they are over. Returns whether any was."""
-        has_checked = self._conclude_judge_checks()
+        """Ends the checks and the pick if they are over. Returns whether any was."""
+        has_checked = self._crashes.conclude(is_idle=self._is_idle())
+        has_checked |= self._conclude_new_judge_check()
         return self._conclude_pick() or has_checked
 
     def _conclude_pick(self) -> bool:
@@ -354,60 +399,41 @@ class Batch:
 
     def _check_judge(self, attempt: TaskAttempt, exited: Process | None) -> None:
         cursor = self.cursor
+        judging = None if exited is None else exited.judging
+        if judging and judging.has_verdict and attempt.obstacle != "crash":
+            self.note_verdict(attempt)
+        elif cursor.new_judge_check is not None:  # The judge may have reached its limit twice.
+            cursor.new_judge_check = cursor.new_judge_check.after(attempt)
+        if judging and attempt.obstacle != "crash":
+            cursor.judge_error = cursor.judge_error.after(judging)
+
+    def note_verdict(self, attempt: TaskAttempt) -> None:
+        """Takes in a verdict of the judge, which also scores the tasks that reached its limits."""
+        cursor = self.cursor
         if cursor.new_judge_check is not None:
             cursor.new_judge_check = cursor.new_judge_check.after(attempt)
-        if attempt.verdict == "solved":
-            cursor.first_step_check = None
-        if exited is None or not exited.judging:
+        if cursor.has_judge_finished:
             return
-        if exited.judging.has_verdict and not cursor.has_judge_finished:
-            cursor.has_judge_finished = True
-            self._score_tasks_at_limits()
-        cursor.judge_error = cursor.judge_error.after(exited.judging)
-        if cursor.first_step_check is not None and exited.judging.has_verdict and not attempt.step:
-            cursor.first_step_check = cursor.first_step_check.after(exited.judging)
+        cursor.has_judge_finished = True
+        for index, old in self.failed_tasks():
+            if is_known_to_reach_limit(old.judged_next):
+                new = _with_limit_verdict(old)
+                self.revise(index, old, new, after_verdict(self.config, new))
 
-    def _score_tasks_at_limits(self) -> None:
-        """Scores the tasks that had failed at the judge's limits before it finished on any."""
+    def _conclude_new_judge_check(self) -> bool:
+        """Ends the check once all of its jobs have ended. Returns whether it has just done so."""
         cursor = self.cursor
-        if not (cursor.failed and self.results.is_recorded()):
-            return
-        for index, old in self.results.all().items():
-            has_failed = cursor.current(index, old).outcome == "failed"
-            if not (has_failed and is_known_to_reach_limit(old.judged_next)):
-                continue
-            if self.results.provisional(index) is not None:
-                continue
-            new = _with_limit_verdict(old)
-            new = self._queued_if_possible(index, new, after_verdict(self.config, new))
-            cursor.remove_failure(index, None, old)
-            cursor.change_steps(old, new)
-            cursor.count(index, None, new)
-            self.replace_result(index, old, new)
-            self._agenda.add(index, new)
-
-    def _conclude_judge_checks(self) -> bool:
-        """Ends each check whose jobs have all ended. Returns whether there was one."""
-        cursor = self.cursor
-        has_concluded = False
-        if cursor.new_judge_check is not None and self._is_idle():
-            self._stop_for_judge(cursor.new_judge_check.cancellation())
-            cursor.new_judge_check = None
-            if cursor.curve:
-                cursor.curve = rebuilt_curve(self.results.all().values())
-            has_concluded = True
-        if cursor.first_step_check is not None and self.queued and self._is_idle():
-            self._stop_for_judge(cursor.first_step_check.cancellation())
-            cursor.first_step_check = None
-            has_concluded = True
-        return has_concluded
+        if cursor.new_judge_check is None or not self._is_idle():
+            return False
+        if self.queued and (cancellation := cursor.new_judge_check.cancellation()):
+            cursor.cancel(cancellation)
+            cursor.is_judge_suspect = True
+        cursor.new_judge_check = None
+        if cursor.curve:
+            cursor.curve = rebuilt_curve(self.results.all().values())
+        return True
 
     def _is_idle(self) -> bool:
         if self.cursor.active or self.cursor.cancellation or self._agenda.has_delayed:
             return False
         return not self._has_ready_job()
-
-    def _stop_for_judge(self, cancellation: Cancellation | None) -> None:
-        if cancellation is not None and self.queued:
-            self.cursor.cancel(cancellation)
-            self.cursor.is_judge_suspect = True

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.batch.core.judge_checks import FirstStepCheck, NewJudgeCheck, RepeatedError
+from maxwell.batch.core.crash_checks import CrashCheck
+from maxwell.batch.core.judge_checks import NewJudgeCheck, RepeatedError
 from maxwell.batch.core.node_tallies import NodeTally
 from maxwell.batch.core.step_totals import StepTotals, counted_attempts, extended_curve
 from maxwell.batch.core.unfinished_repeats import declined_attempt
@@ -106,8 +107,7 @@ class BatchCursor(msgspec.Struct):
     paused_by: Role | None = None
     """The author of the `maxwell pause` that `cancellation` is for, if it is."""
     judge_error: RepeatedError = RepeatedError()
-    first_step_check: FirstStepCheck | None = None
-    """Until it is over, no task moves to the second step."""
+    crash_checks: dict[int, CrashCheck] = {}
     new_judge_check: NewJudgeCheck | None = None
     """Until it is over, only judges run."""
     is_judge_suspect: bool = False
@@ -142,7 +142,6 @@ class BatchCursor(msgspec.Struct):
         """Forgets what any earlier judge has shown."""
         self.judge_error = RepeatedError()
         self.has_judge_finished = False
-        self.first_step_check = FirstStepCheck() if len(self.steps) > 1 else None
 
     def index_at(self, turn: int) -> int:
         """Returns the index of the task that has this place in the order of starts."""
@@ -221,6 +220,7 @@ class BatchCursor(msgspec.Struct):
             index_max=0,
             omitted=0,
             paused_by=None,
+            crash_checks={},
             is_judge_suspect=False,
             pick=self.pick and replace(self.pick, has_ended=False),
             is_pick_held=False,

@@ -60,10 +60,8 @@ class StepQueues:
         self._running_steps[index] = step
         self._running[step] += 1
 
-    def has_attempt(self, count: int, *, first_step_only: bool) -> bool:
-        if self._cursor.untouched(count):
-            return True
-        return bool(self._waiting[0]) if first_step_only else any(self._waiting)
+    def has_attempt(self, count: int) -> bool:
+        return bool(self._cursor.untouched(count)) or any(self._waiting)
 
     def add_waiting(self, index: int, result: TaskResult) -> None:
         turn = self._cursor.turn_of(index)

@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.batch.core.attempts import with_attempt
+from maxwell.batch.core.fair_chance import declines_score
 from maxwell.batch.core.judge_limits import needs_second_run, reached_limit_of
 from maxwell.batch.core.template import step_count
 from maxwell.batch.core.verdicts import (
     blocker_of,
-    declines_score,
-    failed_by_yielding,
     was_answered,
+    was_held_up,
 )
 from maxwell.records.exit_policy import (
     INTERRUPTIONS_MAX,
@@ -59,7 +59,7 @@ def followed_up(
         return _after_node_fault(config, result, exited)
     if result.score == "unsolved":
         return after_verdict(config, result)
-    if judged is None and waiting is None and failed_by_yielding(exited):
+    if judged is None and waiting is None and was_held_up(exited):
         return _repeated(result, before.repeats)
     return result
 

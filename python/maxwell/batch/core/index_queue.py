@@ -59,8 +59,7 @@ class IndexQueue:
         del result
         self._running[index] = self._cursor.turn_of(index)
 
-    def has_attempt(self, count: int, *, first_step_only: bool) -> bool:
-        del first_step_only
+    def has_attempt(self, count: int) -> bool:
         return bool(self._cursor.untouched(count) or self._waiting)
 
     def take(self, config: ProcessConfig, spending: Spending) -> int:

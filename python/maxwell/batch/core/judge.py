@@ -7,9 +7,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.judging import CLEAN_EXIT, NOT_SCORED
-from maxwell.records.model_bill import error_status, total
+from maxwell.records.model_bill import total
+from maxwell.records.request_errors import is_about_input
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -28,13 +31,6 @@ CRASH_WARNING: Final = (
     "its judge crashed instead of rejecting an answer, which counts as wrong; if the judge runs "
     "the answer's code, the error may be the answer's own; `maxwell logs JOB` has it"
 )
-"""It names no error, so that a batch reports it once."""
-BATCH_CRASH_WARNING: Final = (
-    f"{CRASH_WARNING}, and if the judge is at fault, `maxwell resume` with --judge scores the kept "
-    "answers again"
-)
-_REQUEST_ERRORS: Final = (400, 413, 422)
-"""The statuses for which the caller is to blame, as when it fills the model's context."""
 
 
 def needs_judge(status: ExitStatus, *, is_judge: bool) -> bool:
@@ -71,6 +67,8 @@ def judged_task_status(
     command: ExitStatus, judge: ExitStatus, judge_models: Sequence[ModelBill]
 ) -> ExitStatus:
     """Like `judged_status`, for a batch's job, whose errors must not count as wrong answers."""
+    if has_accepted(judge) and total(judge_models).truncated:
+        return _without_verdict(judge, "a limit had shortened its model's reply")
     if has_accepted(judge) or _problem(judge):
         return judged_status(command, judge)
     if is_not_scored(judge):
@@ -82,10 +80,17 @@ def judged_task_status(
     return command if command.exit_code else judged_status(command, judge)
 
 
+def heeding_outage(status: ExitStatus) -> ExitStatus:
+    """Takes back the rejection of a batch's judge whose own client could not reach its model."""
+    if status.cause != "wrong_answer" or status.error_kind != "outage":
+        return status
+    return replace(_without_verdict(status, "it could not reach its model"), error=status.error)
+
+
 def crashed_status(rejected: ExitStatus, crash: str) -> ExitStatus:
     """Names the crash with which a judge has rejected an answer. The verdict stays."""
     reason = f"its judge crashed with {crash} (exit code {rejected.exit_code})"
-    return ExitStatus(rejected.outcome, rejected.cause, reason, rejected.exit_code)
+    return replace(rejected, reason=reason)
 
 
 def raised_status(failed: ExitStatus, error: str) -> ExitStatus:
@@ -129,9 +134,9 @@ def is_not_scored(status: ExitStatus) -> bool:
 
 
 def provider_error(models: Sequence[ModelBill]) -> str:
-    """Returns the error of a model's last call, unless the request was to blame."""
+    """Returns the error of a model's last call, unless its content or length was to blame."""
     errors = (model.last_error for model in models if model.last_error)
-    return next((error for error in errors if error_status(error) not in _REQUEST_ERRORS), "")
+    return next((error for error in errors if not is_about_input(error)), "")
 
 
 def _call_problem(models: Sequence[ModelBill]) -> str:

@@ -16,8 +16,6 @@ if TYPE_CHECKING:
 
 TASKS_MIN: Final = 3
 """The number of equal failures that make a judge suspect."""
-_WRONG_ANSWER: Final = 1
-"""The exit code with which most programs report a failed test, and not an error."""
 
 
 class RepeatedError(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -35,41 +33,6 @@ class RepeatedError(msgspec.Struct, frozen=True, omit_defaults=True):
         if self.count and judging.output_digest == self.digest:
             return replace(self, count=self.count + 1)  # A steady text is shown only once.
         return RepeatedError(judging.output, judging.output_digest, 1)
-
-
-class FirstStepCheck(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The verdicts of an escalation's first step, for as long as all look like one error."""
-
-    rejections: int = 0
-    exit_code: int = 0
-    output_digest: str = ""
-    answer_digest: str = ""
-    answers_differ: bool = False
-
-    def after(self, judging: Judging) -> FirstStepCheck | None:
-        """Adds a verdict. Returns None if it shows that the judge works."""
-        if not (judging.output and judging.exit_code):
-            return None
-        if judging.exit_code == _WRONG_ANSWER and not judging.crash:
-            return None
-        if not self.rejections:
-            return FirstStepCheck(
-                1, judging.exit_code, judging.output_digest, judging.answer_digest
-            )
-        if judging.output_digest != self.output_digest:
-            return None
-        answers_differ = self.answers_differ or judging.answer_digest != self.answer_digest
-        return replace(self, rejections=self.rejections + 1, answers_differ=answers_differ)
-
-    def cancellation(self) -> Cancellation | None:
-        """Returns why the batch stops once the whole step has ended, if it does."""
-        if self.rejections < TASKS_MIN or not self.answers_differ:
-            return None
-        reason = (
-            f"its judge seems broken: it gave {self.rejections:,} tasks with different answers the "
-            f"same output and exit code {self.exit_code}"
-        )
-        return Cancellation("finished", reason, "judge_failed")
 
 
 class NewJudgeCheck(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -2,24 +2,25 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from typing import TYPE_CHECKING, Final, Literal
 
 import msgspec
 from msgspec.structs import replace
 
 from maxwell.batch.core.agenda import Agenda
-from maxwell.batch.core.attempts import withdrawn
+from maxwell.batch.core.attempts import for_new_judge, withdrawn
 from maxwell.batch.core.cursor import OMITTED, cancelled
 from maxwell.batch.core.follow_ups import without_interruptions
 from maxwell.batch.core.judge_checks import NewJudgeCheck
-from maxwell.batch.core.judge_limits import was_judged, without_reached_limits
+from maxwell.batch.core.judge_limits import was_judged
 from maxwell.batch.core.old_attempts import completed
 from maxwell.batch.core.pick_queue import PickQueue
 from maxwell.batch.core.results import NOT_RUN, Command, is_unstarted
 from maxwell.batch.core.scores import scores_of
 from maxwell.batch.core.template import step_count
 from maxwell.batch.core.total import Spending, describe_shortfall
-from maxwell.config.variants import original_task, pilot_rows
+from maxwell.config.variants import original_task, pilot_rows, variant_numbers
 from maxwell.errors import ConfigError, NodeError
 from maxwell.records.pick import Goal, Pick
 
@@ -75,8 +76,6 @@ def continued(config: ProcessConfig, result: TaskResult, command: Command) -> Ta
         return result
     has_step = bool(result.history) and result.next_step < step_count(config)
     if result.score == "unscored" or has_step:
-        if not config.escalate and _has_only_discarded_tries(result):
-            result = replace(result, first_extra=result.next_attempt)  # See `for_pick`.
         return replace(without_interruptions(result), outcome="queued")
     if command == "retry" and not config.escalate:
         return _restarted(result)
@@ -86,6 +85,24 @@ def continued(config: ProcessConfig, result: TaskResult, command: Command) -> Ta
 def _has_only_discarded_tries(result: TaskResult) -> bool:
     tries = [attempt for attempt in result.history if attempt.is_try]
     return bool(tries) and all(attempt.is_discarded for attempt in tries)
+
+
+def _renewed_tasks(cursor: BatchCursor, vary: Vary, results: dict[int, TaskResult]) -> set[int]:
+    """Returns the rows whose next attempt a pick counts in place of their discarded tries.
+
+    Those are the rows of a variant that has given no answer since its first such row, and so was
+    broken. One that declines only some answers would gain by new tries.
+    """
+    numbers = variant_numbers(vary)
+    discarded = defaultdict[int, set[int]](set)
+    declining: set[int] = set()
+    for index in sorted(results, key=cursor.turn_of):
+        variant = numbers[(index - 1) % len(numbers)]
+        if _has_only_discarded_tries(results[index]):
+            discarded[variant].add(index)
+        elif variant in discarded and results[index].score != "unscored":
+            declining.add(variant)
+    return {index for variant in discarded.keys() - declining for index in discarded[variant]}
 
 
 def _restarted(result: TaskResult) -> TaskResult:
@@ -164,6 +181,7 @@ class NextRun:
         # A retry by an earlier release began again at index 1, and may have stopped early.
         known = results.all()
         self.earlier_results: Final = known
+        self._renewed = () if config.escalate else _renewed_tasks(ended, self._vary, known)
         self._cursor.last_index = max(map(ended.turn_of, (*known, *request.chosen)), default=0)
         self._plan_extent(ended, self._vary)
         for index in self._cursor.taken_indexes():
@@ -193,7 +211,7 @@ class NextRun:
             cursor.reset_judge_checks()
             cursor.new_judge_check = NewJudgeCheck()
         elif ended.is_judge_suspect:  # The user overrules it.
-            cursor.first_step_check = None
+            cursor.new_judge_check = None
         elif cursor.new_judge_check is None and not cursor.succeeded and self._awaits_new_judge():
             cursor.new_judge_check = NewJudgeCheck()  # The last one ended without these verdicts.
 
@@ -242,7 +260,7 @@ class NextRun:
     def _next_result(self, index: int, result: TaskResult) -> TaskResult:
         request = self._request
         if self._has_new_judge and result.judged_next is not None:
-            result = replace(result, history=tuple(map(without_reached_limits, result.history)))
+            result = replace(result, history=tuple(map(for_new_judge, result.history)))
         if index in request.chosen:
             if result.solution is not None or result.outcome == "succeeded":
                 name = self._results.name(index)
@@ -258,6 +276,8 @@ class NextRun:
             if result.judged_next is not None:
                 result = _with_extra_try(result) if self._gives_extra_tries else result
                 return replace(without_interruptions(result), outcome="queued")
+        if index in self._renewed:
+            result = replace(result, first_extra=result.next_attempt)  # See `for_pick`.
         return continued(self._config, result, request.command)
 
     @property
@@ -286,7 +306,7 @@ class NextRun:
         return Agenda(self._cursor, self._results, self._planned.items(), picks)
 
     def _has_job(self, agenda: Agenda) -> bool:
-        return agenda.has_judge or agenda.has_attempt(self._config.count, first_step_only=False)
+        return agenda.has_judge or agenda.has_attempt(self._config.count)
 
     def queued(self) -> Iterator[tuple[int, TaskResult]]:
         """Yields the index and the planned result of each task that it would continue or start."""

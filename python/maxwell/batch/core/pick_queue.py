@@ -92,8 +92,8 @@ class PickQueue:
         del result
         self._start(self._cursor.turn_of(index))
 
-    def has_attempt(self, count: int, *, first_step_only: bool) -> bool:
-        del count, first_step_only
+    def has_attempt(self, count: int) -> bool:
+        del count
         return self._next_turn() is not None
 
     def take(self, config: ProcessConfig, spending: Spending) -> int:

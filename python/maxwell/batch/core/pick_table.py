@@ -13,7 +13,7 @@ from __future__ import annotations
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from maxwell.batch.core.verdicts import ANSWERS
+from maxwell.batch.core.fair_chance import ANSWERS
 from maxwell.config.variants import variant_numbers
 from maxwell.records.scored_runs import for_pick, scored_run, unscored_try
 

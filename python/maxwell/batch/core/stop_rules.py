@@ -50,7 +50,8 @@ def _may_cover_smaller_tasks(config: ProcessConfig, cursor: BatchCursor) -> bool
 
 
 def _is_judge_broken(cursor: BatchCursor, result: TaskResult) -> bool:
-    if result.exit_code == NOT_SCORED:
+    is_withheld = result.judged_next is not None and result.judged_next.obstacle == "crash"
+    if result.exit_code == NOT_SCORED or is_withheld:
         return False
     has_accepted_any = cursor.succeeded != cursor.earlier_successes
     if result.exit_code in SHELL_FAILURES and not has_accepted_any:

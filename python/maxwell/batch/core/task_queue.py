@@ -33,7 +33,7 @@ class TaskQueue(Protocol):
         """Records the end of a task's attempt."""
         ...
 
-    def has_attempt(self, count: int, *, first_step_only: bool) -> bool:
+    def has_attempt(self, count: int) -> bool:
         """Returns whether a batch of `count` tasks has an attempt to start now."""
         ...
 

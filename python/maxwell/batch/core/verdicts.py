@@ -1,10 +1,7 @@
 """Decides the verdict of an attempt from its job's final status.
 
-An attempt is *solved* if its job succeeded, *unsolved* if the job failed after a full chance, and
-*interrupted* if something else was to blame, such as the provider, the node or a shared limit.
-
-In an escalation, `follow_ups` later changes the verdict to interrupted if the tallies of a
-cluster show that the job's node may be broken.
+An attempt is *solved* if its job succeeded. If the job failed, `fair_chance` says whether the
+attempt is *unsolved*, or *interrupted* because something else was to blame.
 """
 
 from __future__ import annotations
@@ -13,13 +10,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from maxwell.batch.core.judge import provider_error
+from maxwell.batch.core.fair_chance import ANSWERS, declines_score, had_fair_chance, is_spoiled
 from maxwell.batch.core.obstacles import obstacle_of
-from maxwell.records.exit_policy import is_declined
 from maxwell.records.function_command import function_of
 from maxwell.records.judging import Judgement
 from maxwell.records.model_bill import (
-    SENT_LATE_ERROR,
     YIELDED_ERROR,
     error_status,
     total,
@@ -50,9 +45,6 @@ BLOCKERS: Final = {
     "key": Failure("provider_key", "the provider rejected the key"),
 }
 """The failure for each `Blocker`."""
-ANSWERS: Final = frozenset({"exited", "wrong_answer", "signal", "trap", "timeout"})
-"""The causes of a wrong answer, unless a model call has failed first."""
-_OWN_LIMITS: Final = frozenset({"energy_max", "loop", "memory_max", "processes_max"})
 _REASON_LENGTH_MAX: Final = 500
 
 
@@ -64,16 +56,17 @@ def judgement_of(template: BatchTemplate, exited: Process | None, problem: str =
     grade = exited.judging.grade if exited.judging else None
     if (failure := failure_of(template, exited)) is None:
         return Judgement("solved", exit_code=exited.exit_code, grade=grade)
-    verdict = "unsolved" if _had_full_chance(template.config, exited) else "interrupted"
+    verdict = "unsolved" if had_fair_chance(template.config, exited) else "interrupted"
     reason = failure.reason[:_REASON_LENGTH_MAX]
     obstacle = obstacle_of(template.config, exited)
-    return Judgement(verdict, failure.cause, reason, exited.exit_code, obstacle, grade)
+    error = exited.error or ""
+    return Judgement(verdict, failure.cause, reason, exited.exit_code, obstacle, grade, error)
 
 
 def hindrance_of(template: BatchTemplate, exited: Process, command: ExitStatus) -> Judgement | None:
     """Returns `AttemptWork.hindrance`, by supposing that a judge had rejected the command."""
     models = exited.judging.command_models if exited.judging else exited.models
-    if not models:
+    if not (models or exited.setback or command.error_kind or command.cause == "memory_max"):
         return None
     rejected = replace(
         exited,
@@ -82,6 +75,8 @@ def hindrance_of(template: BatchTemplate, exited: Process, command: ExitStatus) 
         cause=command.cause,
         reason=command.reason,
         exit_code=command.exit_code,
+        error=command.error,
+        error_kind=command.error_kind,
     )
     if is_clean_exit(rejected):
         reason = "its judge rejected it"
@@ -94,12 +89,12 @@ def failure_of(template: BatchTemplate, exited: Process) -> Failure | None:
     """Returns why a job did not solve its task, or None if it did.
 
     Without a judge, a job that exits with 0 has still failed if a limit cut one of its replies, or
-    a limit of the whole batch refused one.
+    a limit of the whole batch refused one. With a judge, it has if its answer `is_spoiled`.
     """
     is_success = is_clean_exit(exited)
     own = Failure(exited.cause or "", exited.reason or "")
     if template.config.judge:  # The judge has seen the work, whatever became of the calls.
-        if is_success:
+        if is_success and not is_spoiled(template.config, exited):
             return None
         if exited.cause == "judge_failed" and not _is_judge_blocked(exited):
             return own
@@ -111,6 +106,8 @@ def failure_of(template: BatchTemplate, exited: Process) -> Failure | None:
     if bill.truncated:
         cause, limit = _cut_by(template.config, bill)
         return Failure(cause, f"a reply was shortened to fit in {limit}")
+    if is_success and template.config.judge:
+        return Failure("spend_max", "a model call was refused for lack of funds")
     if is_success:
         return None
     has_raised = exited.exit_code == 1 and bool(function_of(template.config.command))
@@ -132,19 +129,12 @@ def _is_judge_blocked(exited: Process) -> bool:
     return bool(blocker_of(exited))
 
 
-def declines_score(config: ProcessConfig, exited: Process) -> bool:
-    """Returns whether a command or its judge has reported an error that is worth a repeat."""
-    if not (config.judge or config.escalate):
-        return False
-    return is_declined(exited.cause, exited.exit_code)
-
-
-def failed_by_yielding(exited: Process) -> bool:
-    """Returns whether a command has failed because its batch's weight kept a call waiting."""
+def was_held_up(exited: Process) -> bool:
+    """Returns whether a command has failed after a pause or a wait that a repeat need not meet."""
     models = exited.judging.command_models if exited.judging else exited.models
     if exited.cause not in ANSWERS or blocker_of(exited):
         return False
-    return any(model.last_error == YIELDED_ERROR for model in models)
+    return bool(exited.setback) or any(model.last_error == YIELDED_ERROR for model in models)
 
 
 def was_answered(exited: Process) -> bool:
@@ -179,25 +169,3 @@ def _cut_by(config: ProcessConfig, bill: ModelBill) -> tuple[Cause, str]:
     if config.total_spend_max_microusd is not None:
         return "spend_max", "--total-spend-max or another limit"
     return "budget_exhausted", "its energy, a grant or a daily limit"
-
-
-def _had_full_chance(config: ProcessConfig, exited: Process) -> bool:
-    """Returns whether a job is to blame for its failure, which includes using up its own limits."""
-    if blocker_of(exited) or declines_score(config, exited):
-        return False
-    if exited.cause in _OWN_LIMITS:
-        return True
-    if exited.cause not in ANSWERS and exited.cause != "spend_max":
-        return False
-    bill = total(exited.models)
-    if bill.truncated or bill.refused or exited.cause == "spend_max":
-        own_limits = (config.own_spend_max_microusd, config.conversation_spend_max_microusd)
-        if bill.calls and any(map(bill.may_have_reached, own_limits)):
-            return True
-        lacked_funds = bill.truncated or not bill.refusal
-        if lacked_funds or not bill.calls:
-            return False
-    error = provider_error(exited.models)
-    if error == SENT_LATE_ERROR:  # A command that gives an answer may never have awaited the call.
-        return exited.cause == "wrong_answer"
-    return not error

@@ -24,9 +24,8 @@ from maxwell.daemon.storage.judge_input import (
 )
 from maxwell.engine.core.journal import Journal
 from maxwell.engine.core.judge_output import JudgeOutput
-from maxwell.engine.core.judged_exits import watch_function_errors
+from maxwell.engine.core.judged_exits import watch_errors
 from maxwell.engine.core.transcript_writer import TranscriptWriter
-from maxwell.records.function_command import function_of
 from maxwell.records.segments import RetentionPolicy
 
 if TYPE_CHECKING:
@@ -179,8 +178,8 @@ class DaemonJournal(Journal):
             entry.judge.output.add(data)
             if not self.logs.has_stderr(entry.number):
                 contents.insert(0, JUDGE_START)
-        elif stream == "stderr" and function_of(entry.config.command):
-            watch_function_errors(entry, data)
+        elif stream == "stderr":
+            watch_errors(entry, data)
         length = self.logs.write(entry.number, STDOUT if stream == "stdout" else STDERR, *contents)
         if length is not None:
             self._channel.put(LogAppended(entry.number, length), can_wait=entry.is_local_batch_job)

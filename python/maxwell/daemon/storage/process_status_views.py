@@ -148,6 +148,8 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
         status = replace(status, judging=judging)
     if entry.is_batch_job and entry.job.kept is None:
         status = _with_command_facts(status, entry)
+    if (ended := entry.exit_status) is not None and ended.error:
+        status = replace(status, error=ended.error, error_kind=ended.error_kind)
     if config.gpus:
         is_queued = entry.waits.for_gpus and entry.exit_status is None and not entry.awaits_resume
         status = replace(

@@ -15,7 +15,8 @@ if TYPE_CHECKING:
 
 TAIL_LENGTH_MAX: Final = 300
 DIGEST_LENGTH: Final = 16
-_TAIL_BYTES_MAX: Final = 4 << 10
+END_BYTES_MAX: Final = 16 << 10
+"""Leaves room for a long message after the line that names an error."""
 _LINE_BYTES_MAX: Final = 64 << 10
 """A longer line is digested in parts, so a path that spans two of them is not ignored."""
 _DURATION: Final = re.compile(rb" in \d+\.\d+s\b")
@@ -30,6 +31,7 @@ class JudgeOutput:
     """The end of the output, and a digest of all of it except for `directories` and durations.
 
     Attributes:
+        end: the last bytes of the output.
         grade_reader: reads the output if there is a `grade_pattern`.
     """
 
@@ -39,7 +41,7 @@ class JudgeOutput:
         self._paths = sorted(paths - {b"/"}, key=len, reverse=True)  # One may contain another.
         self._hash = hashlib.sha256()
         self._open_line = b""
-        self._tail = b""
+        self.end = b""
         self.grade_reader: GradeReader | None = None
         if grade_pattern:
             from maxwell.engine.core import grade_reader
@@ -49,7 +51,7 @@ class JudgeOutput:
     def add(self, data: bytes) -> None:
         if self.grade_reader is not None:
             self.grade_reader.add(data)
-        self._tail = (self._tail + data)[-_TAIL_BYTES_MAX:]
+        self.end = (self.end + data)[-END_BYTES_MAX:]
         pending = self._open_line + data
         end = pending.rfind(b"\n") + 1
         if len(pending) - end > _LINE_BYTES_MAX:
@@ -59,16 +61,16 @@ class JudgeOutput:
 
     def tail(self) -> str:
         """Returns the end of the output as one printable line, with a traceback's last frame."""
-        text = _PYTHON_FRAMES.sub(r"\1:\2: ", self._tail.decode(errors="replace"))
+        text = _PYTHON_FRAMES.sub(r"\1:\2: ", self.end.decode(errors="replace"))
         words = "".join(c if c.isprintable() else " " for c in text).split()
         line = " ".join(words)
         return line if len(line) <= TAIL_LENGTH_MAX else "…" + line[1 - TAIL_LENGTH_MAX :]
 
     def crash(self, exit_code: int) -> str:
         """Names what a judge with this exit code has crashed with; empty if it has not."""
-        from maxwell.engine.core.judge_crashes import crash_of
+        from maxwell.engine.core.crashes import crash_of
 
-        return crash_of(self._tail.decode(errors="replace"), exit_code)
+        return crash_of(self.end.decode(errors="replace"), exit_code)
 
     def digest(self) -> str:
         whole = self._hash.copy()

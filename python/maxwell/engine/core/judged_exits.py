@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
 from maxwell.batch.core import judge as rules
 from maxwell.engine.core.exit_facts import job_facts
 from maxwell.engine.core.host_kills import blamed_on_host, is_killed_outright
+from maxwell.engine.core.judge_output import END_BYTES_MAX
 from maxwell.engine.core.spending_limits import has_spent_own_funds
 from maxwell.records.exit_policy import ExitFacts, after_exit
 from maxwell.records.exit_status import ExitStatus
-from maxwell.records.function_command import requires_grade
+from maxwell.records.function_command import function_of, requires_grade
 from maxwell.records.judging import Judging
 
 if TYPE_CHECKING:
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.records.exit_policy import Decision
     from maxwell.records.judging import KeptAttempt
+
+_OWN_FAILURES: Final = frozenset({"exited", "signal", "wrong_answer", "judge_failed"})
 
 
 class JudgeState:
@@ -45,16 +48,31 @@ class JudgeState:
         self.crash = ""
         self.function_error = ""
         """The type of the exception that the job's own command has raised, if it is a function."""
+        self.errors = b""
+        """The end of the standard error of a batch's command."""
         self.is_work_void = False
         """Whether the command lacked memory and was not accepted, so that it must run again."""
 
 
-def watch_function_errors(entry: ProcessEntry, stderr: bytes) -> None:
-    """Notes the exception that a job's Python function has raised, if this output names one."""
-    from maxwell.engine.core.judge_crashes import function_error
+def watch_errors(entry: ProcessEntry, stderr: bytes) -> None:
+    """Takes in a command's standard error, which may name the exception of its Python function."""
+    if entry.is_batch_job:
+        entry.judge.errors = (entry.judge.errors + stderr)[-END_BYTES_MAX:]
+    if function_of(entry.config.command):
+        from maxwell.engine.core.crashes import function_error
 
-    if name := function_error(stderr.decode(errors="replace")):
-        entry.judge.function_error = name
+        if name := function_error(stderr.decode(errors="replace")):
+            entry.judge.function_error = name
+
+
+def _with_error(status: ExitStatus, output: bytes) -> ExitStatus:
+    """Adds the error to the status of a process that has failed by itself."""
+    if not (output and status.exit_code and status.cause in _OWN_FAILURES):
+        return status
+    from maxwell.engine.core.crashes import error_of
+
+    error, kind = error_of(output.decode(errors="replace"), status.exit_code)
+    return replace(status, error=error, error_kind=kind) if error else status
 
 
 def is_judged_next(entry: ProcessEntry, status: ExitStatus) -> bool:
@@ -71,7 +89,7 @@ def apply_judge(entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | 
     """
     if entry.judge.function_error and (status.cause, status.exit_code) == ("exited", 1):
         status = rules.raised_status(status, entry.judge.function_error)
-    status = _with_setback(entry, status)
+    status = _with_setback(entry, _with_error(status, entry.judge.errors))
     if entry.config.judge:
         status = _judged_status(entry, status, stopping)
     if entry.judge.is_next:
@@ -164,6 +182,8 @@ def _apply_verdict(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) 
     else:
         status = rules.judged_status(command, judge)
     entry.judge.exit_code = judge.exit_code
+    if entry.is_batch_job and entry.judge.output is not None and status is not command:
+        status = rules.heeding_outage(_with_error(status, entry.judge.output.end))
     entry.judge.has_verdict = status.cause != "judge_failed"
     # After a failed command, a crash is no news: the judge has had no proper answer to read.
     if status.cause == "wrong_answer" and not command.exit_code:
@@ -172,12 +192,13 @@ def _apply_verdict(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) 
 
 
 def _with_crash(entry: ProcessEntry, rejected: ExitStatus) -> ExitStatus:
-    """Names a crash of the judge in the reason and in a warning, if there was one."""
+    """Names a crash of the judge in the reason, if there was one."""
     output = entry.judge.output
     entry.judge.crash = "" if output is None else output.crash(rejected.exit_code or 0)
     if not entry.judge.crash:
         return rejected
-    entry.warnings.append(rules.BATCH_CRASH_WARNING if entry.is_batch_job else rules.CRASH_WARNING)
+    if not entry.is_batch_job:  # A batch's summary lists the errors.
+        entry.warnings.append(rules.CRASH_WARNING)
     return rules.crashed_status(rejected, entry.judge.crash)
 
 

@@ -119,7 +119,8 @@ class ClusterSync:
             self._apply_limits(batch)
             if not self._is_startable(batch):
                 break
-            indexes.append(self._registry.start_attempt(batch))
+            if (index := self._registry.start_attempt(batch)) is not None:
+                indexes.append(index)
         return indexes
 
     def _is_startable(self, batch: ActiveBatch) -> bool:

@@ -203,7 +203,8 @@ class LocalStarts:
         return balance >= (waiting + 1) * credits
 
     def _start(self, batch: ActiveBatch, admitted: PreparedWorkload) -> None:
-        index = self._registry.start_attempt(batch)
+        if (index := self._registry.start_attempt(batch)) is None:
+            return
         try:
             prepared = self._prepare_job(batch, index)
         except MaxwellError as error:

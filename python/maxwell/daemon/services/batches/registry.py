@@ -122,9 +122,15 @@ class BatchRegistry:
             self._watches[batch.name] = CodeWatch(batch.core, self._clock, save_template)
         return self._watches[batch.name]
 
-    def start_attempt(self, batch: ActiveBatch) -> int:
-        """Takes a batch's next task from its queue, saves that, and returns the task's index."""
+    def start_attempt(self, batch: ActiveBatch) -> int | None:
+        """Takes a batch's next task from its queue and saves that.
+
+        Returns the task's index, or None if it gets no job because its variant is stopped.
+        """
         index = batch.core.start_attempt(self.spending(batch))
+        if batch.core.skip_if_stopped(index):
+            self.save(batch)
+            return None
         batch.newest_index = index
         self._cursors.activate(batch.number, batch.core.config, [index])
         self.save(batch)

@@ -19,6 +19,7 @@ from maxwell.gateway.shared.rate_limit_ipc import (
     Count,
 )
 from maxwell.gateway.worker.parsing.json_values import as_object, as_objects, as_text, decode
+from maxwell.records.request_errors import with_subject
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -149,7 +150,8 @@ def error_summary(status: int, text: str) -> str:
     error = as_object(payload.get("error")) or payload
     codes = (as_text(error.get(key)) for key in ("code", "status", "type", "__type"))
     code = next(filter(_CODE.fullmatch, codes), "")
-    return f"{status} {code}".strip() if status >= 300 else code or "the response failed"
+    summary = f"{status} {code}".strip() if status >= 300 else code or "the response failed"
+    return with_subject(summary, text[:ERROR_BYTES_MAX])
 
 
 def read_blocker(status: int, text: str) -> Blocker | Literal[""]:

@@ -1,4 +1,4 @@
-"""A judge's crash is told apart from a failed assertion and from a test runner's report."""
+"""A crash is told apart from a failed assertion and from a test runner's report."""
 
 import subprocess
 import sys
@@ -7,12 +7,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from maxwell.engine.core.judge_crashes import crash_of
+from maxwell.engine.core.crashes import ERROR_LENGTH_MAX, crash_of, error_of
 
 UNITTEST = """import unittest
 class Test(unittest.TestCase):
     def test(self): missing
 unittest.main()"""
+GROUP = """try: missing
+except NameError as error: errors = [error]
+raise ExceptionGroup("tasks", errors)"""
 NODE = """/judge.js:1
 x
 ^
@@ -81,6 +84,44 @@ def test_other_languages(output, crash):
     assert crash_of(output, 1) == crash
 
 
+@pytest.mark.parametrize(
+    ("code", "line", "kind"),
+    [
+        ("import missing", "ModuleNotFoundError: No module named 'missing'", "setup"),
+        ("import os; os.environ['NO_KEY']", "KeyError: 'NO_KEY'", "variable"),
+        ("import os; os.environ['MAXWELL_TASK_KEY']", "KeyError: 'MAXWELL_TASK_KEY'", "setup"),
+        ("{}['text']", "KeyError: 'text'", "crash"),
+        ("[].get", "AttributeError: 'list' object has no attribute 'get'", "crash"),
+        ("None.group", "AttributeError: 'NoneType' object has no attribute 'group'", "answer"),
+        ("int('no')", "ValueError: invalid literal for int() with base 10: 'no'", "answer"),
+        ("exec('import missing')", "ModuleNotFoundError: No module named 'missing'", "answer"),
+        ("raise OSError('first\\nsecond')", "OSError: first", "crash"),
+        (GROUP, "NameError: name 'missing' is not defined", "setup"),
+        ("raise SystemExit('one\\ngave up\\n')", "gave up", ""),
+    ],
+)
+def test_error_of_python(tmp_path, code, line, kind):
+    (tmp_path / "agent.py").write_text(code)
+    command = [sys.executable, "-IS", tmp_path / "agent.py"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert error_of(done.stderr, done.returncode) == (line, kind)
+
+
+@pytest.mark.parametrize(
+    ("script", "kind"),
+    [("set -u; echo $NO_KEY", "variable"), ("missing", "setup"), ("grep a /missing", "crash")],
+)
+def test_error_of_shell(script, kind):
+    command = ["/bin/sh", "-c", script]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert error_of(done.stderr, done.returncode) == (done.stderr.strip(), kind)
+
+
+def test_error_of_node_is_not_its_last_line():
+    line = "ReferenceError: x is not defined"
+    assert error_of(NODE.format("ReferenceError"), 1) == (line, "setup")
+
+
 PARTS = st.sampled_from([*NODE.splitlines(keepends=True), JAVA, RUST, '  File "a", line 1\n'])
 
 
@@ -90,3 +131,6 @@ def test_name_is_short_and_printable_for_any_output(output):
     crash = crash_of(output, 1)
     assert crash.isprintable()
     assert len(crash) < 100
+    line, _ = error_of(output, 1)
+    assert line.isprintable()
+    assert len(line) <= ERROR_LENGTH_MAX

@@ -1,0 +1,98 @@
+"""Notices a command or a judge that crashes whatever its task, before a batch pays for all tasks.
+
+One crash may be the fault of an answer. The same error on all of the first tasks is that of the
+set-up. So each run of a batch checks its judge, and the command of each variant and step:
+
+- While all of its results are one error, their verdicts are *withheld*, and the tasks unscored.
+- After `CRASHES_MAX` of them, no further attempt starts.
+- Any other result shows that it works, which releases the verdicts and reverses the stop.
+
+An error that is not clearly one of the set-up is also released if the run ends with fewer crashes,
+or if it recurs after the user has resumed the batch.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from maxwell.records.model_bill import total
+
+if TYPE_CHECKING:
+    from maxwell.api.models import Process
+    from maxwell.config import ProcessConfig
+    from maxwell.records.task_results import TaskAttempt
+
+CRASHES_MAX: Final = 3
+JUDGE: Final = -1
+"""The key of the judge's check. Those of commands number each variant's steps, from 0."""
+_SETUP_KINDS: Final = frozenset({"setup", "variable"})
+_PARTICULARS: Final = re.compile(r"\w*\d\w*")
+"""The words in which an error differs between tasks, such as IDs and temporary names."""
+
+
+class Crash(NamedTuple):
+    """An error that may not depend on the answer."""
+
+    error: str
+    is_setup: bool
+    """Whether the program cannot run as it stands, as after a failed import."""
+
+    def is_like(self, error: str) -> bool:
+        return _PARTICULARS.sub("", self.error) == _PARTICULARS.sub("", error)
+
+
+class CrashCheck(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What one run of a batch has seen of a command or of its judge."""
+
+    first: Crash | None = None
+    crashes: int = 0
+    """The tasks on which it has crashed for the first time, so that each resume gets further."""
+    works: bool = False
+
+    @property
+    def is_stopped(self) -> bool:
+        return self.crashes >= CRASHES_MAX
+
+    def after(self, crash: Crash | None, earlier: TaskAttempt | None) -> CrashCheck:
+        """Adds a result, given the task's previous one from the same command or judge."""
+        if self.works or crash is None:
+            return WORKS
+        first = self.first or crash
+        if not (crash.is_like(first.error) or (crash.is_setup and first.is_setup)):
+            return WORKS
+        if earlier is None or not crash.is_like(earlier.error):
+            return CrashCheck(first, self.crashes + 1)
+        if crash.is_setup and earlier.verdict == "interrupted":
+            return CrashCheck(first, self.crashes)
+        return WORKS
+
+
+UNTRIED: Final = CrashCheck()
+WORKS: Final = CrashCheck(works=True)
+
+
+def command_crash(config: ProcessConfig, exited: Process) -> Crash | None:
+    """Returns the error of a job whose command has failed, unless an answer may have caused it."""
+    bill = total(exited.judging.command_models if exited.judging else exited.models)
+    if exited.cause != "exited" or not exited.error:
+        return None
+    if bill.last_error or bill.truncated or bill.refused or bill.reached_own_max:
+        return None
+    kind = exited.error_kind
+    # Without a judge, a command may explain its own verdict.
+    precedes_answer = bool(config.judge) and not bill.calls
+    if kind in _SETUP_KINDS or kind == "crash" or precedes_answer:
+        return Crash(exited.error, kind in _SETUP_KINDS)
+    return None
+
+
+def judge_crash(exited: Process) -> Crash | None:
+    """Returns the error with which a judge has rejected an answer, unless it is about that."""
+    kind = exited.error_kind
+    if exited.cause != "wrong_answer" or not exited.error:
+        return None
+    is_setup = kind in _SETUP_KINDS
+    return Crash(exited.error, is_setup) if is_setup or kind == "crash" else None

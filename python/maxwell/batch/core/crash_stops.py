@@ -1,0 +1,154 @@
+"""Applies `crash_checks` to a batch: withholds and releases verdicts, and stops what crashes."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from maxwell.batch.core.attempts import with_attempt, with_verdict, withheld
+from maxwell.batch.core.crash_checks import (
+    CRASHES_MAX,
+    JUDGE,
+    UNTRIED,
+    WORKS,
+    command_crash,
+    judge_crash,
+)
+from maxwell.batch.core.follow_ups import after_verdict
+from maxwell.batch.core.template import step_count
+from maxwell.config.variants import variant_numbers
+from maxwell.records.exit_causes import Cancellation
+from maxwell.records.task_results import PIDS_MAX, TaskAttempt
+
+if TYPE_CHECKING:
+    from maxwell.api.models import Process
+    from maxwell.batch.core.batch import Batch
+    from maxwell.batch.core.crash_checks import Crash, CrashCheck
+    from maxwell.records.task_results import TaskResult
+
+
+class CrashStops:
+    """Keeps the cursor's `crash_checks`. A batch without a task list has none."""
+
+    def __init__(self, batch: Batch) -> None:
+        self._batch = batch
+        self._checks = batch.cursor.crash_checks
+        self._changes: dict[int, CrashCheck] = {}
+        """The checks that have changed since `conclude`."""
+
+    @cached_property
+    def _variants(self) -> list[int]:
+        tasks = self._batch.template.tasks
+        return variant_numbers(tasks.vary if tasks else {})
+
+    def _key(self, index: int, step: int) -> int:
+        variant = self._variants[(index - 1) % len(self._variants)]
+        return variant * step_count(self._batch.config) + step
+
+    def examine(
+        self, index: int, before: TaskResult, result: TaskResult, exited: Process
+    ) -> TaskResult:
+        """Takes in a job that has turned `before` into `result`, and may withhold its verdict."""
+        batch, judged = self._batch, before.judged_next
+        if batch.template.tasks is None or not batch.results.is_recorded():
+            return result
+        number = before.next_attempt if judged is None else judged.number
+        attempt = next(one for one in result.history if one.number == number)
+        earlier = judged or next((one for one in reversed(before.history) if one.pid), None)
+        ran_to_its_end = attempt.work is not None and attempt.work.command.is_clean
+        has_verdict = attempt.verdict != "interrupted"
+        if judged is None and (ran_to_its_end or has_verdict or exited.error_kind == "variable"):
+            crash = None if ran_to_its_end else command_crash(batch.config, exited)
+            if self._add(self._key(index, attempt.step), crash, earlier):
+                return with_attempt(result, withheld(attempt, is_judge=False))
+        tests_judge = attempt.verdict == "solved" or (has_verdict and ran_to_its_end)
+        if exited.judging and tests_judge and self._add(JUDGE, judge_crash(exited), earlier):
+            return with_attempt(result, withheld(attempt, is_judge=True))
+        return result
+
+    def _add(self, key: int, crash: Crash | None, earlier: TaskAttempt | None) -> bool:
+        """Returns whether the verdict must be withheld."""
+        check = self._checks.get(key, UNTRIED)
+        if not check.works:
+            check = self._changes[key] = check.after(crash, earlier)
+        return not check.works
+
+    def skipped(self, index: int) -> TaskResult | None:
+        """Returns the result of an active task whose command is stopped, or else None."""
+        result = self._batch.result(index)
+        step = result.next_step if self._batch.config.escalate else 0
+        check = self._checks.get(self._key(index, step), UNTRIED)
+        if check.first is None or not check.is_stopped or result.judged_next is not None:
+            return None
+        attempt = TaskAttempt(
+            number=result.next_attempt,
+            step=step,
+            verdict="interrupted",
+            cause="start_failed",
+            reason=f"not started, because the first {CRASHES_MAX} tasks crashed",
+            obstacle="crash",
+            error=check.first.error,
+        )
+        history = (*result.history, attempt)[-PIDS_MAX:]
+        return with_attempt(replace(result, history=history), attempt)
+
+    def conclude(self, *, is_idle: bool) -> bool:
+        """Acts on the results so far. Returns whether any check has changed."""
+        cursor = self._batch.cursor
+        if is_idle:
+            checks = self._checks | self._changes
+            self._changes |= {key: WORKS for key in checks if self._is_excused(key, checks[key])}
+        if not self._changes:
+            return False
+        if cursor.cancellation is not None and cursor.cancellation == self._cancellation():
+            cursor.restore_queue()
+            cursor.is_judge_suspect = False
+        changes, self._changes = self._changes, {}
+        for key, check in changes.items():
+            had_crashed = self._checks.get(key, UNTRIED).first is not None
+            self._checks[key] = check
+            if check.works and (had_crashed or is_idle):
+                self._release(key)
+        if self._batch.queued and (cancellation := self._cancellation()):
+            cursor.cancel(cancellation)
+            cursor.is_judge_suspect = cancellation.cause == "judge_failed"
+        return True
+
+    def _is_excused(self, key: int, check: CrashCheck) -> bool:
+        """Returns whether a run has ended with too few crashes to blame the set-up."""
+        if check.first is None or check.is_stopped:
+            return False
+        has_worked = key == JUDGE and bool(self._batch.cursor.has_judge_finished)
+        return has_worked or not check.first.is_setup
+
+    def _cancellation(self) -> Cancellation | None:
+        """Returns why no attempt is worth starting, if the judge or every variant is stopped."""
+        judge = self._checks.get(JUDGE, UNTRIED)
+        if judge.first is not None and judge.is_stopped:
+            reason = f"its judge crashed on the first {CRASHES_MAX} answers: {judge.first.error}"
+            return Cancellation("finished", reason, "judge_failed")
+        command = self._checks.get(0, UNTRIED)
+        first_steps = (self._key(index, 0) for index in range(1, len(self._variants) + 1))
+        if command.first and all(self._checks.get(key, UNTRIED).is_stopped for key in first_steps):
+            reason = f"its first {CRASHES_MAX} tasks crashed: {command.first.error}"
+            return Cancellation("finished", reason, "failures_max")
+        return None
+
+    def _release(self, key: int) -> None:
+        """Gives the tasks of a check their verdicts, and queues those that it has skipped."""
+        batch = self._batch
+        for index, old in batch.failed_tasks():
+            attempt = old.judged_next or old.history[-1]
+            its_key = JUDGE if attempt.awaits_judge else self._key(index, attempt.step)
+            if attempt.obstacle != "crash" or its_key != key:
+                continue
+            if attempt.work is None or attempt.work.withheld is None:
+                batch.revise(index, old, old, replace(old, outcome="queued"))
+                continue
+            attempt = with_verdict(attempt, attempt.work.withheld)
+            new = with_attempt(old, attempt)
+            batch.revise(index, old, new, after_verdict(batch.config, new))
+            if key == JUDGE:
+                batch.note_verdict(attempt)

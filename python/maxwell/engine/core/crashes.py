@@ -1,0 +1,144 @@
+"""Reads the error with which a command or a judge has failed, from the end of its output.
+
+A failed assertion and a test runner's report are rejections, and not crashes. One error cannot show
+who is to blame, because a judge that runs an answer may crash on a wrong one. So
+`batch.core.crash_checks` compares the errors of several tasks.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from maxwell.records.exit_status import ErrorKind
+
+ERROR_LENGTH_MAX: Final = 300
+_NAME: Final = r"([A-Za-z_][\w.:$]{0,78}\w)"
+_CRASHES: Final = tuple(
+    (re.compile(pattern, re.MULTILINE | re.ASCII), words)
+    for pattern, words in (
+        (rf'^  File "[^"\n]*", line \d+.*\n(?:  .*\n)*{_NAME}(?::|$)', "{}"),  # Python
+        (rf"^{_NAME}(?: \[\w+\])?: .*\n(?=(?:.*\n){{0,60}}Node\.js v\d)(?:.*\n)*?    at ", "{}"),
+        (rf'^Exception in thread "[^"\n]*" {_NAME}', "{}"),  # Java
+        (rf"^\S+:\d+:in .* \({_NAME}\)$", "{}"),  # Ruby
+        (r"^panic: (runtime error)", "a {}"),  # Go
+        (r"^thread '[^'\n]*' (?:\(\d+\) )?(panic)ked at (?!.*\n?.*assertion)", "a {}"),  # Rust
+        (r"^\S*python[\d.]*: (?:can't open file|No module named) ()", "a missing script or module"),
+        (r"^\S+: (?:line )?\d+: ([\w./-]{1,80}): (?:command )?not found$", "a missing command, {}"),
+    )
+)
+"""Each pattern's group fills its words, and is on the line that states the error."""
+_FUNCTION_ERROR: Final = re.compile(r"^maxwell: the function raised (\w{1,80}): ", re.MULTILINE)
+"""Follows the traceback of a Python function, whose every exception is counted."""
+_TEST_REPORT: Final = re.compile(r" in \d+\.\d+s\b|^FAIL\s", re.MULTILINE)
+"""How pytest, unittest, Cargo and Go end a report, which may quote the errors that they caught."""
+_FAULTS: Final = {132: "SIGILL", 135: "SIGBUS", 136: "SIGFPE", 139: "SIGSEGV"}
+"""A shell's codes for these signals. SIGABRT is missing, because a failed assertion raises it."""
+_DECORATION: Final = re.compile(
+    r"\x1b\[[\d;]*m|^ +\| |^Exception ignored .*\nTraceback .*\n(?:  .*\n)*.*\n", re.MULTILINE
+)
+"""Colours, the margin of an exception group, and the errors of Python's shutdown."""
+_FRAME_FILE: Final = re.compile(r'^  File "([^"\n]*)", line ', re.MULTILINE)
+_ENVIRON_LOOKUP: Final = re.compile(
+    r'^  File "(?:<frozen os>|[^"\n]*/os\.py)", line \d+, in __getitem__\n(?:    .*\n)*KeyError',
+    re.MULTILINE,
+)
+_MISSING_VARIABLE: Final = re.compile(
+    r": (?:parameter (?:null or )?not set|unbound variable)$"
+    r"|(?=.*\b(?:set|missing|required)\b)(?=.*\benv(?:ironment)? var)",
+    re.IGNORECASE,
+)
+_KINDS: Final[tuple[tuple[re.Pattern[str], ErrorKind], ...]] = (
+    (
+        re.compile(
+            r"^\S*(?:Assertion|Value|Index|Decode|Pars|Validation|Behavio|LimitExceeded|MaxTurns"
+            r"|Recursion|StopIteration|FinishReason|Refusal)|'NoneType'|of (?:null|undefined)"
+        ),
+        "answer",
+    ),
+    (re.compile(r"^AttributeError: '(?:str|int|float|bool|list|dict)' object"), "crash"),
+    (re.compile(r"^\S*(?:APIConnection|APITimeout|RateLimit|InternalServer)Error"), "outage"),
+    (
+        re.compile(
+            r"^(?:ModuleNotFound|Import|Name|Syntax|Indentation|Attribute|Reference)Error"
+            r"|^TypeError: .* argument|No module named|Cannot find module|can't open file"
+            r"|\d: \S+: (?:command )?not found$"
+        ),
+        "setup",
+    ),
+    (re.compile(r"^[\w.]*(?:Error|Exception)\b"), "crash"),
+)
+"""The kind of an error by its line. The first match applies."""
+_UNUSABLE: Final = re.compile(
+    r"no such file|not found|cannot open|can't open|permission denied|usage:|error:|no tests ran",
+    re.IGNORECASE,
+)
+"""How programs explain an exit code above 1, if it is for something other than a failed test."""
+
+
+def function_error(output: str) -> str:
+    """Returns the type of the exception that a job's function has raised; empty without one."""
+    names = _FUNCTION_ERROR.findall(output)
+    return names[-1] if names else ""
+
+
+def crash_of(output: str, exit_code: int) -> str:
+    """Names what a judge has crashed with, given the end of its output; empty if it has not.
+
+    >>> crash_of('  File "judge.py", line 1, in <module>\\nKeyError: 7\\n', 1)
+    'KeyError'
+    """  # noqa: D301 - the example needs a non-raw string
+    if exit_code in _FAULTS:
+        return _FAULTS[exit_code]
+    if name := function_error(output):
+        return name
+    found = _last_crash(_DECORATION.sub("", output))
+    if found is None or "assertion" in found[0][1].lower():
+        return ""
+    return found[1].format(found[0][1])
+
+
+def error_of(output: str, exit_code: int) -> tuple[str, ErrorKind]:
+    """Returns the printable line that states an error, which is usually the last, and its kind.
+
+    >>> error_of('  File "a.py", line 1, in <module>\\nImportError: x\\nSee the manual.\\n', 1)
+    ('ImportError: x', 'setup')
+    """  # noqa: D301 - the example needs a non-raw string
+    output = _DECORATION.sub("", output)
+    if (found := _last_crash(output)) is None:
+        line = output.rstrip().rpartition("\n")[2]
+    else:
+        start = output.rfind("\n", 0, found[0].start(1)) + 1
+        line = output[start:].partition("\n")[0]
+    line = " ".join("".join(c if c.isprintable() else " " for c in line).split())
+    if len(line) > ERROR_LENGTH_MAX:
+        line = line[: ERROR_LENGTH_MAX - 1] + "…"
+    return line, _kind(line, output, exit_code, is_crash=found is not None)
+
+
+def _last_crash(output: str) -> tuple[re.Match[str], str] | None:
+    """Returns the last match of one of `_CRASHES` and its words, unless a test has caught it."""
+    for pattern, words in _CRASHES:
+        if matches := list(pattern.finditer(output)):
+            last = matches[-1]
+            return None if _TEST_REPORT.search(output, last.end()) else (last, words)
+    return None
+
+
+def _kind(line: str, output: str, exit_code: int, *, is_crash: bool) -> ErrorKind:
+    traceback = output.rpartition("Traceback (most recent call last):")[2]
+    if _is_in_generated_code(traceback):
+        return "answer"
+    if _ENVIRON_LOOKUP.search(traceback) or _MISSING_VARIABLE.search(line):
+        return "setup" if "MAXWELL_TASK_" in line else "variable"  # It may be a judge-only column.
+    for pattern, kind in _KINDS:
+        if pattern.search(line):
+            return kind
+    return "crash" if is_crash or (exit_code > 1 and _UNUSABLE.search(line)) else ""
+
+
+def _is_in_generated_code(traceback: str) -> bool:
+    """Returns whether Python was running text, such as an answer, other than that of `-c`."""
+    files = _FRAME_FILE.findall(traceback)
+    return "<stdin>" in files or "<string>" in files[1:]
