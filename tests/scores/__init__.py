@@ -9,8 +9,9 @@ The commands go to one of two kinds of machine. `simulated` connects the real CL
 `tests/simulation`, in one process and in virtual time. `real` uses processes and a mock provider.
 
 No `kill` or `crash` strikes between an agent's exit and the commit that records it, because no
-system could tell that agent from one that was interrupted. Only simulated nodes are overloaded. In
-a cluster, faults strike only the batch's home, and no output is lost.
+system could tell that agent from one that was interrupted. Only simulated nodes are overloaded,
+freeze agents and cut replies. In a cluster, faults strike only the batch's home, and no output is
+lost.
 
 A failed test prints its scenario and transcript. To repeat seed 123:
 

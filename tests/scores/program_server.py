@@ -9,6 +9,7 @@ from pathlib import Path
 from socketserver import StreamRequestHandler, ThreadingTCPServer
 
 from conformance.steps import one_cent_call
+from scores.programs import ERROR_STATUSES
 
 POLL_INTERVAL_S = 0.02
 
@@ -18,7 +19,9 @@ class _Handler(StreamRequestHandler):
         name, environ, directory, stdin = json.loads(self.rfile.readline())
         with self.server.lock:
             run = self.server.programs.start(name, environ, Path(directory), stdin)
-        call = one_cent_call(status=500) if run.error == "outage" else one_cent_call()
+        if run.error == "cut":  # Only a simulated gateway cuts a reply on request.
+            run = run._replace(error="outage")
+        call = one_cent_call(status=ERROR_STATUSES.get(run.error, 0))
         self._send(call[-1] if run.calls_model else None)
         has_call_failed = json.loads(self.rfile.readline())
         task = environ["MAXWELL_TASK_ID"]

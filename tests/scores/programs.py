@@ -8,6 +8,10 @@ from scores.scenario import BROKEN_JUDGES, MODELS, Attempt, is_accepted
 from scores.transcript import note
 
 NOT_SCORED = 75
+ERROR_STATUSES = {"outage": 500, "rejected": 400}
+"""The errors that a provider gives, the second for a setting of the request."""
+CUT_ANSWER = "the start of an answer\n"
+"""An agent's output after a limit has cut its reply. Every working judge accepts it."""
 ENDLESS = "no code"
 """Stands for the exit code of a judge that goes on until a limit stops it."""
 
@@ -73,6 +77,8 @@ class Programs:
             error = self._next_error("agent", attempt)
             return Run(name, attempt, number, directory, error != "75", error)
         attempt = next((one for one in earlier if self.finished[one] == number), None)
+        if stdin == CUT_ANSWER and name not in BROKEN_JUDGES:
+            return Run(name, None, number, directory, calls_model=False, error="fooled")
         self._check_work(attempt, environ, directory, stdin)
         if name in BROKEN_JUDGES or attempt is None:
             return Run(name, attempt, number, directory, calls_model=False, error="")
@@ -85,7 +91,7 @@ class Programs:
         return errors[0] if errors else ""
 
     def _check_work(self, attempt, environ, directory, stdin):
-        seen, expected = [stdin], [""]
+        seen, expected = [stdin.removeprefix(CUT_ANSWER)], [""]
         if attempt is not None:
             seen.append(int(environ["MAXWELL_EXIT_CODE"]))
             expected = [self.output(attempt), self.scenario.answer(attempt).exit_code]
@@ -103,11 +109,14 @@ class Programs:
         return code, output
 
     def _exit(self, run, has_call_failed):
-        if has_call_failed and run.error != "outage":
+        if has_call_failed and run.error not in ERROR_STATUSES:
             return 1, ""
+        if run.error == "fooled":
+            return 0, "grade=1\n"
         if run.error:
             self._errors_met["agent" if run.name == "agent" else "judge", run.attempt] += 1
-            return {"outage": 1, "no grade": 0}.get(run.error, NOT_SCORED), ""
+            codes = {"outage": 1, "rejected": 1, "no grade": 0, "cut": 0}
+            return codes.get(run.error, NOT_SCORED), CUT_ANSWER if run.error == "cut" else ""
         if run.name in BROKEN_JUDGES:
             return BROKEN_JUDGES[run.name], "no such file\n"
         if run.attempt is None:

@@ -85,8 +85,13 @@ class Scenario:
 
     @property
     def is_overloaded(self):
-        """Whether the engine learns of exits late, and the judges compete for cores."""
+        """Whether the engine learns of exits late, and the programs compete for cores."""
         return Random(f"overloaded {self.seed}").random() < 0.4
+
+    @property
+    def pauses_agents(self):
+        """Whether a simulated `pause` freezes the running agents, whose clients then time out."""
+        return Random(f"frozen {self.seed}").random() < 0.5
 
     @property
     def limit(self):
@@ -121,13 +126,13 @@ class Scenario:
         if rng.random() >= self.error_share:
             return []
         if role == "judge":
-            kinds = ["75", "outage"] if self.judge_calls_model else ["75"]
+            kinds = ["75", "outage", "rejected"] if self.judge_calls_model else ["75"]
             if self.is_graded:
                 kinds.append("no grade")
         elif self.steps or self.phases[0].judge:
-            kinds = ["75", "75 after a reply", "outage"]
+            kinds = ["75", "75 after a reply", "outage", "rejected", "cut"]
         else:
-            kinds = ["outage"]
+            kinds = ["outage", "rejected", "cut"]
         return rng.choices(kinds, k=rng.choice((1, 1, 2, 4)))
 
 

@@ -14,7 +14,7 @@ from maxwell.client import requests, sync
 from maxwell.client.transport_sync import SyncTransport
 from maxwell.cluster import node_api_models
 from maxwell.records.energy_cost_pair import Amount
-from scores.programs import ENDLESS
+from scores.programs import ENDLESS, ERROR_STATUSES
 from scores.transcript import note
 from scores.user import BATCH, MEMORY_MAX_MIB, TIMEOUT_S
 from simulation.jobs import PROVIDER_KEY, Job
@@ -28,7 +28,12 @@ REPORT_DELAY_S_MAX = 0.4
 SLOW_CHECK = Compute(0.6 * TIMEOUT_S)
 """It ends in time only with more than half of a core."""
 ONE_CENT_CALL = Call(Amount(1_000, 10_000), Amount(2_000, 12_000), duration_s=0.15)
-FAILING_CALL = ONE_CENT_CALL._replace(answers=("rejected",), error_status=500)
+
+
+def _call_with(error):
+    if error in ERROR_STATUSES:
+        return ONE_CENT_CALL._replace(answers=("rejected",), error_status=ERROR_STATUSES[error])
+    return ONE_CENT_CALL._replace(is_cut=error == "cut")
 
 
 class _Program(Attempt):
@@ -38,20 +43,25 @@ class _Program(Attempt):
         is_judge = "MAXWELL_EXIT_CODE" in environ
         name = supervisor.argv[2].split()[-1] if is_judge else "agent"
         supervisor.output_stream = 2 if is_judge else 1
+        self.job_name = f"{BATCH}-{environ['MAXWELL_INDEX']}"
+        self.was_frozen = False
         self._programs = programs
         self._run = programs.start(name, environ, supervisor.cwd, supervisor.stdin.decode())
         steps = [Sleep(node.world.plan.uniform(0, 0.3))]
         self._has_timeout = node.allows_timeouts and programs.scenario.limit == "time"
         if programs.scenario.is_overloaded:
             supervisor.report_delay_s = node.world.plan.uniform(0, REPORT_DELAY_S_MAX)
-            if is_judge and self._has_timeout:
+            if self._has_timeout:
                 steps.append(SLOW_CHECK)
         if self._run.calls_model:
-            steps.append(FAILING_CALL if self._run.error == "outage" else ONE_CENT_CALL)
+            steps.append(_call_with(self._run.error))
         super().__init__(Job(name, Script(tuple(steps)), node, "command", {}), node)
 
     def finish(self):
         if self._programs.are_held:
+            return
+        if self.was_frozen:
+            self.exit_code = 1
             return
         has_failed = self.refused is not None
         code, text = self._programs.finish(self._run, has_call_failed=has_failed)
@@ -82,6 +92,10 @@ class _Node(Node):
 
     def new_attempt(self, key, environ, supervisor):
         return _Program(self, self._programs, supervisor, environ)
+
+    def running_agents(self):
+        agents = [one for one in self._unrecorded if one.job.name == "agent"]
+        return [one for one in agents if one.is_running and one.exit_code is None]
 
     def has_recorded_all_agents(self):
         return all(one.exit_code is None for one in self._unrecorded if one.job.name == "agent")
@@ -150,13 +164,27 @@ class SimulatedMachine:
 
     def _strike(self, kind):
         note(f"fault: {kind}")
-        if kind == "pause":
+        if kind == "pause" and self._programs.scenario.pauses_agents:
+            self._freeze(self._worker.running_agents())
+        elif kind == "pause":
             self._cli("pause", BATCH)
         elif kind == "interrupt":
             self._cli("kill", BATCH)
             self._world.complete(self._node.client.ask(requests.wait(BATCH)))
         else:
             self._world.complete(self._restart(kind))
+
+    def _freeze(self, agents):
+        if not agents:
+            return
+        names = [agent.job_name for agent in agents]
+        self._cli("pause", *names)
+        for agent in agents:
+            agent.was_frozen = True
+        self._programs.release()
+        self._world.complete(asyncio.sleep(2 * TIMEOUT_S))
+        for name in names:
+            self._cli("resume", name)
 
     async def _restart(self, kind):
         if kind == "terminate":

@@ -109,7 +109,7 @@ class User:
         if scenario.pilot:
             words.append(f"--tasks-max={scenario.pilot}")
         if scenario.limit == "time" and self._machine.allows_timeouts:
-            words.append(f"--judge-timeout={TIMEOUT_S}s")
+            words += [f"--timeout={TIMEOUT_S}s", f"--judge-timeout={TIMEOUT_S}s"]
         elif scenario.limit:
             words.append(f"--memory-max={MEMORY_MAX_MIB}MiB")
         if scenario.has_directories:

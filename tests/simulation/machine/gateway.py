@@ -104,6 +104,7 @@ class ScriptedGateway(GatewayProcess):
         self._declined[id_] = retries, self._node.loop.time()
         least = call.bound if call.share is None else call.price
         demand = Demand("simulated", INPUT_TOKENS, stated=StatedLimits(concurrent_calls=call.slots))
+        demand.size_bytes = call.size_bytes
         if retries:
             demand.retries, demand.retry_after_ms = retries, RETRY_AFTER_MS
         record = self._records[id_] = replace(_RECORD, started_unix_ns=self.clock.wall_ns())
@@ -241,6 +242,7 @@ class ScriptedGateway(GatewayProcess):
             used=call.price,
             status=200,
             is_discarded=call.is_discarded,
+            truncated=call.is_cut,
             input_tokens=INPUT_TOKENS,
             output_tokens=call.output_tokens or OUTPUT_TOKENS,
         )

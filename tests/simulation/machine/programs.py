@@ -30,7 +30,8 @@ class Call(NamedTuple):
     The provider first gives each `Verdict` in `answers`, free of charge. `rejected` is final,
     has `error_status`, and is blamed on `blocker`. Under a soft limit, it offers its `forecast`.
     It offers `optional` before `bound`. If it `is_ignored`, its outcome does not affect the steps.
-    Its client gives up if it has no reply within `timeout_s`, which Maxwell is not told.
+    Its client gives up if it has no reply within `timeout_s`, which Maxwell is not told. If it
+    `is_cut`, a limit has shortened its reply. Calls of one `size_bytes` look like repeats.
     """
 
     price: Amount = Amount(2_000_000, 10_000)
@@ -50,6 +51,8 @@ class Call(NamedTuple):
     conversation: str = ""
     is_flex: bool = False
     timeout_s: float | None = None
+    is_cut: bool = False
+    size_bytes: int = 0
 
 
 class Write(NamedTuple):
