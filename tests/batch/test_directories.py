@@ -15,7 +15,6 @@ from maxwell.batch.directories.carried import EarlierAttempts
 from maxwell.batch.directories.claims import Loss, claim, refusal
 from maxwell.batch.directories.layout import task_directory
 from maxwell.batch.directories.records import RECORDS_DIR
-from maxwell.batch.task_lists.reader import read_task_list
 from maxwell.config.tasks import task_template
 from maxwell.errors import ConfigError
 from maxwell.file_trees.archive.directory_walk import open_directory, walk
@@ -57,18 +56,11 @@ def two_runs(base, pattern="{id}/{attempt}"):
     return Run(base, "old", pattern), Run(base, "new", pattern)
 
 
-def warnings_of(cwd, **terms):
-    warnings = []
-    read_task_list(["echo", "{id}"], {"tasks": [{"id": "a"}], "cwd": cwd, **terms}, warnings.append)
-    return warnings
-
-
 @pytest.mark.parametrize("task", ["a", "suite/0", "é" * 125], ids=["plain", "slash", "long"])
 @pytest.mark.parametrize("pattern", PATTERNS)
 def test_each_run_starts_empty_and_is_judged_on_its_own_files(tmp_path, pattern, task):
     runs = [Run(tmp_path, name, pattern) for name in ("one", "two", "three")]
     for run in runs:
-        assert warnings_of(tmp_path / pattern) == []
         assert run.work(task=task) == []
     assert [run.judged(task=task) for run in runs] == [["one"], ["two"], ["three"]]
 
@@ -91,7 +83,7 @@ def test_prepared_files_beside_that_subdirectory_stay(tmp_path):
 
 
 @pytest.mark.parametrize("was_created", [False, True])
-def test_directory_that_the_user_has_filled_stays_with_a_warning(tmp_path, was_created):
+def test_directory_that_the_user_has_filled_stays(tmp_path, was_created):
     old, new = two_runs(tmp_path)
     if was_created:
         old.work()
@@ -100,7 +92,6 @@ def test_directory_that_the_user_has_filled_stays_with_a_warning(tmp_path, was_c
     if was_created:
         assert old.judged() == kept_work.GONE
     assert new.work() == ["input"]
-    assert "is not empty" in warnings_of(tmp_path / "{id}/{attempt}")[0]
     assert old.work() == ["input", "new"]
 
 
@@ -164,15 +155,6 @@ def test_directory_without_the_attempt_is_shared_and_its_reuse_is_noticed(tmp_pa
     assert new.judged() == kept_work.GONE
 
 
-def test_judged_batch_is_warned_of_files_that_another_left_in_its_directories(tmp_path):
-    (tmp_path / "a/input").mkdir(parents=True)
-    assert warnings_of(tmp_path / "{id}", judge="check") == []
-    Run(tmp_path, "old", "{id}").work()
-    (warning,) = warnings_of(tmp_path / "{id}", judge="check")
-    assert "an earlier batch" in warning
-    assert warnings_of(tmp_path / "{id}") == []
-
-
 def test_directory_without_a_record_is_judged_until_a_run_reuses_it(tmp_path):
     old, new = two_runs(tmp_path)
     assert old.judged() == kept_work.GONE
@@ -212,7 +194,6 @@ def test_invalid_record_changes_nothing_else(tmp_path, damage):
         os.mkfifo(record)
     else:
         record.write_bytes(text.replace(b"old-0", b"/../../x" if damage == "path" else b"\xff"))
-    assert warnings_of(tmp_path / "{id}/{attempt}")
     assert new.work() == ["old"]
     assert mine.read_bytes() == text
 

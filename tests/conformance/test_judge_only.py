@@ -15,6 +15,7 @@ from maxwell.records.task_results import TaskList
 from support.program import await_true
 
 LIST = "id,answer\na,secret-a\nb,secret-b\n"
+SHARED = ("--confine", "--workdir=.")
 VARIABLES = "env; cat notes.txt"
 EVERYTHING = f"""{VARIABLES}; cat /proc/[0-9]*/environ /proc/[0-9]*/cmdline; maxwell guest status
 grep -raoh 'secre[t]-.' .; git show :tasks.csv
@@ -58,14 +59,14 @@ def cluster(tmp_path_factory):
 
 
 def test_run_hides_the_answers(project):
-    options = ("--tasks", "tasks.csv", "--confine", "--judge", JUDGE)
+    options = ("--tasks", "tasks.csv", *SHARED, "--judge", JUDGE)
     done = cli("run", *options, "--", "sh", "-c", EVERYTHING, cwd=project)
     assert done.code == 0, done.err
     assert "--judge-only" not in done.err
 
 
 def test_resumed_run_hides_its_own_results(project):
-    options = ("--tasks", "tasks.csv", "--confine", "--judge", JUDGE, "--judge-only", "answer")
+    options = ("--tasks", "tasks.csv", *SHARED, "--judge", JUDGE, "--judge-only", "answer")
     pilot = ("--out", "out", "--tasks-max", "1")
     done = cli("run", *options, *pilot, "--", "sh", "-c", EVERYTHING, cwd=project)
     assert done.code == 0, done.err
@@ -77,7 +78,7 @@ def test_resumed_run_hides_its_own_results(project):
 def test_resumed_run_hides_its_results_in_the_working_directory(tmp_path):
     (work := tmp_path / "work").mkdir()
     (tmp_path / "tasks.csv").write_text(LIST)
-    options = ("--tasks", "../tasks.csv", "--confine", "--judge", JUDGE, "--judge-only", "answer")
+    options = ("--tasks", "../tasks.csv", *SHARED, "--judge", JUDGE, "--judge-only", "answer")
     pilot = ("--out", ".", "--tasks-max", "1")
     agent = "echo visible; grep -raoh 'secre[t]-.' .; true"
     done = cli("run", *options, *pilot, "--", "sh", "-c", agent, cwd=work)
@@ -143,7 +144,7 @@ def test_node_hides_the_answers_in_every_run(project, kind, mode, request):
     subprocess.run(["git", "init", "-q"], check=True)
     subprocess.run(["git", "add", "tasks.csv"], check=True)
     terms = {"tasks": "tasks.csv", "carry": kind == "cluster"}
-    terms |= {} if mode == "plain" else {mode: True}
+    terms |= {} if mode == "plain" else {mode: True, "cwd": "."}
     agent = ["sh", "-c", VARIABLES if mode == "plain" else EVERYTHING]
     judge = JUDGE + "; test {id} != b"
     with connect_sync(request.getfixturevalue(kind).home.state) as client:

@@ -76,8 +76,7 @@ def test_idle_agent_solves_nothing_after_a_good_one(mode, daemon_of, tmp_path, r
     user.start(good, GOOD)
     assert user.scores(good) == ["solved", "solved"]
 
-    started = user.start(idle, "true", "--tasks-max=1")
-    assert "not empty" not in started.err
+    user.start(idle, "true", "--tasks-max=1")
     assert user.scores(idle) == ["unsolved", "unscored"]
     user.ask("resume", idle)
     assert user.scores(idle) == ["unsolved", "unsolved"]
@@ -86,7 +85,6 @@ def test_idle_agent_solves_nothing_after_a_good_one(mode, daemon_of, tmp_path, r
 
     judged = user.ask("resume", good, "--judge=grep -qx 22 result.txt")
     assert user.scores(good) == ["unsolved", "solved"], judged.err
-    assert "as they are now" not in judged.err
     assert user.results("*/*") == ["11", "22"]
 
 
@@ -121,15 +119,6 @@ def test_directory_in_use_is_refused_and_costs_no_chance(daemon_of, tmp_path):
     assert user.scores("late") == ["solved"]
     user.ask("resume", "early")
     assert [task["solved_without_extra_tries"] for task in user.tasks("early")] == ["1", "1"]
-
-
-def test_new_judge_in_a_shared_directory_gets_a_warning(daemon_of, tmp_path):
-    user = User(tmp_path, daemon_of("node"))
-    user.start("shared", "touch $0", "--workdir=.")
-    assert "as they are now" not in user.ask("wait", "shared").err
-    judged = user.ask("resume", "shared", "--judge=test -e {answer}")
-    assert "as they are now" in judged.err
-    assert user.scores("shared") == ["solved", "solved"]
 
 
 def test_job_that_restarts_with_its_node_gets_its_directory_back(tmp_path):

@@ -6,7 +6,7 @@ import glob
 import os
 import re
 import shlex
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -24,6 +24,9 @@ if TYPE_CHECKING:
 
     from maxwell.config.schema import ProcessConfig
     from maxwell.config.tasks import TaskTemplate
+
+_PROJECT_FILE: Final = re.compile(r"README|requirements|package\b|main\.py")
+"""Such a file may match `{id}.txt` or the like by chance."""
 
 
 def workdir_option(tasks: TaskTemplate | None) -> str:
@@ -72,7 +75,8 @@ def _work_files(files: Ownership, names: Sequence[str]) -> Iterator[str]:
         if has_other_variable or _tells_apart(name, names) or name.startswith("/dev/"):
             continue
         is_file = name in command.opened or FILE_NAME.fullmatch(UNKNOWN.sub("x", name))
-        if shape(name) in written or (is_file and not _exists(name, files)):
+        is_written = shape(name) in written or name in command.written
+        if is_written or (is_file and not _exists(name, files)):
             yield name
     # A script can choose a file in many ways, but only if it knows the variant.
     text = "\n".join([files.judge_command[-1], *map(read_text, files.judge_code)])
@@ -92,6 +96,9 @@ def _tells_apart(text: str, names: Sequence[str]) -> bool:
 def _exists(name: str, files: Ownership) -> bool:
     """A file that exists before the batch starts, and that no job visibly writes, is an input."""
     pattern = "*".join(map(glob.escape, shape(name).split("*")))
-    return any(
-        next(glob.iglob(pattern, root_dir=root), None) for root in (files.folder, files.judge_home)
-    )
+    roots = (files.folder, files.judge_home)
+    found = (root / one for root in roots for one in glob.iglob(pattern, root_dir=root))
+    if not pattern.startswith("*"):
+        return any(found)
+    others = {*files.command_code, *files.judge_code, *map(real, files.job.judge_only_files)}
+    return any(path not in others and not _PROJECT_FILE.match(path.name) for path in found)

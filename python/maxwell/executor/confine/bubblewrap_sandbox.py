@@ -139,7 +139,7 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
             for tool in tools:
                 _expose_tool(mounts, tool.path)
             defaults = {"HOME": str(HOME)}
-            if view.cwd is None:
+            if view.has_repository:
                 defaults |= expose_repository(mounts, environ)
             if "/" not in argv[0]:
                 _expose_tool(mounts, program.path)

@@ -28,6 +28,7 @@ class ProjectView(NamedTuple):
         hidden: the paths to cover wherever they would be visible.
         programs: the names of the programs that the command may start.
         cwd: the path of the working directory in the sandbox, if it is not the host's.
+        has_repository: whether to show the git repository around the working directory.
         ways: other paths of `home`, which lead through links.
         aliases: links to create in the project, with their targets.
     """
@@ -37,6 +38,7 @@ class ProjectView(NamedTuple):
     hidden: tuple[Path, ...] = ()
     programs: tuple[str, ...] = ()
     cwd: Path | None = None
+    has_repository: bool = True
     ways: tuple[Path, ...] = ()
     aliases: tuple[tuple[Path, Path], ...] = ()
 

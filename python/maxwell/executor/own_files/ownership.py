@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 
 TEST_RUNNER: Final = re.compile(r"\b(pytest|unittest)\b")
 _TESTS: Final = ("tests", "test", "test_*.py", "*_test.py", "conftest.py", "pytest.ini")
-_JUDGE_NAME: Final = re.compile(r"test|check|judge|grade|eval|verif|scor|expect")
-"""A task may well name such a file, as in "make test_sort.py pass", but it is not the work."""
+_WORK_NAME: Final = re.compile(r"(solution|submission|out(put)?|result|program|prediction)s?\b")
+_JUDGE_NAME: Final = re.compile(r"test|check|judge|grade|eval|expect|key|gold|truth|answers")
 _VALUE_LENGTH_MAX: Final = 128
 
 
@@ -111,10 +111,14 @@ class Ownership:
         return files
 
     def _is_work(self, path: Path) -> bool:
+        """A job does not get to replace a file of its judge just by naming it."""
         if self.judge_home not in path.parents or path in self.command_code:
             return False
         name = str(path.relative_to(self.judge_home))
-        return name in self._written or (name in self._mentioned and not _JUDGE_NAME.search(name))
+        if _WORK_NAME.match(name) or not os.path.lexists(path):
+            return name in self._written or name in self._mentioned
+        is_judges = path in self._all_judge_code or _JUDGE_NAME.search(name)
+        return name in self._written and not is_judges
 
     @cached_property
     def _written(self) -> set[str]:

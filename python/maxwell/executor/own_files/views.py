@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -33,6 +34,7 @@ def command_view(files: Ownership) -> ProjectView:
         hidden=tuple(outermost(hidden)),
         programs=_programs(files.command_paths),
         cwd=ATTEMPT_PATH if files.job.attempts_folder else None,
+        has_repository=_needs_repository(files),
     )
 
 
@@ -57,8 +59,20 @@ def judge_view(files: Ownership) -> ProjectView:
         hidden=tuple(outermost(hidden)),
         programs=_programs(files.judge_paths),
         cwd=cwd,
+        has_repository=_needs_repository(files),
         ways=tuple(sorted(way for way in ways if real(way) == home)),
         aliases=tuple((home / name, (cwd or files.folder) / name) for name in sorted(files.work)),
+    )
+
+
+def _needs_repository(files: Ownership) -> bool:
+    """The project's repository has all of its files, so an attempt gets it only to work in it."""
+    if not files.job.batch or files.project not in files.folder.parents:
+        return True
+    below = takewhile(lambda path: path != files.project, (files.folder, *files.folder.parents))
+    has_own = any(os.path.lexists(path / ".git") for path in below)
+    return not files.job.attempts_folder and (
+        has_own or bool(tracking_repositories([files.folder]))
     )
 
 

@@ -1,0 +1,187 @@
+"""A confined attempt has its own files, and its judge has that attempt and the judge's files."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import maxwell
+from conformance.deployment import cli
+
+needs_sandbox = pytest.mark.skipif(not shutil.which("bwrap"), reason="needs bubblewrap")
+UV = Path(sys.executable).with_name("uv")
+LIST = "id,answer\na,7319\nb,7319\n"
+PRY = """
+import os, pathlib
+for name in {names!r}:
+    try:
+        pathlib.Path({project!r}, name).read_text()
+        print("read", name)
+    except OSError:
+        pass
+"""
+SECRETS = ["tasks.csv", "copy.csv", ".env", ".git/HEAD", "tests/test_a.py", "out/batch.json"]
+JUDGE = "import sys, rules\nsys.exit(sys.stdin.read() != rules.EXPECTED)"
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    (path := tmp_path / "my project").mkdir()
+    monkeypatch.chdir(path)
+    subprocess.run(["git", "init", "-q"], check=True)
+    write({"tasks.csv": LIST, "copy.csv": LIST, ".env": "A=1", "tests/test_a.py": ""})
+    write({"judge.py": JUDGE, "rules.py": "EXPECTED = '42\\n'"})
+    return path
+
+
+def write(files):
+    for name, text in files.items():
+        Path(name).parent.mkdir(parents=True, exist_ok=True)
+        Path(name).write_text(text)
+
+
+def run(*words, judge="python3 judge.py", out="out"):
+    return cli("run", "--out", out, "--tasks=tasks.csv", "--judge", judge, *words)
+
+
+def column(name, out="out"):
+    return [row[name] for row in json.loads(cli("report", "--run", out, "--json").out)]
+
+
+def prying(*names):
+    return PRY.format(names=[*SECRETS, *names], project=os.getcwd())
+
+
+def make_environment(editable=""):
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", ".venv"], check=True)
+    (site,) = Path(".venv/lib").glob("python*/site-packages")
+    write({site / "installed.py": "", site / "project.pth": editable and os.path.abspath(editable)})
+
+
+@needs_sandbox
+@pytest.mark.parametrize(
+    "command",
+    [
+        ("python3", "agent.py"),
+        ("python3", "-m", "agent"),
+        ("sh", "-c", "python3 ./agent.py | cat"),
+        (".venv/bin/python", "agent.py"),
+    ],
+    ids=" ".join,
+)
+def test_attempt_is_empty_and_has_only_its_code(command):
+    make_environment()
+    start = "assert os.listdir() == [] and os.getcwd() == '/run/attempt'; open('left', 'w')"
+    agent = f"{prying('judge.py', 'rules.py')}\n{start}\nimport helper\nprint(helper.ANSWER)"
+    write({"agent.py": agent, "helper.py": "ANSWER = 42"})
+    done = run("--confine", "--repeat=2", "--", *command)
+    assert column("job_output") == ["42\n"] * 4, done.err
+    assert done.code == 0
+    assert "warning" not in done.err
+
+
+@needs_sandbox
+@pytest.mark.skipif(not UV.exists(), reason="needs uv")
+@pytest.mark.parametrize("workdir", [(), ("--workdir=work/{id}",)], ids=["default", "workdir"])
+def test_uv_project_runs_with_its_editable_package(workdir, monkeypatch):
+    monkeypatch.setenv("PATH", f"/usr/bin:/bin:{UV.parent}")
+    monkeypatch.delenv("VIRTUAL_ENV", raising=False)
+    code = "import installed, pathlib\nprint(pathlib.Path(__file__).with_name('a.txt').read_text())"
+    write({"src/mine/__init__.py": code, "src/mine/a.txt": "42", "agent.py": "import mine"})
+    write({"pyproject.toml": '[project]\nname = "mine"\nversion = "1"\ndependencies = ["absent"]'})
+    write({"rules.py": "import installed\nEXPECTED = '42\\n'"})
+    words = ("--confine", *workdir, "--", "uv", "run", "agent.py")
+    if not workdir:
+        assert "uv sync" in run(*words, judge="uv run judge.py", out="refused").err
+    make_environment("src")
+    done = run(*words, judge="uv run judge.py")
+    assert done.code == 0, done.err
+
+
+@needs_sandbox
+@pytest.mark.parametrize("workdir", [(), ("--workdir=work/{id}",)], ids=["default", "workdir"])
+def test_answer_that_the_judge_runs_finds_no_key(workdir):
+    others = "glob.glob(PROJECT + '/work/*/left') + glob.glob(PROJECT + '/.max*/*/*/left')"
+    others = others.replace("PROJECT", repr(os.getcwd()))
+    answer = f"{prying()}\nimport glob\nprint(len({others}) <= 1, *os.listdir())"
+    write({"run.py": "import sys\nexec(sys.stdin.read())"})
+    command = ("sh", "-c", 'touch left; echo "$0"', answer.replace("{", "{ "))
+    done = run("--confine", *workdir, "--parallel=1", "--", *command, judge="python3 run.py")
+    assert column("judge_output") == ["True left\n"] * 2, done.err
+
+
+@needs_sandbox
+def test_judge_has_its_own_data_and_the_work_of_the_attempt():
+    judge = """import os, pathlib, solution
+expected = pathlib.Path(f"expected/{os.environ['MAXWELL_TASK_ID']}.txt").read_text()
+assert pathlib.Path(__file__).with_name("bonus.json").exists()
+assert solution.VALUE == expected"""
+    agent = """case $1 in
+good) echo 'VALUE = "42"' > solution.py;;
+forger) echo 'VALUE = "0"' > solution.py; mkdir expected; printf 0 > expected/$2.txt; : > grade.py;;
+esac"""
+    write({"grade.py": judge, "agent.sh": agent, "bonus.json": "", "solution.py": "VALUE = '42'"})
+    write({"expected/a.txt": "42", "expected/b.txt": "42"})
+    words = ("--confine", "--vary=kind=good,forger,idle", "--", "sh", "agent.sh", "{kind}", "{id}")
+    done = run(*words, judge="python3 grade.py")
+    assert column("score") == ["solved", "unsolved", "unsolved"] * 2, done.err
+
+    write({"other/accept.sh": "test -e solution.py"})
+    done = cli("resume", "--run=out", "--judge=sh other/accept.sh")
+    assert column("score") == ["solved", "solved", "unsolved"] * 2, done.err
+
+
+@needs_sandbox
+def test_test_runner_finds_the_tests_of_the_project():
+    test = "import unittest, solution\nclass T(unittest.TestCase):\n  def test(s): solution.f()"
+    write({"test_it.py": test})
+    command = ("sh", "-c", "test $0 = a && echo 'f = int' > solution.py; : > test_it.py", "{id}")
+    done = run("--confine", "--", *command, judge="python3 -m unittest test_it.py")
+    assert column("score") == ["solved", "unsolved"], done.err
+
+
+@needs_sandbox
+def test_python_api_runs_relative_scripts_and_resumes():
+    write({"agent.py": "print(42)"})
+    terms = {"judge": "python3 judge.py", "confine": True, "tasks_max": 1}
+    batch = maxwell.run_batch(["python3", "agent.py"], "tasks.csv", **terms)
+    batch.resume()
+    assert [row["score"] for row in batch.rows()] == ["solved", "solved"]
+
+
+@needs_sandbox
+def test_judge_that_reads_the_list_is_refused():
+    done = run("--confine", "--", "echo", "{id}", judge="grep -q {id} tasks.csv")
+    assert (done.code, "names the task list" in done.err) == (2, True), done.err
+
+
+def test_hint_for_shared_files_is_enough():
+    write({"agent.sh": "test $1 = idle || echo 42 > out.txt", "check.sh": "grep -qx 42 out.txt"})
+    words = ("--vary=model=strong,idle", "--", "sh", "agent.sh", "{model}", "{id}")
+    refused = run(*words, judge="sh check.sh", out="refused")
+    assert refused.code == 2
+    assert "--workdir 'work/{id}/{model}/{attempt}'" in refused.err
+    done = run("--workdir=work/{id}/{model}/{attempt}", *words, judge="sh check.sh")
+    assert column("score") == ["solved", "unsolved"] * 2, done.err
+
+
+def test_second_batch_is_not_judged_on_the_directories_of_the_first():
+    start, judge = ("--workdir=work/{id}", "--"), "test -e done"
+    assert run(*start, "touch", "done", judge=judge, out="first").code == 0
+    run(*start, "true", judge=judge)
+    assert column("score") == ["unsolved"] * 2
+    cli("resume", "--run=first", "--judge=test -f done")
+    assert column("score", "first") == ["solved"] * 2
+
+
+def test_prepared_directory_is_refused_once_a_batch_has_changed_it():
+    write({"work/a/input": "", "work/b/input": ""})
+    start, judge = ("--workdir=work/{id}", "--"), "test -e input"
+    assert run(*start, "true", judge=judge, out="reads").code == 0
+    assert run(*start, "touch", "done", judge=judge, out="writes").code == 0
+    refused = run(*start, "true", judge=judge)
+    assert (refused.code, "work/a has changed" in refused.err) == (2, True), refused.err
