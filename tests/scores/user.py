@@ -90,6 +90,8 @@ class User:
 
     def _judge_options(self, phase):
         options = [f"--judge={shlex.join([*self._machine.program, phase.judge])}"]
+        if self._scenario.limit == "time" and self._machine.allows_timeouts:
+            options.append(f"--judge-timeout={TIMEOUT_S}s")
         if self._scenario.is_graded:
             options.append(r"--grade=grade=(\S+)")
         return options
@@ -109,7 +111,7 @@ class User:
         if scenario.pilot:
             words.append(f"--tasks-max={scenario.pilot}")
         if scenario.limit == "time" and self._machine.allows_timeouts:
-            words += [f"--timeout={TIMEOUT_S}s", f"--judge-timeout={TIMEOUT_S}s"]
+            words.append(f"--timeout={TIMEOUT_S}s")
         elif scenario.limit:
             words.append(f"--memory-max={MEMORY_MAX_MIB}MiB")
         if scenario.has_directories:
