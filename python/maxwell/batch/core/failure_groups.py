@@ -48,7 +48,7 @@ def failure_of(result: TaskResult) -> FailureGroup:
         reason, error = reason if attempt and attempt.obstacle else "", ""
     reason = "" if reason in _PLAIN_REJECTIONS else reason.removeprefix("not scored: ")
     name, _, message = error.partition(": ")
-    if reason.endswith(f" raised {name}"):
+    if reason.endswith(f" raised {name}") or f" crashed with {name} (" in reason:
         error = message
     return FailureGroup(
         count=1,
