@@ -12,7 +12,7 @@ from maxwell.cluster.jobs import local, result_store
 from maxwell.cluster.jobs.file_transfer import JobFiles
 from maxwell.cluster.ledger.store import Head
 from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS
-from maxwell.config.job_options import PRELOAD_SCHEMA, SCHEMA_MIN
+from maxwell.config.job_options import PRELOAD_SCHEMA, SCHEMA_MIN, SCORES_SCHEMA
 from maxwell.records.task_results import TaskList
 from simulation.jobs import PROVIDER_KEY
 from simulation.machine.programs import Call, Script, Sleep, Write
@@ -281,6 +281,16 @@ async def test_ledger_with_a_graded_batch_is_closed_to_0_5_0(world):
     assert not is_readable_by_0_5_0(world, a)
     await finish(batch)
     assert stored_rows(world)["eval-1"].schema == PRELOAD_SCHEMA
+
+
+@pytest.mark.slow
+@simulated
+async def test_ledger_with_a_judges_time_limit_is_closed_to_0_6_0(world):
+    (a,) = await funded_cluster(world, "a")
+    batch = await world.send(define(world, a, judge_timeout="1h", grade="grade: (.+)"))
+    assert not is_readable(world, a, known_prefix="schema9-")
+    await finish(batch)
+    assert stored_rows(world)["eval-1"].schema == SCORES_SCHEMA
 
 
 @pytest.mark.slow

@@ -6,7 +6,8 @@ forget its variants or take a soft limit for a hard one. So a ledger with such a
 
 A node of 0.5.0 cannot read the jobs of a batch with `preload`, `grade` or `transcripts`, whose
 ledger needs `PRELOAD_SCHEMA`. So does a batch with `repeat`, `shuffle` or `solved_min`, which it
-would misread.
+would misread. A node of 0.6.0 would drop `judge_timeout` and `grade_max`, whose ledger needs
+`SCORES_SCHEMA`.
 """
 
 from __future__ import annotations
@@ -41,6 +42,11 @@ def schema9_keys(before: tuple[str, ...], changes: Rows) -> tuple[str, ...]:
     return _matching_keys(before, changes, _needs_schema9)
 
 
+def schema10_keys(before: tuple[str, ...], changes: Rows) -> tuple[str, ...]:
+    """Returns the keys of the portable batches that need `SCORES_SCHEMA`, likewise."""
+    return _matching_keys(before, changes, _needs_schema10)
+
+
 def _matching_keys(
     before: tuple[str, ...], changes: Rows, matches: Callable[[str, bytes], bool]
 ) -> tuple[str, ...]:
@@ -63,6 +69,14 @@ def _needs_schema9(key: str, value: bytes) -> bool:
         cursor = _cursor_with_work_left(_decode_record(value))
         return cursor is not None and _has_order_or_threshold(cursor)
     return False
+
+
+def _needs_schema10(key: str, value: bytes) -> bool:
+    if not key.startswith("batches/"):
+        return False
+    template = _decode_template(value)
+    config = template.config
+    return template.is_portable and bool(config.judge_timeout_ns or config.grade_max)
 
 
 def _has_order_or_threshold(cursor: BatchCursor) -> bool:

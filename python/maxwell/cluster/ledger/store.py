@@ -17,7 +17,7 @@ from nats.errors import Error as NatsError
 from nats.js.errors import APIError, NotFoundError
 
 from maxwell.cluster.core.state_schema import JUDGING_SCHEMA
-from maxwell.cluster.ledger.restrictions import restricted_keys, schema9_keys
+from maxwell.cluster.ledger.restrictions import restricted_keys, schema9_keys, schema10_keys
 from maxwell.cluster.transport.jetstream import (
     DELETE_MARKER_TTL_S,
     REQUEST_TIMEOUT_S,
@@ -26,7 +26,7 @@ from maxwell.cluster.transport.jetstream import (
     key_of,
 )
 from maxwell.cluster.transport.payload_limit import data_bytes_max
-from maxwell.config.job_options import PRELOAD_SCHEMA, SCHEMA_MIN
+from maxwell.config.job_options import PRELOAD_SCHEMA, SCHEMA_MIN, SCORES_SCHEMA
 from maxwell.daemon.rpc.ledger_messages import Rows, apply_changes
 
 if TYPE_CHECKING:
@@ -37,7 +37,12 @@ TAIL_BYTES_MAX: Final = 4 << 10
 """Size above which the changes in the head move to a chunk."""
 CHANGE_CHUNKS: Final = 64
 """A new snapshot is due after this many chunks of changes for each chunk of the snapshot."""
-_PREFIXES: Final = {SCHEMA_MIN: "", JUDGING_SCHEMA: "restricted-", PRELOAD_SCHEMA: "schema9-"}
+_PREFIXES: Final = {
+    SCHEMA_MIN: "",
+    JUDGING_SCHEMA: "restricted-",
+    PRELOAD_SCHEMA: "schema9-",
+    SCORES_SCHEMA: "schema10-",
+}
 """Precedes the generation in the stored head of a ledger that needs the schema.
 
 An earlier release reads a ledger before it claims it, and finds no chunks under an unknown prefix.
@@ -61,10 +66,14 @@ class Version(msgspec.Struct, frozen=True):
     """See `restricted_keys`."""
     preloading: tuple[str, ...] = ()
     """See `schema9_keys`."""
+    scoring: tuple[str, ...] = ()
+    """See `schema10_keys`."""
 
     @property
     def schema(self) -> int:
         """The schema that its holder must support."""
+        if self.scoring:
+            return SCORES_SCHEMA
         if self.preloading:
             return PRELOAD_SCHEMA
         return JUDGING_SCHEMA if self.restricted else SCHEMA_MIN
@@ -75,6 +84,7 @@ class Version(msgspec.Struct, frozen=True):
             self,
             restricted=restricted_keys(self.restricted, changes),
             preloading=schema9_keys(self.preloading, changes),
+            scoring=schema10_keys(self.scoring, changes),
         )
 
     @property
