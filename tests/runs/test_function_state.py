@@ -231,6 +231,7 @@ def test_every_generator_differs_between_tasks_and_repeats_with_its_seed(run):
         numpy.random.seed(0)
         held = random.Random(0)
         legacy = numpy.random.RandomState(0)
+        legacy.randn()
 
         def make(enclosed, parent):
             def ask(row, default=random.Random(0)):
@@ -238,7 +239,7 @@ def test_every_generator_differs_between_tasks_and_repeats_with_its_seed(run):
                 own = random.Random(1)
                 return [
                     own.random(), random.random(), uniform(), choices(range(10**9))[0], rand(),
-                    held.random(), legacy.rand(), enclosed.random(), parent.spawn(1)[0].random(),
+                    held.random(), legacy.randn(), enclosed.random(), parent.spawn(1)[0].random(),
                     default.random(), seeded.RNG.random(), seeded.draw(), late.RNG.random(),
                 ]
             return ask

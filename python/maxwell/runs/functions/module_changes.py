@@ -241,7 +241,7 @@ def _with_settings(libraries: Collection[str]) -> list[str]:
     return [
         name
         for name, module in sorted(sys.modules.copy().items())
-        if name.partition(".")[0] in packages and isinstance(module, ModuleType)
+        if name.partition(".")[0] in packages and hasattr(module, "__dict__")
         if name in libraries or name in packages or _SETTINGS_MODULE.fullmatch(name)
     ]
 

@@ -89,7 +89,7 @@ class ModuleStates:
         return {step: self._state((*path, step), value) for step, value in parts.items()}
 
     def _state(self, path: Path, value: Any) -> State:
-        kind: Any = type(value)  # pyright: ignore[reportUnknownVariableType]
+        kind = _kind(value)
         name = f"{kind.__module__}.{kind.__qualname__}"
         if (text := self._whole(path, value)) is not None:
             return State(name, text)
@@ -105,12 +105,12 @@ class ModuleStates:
         if type(value) in _SCALARS or _is(value, PurePath | Enum):
             return hex(value) if type(value) is int else repr(value)
         if _is(value, ModuleType):
-            return str(vars(value).get("__name__"))
+            return str(_variables(value).get("__name__"))
         if len(path) > _DEPTH_MAX or type(value).__name__ in _COMPILED:
             return ""
         if _is(value, _ROUTINES):
             return self._routine(path, value)
-        if is_client(type(value)):
+        if is_client(_kind(value)):
             public = {k: v for k, v in _variables(value).items() if not k.startswith("_")}
             settings = sorted((k, v) for k, v in public.items() if type(v) in _SCALARS)
             return repr([settings, str(_variables(value).get("_base_url"))])
@@ -130,7 +130,7 @@ class ModuleStates:
             module = value.__globals__["__name__"]
         if module not in self._own and path[0][1] not in self._own:
             return ""  # Libraries patch each other on import.
-        if _is(holder, random.Random) or hasattr(type(holder), "standard_normal"):
+        if _is(holder, random.Random) or hasattr(_kind(holder), "standard_normal"):
             return f"{name} {_digest(holder)}"
         if _is(value, MethodType) and type(holder).__module__ in self._own:
             return None
@@ -142,7 +142,7 @@ class ModuleStates:
 
     def _is_opaque(self, value: Any) -> bool:
         """Returns whether only an object's pickle shows its value, as for a date or an array."""
-        kind: Any = type(value)  # pyright: ignore[reportUnknownVariableType]
+        kind = _kind(value)
         if _is(value, (dict, list, tuple, CellType, *_FIXED)) or kind is SimpleNamespace:
             return False
         if _is(value, (*_SCALARS, random.Random)) or hasattr(kind, "__array__"):
@@ -155,7 +155,7 @@ class ModuleStates:
     def _split(self, path: Path, value: Any) -> tuple[str, dict[Step, Any]]:
         """Returns what else describes a value, and its parts."""
         if _is(value, dict):
-            return "", {("item", key): one for key, one in dict.copy(value).items()}
+            return "", {("item", key): one for key, one in list(value.items())}
         if _is(value, list | tuple):
             return str(len(value)), {("item", index): one for index, one in enumerate(value)}
         if _is(value, CellType):
@@ -164,13 +164,14 @@ class ModuleStates:
         if _is(value, FunctionType):
             return _function_text(value), _function_parts(value)
         if _is(value, type):
+            members: dict[str, Any] = dict(value.__dict__)
             return f"{value.__module__}.{value.__qualname__}", {
                 ("attribute", name): one
-                for name, one in vars(value).items()
+                for name, one in members.items()
                 if _is(one, FunctionType) or not name.startswith(("__", "_abc_"))
                 if not name.startswith("__annotate")
             }
-        if names := _FIXED.get(type(value)):  # pyright: ignore[reportUnknownArgumentType]
+        if names := _FIXED.get(_kind(value)):
             return "", {("fixed", name): getattr(value, name) for name in names}
         parts = {("variable", name): one for name, one in _variables(value).items()}
         parts |= {("attribute", name): one for name, one in _slots(value).items()}
@@ -190,6 +191,10 @@ def is_private(owner: object, step: Step) -> bool:
 def without_addresses(text: str) -> str:
     """Libraries put `id()` and the time into their internal names."""
     return _ADDRESS.sub("", text)
+
+
+def _kind(value: object) -> Any:
+    return type(value)
 
 
 def _is(value: object, kinds: Any) -> bool:
@@ -237,7 +242,8 @@ def _function_parts(function: FunctionType) -> dict[Step, Any]:
 def _digest(value: object) -> str:
     """Returns the digest of a value's pickle; empty if it has none."""
     digest = hashlib.sha256()
-    pickler = pickle.Pickler(SimpleNamespace(write=digest.update))
+    file: Any = SimpleNamespace(write=digest.update)
+    pickler = pickle.Pickler(file)
     pickler.fast = True  # Otherwise it matters which equal strings are one object.
     try:
         pickler.dump(value)

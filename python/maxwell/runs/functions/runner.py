@@ -50,7 +50,7 @@ class _Generators:
     """Gives each job its own random numbers, where a loop would go on in one sequence.
 
     A generator that was copied, or that a module seeds on import, starts alike in every job. It is
-    seeded again from its next number and the attempt, so a seeded script stays repeatable.
+    seeded again from its state and the attempt, so a seeded script stays repeatable.
     """
 
     def __init__(self) -> None:
@@ -64,50 +64,56 @@ class _Generators:
         if not attempt:
             yield
             return
-        before = self._states()
+        before = _generator_states()
         try:
             yield
         finally:
             self.attempt = attempt
-        for generator, state in self._states().items():
+        for generator, state in _generator_states().items():
             if before.get(generator) != state:
                 self._seed(generator)
-
-    @staticmethod
-    def _states() -> dict[Any, bytes]:
-        """Only the garbage collector knows all generators, and it omits the preloaded ones."""
-        readers: dict[type, Any] = {}
-        found: list[Any] = []
-        if random := sys.modules.get("random"):
-            readers[random.Random] = random.Random.getstate
-            found.append(random._inst)
-        if numpy := sys.modules.get("numpy.random"):
-            readers[numpy.BitGenerator] = lambda generator: generator.state
-            found.append(numpy.get_bit_generator())
-        if torch := sys.modules.get("torch"):
-            readers[torch.Generator] = lambda generator: generator.get_state().tolist()
-            found.append(torch.default_generator)
-        kinds = tuple(readers)
-        found += (one for one in gc.get_objects() if issubclass(type(one), kinds))
-        return {
-            one: pickle.dumps(read(one))
-            for one in found
-            for kind, read in readers.items()
-            if isinstance(one, kind)
-        }
 
     def _seed(self, generator: Any) -> None:
         import random
 
-        def mixed(number: object) -> int:
-            return random.Random(f"{number} {self.attempt}").getrandbits(63)  # noqa: S311
-
+        seed = random.Random(f"{_state_of(generator)} {self.attempt}").getrandbits(63)  # noqa: S311
         if isinstance(generator, random.Random):
-            random.Random.seed(generator, mixed(random.Random.getrandbits(generator, 128)))
+            random.Random.seed(generator, seed)
+        elif hasattr(generator, "manual_seed"):
+            generator.manual_seed(seed)
         elif hasattr(generator, "random_raw"):
-            generator.__init__(mixed(generator.random_raw(4).tolist()))
-        else:
-            generator.manual_seed(mixed(generator.get_state().tolist()))
+            generator.__init__(seed)  # NumPy has no other way to seed one in place.
+        elif generator.get_state(legacy=False)["has_gauss"]:
+            generator.standard_normal()  # A `RandomState` keeps one, apart from its generator.
+
+
+def _generator_states() -> dict[Any, str]:
+    """Only the garbage collector knows all generators, and it omits the preloaded ones."""
+    kinds: tuple[type, ...] = ()
+    found: list[Any] = []
+    if random := sys.modules.get("random"):
+        kinds += (random.Random,)
+        found.append(random._inst)
+    if numpy := sys.modules.get("numpy.random"):
+        kinds += (numpy.BitGenerator, numpy.RandomState)
+        found += (numpy.get_bit_generator(), numpy.mtrand._rand)
+    if torch := sys.modules.get("torch"):
+        kinds += (torch.Generator,)
+        found.append(torch.default_generator)
+    objects: list[object] = gc.get_objects()
+    found += (one for one in objects if issubclass(type(one), kinds))
+    return {one: _state_of(one) for one in found}
+
+
+def _state_of(generator: Any) -> str:
+    import random
+
+    if isinstance(generator, random.Random):
+        return repr(random.Random.getstate(generator))
+    if hasattr(generator, "manual_seed"):
+        return repr(generator.get_state().tolist())
+    state = generator.state if hasattr(generator, "state") else generator.get_state(legacy=False)
+    return json.dumps(state, default=_plain)
 
 
 _GENERATORS: Final = _Generators()
@@ -192,10 +198,12 @@ def _restore(modules: list[str], changes: list[Any], calls: list[Any]) -> None:
             (container.extend if isinstance(value, list) else container.update)(value)
         elif how == "attribute":
             _set_attribute(owner, key, action, value)
-        elif action == "delete":
-            (vars(owner) if how == "variable" else owner).pop(key, None)
         else:
-            (vars(owner) if how == "variable" else owner)[key] = value
+            items: Any = vars(owner) if how == "variable" else owner
+            if action == "delete":
+                items.pop(key, None)
+            else:
+                items[key] = value
     for call in calls:
         call()
 
