@@ -114,6 +114,14 @@ class Scenario:
         """Whether the list has a judge-only column, which each new judge comes with changes to."""
         return bool(self.phases[0].judge) and Random(f"keys {self.seed}").random() < 0.5
 
+    @property
+    def has_scripts(self):
+        """Whether the agent and the judge are scripts, which the user edits between phases."""
+        return Random(f"scripts {self.seed}").random() < 0.4
+
+    def edits_agent(self, phase_number):
+        return self.has_scripts and Random(f"edit {self.seed} {phase_number}").random() < 0.5
+
     def key(self, task, edition):
         """Returns `same`, or `opposite` for a key that reverses a working judge's verdict."""
         if not self.has_keys:

@@ -6,6 +6,7 @@ import os
 import shlex
 import threading
 from contextlib import chdir, contextmanager, redirect_stderr, redirect_stdout
+from pathlib import Path
 
 import pytest
 
@@ -16,7 +17,7 @@ from maxwell.cluster import node_api_models
 from maxwell.records.energy_cost_pair import Amount
 from scores.programs import ENDLESS, ERROR_STATUSES
 from scores.transcript import note
-from scores.user import BATCH, MEMORY_MAX_MIB, TIMEOUT_S
+from scores.user import BATCH, JUDGE_SCRIPT, MEMORY_MAX_MIB, TIMEOUT_S
 from simulation.jobs import PROVIDER_KEY, Job
 from simulation.machine.programs import Attempt, Call, Compute, Script, Sleep
 from simulation.node import Node
@@ -42,6 +43,8 @@ class _Program(Attempt):
     def __init__(self, node, programs, supervisor, environ):
         is_judge = "MAXWELL_EXIT_CODE" in environ
         name = supervisor.argv[2].split()[-1] if is_judge else "agent"
+        if name.endswith(JUDGE_SCRIPT):
+            name = Path(JUDGE_SCRIPT).read_text().split()[-1]
         supervisor.output_stream = 2 if is_judge else 1
         self.job_name = f"{BATCH}-{environ['MAXWELL_INDEX']}"
         self.was_frozen = False

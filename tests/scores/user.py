@@ -11,6 +11,8 @@ from scores.reference import Reference
 from scores.scenario import MODELS, task_ids
 
 BATCH = "eval"
+AGENT_SCRIPT = "agent.sh"
+JUDGE_SCRIPT = "judge.sh"
 COMMANDS_MAX = 30
 """Hints that need more commands than this for one phase go round in circles."""
 TIMEOUT_S = 3
@@ -32,9 +34,17 @@ class User:
         self._reference = Reference(scenario)
         self._rng = Random(f"user {scenario.seed}")
         self._printed = ""
+        self._has_judge = False
+        self._agent_edition = 0
+        self._editions = {}
+        """The edition of the agent that gave each answer."""
+        self._may_mix_agents = False
 
     def play(self):
-        for phase in self._scenario.phases:
+        for number, phase in enumerate(self._scenario.phases):
+            if number == 0 or self._scenario.edits_agent(number):
+                self._agent_edition, self._may_mix_agents = number, False
+                self._write_script(AGENT_SCRIPT, number, "agent")
             if phase.change == "retry":
                 self._retry(phase)
             else:
@@ -50,7 +60,9 @@ class User:
         if phase.change in ("replace judge", "lose outputs"):
             self._reference.replace_judge(phase.judge)
         self._write_list(phase)
+        self._write_script(JUDGE_SCRIPT, self._reference.edition, phase.judge)
         self._follow(self._first_command(phase), phase, is_pilot=is_pilot)
+        self._has_judge = bool(phase.judge)
         self._reference.run(tasks, only=None if phase.follows_hints else self._programs.finished)
         self._check(phase)
         if (phase.change, phase.judge) == ("start", "misspelt"):
@@ -62,6 +74,16 @@ class User:
             edition = self._reference.edition
             lines = ["id,key", *(f"{one},{self._scenario.key(one, edition)}" for one in lines[1:])]
         Path("tasks.csv").write_text("\n".join((*lines, "")))
+
+    def _write_script(self, file, edition, name):
+        if self._scenario.has_scripts:
+            command = shlex.join([*self._machine.program, name])
+            Path(file).write_text(f"# Edition {edition}\nexec {command}\n")
+
+    def _program(self, file, name):
+        if self._scenario.has_scripts:
+            return ["/bin/sh", str(Path(file).absolute())]
+        return [*self._machine.program, name]
 
     def _retry(self, phase):
         tasks = [task for task in task_ids(phase.rows) if not self._reference.solution(task)]
@@ -86,10 +108,12 @@ class User:
             return hint_in(self._printed)
         if self._scenario.has_keys:
             resume.append("--tasks=tasks.csv")
+        elif self._scenario.has_scripts and self._has_judge:
+            return resume  # The edit suffices.
         return [*resume, *self._judge_options(phase)]
 
     def _judge_options(self, phase):
-        options = [f"--judge={shlex.join([*self._machine.program, phase.judge])}"]
+        options = [f"--judge={shlex.join(self._program(JUDGE_SCRIPT, phase.judge))}"]
         if self._scenario.limit == "time" and self._machine.allows_timeouts:
             options.append(f"--judge-timeout={TIMEOUT_S}s")
         if self._scenario.is_graded:
@@ -117,7 +141,7 @@ class User:
         if scenario.has_directories:
             words.append("--workdir=runs/{id}/{attempt}")
         placeholders = ["{id}", "{model}"] if scenario.steps else ["{id}"]
-        return [*words, "--", *self._machine.program, "agent", *placeholders]
+        return [*words, "--", *self._program(AGENT_SCRIPT, "agent"), *placeholders]
 
     def _lose_outputs(self):
         kept = sorted(self._programs.finished.keys() - self._reference.lost)
@@ -137,11 +161,11 @@ class User:
         faults = iter(phase.faults)
         for number in range(COMMANDS_MAX):
             fault = next(faults, None)
-            self._printed = self._machine.run_batch(words, fault)
+            self._run(words, fault)
             if number == 0 and "[MX1006]" in self._printed:  # The total has no room for the change.
                 total = re.search(r"hint: .*(--total-spend-max) ([^ `]+)", self._printed)
                 assert total, "the hint gives no total"
-                self._printed = self._machine.run_batch([*words, *total.groups()], fault)
+                self._run([*words, *total.groups()], fault)
             assert not re.search("^error: ", self._printed, re.MULTILINE)
             words = hint_in(self._printed)
             if not phase.follows_hints or words is None:
@@ -149,6 +173,22 @@ class User:
             if is_pilot and "--tasks-max" not in words:
                 return
         raise AssertionError(f"{COMMANDS_MAX} hints did not complete the batch")
+
+    def _run(self, words, fault):
+        """Runs a command, and agrees to an edited agent if Maxwell asks."""
+        finished = self._programs.finished
+        is_edited = bool(finished) and self._agent_edition not in self._editions.values()
+        tasks = self._machine.tasks() if is_edited and not self._may_mix_agents else ()
+        needs_consent = any(task.result.score != "unscored" for task in tasks)
+        self._printed = self._machine.run_batch(words, fault)
+        if "--allow-new-agent" in self._printed:
+            assert finished.keys() == self._editions.keys()
+            assert self._agent_edition, "the agent was not edited"
+            self._may_mix_agents = True
+            self._printed = self._machine.run_batch([*words, "--allow-new-agent"], fault)
+        if answers := finished.keys() - self._editions.keys():
+            assert self._may_mix_agents or not needs_consent
+            self._editions |= dict.fromkeys(answers, self._agent_edition)
 
     # Checks.
 
@@ -215,6 +255,8 @@ class User:
 
     def _check_summary(self, rows):
         assert "no model call was counted" not in self._printed
+        if (editions := len({*self._editions.values()})) > 1:
+            assert int(re.search(r"the agent has (\d+) versions", self._printed)[1]) >= editions
         counts = Counter(row["score"] for row in rows)
         scores = ("solved", "unsolved", "unscored")
         assert ", ".join(f"{counts[score]} {score}" for score in scores) in self._printed
