@@ -190,6 +190,15 @@ def test_work_that_the_judge_imports_is_not_its_code(run, is_left_over):
     assert Path("judged").read_text() == "\n" * 4
 
 
+def test_answers_that_overwrote_each_other_are_not_judged_again(run):
+    Path("judge.sh").write_text('grep -x "$MAXWELL_TASK_ID" answer.txt\n')
+    run.start("--parallel", "1", *JUDGE, "--", "sh", "-c", "echo {id} > answer.txt")
+    Path("judge.sh").write_text('grep -qx "$MAXWELL_TASK_ID" answer.txt\n')
+
+    assert "overwritten answer.txt" in run.again("resume").err
+    assert run.scores() == ["solved"] * 4
+
+
 def test_python_asks_for_consent_too(run):
     command = [sys.executable, "-B", "agent.py", "{id}"]
     result = maxwell.run_batch(command, tasks="tasks.csv", judge="sh judge.sh", tasks_max=1)

@@ -116,15 +116,11 @@ def test_escalation_and_extra_try_give_the_grade_of_the_deciding_attempt(batch):
 
 
 @on_a_node
-def test_only_resume_grades_a_batch_that_had_no_grades(batch):
+def test_resume_grades_a_batch_that_had_no_grades(batch):
     Path("tasks.csv").write_text("id,answer,grade\na,9,first\nb,2,second\n")
     batch.start(agent(), tasks="tasks.csv", judge=JUDGE)
     assert batch.wait() == 1
     assert "maxwell_grade" not in batch.rows()[0]
-
-    batch.retry(grade=GRADE)
-    assert batch.wait() != 0
-    assert_printed(batch, "pass --grade to `maxwell resume` first")
 
     batch.resume(grade=GRADE)
     assert batch.wait() == 1

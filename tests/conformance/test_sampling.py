@@ -65,10 +65,10 @@ def test_shuffled_pilot_of_repetitions_meets_its_threshold(mode, shared_deployme
         Path("more.csv").write_text("id,answer\nf,y\nc,y\n")
         batch.resume(tasks="more.csv", judge="grep -x {answer} reply")
         assert batch.wait() == 0
-        assert "this starts 3 tasks (6 runs) outside it, for about " in batch.printed
-        assert (
-            "any new rows of --tasks; to judge only the pilot, pass --tasks-max 2" in batch.printed
-        )
+        assert "2 of the pilot's 4 runs solved (50%)" in batch.printed
+
+        batch.resume()
+        assert batch.wait() == 0
         assert "--solved-min 50% is reached: 8 of 12 runs solved (66.6%)" in batch.printed
 
         batch.resume(solved_min="66.7%")

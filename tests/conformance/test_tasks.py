@@ -145,8 +145,12 @@ def test_remote_retry_sends_no_keys_or_files_that_a_node_asks_for(daemon, work, 
         batch.wait()
         kept = node.ask(requests.retry_submission(batch.name))
         other = str(work / "tasks.csv")
+        asking = replace(kept, withheld_env=["OPENAI_API_KEY"])
+        work_without_key = retry_submission(asking, {}, node.address, inherits=True)
+        assert "env" not in work_without_key.process
+        with pytest.raises(ConfigError, match="submitted with OPENAI_API_KEY"):
+            node.send(work_without_key)
         for changed, message in [
-            (replace(kept, withheld_env=["OPENAI_API_KEY"]), "submitted with OPENAI_API_KEY"),
             (replace(kept, process=kept.process | {"stdin": other}), "no record"),
             (
                 replace(kept, process={"vm": True, "command": ["x"], "folder": str(work)}),
@@ -154,7 +158,7 @@ def test_remote_retry_sends_no_keys_or_files_that_a_node_asks_for(daemon, work, 
             ),
         ]:
             with pytest.raises(ConfigError, match=message):
-                retry_submission(changed, {}, node.address, pytest.fail, inherits=True)
+                retry_submission(changed, {}, node.address, inherits=True)
 
 
 @pytest.mark.usefixtures("vm_environment")

@@ -10,7 +10,7 @@ from maxwell.observe.batch_advice import ending_hint, next_step
 from maxwell.observe.batch_format import batch_summary
 from maxwell.observe.comparison_counts import Counts, kept_row
 from maxwell.observe.pick_summary import pick_summary
-from maxwell.observe.pilot_text import estimate_text, lifted_limit_notice, rest_notice
+from maxwell.observe.pilot_text import estimate_text, lifted_limit_notice
 from maxwell.runs.work import describe_idle
 from observe.test_batch_scores import advised, status
 
@@ -32,25 +32,17 @@ def test_score_and_estimate_cover_the_pilot():
     assert ended.batch.score_counts["unscored"] == 998  # Programs rely on this field.
 
 
-def test_new_judge_announces_the_tasks_beyond_the_pilot():
-    ended = status(pilot(billed(ACCEPTED, CENT), billed(REJECTED, 3 * CENT)))
-    assert "starts 998 tasks outside it, for about 19.96 USD" in rest_notice(ended, None)
-    assert "starts 10 tasks outside it, for about 0.20 USD" in rest_notice(ended, 12)
-    assert rest_notice(ended, 2) == ""
-
-
 def test_pilot_without_a_result_estimates_nothing():
     ended = status(pilot(LOST))
     assert estimate_text(ended) == ""
-    assert "starts 999 tasks outside it, for an unknown cost" in rest_notice(ended, None)
 
 
 def test_repairs_keep_the_pilot():
     batch = pilot(REJECTED, REJECTED)
-    assert advised(batch) == ["resume b --tasks-max 2 --judge COMMAND", "resume b"]
+    assert advised(batch) == ["resume b --judge COMMAND", "resume b"]
     ended = status(batch)
     suspect = replace(ended, batch=replace(ended.batch, is_judge_suspect=True))
-    assert "`maxwell resume b --tasks-max 2 --judge COMMAND`" in ending_hint(suspect)
+    assert "`maxwell resume b --judge COMMAND`" in ending_hint(suspect)
     assert "`maxwell resume b`" not in ending_hint(suspect)
 
 
@@ -107,7 +99,7 @@ def test_pilot_whose_pick_skipped_nothing_has_a_whole_table():
 def test_pilots_pick_advises_a_resume_only_if_it_would_start_runs(goal, tasks, models):
     batch = picked_pilot(goal, tasks, models)
     ended = status(batch)
-    idle = describe_idle("resume", ended, has_new_judge=False)
+    idle = describe_idle("resume", ended)
     advice = [ending_hint(ended), next_step(ended), idle]
     starts_runs = bool(drive(resumed(batch), agent(models)))
     assert ["`maxwell resume b`" in text for text in advice] == [starts_runs] * 3
@@ -115,7 +107,7 @@ def test_pilots_pick_advises_a_resume_only_if_it_would_start_runs(goal, tasks, m
 
 def test_idle_pilot_completes_its_table_within_the_pilot():
     ended = status(picked_pilot(models={"weak": (0.1, CENT), "good": (1, CENT)}))
-    idle = describe_idle("resume", ended, has_new_judge=False)
+    idle = describe_idle("resume", ended)
     assert idle.endswith("`maxwell resume b --pick none --tasks-max 40` completes the table")
 
 

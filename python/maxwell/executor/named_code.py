@@ -123,8 +123,8 @@ class _Search:
         if (path := _which(word, place)) is None:
             return
         text = read_text(path)
-        interpreter, _ = _unwrapped(text[2:].partition("\n")[0].split(), {})
-        interpreter = interpreter if text.startswith("#!") else []
+        shebang = text[2:].partition("\n")[0] if text.startswith("#!") else ""
+        interpreter, _ = _unwrapped(shebang.split(), {})
         if not _is_installed(path) and (interpreter or "/" in word):
             if interpreter:
                 self.command([*interpreter, str(path)], place)

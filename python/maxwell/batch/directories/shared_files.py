@@ -1,4 +1,4 @@
-"""Refuses a judge that visibly reads one file for all variants or repetitions of a task."""
+"""Refuses a judge that visibly reads one file for several attempts."""
 
 from __future__ import annotations
 
@@ -55,6 +55,23 @@ def check_unshared(job: ProcessConfig, tasks: TaskTemplate) -> None:
             hint = f"give each attempt a directory with {workdir_option(tasks)}, or {hint}"
         problem = f"variants or repetitions would share {name}, and be judged on each other's work"
         raise ConfigError(f"judge: {problem}", code="MX1009", hint=hint)
+
+
+def check_work_is_kept(job: ProcessConfig, tasks: TaskTemplate) -> None:
+    """Raises `ConfigError` (MX1009) if a new judge would see only the last attempt's file."""
+    if tasks.folder or job.attempts_folder:
+        return
+    env = tasks.environment(dict(job.env), [f"{{{column}}}" for column in tasks.columns])
+    files = Ownership(replace(job, env=tuple(env.items())))
+    judge = files.judge_paths
+    read = {*judge.read, *(f"{module}.py" for module in judge.modules)} - {*judge.written}
+    for name in sorted(read.intersection(files.command_paths.written)):
+        if not (UNKNOWN.search(name) or name.startswith("/dev/")):
+            raise ConfigError(
+                f"judge: cannot judge the attempts again, because each has overwritten {name}",
+                code="MX1009",
+                hint=f"restore the judge, or run a new batch with {workdir_option(tasks)}",
+            )
 
 
 def _is_outside(name: str, files: Ownership) -> bool:

@@ -104,7 +104,7 @@ class CodeWatch:
     @property
     def _shares_directory(self) -> bool:
         tasks = self._core.template.tasks
-        return not (tasks and tasks.folder)
+        return not ((tasks and tasks.folder) or self._core.config.attempts_folder)
 
     @property
     def _is_judge_unused(self) -> bool:

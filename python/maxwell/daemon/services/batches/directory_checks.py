@@ -14,6 +14,7 @@ from maxwell.batch.directories.claims import refusal
 from maxwell.batch.directories.layout import is_exclusive, task_directory
 from maxwell.batch.directories.prepared import check_unchanged
 from maxwell.batch.directories.records import RecordState, probe
+from maxwell.batch.directories.shared_files import check_work_is_kept
 from maxwell.daemon.services.batches.first_run import first_cursor
 from maxwell.records.directory_use import DirectoryUse
 
@@ -33,9 +34,14 @@ _CHECKED_TASKS_MAX: Final = 10_000
 def check_unused(
     store: TaskStore, config: ProcessConfig, request: Submit, next_run: NextRun | None
 ) -> None:
-    """Raises `ConfigError` (MX1015) if a coming attempt's directory is not free of other runs."""
+    """Raises `ConfigError` (MX1015) if a coming attempt's directory is not free of other runs.
+
+    Also raises as `check_work_is_kept` does.
+    """
     base, tasks = config.folder, request.tasks
     is_judged = bool(config.judge)
+    if tasks is not None and next_run and not request.cluster_job and _replaces_verdicts(next_run):
+        check_work_is_kept(config, tasks)
     if base is None or tasks is None or not is_exclusive(tasks, is_judged=is_judged):
         return
     varying, below = tasks.split_at_last_placeholder()
@@ -57,6 +63,13 @@ def check_unused(
                     raise error
             elif is_judged:
                 check_unchanged(Path(path + suffixes[-1]), tasks.run_id)
+
+
+def _replaces_verdicts(next_run: NextRun) -> bool:
+    """Returns whether a run judges the attempts of several tasks again."""
+    waiting = (result.judged_next for _, result in next_run.queued())
+    again = (one for one in waiting if one and one.work and one.work.replaced)
+    return len(list(islice(again, 2))) > 1
 
 
 def _coming_tasks(
