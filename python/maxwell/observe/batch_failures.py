@@ -8,6 +8,8 @@ from maxwell.observe.batch_scores import names_text, progress_of
 from maxwell.observe.call_table import escaped
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from maxwell.api.models import Process
     from maxwell.records.task_results import FailureGroup, TaskAttempt
 
@@ -58,18 +60,22 @@ def failure_label(attempt: TaskAttempt, *, has_judge: bool) -> str:
     return _LABELS.get(attempt.cause) or CAUSE_WORDS.get(attempt.cause, "unsolved")
 
 
-def failure_lines(batch: Process) -> list[str]:
-    """Returns a line for each group of unsolved or unscored tasks. They add up to the score."""
+def failure_lines(batch: Process, redacted: Callable[[str], str] = str) -> list[str]:
+    """Returns a line for each group of unsolved or unscored tasks. They add up to the score.
+
+    `redacted` applies to reasons and names. Errors are output, which is shown as it is.
+    """
     progress = progress_of(batch)
     scores = progress.scores
     groups = {"unsolved": scores.unsolved, "unscored": scores.unscored} if scores else {}
     failures = [(score, one) for score, group in groups.items() for one in group.failures]
     if sum(one.count for _, one in failures) == progress.failed:
-        lines = [f"{score}: {_group_text(one)}" for score, one in failures]
+        lines = [f"{score}: {_group_text(one, redacted)}" for score, one in failures]
     else:  # A release up to 0.6.0 has counted them, without telling the scores apart.
         score = " or ".join(score for score, group in groups.items() if group.count)
         lines = [
-            f"{score or 'not solved'}: {count:,} × {escaped(CAUSE_WORDS.get(cause, cause))}"
+            f"{score or 'not solved'}: {count:,} × "
+            + escaped(CAUSE_WORDS.get(cause) or redacted(cause))
             for cause, count in sorted(progress.failures.items(), key=lambda item: -item[1])
         ]
     if (unfinished := progress.cancelled - progress.outside_pilot) > 0:
@@ -77,8 +83,9 @@ def failure_lines(batch: Process) -> list[str]:
     return lines
 
 
-def _group_text(group: FailureGroup) -> str:
-    words = group.reason or CAUSE_WORDS.get(group.cause, group.cause)
+def _group_text(group: FailureGroup, redacted: Callable[[str], str]) -> str:
+    words = redacted(group.reason) or CAUSE_WORDS.get(group.cause, group.cause)
     text = escaped(": ".join(filter(None, [words, group.error])))
     similar = ", and similar" if group.folds and group.count > 1 else ""
-    return f"{group.count:,} × {text}{similar}{names_text(group.names, group.count)}"
+    names = {index: redacted(name) for index, name in group.names.items()}
+    return f"{group.count:,} × {text}{similar}{names_text(names, group.count)}"

@@ -96,7 +96,7 @@ def report_page(
         name=status.name,
         about=_about(status, listed),
         score=score_text(progress),
-        failures=[*map(settings.redacted, failure_lines(status))],
+        failures=failure_lines(status, settings.redacted),
         score_counts=dict(Counter(run.score for task in tasks for run in task.runs)),
         notices=[*map(settings.redacted, _score_notices(batch, status)), *notices],
         command=settings.command,

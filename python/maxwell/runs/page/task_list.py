@@ -125,7 +125,7 @@ class TaskListBuilder:
             step=attempt.step,
             verdict=attempt.verdict,
             failure=failure_label(attempt, has_judge=self._progress.has_judge),
-            error=keep(self._settings.redacted(attempt.error)),
+            error=keep(attempt.error),
             reason=keep(self._settings.redacted("; ".join(filter(None, reasons)))),
             grade=attempt.grade,
             is_deciding=is_deciding,
