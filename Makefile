@@ -483,7 +483,7 @@ $(NEWEST_STAMP): | $(BASE_STAMP)
 		printf 'error: micromamba is not on PATH\n\nhint: install it, to have Python $(NEWEST_VERSION) installed\n' >&2; exit 1; fi
 	micromamba create --quiet --yes --prefix '$(CURDIR)/$(NEWEST)/base' --channel conda-forge python=$(NEWEST_VERSION)
 	@$(NEWEST)/base/bin/python -m venv --without-pip $(NEWEST)/venv
-	@{ grep -vE '^(maturin|numpy|uv)==' requirements/run.txt; \
+	@{ grep -vE '^(maturin|numpy|uv)==' requirements/run.txt; echo httpx; \
 		grep -hE '^($(NEWEST_PACKAGES))==' $(NEWEST_PINS); } >$(NEWEST)/requirements.txt
 	@$(INSTALL) $(NEWEST)/venv --only-binary :all: --requirement $(NEWEST)/requirements.txt
 	@echo '$(CURDIR)/python' >$(NEWEST)/venv/lib/python$(NEWEST_VERSION)/site-packages/maxwell.pth

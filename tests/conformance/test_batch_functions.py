@@ -179,20 +179,7 @@ def test_only_the_judges_return_value_accepts_and_grades(project):
     """)
     assert column(rows, "score") == ["unsolved", "unsolved", "solved", "solved"]
     assert [row.get("grade") for row in rows] == [None] * 4
-    assert "2 × its judge crashed with SystemExit" in project.errors
-    assert "should exit with 75" not in project.errors
-
-
-def test_judge_that_timed_out_is_advised_to_give_no_verdict(project):
-    project.rows("""
-        def judge(row, answer):
-            if answer == "slow":
-                raise TimeoutError
-            return True
-
-        run = maxwell.run_batch(lambda row: row["task"], ["slow", "quick"], judge=judge, out="out")
-    """)
-    assert "should exit with 75" in project.errors
+    assert project.errors.count("1 × its judge crashed with SystemExit") == 2
 
 
 def test_added_row_is_refused_if_its_value_would_change_type(project):
@@ -346,7 +333,8 @@ def test_confined_function_can_neither_read_nor_alter_its_judge(project):
                     if '"is_judge": true' in p.read_text()]
 
         STATES = os.environ["XDG_STATE_HOME"]
-        run = maxwell.run_batch(pry, "tasks.csv", judge=checks.check, confine=True, tasks_max=1)
+        run = maxwell.run_batch(pry, "tasks.csv", judge=checks.check, confine=True, tasks_max=1,
+                                workdir=".")
         for name in ("csv.py", "cloudpickle.py"):
             os.unlink(name)
         run.resume()

@@ -75,10 +75,10 @@ class Project:
             jobs = [node.process(f"{batch.name}-{n + 1}") for n in range(self.status.batch.count)]
             return [_result_of(job) for job in jobs]
 
-    def run_plainly(self, command="python agent.py {task}", env=None, cwd=None):
+    def run_plainly(self, command="python agent.py {task}", env=None, cwd=None, tasks=TASKS):
         """Runs each task without Maxwell."""
         results = []
-        for task in TASKS:
+        for task in tasks:
             argv = command.split() if isinstance(command, str) else command
             variables = {name: value.replace("{task}", task) for name, value in (env or {}).items()}
             done = subprocess.run(

@@ -305,16 +305,10 @@ def test_own_and_editable_code_runs_afresh(project):
     project.install("host.py", "import editable")
     (project.packages / "editable.pth").write_text(str(project.directory / "src"))
     for name in ("own.py", "src/editable.py"):
-        project.write(name, "import lib; VALUE = ''\n")
-    source = """
-        import host, editable, own, sys
-        for module in (editable, own):
-            print(module.VALUE)
-            with open(module.__file__, "a") as file:
-                file.write(f"VALUE += {sys.argv[1]!r}\\n")
-    """
+        project.write(name, "import lib, os; VALUE = os.getpid()")
+    source = "import host, editable, os, own; print(editable.VALUE == own.VALUE == os.getpid())"
     project.write("agent.py", source)
-    assert project.run()[-1].stdout == "abc\nabc\n"
+    assert {result.stdout for result in project.run()} == {"True\n"}
     assert project.shared("lib") == SHARED
 
 

@@ -5,6 +5,7 @@ import gzip
 import pytest
 
 from executor.preload.project import SHARED, TASKS
+from maxwell.batch.core.crash_checks import CRASHES_MAX
 
 pytestmark = pytest.mark.slow
 
@@ -45,6 +46,8 @@ def test_start(project, command):
     assert (project.shared("lib"), project.warnings) == (SHARED, [])
 
 
+FEW = TASKS[:CRASHES_MAX]
+"""A batch whose tasks all crash starts no more."""
 ENDINGS = {
     "code": "sys.exit(258)",
     "message": "print('out'); sys.exit('failed')",
@@ -86,8 +89,8 @@ def test_ending(project, name):
     project.install("handler.py", "import atexit; atexit.register(print, 'library')")
     project.install("finalized.py", ENDINGS["finalizer"])
     project.write("agent.py", f"import atexit, lib, signal, sys, threading\n{ENDINGS[name]}\n")
-    project.run_both()
-    assert (project.shared("lib"), project.warnings) == (SHARED, [])
+    project.run_both(tasks=FEW)
+    assert (project.shared("lib", FEW), project.warnings) == (SHARED[: len(FEW)], [])
 
 
 @pytest.mark.parametrize(
@@ -96,7 +99,7 @@ def test_ending(project, name):
 )
 def test_abrupt_ending(project, source, code):
     project.write("agent.py", source)
-    assert {result.code for result in project.run_both()} == {code}
+    assert {result.code for result in project.run_both(tasks=FEW)} == {code}
 
 
 def test_script_has_its_annotations(project):
@@ -114,7 +117,7 @@ def test_untested_version_of_python_starts_the_ordinary_way(project):
 
 
 def test_missing_script_has_the_interpreters_message(project):
-    assert {result.code for result in project.run_both()} == {2}
+    assert {result.code for result in project.run_both(tasks=FEW)} == {2}
 
 
 def test_unclosed_files_are_complete(project):

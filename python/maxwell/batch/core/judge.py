@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from maxwell.records.model_bill import ModelBill
 
-SHELL_FAILURES: Final = {126: "a program is not executable", 127: "a program was not found"}
+SHELL_FAILURES: Final = {126: "a program cannot be used", 127: "a program was not found"}
 _JUDGED_CAUSES: Final = frozenset(
     {"exited", "signal", "timeout", "spend_max", "loop", "memory_max", "processes_max"}
 )
