@@ -77,6 +77,12 @@ def test_braces_of_other_languages_are_accepted(submit, arguments):
     submit(f"agent {{prompt}} {arguments}", env={"LOG_FORMAT": "{level} {message}"})
 
 
+@pytest.mark.parametrize("script", ["{id} $MAXWELL_TASK_QUESTION", "{prompt} $MAXWELL_TASK_ANWSER"])
+def test_variable_without_a_column_is_refused(script):
+    with pytest.raises(ConfigError, match="the tasks do not set"):
+        by_client(["sh", "-c", f"agent {script}"], TaskList(COLUMNS, [["a", "p", "4"]]))
+
+
 def test_advised_spelling_gives_literal_braces():
     tasks = TaskList(COLUMNS, [["a", "p", "4"]])
     with pytest.raises(ConfigError) as refusal:

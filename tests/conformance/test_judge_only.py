@@ -92,7 +92,7 @@ def test_resumed_run_hides_its_results_in_the_working_directory(tmp_path):
 def test_node_hides_the_key_of_a_plain_http_submission(kind, revealed, request, tmp_path):
     value = "it's `false` $15"
     process = {"name": f"http-{len(revealed)}", "folder": str(tmp_path), "reveal": revealed}
-    process["command"] = ["sh", "-c", 'echo "{question}"; env | grep -c ^MAXWELL_TASK_ANSWER=']
+    process["command"] = ["sh", "-c", 'echo "{question}"; env | grep -c K_ANSWER=']
     process["judge"] = """test "$(cat)" = "{question}\n{answer}" """
     tasks = TaskList(["question", "answer"], [[value, str(len(revealed))]])
     body = Submission(process=process, tasks=tasks, folder=str(tmp_path), carry=kind == "cluster")
@@ -101,15 +101,24 @@ def test_node_hides_the_key_of_a_plain_http_submission(kind, revealed, request, 
         assert client.process(process["name"]).wait().batch.succeeded == 1
 
 
-def test_function_gets_a_question_that_the_judge_names_but_no_key(tmp_path):
-    tasks = [{"question": "q", "expected": "e", "answer": "a"}]
-    run = run_batch(
-        lambda row: f"{row['question']} {len(row)}",
-        tasks,
-        judge='test "$(cat)" = "{question} 1" && test {expected}{answer} = ea',
-        out=tmp_path / "out",
-    )
-    assert run.score.solved == 1
+def test_function_gets_only_the_revealed_columns_of_its_judge(tmp_path):
+    def agent(row):
+        return f"{row['question']} {len(row)}"
+
+    tasks = [{"question": "q", "answer": "a"}]
+    terms = {"judge": 'test "$(cat) {answer}" = "{question} 1 a"', "out": tmp_path / "out"}
+    with pytest.raises(ConfigError, match="'question', which the job's code reads too"):
+        run_batch(agent, tasks, **terms)
+    assert run_batch(agent, tasks, reveal="question", **terms).score.solved == 1
+
+
+def test_resume_refuses_a_judge_for_which_a_key_is_empty(node, tmp_path):
+    tasks = [{"question": "q", "answer": ""}]
+    with connect_sync(node.home.state) as client:
+        batch = client.submit(["echo", "{question}"], tasks=tasks, judge="false", cwd=tmp_path)
+        batch.wait()
+        with pytest.raises(ConfigError, match="task 1 has no value for 'answer'"):
+            batch.resume(judge="grep -q {answer}")
 
 
 def test_judge_has_the_answer_after_its_node_restarts(project, tmp_path):

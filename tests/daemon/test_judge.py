@@ -1,10 +1,8 @@
 """A judge decides whether a job has solved its task, out of the job's reach and on its bill."""
 
 import json
-import random
 import shlex
 import signal
-import subprocess
 import sys
 
 import pytest
@@ -16,7 +14,6 @@ from executor.sandbox import skip_without_sandbox
 from maxwell.client.submission import submission
 from maxwell.cluster.jobs.spec import is_portable
 from maxwell.config import ProcessConfig
-from maxwell.config.shell_quoting import with_variables
 from maxwell.errors import ConfigError
 from maxwell.executor.judge import check_judge
 from support.program import await_true, maxwell
@@ -110,16 +107,6 @@ def test_judge_outside_a_task_directory_is_accepted(project, judge):
     terms = {"account": "a", "funds_uj": 1, "folder": project / "runs", "judge_folder": project}
     job = ProcessConfig(name="j", command=("true",), confine=True, judge=judge, **terms)
     assert not check_judge(job, has_task_directories=True)
-
-
-def test_values_are_never_shell_text():
-    script = """# it's
-    printf '%s|' {v} "it's {v}" '"{v}' "$(printf %s. '{v}')" \\'{v} {w}"""
-    argv, rng = ["sh", "-c", with_variables(script, {"MAXWELL_TASK_V"})], random.Random(1)
-    for _ in range(50):
-        v = "".join(rng.choices([*"'\"`\\ *;\n", "$(echo x)", "{v}"], k=rng.randrange(8)))
-        output = subprocess.check_output(argv, env={"MAXWELL_TASK_V": v}, text=True)
-        assert output == f"{v}|it's {v}|\"{v}|{v}.|'{v}|{{w}}|"
 
 
 @pytest.mark.slow

@@ -36,6 +36,7 @@ def with_task_list(
     (target, *args), terms = respelled_job(words, terms, tasks)
     terms.update({"tasks": tasks, "args": args})
     terms["judge_only"] = _split_columns(hidden, tasks.columns)
+    terms["reveal"] = _split_columns(terms.get("reveal", ()), tasks.columns)
     return target, terms
 
 

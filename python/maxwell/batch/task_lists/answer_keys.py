@@ -26,7 +26,7 @@ from maxwell.executor.python_modules import read_text
 from maxwell.records.function_command import function_of
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from maxwell.api.models import Submission
     from maxwell.records.task_results import TaskList
@@ -44,6 +44,7 @@ class _Job(msgspec.Struct, frozen=True):
     image: str = ""
     folder: str = ""
     judge_folder: str = ""
+    project_folder: str = ""
     judge_only: list[str] = []
     reveal: list[str] = []
 
@@ -84,8 +85,7 @@ def _keys(job: _Job, tasks: TaskList, base: Path) -> list[str]:
     job_text = "\0".join([*job.command, job.image, job.folder, *(str(job.env[n]) for n in names)])
     job_code = _code(job.command, job, base)
     judge_code = _code(["sh", "-c", job.judge], job, base) if not function_of(job.judge) else ""
-    added = (_id_column(tasks.columns), REPETITION, *tasks.vary)
-    columns = [name for name in tasks.columns if name not in added]
+    columns = own_columns(tasks.columns, tasks.vary)
     # A job that shows the use of no column may read any, as an installed program can.
     shows_use = any(is_named(name, job_text) or _reads(job_code, name) for name in columns)
     decided = {*map(variable_name, (*job.judge_only, *job.reveal))}
@@ -97,7 +97,7 @@ def _keys(job: _Job, tasks: TaskList, base: Path) -> list[str]:
             keys.append(column)
         elif _reads(job_code, column):
             if is_named(column, job.judge):
-                raise _contested(column)
+                raise contested_error(column)
         elif is_named(column, job.judge) or (shows_use and _reads(judge_code, column)):
             keys.append(column)
     return keys
@@ -108,16 +108,19 @@ def is_answer_key(column: str) -> bool:
     return variable_name(column) in _KEY_NAMES
 
 
-def _id_column(columns: Sequence[str]) -> str:
+def own_columns(columns: Sequence[str], varied: Iterable[str]) -> list[str]:
+    """Returns the columns that could be keys: neither the tasks' IDs nor those of variants."""
     by_name = {column.lower(): column for column in columns}
-    return next((by_name[n] for n in (ID_COLUMN, *OTHER_ID_COLUMNS) if n in by_name), "")
+    ids = [by_name[name] for name in (ID_COLUMN, *OTHER_ID_COLUMNS) if name in by_name]
+    exempt = {*ids[:1], REPETITION, *varied}
+    return [column for column in columns if column not in exempt]
 
 
 def _code(words: Sequence[str], job: _Job, base: Path) -> str:
     """Returns the texts of a command's own files that mention a task's variables."""
     if function_of(words):
         return ""
-    folders = dict.fromkeys(base / folder for folder in (job.folder, job.judge_folder))
+    folders = {base / name for name in (job.folder, job.judge_folder, job.project_folder)}
     env = {**os.environ, **{name: str(value) for name, value in job.env.items()}}
     paths = dict.fromkeys(path for folder in folders for path in named_code(words, folder, env))
     return "\0".join(text for text in map(read_text, paths) if VARIABLE_PREFIX in text)
@@ -132,7 +135,8 @@ def _reads(code: str, column: str) -> bool:
     return bool(_COMPUTED_VARIABLE.search(code) and re.search(rf"""(?i)["']{name}["']""", code))
 
 
-def _contested(column: str) -> ConfigError:
+def contested_error(column: str) -> ConfigError:
+    """Returns the error for a column that may be a key, or something that the job needs."""
     return ConfigError(
         f"the judge names the column {column!r}, which the job's code reads too",
         code="MX1009",

@@ -144,13 +144,15 @@ def _unknown(subject: str, name: str, tasks: TaskTemplate, literal: str = "") ->
 
 
 def variable_warnings(subject: str, text: str, tasks: TaskTemplate) -> Iterator[str]:
-    """Refuses a variable that a shell would expand to nothing, and warns of other unset ones."""
+    """Refuses an unset variable that is misspelt or the only value, and warns of the others."""
+    has_values = any(is_named(name, text) for name in tasks.columns if name != tasks.id_column)
     known = {*column_variables(tasks.columns), *map(variable_name, tasks.provided)}
     endings = [name.removeprefix(VARIABLE_PREFIX) for name in known]
     for name in sorted(set(VARIABLE.findall(text)) - known)[:_NAMES_MAX]:
         problem = f"the tasks do not set {name}"
         ending = near_miss(name.removeprefix(VARIABLE_PREFIX), endings)
         hint = choices_hint(VARIABLE_PREFIX + ending if ending else "", known)
-        if re.search(rf"\$({name}\b|\{{{name}\}})", text) and f"{name}=" not in text:
+        is_expanded = re.search(rf"\$({name}\b|\{{{name}\}})", text) and f"{name}=" not in text
+        if is_expanded and (ending or not has_values):
             raise task_error(subject, problem, hint)
         yield f"{subject}: {problem}; {hint}"

@@ -83,7 +83,7 @@ def command(
     \b
     Examples:
       maxwell resume eval --total-spend-max 100USD --wait
-      maxwell resume eval --judge 'grep -qx {answer}'
+      maxwell resume eval --judge 'grep -qxF -- {answer}'
       maxwell resume eval --run runs/eval --tasks more.csv
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     from maxwell.cli.attach_stdio import EXIT_INTERRUPTED

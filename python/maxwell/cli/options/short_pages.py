@@ -70,8 +70,7 @@ _RUN: Final = ShortPage(
     examples=(
         "maxwell run --spend-max 0.50USD -- python agent.py",
         "maxwell run --name quiz --tasks tasks.csv --total-spend-max 5USD \\",
-        "  --judge 'grep -qxF -- {answer}' \\",
-        "  --vary model=gpt-4.1-mini,gpt-4.1 -- python agent.py {model} {question}",
+        "  --judge 'grep -qxF -- {answer}' -- python agent.py {question}",
         "maxwell why --run runs/quiz-1     # the score, the cost and the failures",
         "maxwell resume --run runs/quiz-1  # continue after a pilot or Ctrl-C",
     ),
@@ -120,7 +119,7 @@ _RESUME: Final = ShortPage(
     examples=(
         "maxwell resume --run runs/quiz-1                    # after Ctrl-C",
         "maxwell resume quiz --total-spend-max 10USD --wait  # on a node",
-        "maxwell resume quiz --judge 'grep -qixF -- {answer}'",
+        "maxwell resume --run runs/quiz-1 --judge 'grep -qixF -- {answer}'",
     ),
 )
 

@@ -609,7 +609,7 @@ def _digest(request: Request) -> str:
 
 
 async def read_submit_body(request: Request) -> api.Submission:
-    """Reads a submission and applies the query parameters."""
+    """Reads a submission, and applies the query parameters and the default judge-only columns."""
     submission = await read_json_body(request, api.Submission, has_tasks=True)
     if "has_default_parallel" in request.query_params:
         submission.has_default_parallel |= _query(request, "submit").flag("has_default_parallel")
@@ -622,7 +622,11 @@ async def read_submit_body(request: Request) -> api.Submission:
                 code="MX1006",
                 hint=umask_hint(digits),
             )
-    return submission
+    if submission.tasks is None or REQUEST_GRANT.get():  # A grant's job cannot have a judge.
+        return submission
+    from maxwell.batch.task_lists.answer_keys import with_hidden_keys
+
+    return await asyncio.to_thread(with_hidden_keys, submission)
 
 
 def _query(request: Request, route: str) -> Query:

@@ -180,6 +180,7 @@ _SPECIAL: Final[dict[str, _Reader]] = {
     "image": _image,
     "judge": _judge,
     "judge_only": _columns,
+    "reveal": _columns,
 }
 _BY_TYPE: Final[dict[object, _Reader]] = {
     "count": _count,

@@ -9,11 +9,12 @@ import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
-from maxwell.batch.task_lists.answer_keys import is_answer_key
+from maxwell.batch.task_lists.answer_keys import contested_error, is_answer_key, own_columns
 from maxwell.batch.task_lists.placeholders import is_named
 from maxwell.batch.task_lists.reader import judge_only_files, read_source
 from maxwell.config import process_name
 from maxwell.config.job_rules import is_enabled
+from maxwell.config.tasks import variable_name
 from maxwell.errors import ConfigError
 from maxwell.records.function_command import OPTIONAL_GRADE, RUNNER_FILE, function_of
 from maxwell.runs.functions.columns import (
@@ -72,8 +73,8 @@ def prepare(
         role = Role(command_columns(columns, hidden), is_confined=is_confined)
         packages.append(package_of(command, role, _environment(terms)))
         command = _use_as_command(packages[0], terms)
-        if isinstance(judge, str) and (shared := _shared_columns(packages[0], role, judge)):
-            terms["reveal"] = [*(terms.get("reveal") or ()), *shared]
+        if isinstance(judge, str):
+            _check_shared_columns(packages[0], role, judge, terms)
     if callable(judge):
         job = terms | {"command": command}
         package, judge_terms = prepare_judge(judge, terms, job, columns)
@@ -156,10 +157,16 @@ def _read_columns(
     return row_columns(tasks, cells, terms)
 
 
-def _shared_columns(package: Package, role: Role, judge: str) -> list[str]:
-    """Returns the columns that a judge's command names and a function needs, such as a question."""
-    names = (column.name for column in role.columns if is_named(column.name, judge))
-    return [name for name in names if not is_answer_key(name) and _mentions(package, name)]
+def _check_shared_columns(
+    package: Package, role: Role, judge: str, terms: Mapping[str, Any]
+) -> None:
+    """Refuses a column that a judge's command would keep from a function that seems to read it."""
+    varied = [*(terms.get("vary") or ()), *escalated_names(terms.get("escalate"))]
+    revealed = {*map(variable_name, terms.get("reveal") or ())}
+    for name in own_columns([column.name for column in role.columns], varied):
+        is_hidden = variable_name(name) not in revealed and is_named(name, judge)
+        if is_hidden and not is_answer_key(name) and _mentions(package, name):
+            raise contested_error(name)
 
 
 def _mentions(package: Package, column: str) -> bool:
@@ -167,8 +174,9 @@ def _mentions(package: Package, column: str) -> bool:
     modules = json.loads(package.files[SETTINGS_FILE])["modules"].values()
     code = package.files[PICKLE_FILE] + "".join(one["source"] for one in modules).encode()
     name = column.encode()
-    pickled = bytes([len(name) % 256]) + name  # A pickle puts the length first.
-    return any(text in code for text in (pickled, b"'%b'" % name, b'"%b"' % name, b"{%b}" % name))
+    # Pickle and marshal put a string's length before it, in one byte or in four.
+    stored = (bytes([len(name) % 256]) + name, len(name).to_bytes(4, "little") + name)
+    return any(text in code for text in (*stored, b"'%b'" % name, b'"%b"' % name, b"{%b}" % name))
 
 
 def _use_as_command(package: Package, terms: dict[str, Any]) -> list[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING, Literal, cast
 
 from msgspec.structs import replace
@@ -12,6 +13,7 @@ from maxwell.batch.core.next_run import NextRun, RunRequest
 from maxwell.batch.core.results import has_succeeded
 from maxwell.batch.core.template import step_values
 from maxwell.batch.judged_submission import check_judged_job
+from maxwell.batch.task_lists.task_values import check_values
 from maxwell.batch.task_matching import chosen_by_other_id, chosen_indexes, chosen_variants
 from maxwell.batch.withheld_variables import check_withheld
 from maxwell.config.job_names import unqualified_name
@@ -91,7 +93,12 @@ class RetryChecks:
             request = replace(request, warnings=(*request.warnings, *warnings))
         else:  # An earlier release may have accepted it with fewer checks.
             check_judge(config, has_task_directories=has_task_directories)
-        return replace(request, tasks=self._next_template(config, request, record.tasks))
+        tasks = self._next_template(config, request, record.tasks)
+        if tasks and (request.task_rows or request.has_new_judge):
+            keeps_rows = not _replaces_list(config, request)
+            rows = chain(self._tasks.rows(config.name) if keeps_rows else (), request.task_rows)
+            check_values(config.command, config.judge, config.escalate, tasks, rows)
+        return replace(request, tasks=tasks)
 
     def _next_template(
         self, config: ProcessConfig, request: Submit, tasks: TaskTemplate | None
