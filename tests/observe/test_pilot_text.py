@@ -42,7 +42,7 @@ def test_repairs_keep_the_pilot():
     assert advised(batch) == ["resume b --judge COMMAND", "resume b"]
     ended = status(batch)
     suspect = replace(ended, batch=replace(ended.batch, is_judge_suspect=True))
-    assert "`maxwell resume b --judge COMMAND`" in ending_hint(suspect)
+    assert "`maxwell resume b --tasks-max 2 --judge COMMAND`" in ending_hint(suspect)
     assert "`maxwell resume b`" not in ending_hint(suspect)
 
 

@@ -66,7 +66,7 @@ class User:
         self._reference.run(tasks, only=None if phase.follows_hints else self._programs.finished)
         self._check(phase)
         if (phase.change, phase.judge) == ("start", "misspelt"):
-            self._check_early_stop(tasks)
+            self._check_early_stop()
 
     def _write_list(self, phase):
         lines = ["id", *task_ids(phase.rows)]
@@ -204,11 +204,12 @@ class User:
             self._check_summary(rows[: self._scenario.pilot] if is_pilot else rows)
             self._check_endless_answers()
 
-    def _check_early_stop(self, tasks):
-        """Errors can leave too few verdicts on the first step to make the judge suspect."""
-        first_step = [one for one in self._programs.finished if one.step == 0]
-        if len(first_step) == len(tasks) >= 3:
-            assert list(self._programs.finished) == first_step
+    def _check_early_stop(self):
+        """Only a crash on the answer of an agent that has not failed makes the judge suspect."""
+        finished, answer = self._programs.finished, self._scenario.answer
+        clean = {one.task for one in finished if one.step == 0 and answer(one).exit_code == 0}
+        if len(clean) >= 3:
+            assert not [one for one in finished if one.step and one.task in clean]
 
     def _check_verdicts(self):
         recorded = {

@@ -272,9 +272,10 @@ class NextRun:
         if request.chosen:
             return cancelled(result, OMITTED) if result.outcome == "queued" else result
         if self._judges_again:
+            gets_try = self._gives_extra_tries and result.score != "unscored"
             result = replace(result, history=tuple(map(withdrawn, result.history)))
             if result.judged_next is not None:
-                result = _with_extra_try(result) if self._gives_extra_tries else result
+                result = _with_extra_try(result) if gets_try else result
                 return replace(without_interruptions(result), outcome="queued")
         if index in self._renewed:
             result = replace(result, first_extra=result.next_attempt)  # See `for_pick`.
