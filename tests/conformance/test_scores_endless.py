@@ -21,7 +21,7 @@ def test_comparison_counts_it_and_a_new_judge_can_accept_it(tmp_path):
     reason = REASON.format("time")
     assert "3 solved, 1 unsolved, 0 unscored" in done.err
     assert reason in done.err
-    assert "--judge COMMAND" in done.err
+    assert "--judge-timeout TIME" in done.err
     assert ["weak", "1/2"] in [line.split()[1:3] for line in done.err.splitlines()]
 
     with open(tmp_path / "out/results.csv", encoding="utf-8-sig") as file:
@@ -37,9 +37,7 @@ def test_comparison_counts_it_and_a_new_judge_can_accept_it(tmp_path):
     assert "crashed" not in why
     assert "no verdict" not in why
 
-    assert (
-        cli("resume", "--run=out", "--judge=true", "--judge-timeout=1min", cwd=tmp_path).code == 0
-    )
+    assert cli("resume", "--run=out", "--judge=true", cwd=tmp_path).code == 0
 
 
 @pytest.mark.parametrize("kind", ["node", "cluster"])
@@ -62,9 +60,29 @@ def test_memory_limit_counts_although_the_judge_finishes_only_later(
     assert REASON.format("memory") in results[0].reason
 
 
-def test_exception_in_an_answer_is_not_blamed_on_the_judge_alone(tmp_path):
+def test_exception_in_an_answer_is_unsolved_and_named(tmp_path):
     (tmp_path / "tasks.csv").write_text("code\npass\nraise ValueError\n")
     judge = f"--judge={sys.executable} -"
     done = cli("run", "--tasks=tasks.csv", judge, "--", "echo", "{code}", cwd=tmp_path)
     assert "1 solved, 1 unsolved" in done.err
-    assert "if the judge runs the answer's code, the error may be the answer's own" in done.err
+    assert "ValueError" in done.err
+
+
+@pytest.mark.parametrize("runner", ["agent", "judge"])
+def test_default_budget_makes_endless_code_unsolved(tmp_path, runner):
+    (tmp_path / "tasks.csv").write_text("code\ntrue\nwhile :; do :; done\n")
+    agent = ["sh", "-c", 'eval "$MAXWELL_TASK_CODE"'] if runner == "agent" else ["echo", "{code}"]
+    environ = {"MAXWELL_CORE_POWER": "5000W"}
+    done = cli(
+        "run", "--tasks=tasks.csv", "--judge=sh", "--", *agent, cwd=tmp_path, environ=environ
+    )
+    assert "1 solved, 1 unsolved, 0 unscored" in done.err
+
+
+def test_more_time_for_the_judge_scores_the_answers_again(tmp_path):
+    (tmp_path / "tasks.csv").write_text("code\ntrue\n[ -e go ] || sleep 600\n")
+    options = ["--out=out", "--tasks=tasks.csv", "--judge=sh", "--judge-timeout=2s"]
+    done = cli("run", *options, "--", "echo", "{code}", cwd=tmp_path)
+    assert "1 solved, 1 unsolved" in done.err
+    (tmp_path / "go").touch()
+    assert "2 solved" in cli("resume", "--run=out", "--judge-timeout=1min", cwd=tmp_path).err

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 class ResumeTerms(RetryTerms, total=False):
-    """The options of a batch's `resume`. A `judge` or `grade` judges the kept attempts again."""
+    """The options of a batch's `resume`. Any for the judge judges the kept attempts again."""
 
     tasks: str | os.PathLike[str] | Iterable[str | Mapping[str, object]] | TaskList | None
     """A list whose new rows are added to the batch. With a `judge`, it may also correct the
@@ -103,7 +103,9 @@ class NextRunRequest:
         self._pick_margin: float | None = self._terms.pop("pick_margin", None)
         check_pick_values(self._pick, self._pick_margin)
         self._judge: str | None = terms.get("judge")
-        self._has_new_judge = bool(self._judge) or terms.get("grade") is not None
+        self._has_new_judge = bool(self._judge) or any(
+            terms.get(key) is not None for key in ("grade", "judge_timeout")
+        )
         if self._is_resume and self._judge == "":
             raise ConfigError("judge: the command is empty", code="MX1006")
 

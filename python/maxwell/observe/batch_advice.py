@@ -171,9 +171,10 @@ def _judge_advice(batch: Process) -> list[str]:
     progress = progress_of(batch)
     parts: list[str] = []
     if "judge_limit" in scores_of(progress).unsolved.causes:
-        command = _new_judge_command(batch)
+        name = shlex.quote(batch.name)
         parts.append(
-            f"if the judge needs a higher --judge-timeout or --memory-max, add it to `{command}`"
+            f"if the judge needs more time, run `maxwell resume {name} --judge-timeout TIME`; "
+            f"add any other limit to `{_new_judge_command(batch)}`"
         )
     rejects_all = not progress.succeeded and "wrong_answer" in scores_of(progress).unsolved.causes
     if rejects_all and not progress.judge_error:

@@ -40,6 +40,8 @@ class Judging(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """That of the judge."""
     reached_limit: str = ""
     """The cause, such as `timeout`, if a limit stopped a batch's judge and no wait is to blame."""
+    had_setback: bool = False
+    """Whether a pause or a crowded machine has kept a batch's judge from giving a verdict."""
     output: str = ""
     """The end of the output of a judge that did not accept the work."""
     output_digest: str = ""

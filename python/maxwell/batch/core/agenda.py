@@ -144,6 +144,12 @@ class Agenda:
         self._cursor.active.add(index)
         return index
 
+    def set_aside(self, index: int) -> None:
+        """Keeps no more of the total for an active task, as if its job ran only a judge."""
+        if index not in self._running_judges:
+            self._running_judges.add(index)
+            self._attempts.finish(index)
+
     def finish(self, index: int, result: TaskResult) -> None:
         """Records the end of a task's job."""
         if index in self._running_judges:

@@ -189,6 +189,10 @@ class Batch:
         """Returns whether the total is likely to cover another attempt. Requires `has_next`."""
         return self._agenda.has_room(self.config, spending)
 
+    def expect_no_cost(self, index: int) -> None:
+        """Lets others use the part of the total that is kept for an active task."""
+        self._agenda.set_aside(index)
+
     def stop_at_total(self, spending: Spending) -> None:
         """Cancels the queued tasks, because the total has no room although none is active."""
         cost = self._agenda.describe_cost(self.config, spending)

@@ -49,6 +49,8 @@ def followed_up(
         return result
     if reached_limit_of(exited) and needs_second_run(waiting):
         return replace(result, outcome="queued", follow_ups=result.follow_ups + 1)
+    if waiting is not None and exited.judging and exited.judging.had_setback:
+        return _repeated(result, 0 if judged is None else before.repeats)
     if _is_left_to_batch(config, result, exited, blames_node=blames_node):
         if exited.cause == "host_memory":
             return _after_memory_kill(result)

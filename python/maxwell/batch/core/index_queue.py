@@ -97,7 +97,7 @@ class IndexQueue:
         if (limit := config.total_spend_max_microusd) is None:
             return True
         left = spending.left_microusd(limit)
-        active = len(self._cursor.active)
+        active = len(self._running)
         if config.has_soft_limit:
             mean = total(self._cursor.models).cost_microusd // max(1, self._cursor.paying_tasks)
             return has_soft_room(self._cursor, spending, left, mean * active)

@@ -45,6 +45,7 @@ class JudgeState:
         self.lacks_grade = False
         self.reached_limit = ""
         """See `Judging.reached_limit`."""
+        self.had_setback = False
         self.crash = ""
         self.function_error = ""
         """The type of the exception that the job's own command has raised, if it is a function."""
@@ -173,6 +174,7 @@ def _apply_verdict(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) 
         status = rules.ungraded_status()
     elif entry.is_batch_job:
         status = rules.judged_task_status(command, judge, entry.bill.models)
+        entry.judge.had_setback = bool(judge.setback)
         entry.judge.reached_limit = rules.reached_limit(
             judge,
             entry.bill.models,
@@ -230,6 +232,7 @@ def judging_of(entry: ProcessEntry) -> Judging | None:
         has_verdict=state.has_verdict,
         exit_code=state.exit_code,
         reached_limit=state.reached_limit,
+        had_setback=state.had_setback and not (state.has_verdict or state.reached_limit),
         grade=state.grade if state.has_verdict else None,
         lacks_grade=state.lacks_grade,
         crash=state.crash,

@@ -42,12 +42,14 @@ class TaskClock:
     Attributes:
         limit_ns: its time limit, if it has one.
         was_paused: whether it stood still for so long that its own timers may have expired.
+        has_called: whether it was seen in a model call.
         idle_ns: the time since it last called a model or did any work to speak of.
     """
 
     def __init__(self, limit_ns: int | None, now_ns: int) -> None:
         self.limit_ns: Final = limit_ns
         self.was_paused = False
+        self.has_called = False
         self.idle_ns = 0
         self._sampled_ns = now_ns
         self._cpu_ns: dict[int, int] = {}
@@ -63,6 +65,7 @@ class TaskClock:
         self._sampled_ns = now_ns
         self._cpu_ns |= activity.cpu_ns
         self._is_calling = activity.is_calling
+        self.has_called |= activity.is_calling
         if activity.is_paused:
             self._paused_ns += elapsed_ns
             self.was_paused |= self._paused_ns > _HARMLESS_PAUSE_NS

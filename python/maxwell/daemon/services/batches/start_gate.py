@@ -5,18 +5,29 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.batch.core.total import describe_wait
+from maxwell.config.batches import member_name
 from maxwell.daemon.services.batches.active_batch import Wait
 from maxwell.daemon.services.batches.daily_dollars import DailyDollars
 from maxwell.records.exit_causes import Cancellation
+from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from maxwell.daemon.services.batches.active_batch import ActiveBatch
     from maxwell.daemon.services.batches.registry import BatchRegistry
     from maxwell.daemon.storage.state import PersistentState
     from maxwell.engine.auction_engine import AuctionEngine
+    from maxwell.engine.core.process_state import ProcessEntry
 
 QUIESCE_TIMEOUT_S: Final = 2.0
 """How long shutdown waits for active jobs, so that a restart does not interrupt short ones."""
+_FREE_JUDGE_NS: Final = 10 * NS_PER_S
+"""A judge that has called no model for this long is unlikely to, and may never end."""
+
+
+def _is_free_judge(job: ProcessEntry, now_ns: int) -> bool:
+    if job.job.judged_exit is None or job.clock is None or job.clock.has_called:
+        return False
+    return job.is_alive and now_ns - (job.launch.launched_ns or now_ns) > _FREE_JUDGE_NS
 
 
 class BatchGate:
@@ -34,6 +45,7 @@ class BatchGate:
         self._registry = registry
         self.daily_dollars: Final = DailyDollars(engine, registry)
         self._quiesce_deadline_s: float | None = None
+        self._judges_due_ns = 0
 
     @property
     def is_quiescing(self) -> bool:
@@ -52,6 +64,19 @@ class BatchGate:
         if batch.core.advance(self._engine.clock.source.monotonic_s()):
             self._registry.save(batch)
         self._cancel_if_grant_ended(batch)
+        if batch.wait is not None and batch.wait.kind == "total":
+            self._release_dollars_of_free_judges()
+
+    def _release_dollars_of_free_judges(self) -> None:
+        """Once a second, keeps endless judges from holding up the tasks that wait for a total."""
+        if (now_ns := self._engine.clock.elapsed_ns) < self._judges_due_ns:
+            return
+        self._judges_due_ns = now_ns + NS_PER_S
+        for batch in self._registry.active.values():
+            for index in batch.core.cursor.active if batch.core.config.judge else ():
+                job = self._engine.processes.by_name.get(member_name(batch.name, index))
+                if job is not None and _is_free_judge(job, now_ns):
+                    batch.core.expect_no_cost(index)
 
     def _has_next(self, batch: ActiveBatch) -> bool:
         return batch.core.has_next and not self.is_quiescing
