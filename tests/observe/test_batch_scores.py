@@ -163,14 +163,14 @@ def test_judge_that_never_scores_leaves_an_extra_try():
     assert advised(batch) == ["resume b", "retry b --task ID"]
 
 
-def test_broken_judge_is_quoted_and_can_be_replaced_or_overruled():
+def test_broken_judge_is_quoted_and_must_be_repaired():
     batch = new_batch(3, judge="check", escalate="m=a,b")
-    run(batch, *(judged(2, "no such\nfile \x1b[2J", answer) for answer in "xyz"))
-    (warning,) = status(batch).warnings
-    assert warning.endswith(r"no such file \x1b[2J")
-    assert warning in explain_batch(status(batch))
-    assert advised(batch) == ["resume b --judge COMMAND", "resume b"]
-    assert "overrules" in ending_hint(status(batch))
+    crash = {"error": "no such file \x1b[2J", "error_kind": "setup"}
+    run(batch, *(replace(judged(2, crash["error"], answer), **crash) for answer in "xyz"))
+    assert r"no such file \x1b[2J" in explain_batch(status(batch))
+    assert "\x1b" not in explain_batch(status(batch))
+    assert advised(batch) == ["resume b"]
+    assert "repair what causes the error" in ending_hint(status(batch))
 
 
 def test_judge_that_silently_rejects_everything_can_be_replaced():
