@@ -15,7 +15,6 @@ from maxwell.observe.call_table import escaped
 from maxwell.observe.limit_advice import cost_argument, cut_notice, cut_text, higher_limit
 from maxwell.observe.pick_text import failure_clauses
 from maxwell.observe.pilot_text import pilot_option
-from maxwell.observe.unfilled_placeholders import unfilled_text
 from maxwell.records.model_bill import error_status, total
 from maxwell.units import format_count
 
@@ -52,8 +51,6 @@ def ending_hint(batch: Process) -> str:
     if _has_complete_pick(progress):
         return "; ".join(_judge_advice(batch))  # Unsolved runs are what tells variants apart.
     parts = [*failure_clauses(progress), *avoided_lines(progress)]
-    if progress.pick is None:  # A pick's statements have it.
-        parts.append(unfilled_text(batch))
     if progress.omitted:
         subject = "the pilot" if progress.tasks_max else "the retry"
         parts.append(f"{subject} left out {format_count(progress.omitted, row_noun(progress))}")
