@@ -102,7 +102,7 @@ def test_runs_are_hidden_however_deep_or_new_they_are(submit, tmp_path, monkeypa
     monkeypatch.setattr("maxwell.executor.judge_only.DIRECTORIES_MAX", 4)
     make("a/b/c/deep")
     make("unrelated", "{}")
-    (job,) = submit(judge_only=["answer"], confine=True, cwd=tmp_path).processes
+    (job,) = submit(judge_only=["answer"], confine=True, folder=str(tmp_path)).processes
     make("new")
     make(".")
     expected = ("a/b/c/deep", "new", "results.csv")

@@ -11,7 +11,6 @@ import pytest
 
 from conformance.batch_interfaces import CommandLine
 from conformance.deployment import cli
-from executor.sandbox import skip_without_sandbox
 from support.program import await_true
 
 ASK = """import json, os, sys, urllib.request as u
@@ -146,38 +145,6 @@ def test_timeout_names_a_stalled_provider(run, stream):
     assert "0 solved, 1 unsolved" in summary
     for text in (summary, run.ask("why")):
         assert "wait for a reply from openai (gpt-4o)" in text
-
-
-def test_confined_run_with_repetitions_starts_at_the_second_try():
-    skip_without_sandbox()
-    Path("tasks.csv").write_text("task_id,prompt,test,key\nSet/0,1,1,x\nSet/1,2,3,y\n")
-    Path("agent.sh").write_text('echo "$1$MAXWELL_TASK_TEST$MAXWELL_TASK_KEY"')
-    Path("judge.sh").write_text('grep -qx "$1"')
-    start = "run --confine --tasks tasks.csv --vary n=1,1 --judge-only test,key"
-    judge, command = "sh judge.sh {test}", "sh agent.sh {prompt}"
-    refused = cli(*start.split(), "--judge", judge, "--", *command.split()).err
-    assert "MX1060" in refused
-
-    hint = refused.partition("hint: ")[2]
-    options = shlex.split(" ".join(re.findall(r"--(?:workdir|dir) [^;\s]+", hint)))
-    judge = judge.replace(*re.findall(r"in --judge, replace (\S+) with ([^;\s]+)", hint)[0])
-    command = command.replace(*re.findall(r"in the command, replace (\S+) with ([^;\s]+)", hint)[0])
-    done = cli(*start.split(), *options, "--judge", judge, "--", *command.split())
-    assert "2 solved, 2 unsolved" in done.err
-    assert "will not find" not in done.err
-
-
-def test_relative_dir_shows_the_script_that_the_warning_names():
-    skip_without_sandbox()
-    Path("tools").mkdir()
-    Path("tools/agent.sh").write_text('echo "$1"')
-    start = ("run", "--confine", "--tasks=tasks.csv", "--workdir=work/{id}", "--judge=grep -q {id}")
-    command = ("--", "sh", Path("tools/agent.sh").absolute(), "{id}")
-    warning = f"command will not find {command[2]} from its directory; add --dir"
-    assert warning in cli(*start, *command).err
-    done = cli(*start, "--dir=tools:ro", *command)
-    assert done.code == 0
-    assert warning not in done.err
 
 
 @pytest.mark.parametrize("code", [0, 1])

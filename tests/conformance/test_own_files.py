@@ -154,6 +154,34 @@ def test_python_api_runs_relative_scripts_and_resumes():
 
 
 @needs_sandbox
+def test_lack_of_a_file_is_unscored_until_dir_shows_it():
+    write({"agent.py": "print(open('prompt.txt').read())", "prompt.txt": "42"})
+    done = run("--confine", "--", "python3", "agent.py")
+    assert column("score") == ["unscored"] * 2, done.err
+    assert "--dir prompt.txt:ro" in done.err
+    done = cli("resume", "--run=out", "--dir=prompt.txt:ro")
+    assert column("score") == ["solved"] * 2, done.err
+
+
+@needs_sandbox
+def test_reaching_for_a_hidden_file_is_unsolved():
+    write({"agent.py": "import sys\nopen(sys.argv[1])", "tasks.csv": f"{LIST}c,1\nd,1\n"})
+    vary = "--vary=name=judge.py,tasks.csv,tests/test_a.py"
+    done = run("--confine", vary, "--", "python3", "agent.py", "{name}")
+    assert column("score") == ["unsolved"] * 12, done.err
+
+
+@needs_sandbox
+def test_judge_that_lacks_a_file_gives_no_verdict():
+    write({"judge.py": "import os\nopen(os.environ['MAXWELL_TASK_ID'] + '.key')"})
+    write({"a.key": "", "b.key": ""})
+    done = run("--confine", "--", "echo", "{id}")
+    assert column("score") == ["unscored"] * 2, done.err
+    done = cli("resume", "--run=out", "--judge=python3 judge.py {id}.key")
+    assert column("score") == ["solved"] * 2, done.err
+
+
+@needs_sandbox
 def test_judge_that_reads_the_list_is_refused():
     done = run("--confine", "--", "echo", "{id}", judge="grep -q {id} tasks.csv")
     assert (done.code, "names the task list" in done.err) == (2, True), done.err
@@ -176,6 +204,17 @@ def test_second_batch_is_not_judged_on_the_directories_of_the_first():
     assert column("score") == ["unsolved"] * 2
     cli("resume", "--run=first", "--judge=test -f done")
     assert column("score", "first") == ["solved"] * 2
+
+
+def test_second_batch_is_not_judged_on_the_files_of_the_first():
+    judge = "test -e {id}.done"
+    assert run("--", "touch", "{id}.done", judge=judge, out="first").code == 0
+    refused = run("--", "echo", "{id}", judge=judge, out="refused")
+    assert (refused.code, "an earlier batch's work" in refused.err) == (2, True), refused.err
+    for name in ("a.done", "b.done"):
+        Path(name).unlink()
+    run("--", "echo", "{id}", judge=judge)
+    assert column("score") == ["unsolved"] * 2
 
 
 def test_prepared_directory_is_refused_once_a_batch_has_changed_it():

@@ -90,10 +90,8 @@ def test_vm_cannot_alter_its_judge(tmp_path, project):
         ("if true", {}, "yntax"),
         ("/missing/check", {}, "cannot execute"),
         ("python3 /missing/check.py", {}, "cannot execute"),
-        ("./check.sh", {"cwd": ".."}, "not in the job's directory"),
         ("sh check.sh", {"confine": True}, "could alter"),
         ("PYTHONPATH=. python3 -u /missing/check.py", {}, "cannot execute"),
-        ("./check.sh", {"tasks": ["a"], "cwd": "{task}"}, "not in the job's directory"),
         ("sh tests.sh", {"confine": True, "tasks": ["a"], "cwd": "{task}"}, "could alter"),
     ],
 )

@@ -14,10 +14,13 @@ Setback: TypeAlias = Literal["paused", "crowded"]
 
 `crowded` means that it timed out after longer waits for a core than its clock leaves out.
 """
-ErrorKind: TypeAlias = Literal["", "variable", "setup", "outage", "answer", "crash"]
+ErrorKind: TypeAlias = Literal[
+    "", "variable", "file", "hidden", "setup", "outage", "answer", "crash"
+]
 """What an error says about its cause.
 
-A `variable` is not set. After a `setup` error, such as a failed import, the program cannot run as
+A `variable` is not set, or a sandbox lacks a `file` of the project, or one that is `hidden` from it
+on purpose. After a `setup` error, such as a failed import, the program cannot run as
 it stands. An `outage` is that of a model's provider. `answer` is typical of reading, running or
 rejecting an answer. `crash` is any other crash, and an ordinary message has no kind.
 """

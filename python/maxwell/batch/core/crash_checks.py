@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 CRASHES_MAX: Final = 3
 JUDGE: Final = -1
 """The key of the judge's check. Those of commands number each variant's steps, from 0."""
-_SETUP_KINDS: Final = frozenset({"setup", "variable"})
+_SETUP_KINDS: Final = frozenset({"setup", "variable", "file"})
 _PARTICULARS: Final = re.compile(r"\w*\d\w*")
 """The words in which an error differs between tasks, such as IDs and temporary names."""
 
@@ -77,7 +77,7 @@ WORKS: Final = CrashCheck(works=True)
 def command_crash(config: ProcessConfig, exited: Process) -> Crash | None:
     """Returns the error of a job whose command has failed, unless an answer may have caused it."""
     bill = total(exited.judging.command_models if exited.judging else exited.models)
-    if exited.cause != "exited" or not exited.error:
+    if exited.cause != "exited" or not exited.error or exited.error_kind == "hidden":
         return None
     if bill.last_error or bill.truncated or bill.refused or bill.reached_own_max:
         return None

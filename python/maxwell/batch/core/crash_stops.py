@@ -59,7 +59,8 @@ class CrashStops:
         earlier = judged or next((one for one in reversed(before.history) if one.pid), None)
         ran_to_its_end = attempt.work is not None and attempt.work.command.is_clean
         has_verdict = attempt.verdict != "interrupted"
-        if judged is None and (ran_to_its_end or has_verdict or exited.error_kind == "variable"):
+        has_lacked = exited.error_kind in ("variable", "file")
+        if judged is None and (ran_to_its_end or has_verdict or has_lacked):
             crash = None if ran_to_its_end else command_crash(batch.config, exited)
             if self._add(self._key(index, attempt.step), crash, earlier):
                 return with_attempt(result, withheld(attempt, is_judge=False))

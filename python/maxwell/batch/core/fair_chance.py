@@ -96,8 +96,8 @@ def _met_model_error(job: _Job) -> bool:
     return bool(provider_error(job.exited.models))
 
 
-def _lacked_variable(job: _Job) -> bool:
-    return job.exited.cause == "exited" and job.exited.error_kind == "variable"
+def _lacked_variable_or_file(job: _Job) -> bool:
+    return job.exited.cause == "exited" and job.exited.error_kind in ("variable", "file")
 
 
 _FAIR: Final = True
@@ -114,7 +114,7 @@ _CHANCES: Final[tuple[tuple[Callable[[_Job], bool], bool], ...]] = (
     (_was_refused_every_call, _UNFAIR),
     (_answered_without_late_reply, _FAIR),
     (_met_model_error, _UNFAIR),
-    (_lacked_variable, _UNFAIR),
+    (_lacked_variable_or_file, _UNFAIR),
 )
 """The first row that applies decides. If none does, the chance was fair."""
 

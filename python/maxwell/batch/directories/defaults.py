@@ -47,8 +47,9 @@ def attempt_directory(attempts: Path, index: int, attempt: int) -> Path:
 def make_attempt_directory(attempts: Path, index: int, attempt: int) -> Path:
     """Creates an attempt's directory, out of git's sight, or raises `ConfigError` (MX1015)."""
     path = make_directory(attempts, attempt_directory(attempts, index, attempt).name)
+    ignore = attempts / ".gitignore"
     try:
-        if not (ignore := attempts / ".gitignore").exists():
+        if not ignore.exists():
             ignore.write_text("*\n")
     except OSError as error:
         raise ConfigError(f"cannot write {ignore}: {error.strerror}", code="MX1015") from error

@@ -1,4 +1,4 @@
-"""Refuses a judge that visibly reads one file for several attempts."""
+"""Refuses a judge that visibly reads the work of another variant, repetition or batch."""
 
 from __future__ import annotations
 
@@ -6,10 +6,12 @@ import glob
 import os
 import re
 import shlex
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.batch.directories.records import RECORDS_DIR
 from maxwell.config.batches import INDEX_VARIABLE
 from maxwell.config.escalation import ATTEMPT
 from maxwell.config.tasks import VARIABLE_PREFIX, variable_name
@@ -25,6 +27,7 @@ if TYPE_CHECKING:
     from maxwell.config.schema import ProcessConfig
     from maxwell.config.tasks import TaskTemplate
 
+_WORK_FILE: Final = "work"
 _PROJECT_FILE: Final = re.compile(r"README|requirements|package\b|main\.py")
 """Such a file may match `{id}.txt` or the like by chance."""
 
@@ -42,8 +45,7 @@ def check_unshared(job: ProcessConfig, tasks: TaskTemplate) -> None:
     """Raises `ConfigError` (MX1009) if one row of a task could be judged on another's file."""
     if not (names := changing_names(tasks.vary)):
         return
-    env = tasks.environment(dict(job.env), [f"{{{column}}}" for column in tasks.columns])
-    files = Ownership(replace(job, env=tuple(env.items())))
+    files = _template_files(job, tasks)
     has_own_directories = bool(tasks.folder or job.attempts_folder)
     for name in sorted(_work_files(files, names)):
         if has_own_directories and not _is_outside(name, files):
@@ -74,6 +76,48 @@ def check_work_is_kept(job: ProcessConfig, tasks: TaskTemplate) -> None:
             )
 
 
+def check_no_earlier_work(job: ProcessConfig, tasks: TaskTemplate) -> None:
+    """Refuses a new batch whose judge would find an earlier batch's work in a shared directory.
+
+    Such work looks like an input. So each batch notes the paths, with a task's value in them, that
+    its judge reads and that do not exist yet.
+
+    Raises:
+        ConfigError: MX1015.
+    """
+    if not job.judge or tasks.folder or job.attempts_folder or job.folder in (None, real("/")):
+        return
+    files = _template_files(job, tasks)
+    notes = files.folder / RECORDS_DIR / _WORK_FILE
+    known = read_text(notes).splitlines()
+    command = NamedPaths(files.judge_command)
+    for name in sorted(command.read - command.written):
+        if VARIABLE_PREFIX not in name or not _is_file(name, command) or shape(name) == "*":
+            continue
+        if not _exists(name, files):
+            known.append(shape(name))
+            with suppress(OSError):  # No job can write there either.
+                notes.parent.mkdir(exist_ok=True)
+                notes.with_name(".gitignore").write_text("*\n")
+                notes.write_text("\n".join(dict.fromkeys(known)))
+        elif shape(name) in known:
+            raise ConfigError(
+                f"judge: it would read an earlier batch's work in {files.folder / shape(name)}",
+                code="MX1015",
+                hint=f"give each attempt a directory with {workdir_option(tasks)}, or move those "
+                f"files away; if they are inputs, delete {notes}",
+            )
+
+
+def _template_files(job: ProcessConfig, tasks: TaskTemplate) -> Ownership:
+    env = tasks.environment(dict(job.env), [f"{{{column}}}" for column in tasks.columns])
+    return Ownership(replace(job, env=tuple(env.items())))
+
+
+def _is_file(name: str, command: NamedPaths) -> bool:
+    return name in command.opened or bool(FILE_NAME.fullmatch(UNKNOWN.sub("x", name)))
+
+
 def _is_outside(name: str, files: Ownership) -> bool:
     """Returns whether a path leads to the same file from the directories of all attempts."""
     if not os.path.isabs(name):
@@ -91,9 +135,8 @@ def _work_files(files: Ownership, names: Sequence[str]) -> Iterator[str]:
         has_other_variable = any(VARIABLE_PREFIX not in one for one in re.findall(r"\$\S+", name))
         if has_other_variable or _tells_apart(name, names) or name.startswith("/dev/"):
             continue
-        is_file = name in command.opened or FILE_NAME.fullmatch(UNKNOWN.sub("x", name))
         is_written = shape(name) in written or name in command.written
-        if is_written or (is_file and not _exists(name, files)):
+        if is_written or (_is_file(name, command) and not _exists(name, files)):
             yield name
     # A script can choose a file in many ways, but only if it knows the variant.
     text = "\n".join([files.judge_command[-1], *map(read_text, files.judge_code)])

@@ -10,6 +10,7 @@ from maxwell.batch.core import judge as rules
 from maxwell.engine.core.exit_facts import job_facts
 from maxwell.engine.core.host_kills import blamed_on_host, is_killed_outright
 from maxwell.engine.core.judge_output import END_BYTES_MAX
+from maxwell.engine.core.missing_files import with_missing_file
 from maxwell.engine.core.spending_limits import has_spent_own_funds
 from maxwell.records.exit_policy import ExitFacts, after_exit
 from maxwell.records.exit_status import ExitStatus
@@ -66,14 +67,16 @@ def watch_errors(entry: ProcessEntry, stderr: bytes) -> None:
             entry.judge.function_error = name
 
 
-def _with_error(status: ExitStatus, output: bytes) -> ExitStatus:
+def _with_error(entry: ProcessEntry, status: ExitStatus, output: bytes) -> ExitStatus:
     """Adds the error to the status of a process that has failed by itself."""
     if not (output and status.exit_code and status.cause in _OWN_FAILURES):
         return status
     from maxwell.engine.core.crashes import error_of
 
     error, kind = error_of(output.decode(errors="replace"), status.exit_code)
-    return replace(status, error=error, error_kind=kind) if error else status
+    if not error:
+        return status
+    return with_missing_file(entry, replace(status, error=error, error_kind=kind), output)
 
 
 def is_judged_next(entry: ProcessEntry, status: ExitStatus) -> bool:
@@ -90,7 +93,7 @@ def apply_judge(entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | 
     """
     if entry.judge.function_error and (status.cause, status.exit_code) == ("exited", 1):
         status = rules.raised_status(status, entry.judge.function_error)
-    status = _with_setback(entry, _with_error(status, entry.judge.errors))
+    status = _with_setback(entry, _with_error(entry, status, entry.judge.errors))
     if entry.config.judge:
         status = _judged_status(entry, status, stopping)
     if entry.judge.is_next:
@@ -185,7 +188,7 @@ def _apply_verdict(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) 
         status = rules.judged_status(command, judge)
     entry.judge.exit_code = judge.exit_code
     if entry.is_batch_job and entry.judge.output is not None and status is not command:
-        status = rules.heeding_outage(_with_error(status, entry.judge.output.end))
+        status = rules.heeding_outage(_with_error(entry, status, entry.judge.output.end))
     entry.judge.has_verdict = status.cause != "judge_failed"
     # After a failed command, a crash is no news: the judge has had no proper answer to read.
     if status.cause == "wrong_answer" and not command.exit_code:

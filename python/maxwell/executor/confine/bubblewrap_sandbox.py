@@ -222,7 +222,7 @@ def _hide_judge_files(mounts: MountPlan, paths: Sequence[Path]) -> None:
     for path in paths:
         if path.is_dir():
             mounts.conceal(path)
-        elif mounts.is_visible(path):
+        elif mounts.is_visible(path) and path.exists():
             mounts.replace(path, b"# Hidden by maxwell --judge-only.\n")
 
 

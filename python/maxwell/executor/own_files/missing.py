@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.executor.judge_only import find_records
 from maxwell.executor.own_files.ownership import real
@@ -32,10 +32,17 @@ _FRAME: Final = re.compile(r'^ *File "([^"\n]+)", line \d', re.MULTILINE)
 _LIBRARY_FRAME: Final = re.compile(r"<frozen |.*/lib(64)?/python[\d.]+t?/|.*/dist-packages/")
 
 
-def missing_file(files: Ownership, error: str, output: str, *, is_judge: bool) -> Path | None:
-    """Returns the file of the project that an error names, relative to the project.
+class MissingFile(NamedTuple):
+    """A path relative to the project, and whether it is hidden on purpose."""
 
-    What is hidden on purpose does not count, and neither does what an answer's code asks for.
+    path: Path
+    is_hidden: bool
+
+
+def missing_file(
+    files: Ownership, error: str, output: str, *, is_judge: bool
+) -> MissingFile | None:
+    """Returns the file of the project that an error names, unless an answer's code asked for it.
 
     Args:
         files: the job.
@@ -54,11 +61,13 @@ def missing_file(files: Ownership, error: str, output: str, *, is_judge: bool) -
     given = [real(entry.host) for entry in files.job.dirs]
     hidden = batch_files(files, ()) | {files.project / ".git", *find_records(files.project)}
     hidden |= set[Path]() if is_judge else judge_secrets(files)
-    hidden |= {files.project / name for name in files.work}
+    work = {files.project / name for name in files.work}
     for path in _candidates(error, files):
-        is_other = not any(map(path.is_relative_to, (*view.shown, *given, *hidden)))
-        if is_other and files.project in path.parents and os.path.exists(path):
-            return path.relative_to(files.project)
+        if files.project not in path.parents or not os.path.exists(path):
+            continue
+        is_hidden = any(map(path.is_relative_to, hidden))
+        if is_hidden or not any(map(path.is_relative_to, (*view.shown, *given, *work))):
+            return MissingFile(path.relative_to(files.project), is_hidden)
     return None
 
 

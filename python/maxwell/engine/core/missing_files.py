@@ -1,0 +1,35 @@
+"""Explains the failure of a confined batch's process for lack of a file of its project."""
+
+from __future__ import annotations
+
+import shlex
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+if TYPE_CHECKING:
+    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.records.exit_status import ExitStatus
+
+
+def with_missing_file(entry: ProcessEntry, status: ExitStatus, output: bytes) -> ExitStatus:
+    """Changes the error of a command or judge whose `output` names a file that it was not shown."""
+    job = entry.config
+    if not (status.error and job.judge and job.confine) or job.vm:
+        return status
+    from maxwell.executor.own_files.missing import missing_file
+    from maxwell.executor.own_files.ownership import Ownership
+
+    is_judge = entry.job.judged_exit is not None
+    text = output.decode(errors="replace")
+    if (missing := missing_file(Ownership(job), status.error, text, is_judge=is_judge)) is None:
+        return status
+    if missing.is_hidden:
+        return status if is_judge else replace(status, error_kind="hidden")
+    name = shlex.quote(str(missing.path))
+    if not is_judge:
+        error = f"its sandbox lacks {name}; show it with --dir {shlex.quote(f'{missing.path}:ro')}"
+        return replace(status, error=error, error_kind="file")
+    error = f"its sandbox lacks {name}; name it in --judge, or show it to the job too with --dir"
+    reason = "its judge gave no verdict"
+    return replace(status, outcome="trapped", cause="judge_failed", reason=reason, error=error)
