@@ -199,7 +199,7 @@ def _restore(modules: list[str], changes: list[Any], calls: list[Any]) -> None:
         elif how == "attribute":
             _set_attribute(owner, key, action, value)
         else:
-            items: Any = vars(owner) if how == "variable" else owner
+            items: dict[Any, Any] = owner.__dict__ if how == "variable" else owner
             if action == "delete":
                 items.pop(key, None)
             else:
