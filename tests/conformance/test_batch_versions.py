@@ -6,12 +6,14 @@ import json
 import os
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 import maxwell
 from conformance.deployment import Daemon, cli, output_of
+from conformance.test_scores import open_interface
 from maxwell.errors import ConfigError
 
 AGENT = ("--", sys.executable, "-B", "agent.py", "{id}")
@@ -197,6 +199,38 @@ def test_answers_that_overwrote_each_other_are_not_judged_again(run):
 
     assert "overwritten answer.txt" in run.again("resume").err
     assert run.scores() == ["solved"] * 4
+
+
+@pytest.mark.parametrize("entrance", ["home", "worker"])
+def test_carried_code_is_compared_through_any_node(run, shared_deployment, entrance):
+    cluster = shared_deployment("cluster")
+    node = ("--node", getattr(cluster, entrance).state)
+    name = f"through-{entrance}"
+    Path("agent.sh").write_text("echo 41")
+    options = ("--carry", "--account", "default@home", "--tasks", "tasks.csv", "--tasks-max", "2")
+    cli("submit", *node, "--name", name, "--wait", *options, *JUDGE, "--", "sh", "agent.sh")
+    Path("judge.sh").write_text("grep -q 4\n")
+    Path("agent.sh").write_text("echo 42")
+
+    assert "--allow-new-agent" in cli("resume", name, *node).err
+    done = cli("resume", name, *node, "--wait", "--allow-new-agent")
+
+    assert "4 solved" in done.err
+    assert "the agent has 2 versions" in done.err
+
+
+def test_http_judges_again_and_runs_no_task_without_a_secret(run, shared_deployment):
+    with closing(open_interface("http", "plain", shared_deployment("node").home)) as batch:
+        env = {"SEARCH_KEY": "41"}
+        batch.start(["sh", "-c", "echo $SEARCH_KEY"], tasks="tasks.csv", judge=JUDGE[1], env=env)
+        assert batch.wait() == 1
+        Path("judge.sh").write_text("grep -qx 41\n")
+
+        with pytest.raises(AssertionError, match="SEARCH_KEY"):
+            batch.resume()
+        batch.resume(env=env)
+
+        assert batch.wait() == 0
 
 
 def test_python_asks_for_consent_too(run):
