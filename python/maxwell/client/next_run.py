@@ -208,7 +208,7 @@ def _read_tasks(
         judge=job.get("judge"),
         escalate=job.get("escalate"),
     )
-    return read_task_list(words, terms, on_warning)
+    return read_task_list(words, terms, on_warning, is_new=False)
 
 
 def _with_hidden_list(job: dict[str, object], source: _Tasks) -> dict[str, object]:

@@ -87,6 +87,8 @@ def read_task_list(
     terms: TaskTerms,
     on_warning: Callable[[str], None],
     variables: Iterable[str] | None = None,
+    *,
+    is_new: bool = True,
 ) -> TaskList:
     """Reads the `tasks` of a job, and checks its placeholders against them.
 
@@ -98,6 +100,8 @@ def read_task_list(
         on_warning: called with each warning.
         variables: the names in `env` that may have placeholders. By default, they are those
             whose values do not come from this process's environment.
+        is_new: False for a further list of a batch. That may omit a column that Maxwell has added,
+            and the node checks it against the batch's.
 
     Raises:
         ConfigError: MX1002 if the file is unreadable, MX1006 if the list is invalid or too large,
@@ -128,6 +132,8 @@ def read_task_list(
     if isinstance(source, str | os.PathLike) or is_frame(source):
         _warn_about_values(original, reading)
     _check_job(words, terms, tasks, on_warning)
+    if is_new:
+        _check_placeholders(words, terms, tasks, on_warning)
     return tasks
 
 
@@ -238,7 +244,6 @@ def _check_job(
     words: Sequence[str], terms: TaskTerms, tasks: TaskList, on_warning: Callable[[str], None]
 ) -> None:
     text = job_text(words, terms, tasks.variables or ())
-    directory = os.fspath(terms.get("cwd") or "")
     template = task_template(tasks.columns, terms.get("escalate"))
     judge = terms.get("judge") or ""
     # A job that uses only varied names still gets nothing from its tasks.
@@ -246,20 +251,27 @@ def _check_job(
     columns = [column for column in tasks.columns if column not in added]
     provided = [*template.provided, *added]
     check_names(text, judge, columns, provided)
-    template = replace(template, vary=tasks.vary)
-    check_command(words, template)
-    env = terms.get("env") or {}
-    settings = {f"env: {name}": str(env[name]) for name in env.keys() & (tasks.variables or ())}
-    check_settings(settings | {"workdir": directory}, template)
-    check_values(words, judge, terms.get("escalate") or "", template, tasks.rows)
     for warning in chain(
-        variable_warnings("command", text, template),
         header_warnings(columns),
         unused_warnings(tasks.vary, f"{text}\0{judge}"),
     ):
         on_warning(warning)
     if terms.get("carry") and terms.get("escalate") and f"{{{ATTEMPT}}}" not in text:
         on_warning("with --carry, the files of attempts can conflict; put {attempt} in --workdir")
+
+
+def _check_placeholders(
+    words: Sequence[str], terms: TaskTerms, tasks: TaskList, on_warning: Callable[[str], None]
+) -> None:
+    """Anticipates the node's checks, so that a refused batch creates no run directory."""
+    template = replace(task_template(tasks.columns, terms.get("escalate")), vary=tasks.vary)
+    check_command(words, template)
+    env, variables = terms.get("env") or {}, tasks.variables or ()
+    settings = {f"env: {name}": str(env[name]) for name in env.keys() & variables}
+    check_settings(settings | {"workdir": os.fspath(terms.get("cwd") or "")}, template)
+    check_values(words, terms.get("judge") or "", terms.get("escalate") or "", template, tasks.rows)
+    for warning in variable_warnings("command", job_text(words, terms, variables), template):
+        on_warning(warning)
 
 
 def _reading(text: str, judge: str, provided: list[str], warn: Callable[[str], None]) -> Reading:
