@@ -125,6 +125,9 @@ def test_retry_judges_again_before_its_extra_tries(run):
     assert run.scores() == ["solved", "unsolved", "solved", "solved"]
     assert run.ran() == ["t1", "t2", "t2", "t3", "t4"]
 
+    run.again("resume", "--judge", "test {id} = t1")
+    assert run.ran() == ["t1", "t2", "t2", "t3", "t4"]
+
 
 def test_new_judge_keeps_the_size_of_a_pilot(run):
     run.start("--tasks-max", "2", "--judge", "false", *AGENT)

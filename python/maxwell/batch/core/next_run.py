@@ -123,6 +123,15 @@ def _with_extra_try(result: TaskResult) -> TaskResult:
     return replace(result, restarted_at=number, first_extra=result.first_extra or number)
 
 
+def _without_unused_try(result: TaskResult) -> TaskResult:
+    """Reverses `_with_extra_try` for a task that the judge of that retry has accepted."""
+    number = result.next_attempt
+    if result.outcome != "succeeded" or result.restarted_at != number:
+        return result
+    first_extra = 0 if result.first_extra == number else result.first_extra
+    return replace(result, restarted_at=0, first_extra=first_extra)
+
+
 def _abandoned(attempt: TaskAttempt) -> TaskAttempt:
     assert attempt.work is not None, "BUG: there was nothing to judge"
     work = replace(attempt.work, awaits_judge=False, is_abandoned=True)
@@ -273,6 +282,7 @@ class NextRun:
             return cancelled(result, OMITTED) if result.outcome == "queued" else result
         if self._judges_again:
             gets_try = self._gives_extra_tries and result.score != "unscored"
+            result = _without_unused_try(result)
             result = replace(result, history=tuple(map(withdrawn, result.history)))
             if result.judged_next is not None:
                 result = _with_extra_try(result) if gets_try else result
