@@ -23,7 +23,8 @@ _HINT = re.compile(r"`maxwell (resume [^`]*)`")
 def hint_in(text):
     """Returns the first advised `resume` that needs no new judge, or None."""
     commands = map(shlex.split, _HINT.findall(text))
-    return next((words for words in commands if not {"--judge", "--grade"} & {*words}), None)
+    judge_options = {"--judge", "--grade", "--judge-timeout"}
+    return next((words for words in commands if not judge_options & {*words}), None)
 
 
 class User:
@@ -178,8 +179,10 @@ class User:
         """Runs a command, and agrees to an edited agent if Maxwell asks."""
         finished = self._programs.finished
         is_edited = bool(finished) and self._agent_edition not in self._editions.values()
-        tasks = self._machine.tasks() if is_edited and not self._may_mix_agents else ()
-        needs_consent = any(task.result.score != "unscored" for task in tasks)
+        if is_edited and not self._may_mix_agents:  # It may before the first verdict.
+            self._may_mix_agents = {task.result.score for task in self._machine.tasks()} == {
+                "unscored"
+            }
         self._printed = self._machine.run_batch(words, fault)
         if "--allow-new-agent" in self._printed:
             assert finished.keys() == self._editions.keys()
@@ -187,7 +190,7 @@ class User:
             self._may_mix_agents = True
             self._printed = self._machine.run_batch([*words, "--allow-new-agent"], fault)
         if answers := finished.keys() - self._editions.keys():
-            assert self._may_mix_agents or not needs_consent
+            assert self._may_mix_agents or not is_edited
             self._editions |= dict.fromkeys(answers, self._agent_edition)
 
     # Checks.
