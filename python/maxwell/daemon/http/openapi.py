@@ -17,6 +17,7 @@ from maxwell.daemon.http.routes import BYTES_TYPE, LINES_TYPE, ROUTES, ContentTy
 from maxwell.gateway.shared.price_list import status as price_status
 from maxwell.records import (
     call_list,
+    code_versions,
     comparison,
     energy_cost_pair,
     exit_status,
@@ -57,7 +58,7 @@ def openapi_document() -> dict[str, object]:
         kinds, schema_hook=_any_schema, ref_template=_REFERENCE
     )
     records = (call_list, rate_limits, exit_status, judging, task_results, comparison)
-    records += (energy_cost_pair, pick, run_order, threshold, transcript)
+    records += (code_versions, energy_cost_pair, pick, run_order, threshold, transcript)
     modules = (daily_usage, *records, api, exec_models, file_models, price_status)
     for name, schema in components.items():
         module = next(m for m in modules if hasattr(m, name))
