@@ -31,7 +31,7 @@ from maxwell.client.sync import SyncNode
 from maxwell.client.temporary_node import LocalNode, sandbox_options
 from maxwell.errors import ConfigError, NodeError
 from maxwell.records.batch_run import read_batch_run
-from maxwell.records.run_directory import HISTORY_FILE
+from maxwell.records.run_directory import HISTORY_FILE, TYPES_FILE
 from maxwell.runs.functions.store import release_functions
 from maxwell.runs.history import RecordingNode
 from maxwell.runs.node_state import RunNodeState
@@ -338,6 +338,7 @@ class BatchRun:
         with self._writing():
             if self._is_new:  # The batch was never accepted.
                 self._dir.history.unlink(missing_ok=True)
+                (self._dir.path / TYPES_FILE).unlink(missing_ok=True)
                 self._dir.batch.unlink()
                 self._dir.remove_unused()
             else:

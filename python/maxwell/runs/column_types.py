@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from maxwell.records.run_directory import TYPES_FILE
 from maxwell.records.run_files import RunFiles
 from maxwell.runs.functions.columns import Column
 from maxwell.runs.functions.runner import column_value
@@ -17,7 +18,6 @@ if TYPE_CHECKING:
 
     from maxwell.records.task_results import Task
 
-TYPES_FILE: Final = "column-types.json"
 _BYTES_MAX: Final = 64 << 20
 """Allows for millions of strings that look like numbers, in columns that also have numbers."""
 

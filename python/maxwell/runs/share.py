@@ -20,8 +20,7 @@ from maxwell.audit.signed_files import COVERED_PATHS, SCORE_FILE, files_below
 from maxwell.batch.redaction import secret_variables
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.records.batch_run import BatchRunFile
-from maxwell.records.run_directory import BATCH_FILE, HISTORY_FILE, NODE_DIR, SAVED_DIR
-from maxwell.runs.column_types import TYPES_FILE
+from maxwell.records.run_directory import BATCH_FILE, HISTORY_FILE, NODE_DIR, SAVED_DIR, TYPES_FILE
 from maxwell.runs.disclosure import disclosure_text
 from maxwell.runs.page.settings import BatchSettings
 from maxwell.runs.result_writer import write_results
