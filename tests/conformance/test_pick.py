@@ -301,7 +301,7 @@ def test_pick_through_plain_http(daemon):
 )
 def test_senseless_pick_is_refused_before_any_run(daemon, options, problem):
     with maxwell.connect_sync(daemon.state) as node, pytest.raises(ConfigError, match=problem):
-        node.submit(SIZES, **{"tasks": "tasks.csv", "vary": SIZE_VALUES} | options)
+        node.submit(SIZES[:-1], **{"tasks": "tasks.csv", "vary": SIZE_VALUES} | options)
     assert not Path("ran").exists()
 
 
