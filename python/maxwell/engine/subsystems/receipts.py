@@ -367,7 +367,8 @@ def fleet_hash(fleet: FleetConfig) -> bytes:
         for directory in process["dirs"]:
             del directory["host"]
         del process["env_files"]
-        del process["has_explicit_urgency"]  # It matters only to a node.
+        # These values matter only to a node.
+        del process["has_explicit_urgency"], process["has_default_memory_max"]
         # These values are derived from the name.
         del process["batch"]
         if process.pop("index"):
