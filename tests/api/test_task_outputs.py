@@ -94,7 +94,8 @@ def test_deleted_log_differs_from_a_silent_job(tmp_path):
     ("output", "cell"),
     [
         ("42\r\n", "42"),
-        ("-2\n", "'-2"),
+        ("-2\n", "-2"),
+        ("-2+A1", "'-2+A1"),
         ("=HYPERLINK(1)", "'=HYPERLINK(1)"),
         ('<b>,"\r\n\té', '<b>,"\r\n\té'),
         ("a\x1b[2J\0\x9b\u202e\rb", "a\\x1b[2J\\x00\\x9b\\u202e\\rb"),

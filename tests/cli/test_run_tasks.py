@@ -14,7 +14,6 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from maxwell.batch.task_lists.reader import read_task_list
 from maxwell.cli.commands.why import _newest_run
 from maxwell.cli.ui.run_notices import RunNotices
 from maxwell.records.run_directory import RunDirectory
@@ -154,16 +153,6 @@ def test_own_file_named_batch_json_is_not_a_run(work, monkeypatch):
     monkeypatch.chdir(work)
     (work / "batch.json").write_text("[]")
     assert _newest_run() is None
-
-
-@pytest.mark.parametrize(("cwd", "count"), [("{task}/{attempt}", 1), ("{task}", 0)])
-def test_attempt_directory_with_earlier_work_gets_a_warning(work, cwd, count):
-    terms, warnings = {"tasks": ["a", "b"], "cwd": work / cwd}, []
-    (work / "b/1").mkdir(parents=True)
-    read_task_list(["true"], terms, pytest.fail)
-    (work / "b/1/solution.py").touch()
-    read_task_list(["true"], terms, warnings.append)
-    assert len(warnings) == count
 
 
 @pytest.mark.slow

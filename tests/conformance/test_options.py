@@ -210,6 +210,7 @@ OPTIONS = {
         "--grade-max": Option("10", "", None),
         "--judge-timeout": Option("1min", "", None),
         "--judge-only": Option("answer", "", None),
+        "--reveal": Option("answer", "", None),
         "--top-up": Option(None, SINGLE, None),
         "--restart": Option("lost", SINGLE, None),
         "--retries": Option("1", "", None),

@@ -78,10 +78,12 @@ def test_tail_is_short_and_printable():
         (3, 75, {}, ("judge_failed", 75)),
         (0, 1, {"last_error": "503"}, ("judge_failed", 1)),
         (0, 1, {"error": "503"}, ("wrong_answer", 1)),
-        (0, 1, {"last_error": "400"}, ("wrong_answer", 1)),
+        (0, 1, {"last_error": "400 context_length_exceeded"}, ("wrong_answer", 1)),
+        (0, 1, {"last_error": "400 unsupported_value"}, ("judge_failed", 1)),
         (0, 1, {"truncated": 1}, ("judge_failed", 1)),
         (0, 1, {"refused": 1}, ("judge_failed", 1)),
-        (3, 0, {"truncated": 1}, ("exited", 0)),
+        (3, 0, {"refused": 1}, ("exited", 0)),
+        (3, 0, {"truncated": 1}, ("judge_failed", None)),
     ],
 )
 def test_error_in_a_task_is_no_wrong_answer(command, judge, calls, expected):
