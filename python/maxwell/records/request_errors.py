@@ -17,7 +17,7 @@ _LENGTH: Final = (
     r"context.(?:length|window|size|limit)|is too long|(?:request|payload|image).too.large"
     r"|(?:input|prompt)\b[^.]{0,60}\b(?:exceed|longer than)|maximum prompt length|reduce the length"
     r"|string_above_max_length|too many (?:input tokens|images|total text bytes)"
-    r"|`inputs` tokens \+"
+    r"|`inputs` tokens \+|'(?:messages|input)': array too long"
 )
 _CONTENT: Final = (
     r"content.?(?:filter|policy|management|exists risk)|invalid_prompt|flagged|prohibited"
@@ -25,6 +25,7 @@ _CONTENT: Final = (
     r"|tool_use_failed|json_validate_failed|output_parse_failed|invalid.(?:base64.)?image"
     r"|could not process image|must (?:be|have) non-empty|must contain non-whitespace"
     r"|must be followed by tool messages|without `tool_result` blocks|no tool output found"
+    r"|\.tool_calls\[|\.tool_use\.|usage polic"
 )
 """Besides what a filter blocks, this has malformed replies, images and conversations."""
 _ABOUT_INPUT: Final = re.compile(f"{_LENGTH}|{_CONTENT}", re.IGNORECASE)
