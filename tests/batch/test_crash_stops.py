@@ -100,6 +100,22 @@ def test_two_crashes_blame_the_setup_only_if_that_is_clear(failure, error, score
     assert scores(batch) == [score] * 2
 
 
+@both_roles
+def test_names_that_differ_between_tasks_come_from_the_answers(failure):
+    batch = new_batch(5, judge="check")
+    play(batch, lambda index: failure(f"NameError: name '{'f' * index}' is not defined", "setup"))
+    assert scores(batch) == ["unsolved"] * 5
+
+
+@both_roles
+def test_repetitions_of_one_task_stop_nothing(failure):
+    batch = new_batch(12, judge="check")
+    list_layout = replace(batch.template.tasks, vary={"repetition": ["1", "2", "3", "4"]})
+    batch.template = replace(batch.template, tasks=list_layout)
+    play(batch, lambda index: failure(*NO_KEY) if index <= 4 else ACCEPTED)
+    assert scores(batch) == ["unsolved"] * 4 + ["solved"] * 8
+
+
 def test_new_judge_that_crashes_alike_is_no_consent():
     batch = new_batch(5, judge="check")
     play(batch, lambda _: judge_crashed(*NO_KEY))

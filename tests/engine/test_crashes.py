@@ -98,6 +98,8 @@ def test_other_languages(output, crash):
         ("raise OSError('first\\nsecond')", "OSError: first", "crash"),
         (GROUP, "NameError: name 'missing' is not defined", "setup"),
         ("raise SystemExit('one\\ngave up\\n')", "gave up", ""),
+        ("import sys; sys.argv[1]", "IndexError: list index out of range", "setup"),
+        ("[][1]", "IndexError: list index out of range", "answer"),
     ],
 )
 def test_error_of_python(tmp_path, code, line, kind):
@@ -115,6 +117,53 @@ def test_error_of_shell(script, kind):
     command = ["/bin/sh", "-c", script]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert error_of(done.stderr, done.returncode) == (done.stderr.strip(), kind)
+
+
+@pytest.mark.parametrize(
+    ("line", "kind"),
+    [
+        ("Please set the environment variable SEARCH_KEY", "variable"),
+        ("SEARCH_KEY is not set", "variable"),
+        ("USER_AGENT environment variable not set, consider setting it to identify you.", ""),
+        ("- Explicitly set the environment variable TOKENIZERS_PARALLELISM=(true | false)", ""),
+        ("WARNING: HF_TOKEN is not set", ""),
+        ("Error: expected 4, got 3", ""),
+        ("SyntaxError: invalid syntax (<string>, line 1)", "answer"),
+    ],
+)
+def test_message_without_a_traceback(line, kind):
+    assert error_of(f"{line}\n", 1) == (line, kind)
+
+
+@pytest.mark.parametrize(
+    ("program", "answer", "kind"),
+    [
+        ("Here is the code:\nassert f()", "Here is the code:\n", "answer"),
+        ("import missing\nassert f()", "import missing\n", "answer"),
+        ("```python\nassert f()", "", "answer"),
+        ("f = int\nassert f(", "f = int\n", "setup"),
+    ],
+)
+def test_error_in_the_code_of_an_answer_is_not_the_judges(tmp_path, program, answer, kind):
+    (tmp_path / "program.py").write_text(program)
+    command = [sys.executable, "-IS", tmp_path / "program.py"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert error_of(done.stderr, done.returncode, answer)[1] == kind
+
+
+@pytest.mark.parametrize("runner", ["pytest", "unittest"])
+def test_runner_that_cannot_load_its_tests_has_crashed(tmp_path, runner):
+    (tmp_path / "test_it.py").write_text("import missing")
+    done = subprocess.run(
+        [sys.executable, "-m", runner, "test_it.py"],
+        cwd=tmp_path,
+        env={"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    line = "ModuleNotFoundError: No module named 'missing'"
+    assert error_of(done.stdout + done.stderr, done.returncode) == (line, "crash")
 
 
 def test_error_of_node_is_not_its_last_line():

@@ -31,6 +31,10 @@ JUDGE: Final = -1
 _SETUP_KINDS: Final = frozenset({"setup", "variable", "file"})
 _PARTICULARS: Final = re.compile(r"\w*\d\w*")
 """The words in which an error differs between tasks, such as IDs and temporary names."""
+_ABOUT_NAME: Final = re.compile(
+    r"(?:Name|Syntax|Indentation|Attribute|Type|Reference)Error|ImportError: cannot import name"
+)
+"""Unlike a missing script or variable, such errors come from the answers if they differ."""
 
 
 class Crash(NamedTuple):
@@ -42,6 +46,11 @@ class Crash(NamedTuple):
 
     def is_like(self, error: str) -> bool:
         return _PARTICULARS.sub("", self.error) == _PARTICULARS.sub("", error)
+
+    @property
+    def is_lack(self) -> bool:
+        """Whether something is missing, which may have another name for each task."""
+        return self.is_setup and not _ABOUT_NAME.match(self.error)
 
 
 class CrashCheck(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -56,15 +65,18 @@ class CrashCheck(msgspec.Struct, frozen=True, omit_defaults=True):
     def is_stopped(self) -> bool:
         return self.crashes >= CRASHES_MAX
 
-    def after(self, crash: Crash | None, earlier: TaskAttempt | None) -> CrashCheck:
+    def after(
+        self, crash: Crash | None, earlier: TaskAttempt | None, *, may_stop: bool
+    ) -> CrashCheck:
         """Adds a result, given the task's previous one from the same command or judge."""
         if self.works or crash is None:
             return WORKS
         first = self.first or crash
-        if not (crash.is_like(first.error) or (crash.is_setup and first.is_setup)):
+        if not (crash.is_like(first.error) or (crash.is_lack and first.is_lack)):
             return WORKS
         if earlier is None or not crash.is_like(earlier.error):
-            return CrashCheck(first, self.crashes + 1)
+            is_counted = may_stop or self.crashes + 1 < CRASHES_MAX
+            return CrashCheck(first, self.crashes + is_counted)
         if crash.is_setup and earlier.verdict == "interrupted":
             return CrashCheck(first, self.crashes)
         return WORKS

@@ -62,19 +62,26 @@ class CrashStops:
         has_lacked = exited.error_kind in ("variable", "file")
         if judged is None and (ran_to_its_end or has_verdict or has_lacked):
             crash = None if ran_to_its_end else command_crash(batch.config, exited)
-            if self._add(self._key(index, attempt.step), crash, earlier):
+            if self._add(self._key(index, attempt.step), index, crash, earlier):
                 return with_attempt(result, withheld(attempt, is_judge=False))
         tests_judge = attempt.verdict == "solved" or (has_verdict and ran_to_its_end)
-        if exited.judging and tests_judge and self._add(JUDGE, judge_crash(exited), earlier):
+        if exited.judging and tests_judge and self._add(JUDGE, index, judge_crash(exited), earlier):
             return with_attempt(result, withheld(attempt, is_judge=True))
         return result
 
-    def _add(self, key: int, crash: Crash | None, earlier: TaskAttempt | None) -> bool:
+    def _add(self, key: int, index: int, crash: Crash | None, earlier: TaskAttempt | None) -> bool:
         """Returns whether the verdict must be withheld."""
         check = self._checks.get(key, UNTRIED)
         if not check.works:
-            check = self._changes[key] = check.after(crash, earlier)
+            check = self._changes[key] = check.after(crash, earlier, may_stop=self._may_stop(index))
         return not check.works
+
+    def _may_stop(self, index: int) -> bool:
+        """The rows of the first task cannot show that an error recurs on others, if any exist."""
+        cursor, rows = self._batch.cursor, len(self._variants)
+        return (
+            cursor.turn_of(index) > rows or (cursor.tasks_max or self._batch.config.count) <= rows
+        )
 
     def skipped(self, index: int) -> TaskResult | None:
         """Returns the result of an active task whose command is stopped, or else None."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 from collections import defaultdict
 from contextlib import ExitStack
 from pathlib import Path
@@ -23,7 +24,7 @@ from maxwell.daemon.storage.judge_input import (
     copy_stdout,
 )
 from maxwell.engine.core.journal import Journal
-from maxwell.engine.core.judge_output import JudgeOutput
+from maxwell.engine.core.judge_output import END_BYTES_MAX, JudgeOutput
 from maxwell.engine.core.judged_exits import watch_errors
 from maxwell.engine.core.transcript_writer import TranscriptWriter
 from maxwell.records.segments import RetentionPolicy
@@ -199,6 +200,7 @@ class DaemonJournal(Journal):
             copy = cleanup.enter_context(TemporaryFile(dir=self._directory))
             entry.judge.answer_digest = self._copy_stdout(entry, copy)
             copy.seek(0)
+            entry.judge.answer_start = os.pread(copy.fileno(), END_BYTES_MAX, 0)
             cleanup.pop_all()
         config = entry.config
         directories = (config.folder, config.guest_folder, config.judge_folder)

@@ -33,22 +33,31 @@ _FUNCTION_ERROR: Final = re.compile(r"^maxwell: the function raised (\w{1,80}): 
 """Follows the traceback of a Python function, whose every exception is counted."""
 _TEST_REPORT: Final = re.compile(r" in \d+\.\d+s\b|^FAIL\s", re.MULTILINE)
 """How pytest, unittest, Cargo and Go end a report, which may quote the errors that they caught."""
+_UNLOADED_TESTS: Final = re.compile(r"errors? during collection|Failed to import test module")
+_QUOTED_ERROR: Final = re.compile(r"^(?:E +)?([\w.]{1,80}(?:Error|Exception): .*)", re.MULTILINE)
+"""Why pytest or unittest has run no test. They may have imported an answer."""
 _FAULTS: Final = {132: "SIGILL", 135: "SIGBUS", 136: "SIGFPE", 139: "SIGSEGV"}
 """A shell's codes for these signals. SIGABRT is missing, because a failed assertion raises it."""
 _DECORATION: Final = re.compile(
     r"\x1b\[[\d;]*m|^ +\| |^Exception ignored .*\nTraceback .*\n(?:  .*\n)*.*\n", re.MULTILINE
 )
 """Colours, the margin of an exception group, and the errors of Python's shutdown."""
-_FRAME_FILE: Final = re.compile(r'^  File "([^"\n]*)", line ', re.MULTILINE)
+_FRAME: Final = re.compile(r'^  File "([^"\n]*)", line .*(?:\n    (.*))?', re.MULTILINE)
+"""A frame's file and its line of source."""
+_CODE_ERROR: Final = re.compile(r"(?:Name|Syntax|Indentation)Error")
+_ARGUMENT_ERROR: Final = re.compile(r"IndexError: list|ValueError: .* values to unpack")
 _ENVIRON_LOOKUP: Final = re.compile(
     r'^  File "(?:<frozen os>|[^"\n]*/os\.py)", line \d+, in __getitem__\n(?:    .*\n)*KeyError',
     re.MULTILINE,
 )
 _MISSING_VARIABLE: Final = re.compile(
     r": (?:parameter (?:null or )?not set|unbound variable)$"
-    r"|(?=.*\b(?:set|missing|required)\b)(?=.*\benv(?:ironment)? var)",
+    r"|(?=.*\b(?:set|missing|required)\b)(?=.*\benv(?:ironment)? var)"
+    r"|(?-i:[A-Z]_[A-Z\d]+) (?:is )?not set",
     re.IGNORECASE,
 )
+_ADVICE: Final = re.compile(r"warn|consider|explicitly|disabl|default|fall\w* ?back", re.IGNORECASE)
+"""A library's remark on an optional variable may be the last line before an unrelated failure."""
 _KINDS: Final[tuple[tuple[re.Pattern[str], ErrorKind], ...]] = (
     (
         re.compile(
@@ -67,7 +76,7 @@ _KINDS: Final[tuple[tuple[re.Pattern[str], ErrorKind], ...]] = (
         ),
         "setup",
     ),
-    (re.compile(r"^[\w.]*(?:Error|Exception)\b"), "crash"),
+    (re.compile(r"^[\w.]+(?:Error|Exception)\b"), "crash"),
 )
 """The kind of an error by its line. The first match applies."""
 _UNUSABLE: Final = re.compile(
@@ -99,22 +108,29 @@ def crash_of(output: str, exit_code: int) -> str:
     return found[1].format(found[0][1])
 
 
-def error_of(output: str, exit_code: int) -> tuple[str, ErrorKind]:
+def error_of(output: str, exit_code: int, answer: str = "") -> tuple[str, ErrorKind]:
     """Returns the printable line that states an error, which is usually the last, and its kind.
+
+    `answer` is the input of a judge, which may have run it.
 
     >>> error_of('  File "a.py", line 1, in <module>\\nImportError: x\\nSee the manual.\\n', 1)
     ('ImportError: x', 'setup')
     """  # noqa: D301 - the example needs a non-raw string
     output = _DECORATION.sub("", output)
+    if _UNLOADED_TESTS.search(output) and (errors := _QUOTED_ERROR.findall(output)):
+        return _printable(errors[-1]), "crash"
     if (found := _last_crash(output)) is None:
         line = output.rstrip().rpartition("\n")[2]
     else:
         start = output.rfind("\n", 0, found[0].start(1)) + 1
         line = output[start:].partition("\n")[0]
+    line = _printable(line)
+    return line, _kind(line, output, exit_code, answer, is_crash=found is not None)
+
+
+def _printable(line: str) -> str:
     line = " ".join("".join(c if c.isprintable() else " " for c in line).split())
-    if len(line) > ERROR_LENGTH_MAX:
-        line = line[: ERROR_LENGTH_MAX - 1] + "…"
-    return line, _kind(line, output, exit_code, is_crash=found is not None)
+    return line if len(line) <= ERROR_LENGTH_MAX else line[: ERROR_LENGTH_MAX - 1] + "…"
 
 
 def _last_crash(output: str) -> tuple[re.Match[str], str] | None:
@@ -126,11 +142,16 @@ def _last_crash(output: str) -> tuple[re.Match[str], str] | None:
     return None
 
 
-def _kind(line: str, output: str, exit_code: int, *, is_crash: bool) -> ErrorKind:
-    traceback = output.rpartition("Traceback (most recent call last):")[2]
-    if _is_in_generated_code(traceback):
+def _kind(line: str, output: str, exit_code: int, answer: str, *, is_crash: bool) -> ErrorKind:
+    _, heading, traceback = output.rpartition("Traceback (most recent call last)")
+    frames: list[tuple[str, str]] = _FRAME.findall(traceback)
+    was_caught = not (is_crash or heading)
+    if _is_in_answer(frames, answer) or (was_caught and _CODE_ERROR.match(line)):
         return "answer"
-    if _ENVIRON_LOOKUP.search(traceback) or _MISSING_VARIABLE.search(line):
+    if frames and "argv" in frames[-1][1] and _ARGUMENT_ERROR.match(line):
+        return "setup"
+    names_variable = _MISSING_VARIABLE.search(line) and (is_crash or not _ADVICE.search(line))
+    if names_variable or _ENVIRON_LOOKUP.search(traceback):
         return "setup" if "MAXWELL_TASK_" in line else "variable"  # It may be a judge-only column.
     for pattern, kind in _KINDS:
         if pattern.search(line):
@@ -138,7 +159,15 @@ def _kind(line: str, output: str, exit_code: int, *, is_crash: bool) -> ErrorKin
     return "crash" if is_crash or (exit_code > 1 and _UNUSABLE.search(line)) else ""
 
 
-def _is_in_generated_code(traceback: str) -> bool:
-    """Returns whether Python was running text, such as an answer, other than that of `-c`."""
-    files = _FRAME_FILE.findall(traceback)
-    return "<stdin>" in files or "<string>" in files[1:]
+def _is_in_answer(frames: list[tuple[str, str]], answer: str) -> bool:
+    """Returns whether Python was running text other than that of `-c`, or a line of an answer."""
+    files = [file for file, _ in frames]
+    if "<stdin>" in files or "<string>" in files[1:]:
+        return True
+    source = _first_statement(frames[-1][1]) if frames else ""
+    is_quoted = bool(source) and source in map(_first_statement, answer.splitlines())
+    return is_quoted or source.startswith("```")
+
+
+def _first_statement(line: str) -> str:
+    return line.partition(";")[0].strip()

@@ -36,6 +36,8 @@ class JudgeState:
         self.unjudged_exit: ExitStatus | None = None
         """How the command ended, if a judge was due after this process."""
         self.answer_digest = ""
+        self.answer_start = b""
+        """The beginning of the judge's input."""
         self.loss = ""
         """Why the output of a kept attempt cannot be judged, now or later."""
         self.output: JudgeOutput | None = None
@@ -73,7 +75,8 @@ def _with_error(entry: ProcessEntry, status: ExitStatus, output: bytes) -> ExitS
         return status
     from maxwell.engine.core.crashes import error_of
 
-    error, kind = error_of(output.decode(errors="replace"), status.exit_code)
+    answer = entry.judge.answer_start.decode(errors="replace")
+    error, kind = error_of(output.decode(errors="replace"), status.exit_code, answer)
     if not error:
         return status
     return with_missing_file(entry, replace(status, error=error, error_kind=kind), output)
