@@ -1,5 +1,6 @@
 """An agent that prints all that it can reach does not find a judge-only column."""
 
+import importlib
 import shutil
 import subprocess
 from pathlib import Path
@@ -110,6 +111,20 @@ def test_function_gets_only_the_revealed_columns_of_its_judge(tmp_path):
     with pytest.raises(ConfigError, match="'question', which the job's code reads too"):
         run_batch(agent, tasks, **terms)
     assert run_batch(agent, tasks, reveal="question", **terms).score.solved == 1
+
+
+@pytest.mark.parametrize("is_function", [False, True])
+def test_column_that_only_a_judge_function_reads_is_hidden(is_function, tmp_path, monkeypatch):
+    (tmp_path / "prying.py").write_text("def agent(row): return row['question'] + str(row)")
+    monkeypatch.syspath_prepend(tmp_path)
+    program = ["sh", "-c", "echo {question}; env | grep ^MAXWELL_TASK"]
+    agent = importlib.import_module("prying").agent if is_function else program
+
+    def judge(row, output):
+        return row["question"] in output and row["target"] not in output
+
+    tasks = [{"question": "why", "target": "7319"}]
+    assert run_batch(agent, tasks, judge=judge, out=tmp_path / "out").score.solved == 1
 
 
 def test_resume_refuses_a_judge_for_which_a_key_is_empty(node, tmp_path):

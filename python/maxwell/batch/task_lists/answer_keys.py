@@ -26,7 +26,7 @@ from maxwell.executor.python_modules import read_text
 from maxwell.records.function_command import function_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
     from maxwell.api.models import Submission
     from maxwell.records.task_results import TaskList
@@ -101,6 +101,15 @@ def _keys(job: _Job, tasks: TaskList, base: Path) -> list[str]:
         elif is_named(column, job.judge) or (shows_use and _reads(judge_code, column)):
             keys.append(column)
     return keys
+
+
+def columns_of_program(
+    command: Sequence[str], folder: str, env: Mapping[str, str], columns: Sequence[str]
+) -> list[str]:
+    """Returns the columns that a command, its settings or its code name."""
+    job = _Job(command=[*command], folder=folder, env={**env})
+    text, code = "\0".join([*command, folder, *env.values()]), _code(command, job, Path.cwd())
+    return [name for name in columns if is_named(name, text) or _reads(code, name)]
 
 
 def is_answer_key(column: str) -> bool:

@@ -9,7 +9,12 @@ import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
-from maxwell.batch.task_lists.answer_keys import contested_error, is_answer_key, own_columns
+from maxwell.batch.task_lists.answer_keys import (
+    columns_of_program,
+    contested_error,
+    is_answer_key,
+    own_columns,
+)
 from maxwell.batch.task_lists.placeholders import is_named
 from maxwell.batch.task_lists.reader import judge_only_files, read_source
 from maxwell.config import process_name
@@ -67,10 +72,7 @@ def prepare(
     is_confined = is_enabled(terms, "confine")
     packages: list[Package] = []
     if callable(command):
-        hidden = terms.get("judge_only") or ()
-        hidden = [hidden] if isinstance(hidden, str) else hidden
-        hidden = [*hidden, *(name.strip() for text in hidden for name in text.split(","))]
-        role = Role(command_columns(columns, hidden), is_confined=is_confined)
+        role = Role(command_columns(columns, _named(terms, "judge_only")), is_confined=is_confined)
         packages.append(package_of(command, role, _environment(terms)))
         command = _use_as_command(packages[0], terms)
         if isinstance(judge, str):
@@ -78,6 +80,8 @@ def prepare(
     if callable(judge):
         job = terms | {"command": command}
         package, judge_terms = prepare_judge(judge, terms, job, columns)
+        if keys := _judge_keys(package, command, packages, terms):
+            terms["judge_only"] = [*_listed(terms, "judge_only"), *keys]
         packages.append(package)
         terms |= judge_terms
         if is_confined:  # The new run then counts as hidden from its jobs.
@@ -167,6 +171,32 @@ def _check_shared_columns(
         is_hidden = variable_name(name) not in revealed and is_named(name, judge)
         if is_hidden and not is_answer_key(name) and _mentions(package, name):
             raise contested_error(name)
+
+
+def _judge_keys(
+    judge: Package, command: object, functions: Sequence[Package], terms: Mapping[str, Any]
+) -> list[str]:
+    """Returns the columns that a judge function reads, if the job visibly uses only others."""
+    if terms.get("tasks") is None:
+        return []
+    names = own_columns(terms["tasks"].columns, terms.get("vary") or ())
+    words = [*_words(command), *_words(terms.get("args"))]
+    used = columns_of_program(words, str(terms.get("cwd") or ""), terms.get("env") or {}, names)
+    used += [name for name in names if any(_mentions(one, name) for one in functions)]
+    decided = {*map(variable_name, (*used, *_named(terms, "judge_only"), *_named(terms, "reveal")))}
+    others = (name for name in names if used and variable_name(name) not in decided)
+    return [name for name in others if _mentions(judge, name)]
+
+
+def _listed(terms: Mapping[str, Any], option: str) -> Sequence[str]:
+    given = terms.get(option) or ()
+    return [given] if isinstance(given, str) else given
+
+
+def _named(terms: Mapping[str, Any], option: str) -> list[str]:
+    """Returns the columns that an option may mean, since a comma can be part of a name."""
+    given = _listed(terms, option)
+    return [*given, *(name.strip() for text in given for name in text.split(","))]
 
 
 def _mentions(package: Package, column: str) -> bool:
