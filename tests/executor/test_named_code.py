@@ -8,7 +8,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from maxwell.executor import python_modules
 from maxwell.executor.named_code import named_code
+from maxwell.executor.own_files import named_paths
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -33,6 +35,11 @@ FILES = {
     "tests/test_a.py": "import helper, shared",
     "tests/shared.py": "",
     "check.awk": "",
+    "agent.mjs": 'import fs from "fs"\nimport {\n a } from "./lib/a.js"\nawait import("./lib/b")',
+    "lib/a.ts": "const data = require('../data.json'), c = require('./c')",
+    "lib/b.js": "import '../agent.mjs'",
+    "lib/c/index.js": "",
+    "data.json": "",
     ".venv/pyvenv.cfg": "",
     ".venv/bin/python": "",
     ".venv/bin/installed": "#!/x/python\nfrom app.cli import main",
@@ -56,6 +63,7 @@ COMMANDS = {
     "bash -eo pipefail -c 'cd tools && python3 deep.py <../data.py 2>&1 | cat'": "tools/deep.py",
     """sh -c 'test "$(python3 $PWD/unused.py)" = 1 > data.py'""": "unused.py",
     "python3 -m pytest -q tests": "tests/test_a.py tests/shared.py",
+    "node agent.mjs data.py": "agent.mjs lib/a.ts lib/b.js lib/c/index.js",
     "awk -f check.awk data.py": "check.awk",
     "grep -f data.py agent.py": "",
     "python3 - data.py": "",
@@ -94,3 +102,25 @@ def test_any_text_yields_only_files(project: Path) -> None:
         for start in (["sh", "-c"], ["python3", "-c"]):
             found = named_code([*start, " ".join(words)], project, {})
             assert all(path.is_file() for path in found)
+
+
+def test_each_job_reads_only_the_files_that_have_changed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def paths() -> set[str]:
+        return named_paths.NamedPaths((), named_code(["python3", "a.py"], tmp_path, {})).read
+
+    def read_text(path: Path) -> str:
+        read.add(path.name)
+        return path.read_text()
+
+    for name, text in {"a.py": "import b", "b.py": "open('old')", "c.py": "open('new')"}.items():
+        (tmp_path / name).write_text(text)
+    assert paths() == {"old"}
+    read: set[str] = set()
+    for module in (python_modules, named_paths):
+        monkeypatch.setattr(module, "read_text", read_text)
+    (tmp_path / "b.py").write_text("import c")
+
+    assert paths() == {"new"}
+    assert read & {"a.py", "b.py", "c.py"} == {"b.py", "c.py"}

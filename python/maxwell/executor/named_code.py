@@ -1,8 +1,8 @@
 """Finds the user's own code that a command names, as far as that can be seen without running it.
 
 That is its script or program, what a shell script runs in turn, and the modules that Python
-imports. Installed programs and packages are left out, and so are the other arguments, which are
-data or work.
+or JavaScript imports. Installed programs and packages are left out, and so are the other arguments,
+which are data or work.
 """
 
 from __future__ import annotations
@@ -17,7 +17,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.executor.confine.interpreter import find_program
-from maxwell.executor.python_modules import ModuleSearch, is_library, read_text
+from maxwell.executor.javascript_modules import JAVASCRIPT_SUFFIXES, imported_files
+from maxwell.executor.python_modules import (
+    ModuleSearch,
+    imports_of,
+    imports_of_file,
+    is_library,
+    read_text,
+)
 from maxwell.executor.shell_commands import simple_commands
 
 if TYPE_CHECKING:
@@ -108,7 +115,7 @@ class _Search:
         elif _INTERPRETER.fullmatch(name):
             scripts = (place.path(word) for word in arguments if word != "run" and word[:1] != "-")
             if not {"-e", "-p", "--eval"} & {*arguments[:1]} and (script := next(scripts, None)):
-                self._add(script)
+                self._interpreted(script)
         elif _TAKES_PROGRAM_FILE.fullmatch(name):
             if "-f" in arguments[:-1]:
                 self._add(place.path(arguments[arguments.index("-f") + 1]))
@@ -131,7 +138,13 @@ class _Search:
             self._add(path)
         elif "import" in text and interpreter:  # It may be the console script of an editable.
             search = ModuleSearch([], path.parent.parent, place.folder, place.env)
-            self._modules(search.imported_by(text, None), search)
+            self._modules(search.imported_by(imports_of(text), None), search)
+
+    def _interpreted(self, script: Path) -> None:
+        pending = [script]
+        for file in pending:
+            if self._add(file) and file.suffix in JAVASCRIPT_SUFFIXES:
+                pending += imported_files(file)
 
     # Shells.
 
@@ -150,7 +163,7 @@ class _Search:
     def _script(self, text: str, place: _Place, home: Path) -> None:
         """Searches the text of a shell script that is in the directory `home`."""
         place = place._replace(depth=place.depth + 1)
-        for unexpanded, _, outputs in simple_commands(_OWN_DIRECTORY.sub("${0}", text)):
+        for unexpanded, _, outputs, _ in simple_commands(_OWN_DIRECTORY.sub("${0}", text)):
             for word in unexpanded:
                 if "$(" in word and place.depth <= _DEPTH_MAX:
                     self._script(word.partition("$(")[2], place, home)
@@ -179,7 +192,7 @@ class _Search:
                 value = option[2] or next(words, "")
                 search = _module_search([place.folder], prefix, place)
                 if option[1] == "c":
-                    self._modules(search.imported_by(value, None), search)
+                    self._modules(search.imported_by(imports_of(value), None), search)
                 elif value in {"pytest", "unittest"}:
                     self._tests(list(words), place)
                 else:
@@ -198,7 +211,7 @@ class _Search:
         pending = list(first)
         for file in pending:
             if self._add(file):
-                pending += search.imported_by(read_text(file), file)
+                pending += search.imported_by(imports_of_file(file), file)
 
     def _tests(self, arguments: Sequence[str], place: _Place) -> None:
         """Adds the named tests. What they import from the working directory is under test."""

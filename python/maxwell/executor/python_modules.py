@@ -8,17 +8,20 @@ from __future__ import annotations
 import os
 import re
 import stat
+from functools import lru_cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Callable, Iterable, Iterator, Mapping
 
+_T = TypeVar("_T")
+_FILES_CACHED: Final = 4_096
 _TEXT_BYTES_MAX: Final = 1 << 20
 _LIBRARY_DIRECTORIES: Final = frozenset({"site-packages", "dist-packages", "node_modules"})
 _NOT_CODE: Final = re.compile(
     r"""(?P<long>\"\"\"|''').*?(?:(?P=long)|\Z)|\#[^\n]*|\\\n"""
-    r"""|(?P<short>(?P<quote>["'])(?:\\.|(?!(?P=quote))[^\\\n])*+(?P=quote)?)""",
+    r"""|(?P<short>(?P<quote>["'])(?>\\.|(?!(?P=quote))[^\\\n])*+(?P=quote)?)""",
     re.DOTALL,
 )
 _IMPORT: Final = re.compile(
@@ -44,6 +47,53 @@ def read_text(path: Path) -> str:
     return data.decode("utf-8-sig", errors="replace")
 
 
+def cached_per_file(parse: Callable[[Path], _T]) -> Callable[[Path], _T]:
+    """Parses a file again only after it has changed. The engine searches them before each job."""
+
+    @lru_cache(maxsize=_FILES_CACHED)
+    def parse_once(path: Path, _state: tuple[int, ...]) -> _T:
+        return parse(path)
+
+    def cached(path: Path) -> _T:
+        try:
+            status = os.stat(path)
+        except (OSError, ValueError):
+            return parse(path)
+        state = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
+        return parse_once(path, state)
+
+    return cached
+
+
+class Imports(NamedTuple):
+    """The modules that a source names, and the arguments with which it extends `sys.path`."""
+
+    names: tuple[str, ...]
+    path_changes: tuple[str, ...]
+
+
+def imports_of(source: str) -> Imports:
+    """Also finds imports within functions. What `from` imports may be a module too.
+
+    >>> imports_of("import a.b as c; from .d import e").names
+    ('a.b', '.d', '.d.e')
+    """
+    code = _NOT_CODE.sub(lambda found: found["short"] or " ", source)
+    names: list[str] = []
+    for found in _IMPORT.finditer(code):
+        parts = (found["named"] or found["names"]).lstrip("(").split(",")
+        members = [part.split()[0] for part in parts if part.strip()]
+        if (base := found["base"]) is not None:
+            members = [base, *(f"{base.removesuffix('.')}.{member}" for member in members)]
+        names += members
+    return Imports(tuple(dict.fromkeys(names)), tuple(_PATH_CHANGE.findall(code)))
+
+
+@cached_per_file
+def imports_of_file(file: Path) -> Imports:
+    return imports_of(read_text(file))
+
+
 def is_library(path: Path) -> bool:
     """Returns whether a path is part of an installed package."""
     return not _LIBRARY_DIRECTORIES.isdisjoint(path.parts)
@@ -65,6 +115,7 @@ class ModuleSearch:
         listed = env["PYTHONPATH"].split(":") if env.get("PYTHONPATH") else []
         self._folder = folder
         self._roots = [*roots, *(Path(os.path.normpath(folder / entry)) for entry in listed)]
+        self._below: dict[tuple[str, tuple[Path, ...]], tuple[Path, ...]] = {}
         self._mapped: dict[str, Path] = {}
         for site in _site_directories(prefix, env):
             for file in sorted(site.glob("*.pth")):
@@ -73,36 +124,28 @@ class ModuleSearch:
             for file in site.glob("__editable__*finder.py"):
                 self._mapped |= {k: Path(v) for k, v in _MAPPED.findall(read_text(file))}
 
-    def imported_by(self, source: str, file: Path | None) -> Iterator[Path]:
-        """Yields the files that a source imports directly, also within its functions."""
-        code = _NOT_CODE.sub(lambda found: found["short"] or " ", source)
-        for arguments in _PATH_CHANGE.findall(code):
+    def imported_by(self, imports: Imports, file: Path | None) -> Iterator[Path]:
+        """Yields the files that a source imports directly."""
+        for arguments in imports.path_changes:
             self._add_likely_roots(arguments, self._folder if file is None else file.parent)
-        for found in _IMPORT.finditer(code):
-            parts = (found["named"] or found["names"]).lstrip("(").split(",")
-            names = [part.split()[0] for part in parts if part.strip()]
-            if (base := found["base"]) is None:
-                yield from (path for name in names for path in self.module(name))
-                continue
-            name = base.lstrip(".")
-            members = [name, *(f"{name}.{member}".lstrip(".") for member in names)]
-            if not (level := len(base) - len(name)):
-                yield from (path for member in members for path in self.module(member))
+        for written in imports.names:
+            name = written.lstrip(".")
+            if not (level := len(written) - len(name)):
+                yield from self.module(name)
             elif file is not None and level <= len(file.parents):
-                for member in members:
-                    yield from _files_of(
-                        (member or "__init__").split("."), [file.parents[level - 1]]
-                    )
+                parts = (name or "__init__").split(".")
+                yield from self._files_of(parts, [file.parents[level - 1]])
 
     def module(self, name: str) -> Iterator[Path]:
         """Yields the files that run when a module is imported: its packages', and its own."""
         parts = name.split(".")
         if parts[0] == "maxwell" or not all(parts):
             return
-        yield from _files_of(parts, self._roots)
+        yield from self._files_of(parts, self._roots)
         for package, path in self._mapped.items():
             if f"{name}.".startswith(f"{package}."):
-                yield from _files_of([path.name, *parts[package.count(".") + 1 :]], [path.parent])
+                below = parts[package.count(".") + 1 :]
+                yield from self._files_of([path.name, *below], [path.parent])
 
     def _add_likely_roots(self, arguments: str, directory: Path) -> None:
         """Guesses the directory that a program adds to `sys.path`."""
@@ -112,21 +155,30 @@ class ModuleSearch:
             bases.append(directory.parent)
         self._roots += (base / below for base in bases if base / below not in self._roots)
 
-
-def _files_of(parts: list[str], directories: list[Path]) -> Iterator[Path]:
-    for part in parts:
-        candidates = (
-            file for one in directories for file in (one / part / "__init__.py", one / f"{part}.py")
-        )
-        if (file := next(filter(os.path.isfile, candidates), None)) is None:  # A namespace?
-            directories = [one / part for one in directories if os.path.isdir(one / part)]
-            continue
-        if is_library(file) or _is_filled_by_pip(file.parent.parent):
-            return
-        yield file
-        directories = [file.parent] if file.name == "__init__.py" else []
+    def _files_of(self, parts: list[str], roots: list[Path]) -> Iterator[Path]:
+        """Yields each file once, although most modules are imported many times."""
+        directories = tuple(roots)
+        for part in parts:
+            if (step := (part, directories)) not in self._below:
+                file, self._below[step] = _look_up(part, directories)
+                yield from [file] if file else ()
+            if not (directories := self._below[step]):
+                return
 
 
+def _look_up(name: str, directories: tuple[Path, ...]) -> tuple[Path | None, tuple[Path, ...]]:
+    """Returns the file of one of the user's modules, and the directories of its submodules."""
+    ends = (f"{name}/__init__.py", f"{name}.py")
+    candidates = (f"{one}/{end}" for one in directories for end in ends)
+    if (found := next(filter(os.path.isfile, candidates), None)) is None:  # A namespace?
+        return None, tuple(one / name for one in directories if os.path.isdir(f"{one}/{name}"))
+    file = Path(found)
+    if is_library(file) or _is_filled_by_pip(file.parent.parent):
+        return None, ()
+    return file, (file.parent,) if file.name == "__init__.py" else ()
+
+
+@cached_per_file
 def _is_filled_by_pip(directory: Path) -> bool:
     return any(directory.glob("*.dist-info/RECORD"))
 

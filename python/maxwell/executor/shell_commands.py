@@ -19,18 +19,20 @@ class SimpleCommand(NamedTuple):
     words: list[str]
     inputs: list[str]
     outputs: list[str]
+    appended: list[str]
+    """Those of the outputs that keep their contents."""
 
 
 def simple_commands(script: str) -> Iterator[SimpleCommand]:
     """Yields the commands of a script, up to any quoting that it cannot follow.
 
     >>> [*simple_commands("sort < a 2>&1 > 'b c'")]
-    [SimpleCommand(words=['sort', '2'], inputs=['a'], outputs=['b c'])]
+    [SimpleCommand(words=['sort', '2'], inputs=['a'], outputs=['b c'], appended=[])]
     """
     script = re.sub(r"(?m)^[ \t]*+#.*|[ \t]#[^\"\n]*+$|\\\n", " ", script).replace("`", ";")
     lexer = shlex.shlex(f"{script}\n", posix=True, punctuation_chars=_OPERATORS)
     lexer.whitespace, lexer.whitespace_split, lexer.commenters = " \t\r", True, ""
-    command = SimpleCommand([], [], [])
+    command = SimpleCommand([], [], [], [])
     redirection = ""
     with suppress(ValueError):
         for token in lexer:
@@ -38,7 +40,7 @@ def simple_commands(script: str) -> Iterator[SimpleCommand]:
                 redirection = token if token.rstrip("&|").endswith(("<", ">")) else ""
                 if not redirection:
                     yield command
-                    command = SimpleCommand([], [], [])
+                    command = SimpleCommand([], [], [], [])
                 continue
             if not redirection:
                 command.words.append(token)
@@ -46,4 +48,5 @@ def simple_commands(script: str) -> Iterator[SimpleCommand]:
                 command.inputs.append(token)
             elif redirection.endswith(">"):
                 command.outputs.append(token)
+                command.appended.extend([token] if redirection.endswith(">>") else ())
             redirection = ""

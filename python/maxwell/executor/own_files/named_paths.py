@@ -14,7 +14,7 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.inline_code import other_code, shell_scripts
-from maxwell.executor.python_modules import read_text
+from maxwell.executor.python_modules import cached_per_file, read_text
 from maxwell.executor.shell_commands import simple_commands
 
 if TYPE_CHECKING:
@@ -46,23 +46,34 @@ class NamedPaths:
         read: all but those that it only writes.
         opened: those that it certainly uses as files.
         written: those that it visibly writes.
+        replaced: those of them whose contents it discards.
         modules: the top-level Python modules that it imports.
         programs: the programs that its shell commands start.
-        texts: its other text, such as a prompt, which may name a file in a sentence.
+        mentioned: the files in all of its text, also in a sentence such as a prompt.
     """
 
     def __init__(self, command: Sequence[str] = (), code: Iterable[Path] = ()) -> None:
         self.read: set[str] = set()
         self.opened: set[str] = set()
         self.written: set[str] = set()
+        self.replaced: set[str] = set()
         self.modules: set[str] = set()
         self.programs: set[str] = set()
-        self.texts: list[str] = []
+        self.mentioned: set[str] = set()
         self._command(command, depth=0)
         for file in code:
-            self._source(file)
+            self._include(_paths_of_file(file))
 
-    def _source(self, file: Path) -> None:
+    def _include(self, other: NamedPaths) -> None:
+        self.read |= other.read
+        self.opened |= other.opened
+        self.written |= other.written
+        self.replaced |= other.replaced
+        self.modules |= other.modules
+        self.programs |= other.programs
+        self.mentioned |= other.mentioned
+
+    def add_source(self, file: Path) -> None:
         text = read_text(file)
         first_line = text.partition("\n")[0] if text.startswith("#!") else ""
         if file.suffix == ".py" or "python" in first_line:
@@ -74,7 +85,7 @@ class NamedPaths:
 
     def _add(self, words: Iterable[str]) -> None:
         for word in words:
-            self.texts.append(word)
+            self.mentioned.update(FILE_NAME.findall(word))
             if 0 < len(word) <= _PATH_LENGTH_MAX and word.isprintable():
                 self.read.add(word)
 
@@ -90,6 +101,7 @@ class NamedPaths:
     def _simple_command(self, command: SimpleCommand, depth: int) -> None:
         self._open(command.inputs)
         self.written.update(command.outputs)
+        self.replaced.update(name for name in command.outputs if name not in command.appended)
         for word in command.words:
             if "$(" in word:
                 self._script(word.partition("$(")[2], depth)
@@ -103,7 +115,7 @@ class NamedPaths:
             return
         self.programs.add(words[0])
         self._add(words[:1] if "/" in words[0] else ())
-        self.texts += words
+        self.mentioned.update(FILE_NAME.findall(" ".join(words)))
         scripts, code = shell_scripts(words), other_code(words)
         for index in scripts:
             self._script(words[index], depth)
@@ -117,6 +129,7 @@ class NamedPaths:
             self._open(b for a, b in pairwise(words) if _FILE_TEST.fullmatch(a))
         elif name in {"tee", "touch", "mkdir"}:
             self.written.update(operands)
+            self.replaced.update(operands if name == "tee" and "-a" not in words else ())
         elif name in {"cp", "mv"}:
             self._add(operands[:-1])
             self.written.update(operands[-1:])
@@ -155,9 +168,17 @@ class NamedPaths:
                     self.modules.add(name.partition(".")[0])
                 case ast.Call() if target := _written_by(node):
                     self.written.add(target)
+                    self.replaced.update([target] if _written_by(node, modes="w") else ())
                 case _:
                     pass
             pending += ast.iter_child_nodes(node)
+
+
+@cached_per_file
+def _paths_of_file(file: Path) -> NamedPaths:
+    paths = NamedPaths()
+    paths.add_source(file)
+    return paths
 
 
 def shape(path: str) -> str:
@@ -184,10 +205,10 @@ def _string(node: ast.AST) -> str:
             return ""
 
 
-def _written_by(call: ast.Call) -> str:
+def _written_by(call: ast.Call, modes: str = "wax") -> str:
     match call:
         case ast.Call(func=ast.Name(id="open"), args=[path, mode, *_]):
-            return _string(path) if re.search("[wax]", _string(mode)) else ""
+            return _string(path) if re.search(f"[{modes}]", _string(mode)) else ""
         case ast.Call(func=ast.Attribute(value=path, attr="write_text" | "write_bytes")):
             return _string(path)
         case _:

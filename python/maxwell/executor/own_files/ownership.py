@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import sys
+from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
     from maxwell.config.schema import ProcessConfig
 
 TEST_RUNNER: Final = re.compile(r"\b(pytest|unittest)\b")
-_TESTS: Final = ("tests", "test", "test_*.py", "*_test.py", "conftest.py", "pytest.ini")
+_TESTS: Final = re.compile(r"tests?|(test_.*|.*_test|conftest)\.py|pytest\.ini")
 _WORK_NAME: Final = re.compile(r"(solution|submission|out(put)?|result|program|prediction)s?\b")
 _JUDGE_NAME: Final = re.compile(r"test|check|judge|grade|eval|expect|key|gold|truth|answers")
 _VALUE_LENGTH_MAX: Final = 128
@@ -78,7 +79,7 @@ class Ownership:
     @cached_property
     def tests(self) -> set[Path]:
         """The project's tests, by their usual names."""
-        return {path for pattern in _TESTS for path in self.judge_home.glob(pattern)}
+        return tests_in(self.judge_home)
 
     @cached_property
     def judge_data(self) -> set[Path]:
@@ -102,11 +103,11 @@ class Ownership:
         return self._code(self.judge_command, self.judge_home)
 
     def _code(self, command: Sequence[str], home: Path) -> list[Path]:
-        files = [*map(_in_real_directory, named_code(command, home, self.env))]
+        files = _in_real_directories(named_code(command, home, self.env))
         if any(map(self.is_writable, files)):  # A job could make it import any file of the host.
             files = [file for file in files if home in real(file).parents]
         if any("../" in word for word in command):
-            above = map(_in_real_directory, named_code(command, self.folder, self.env))
+            above = _in_real_directories(named_code(command, self.folder, self.env))
             files += (f for f in above if home in real(f).parents and not self.is_writable(f))
         return files
 
@@ -129,8 +130,8 @@ class Ownership:
     def _mentioned(self) -> set[str]:
         """The files that the command, its code or its task names, also in a sentence."""
         env = without_judge_columns(self.job).env
-        texts = [*self.command_paths.texts, *(v for k, v in env if k.startswith(VARIABLE_PREFIX))]
-        return {os.path.normpath(name) for text in texts for name in FILE_NAME.findall(text)}
+        values = " ".join(value for name, value in env if name.startswith(VARIABLE_PREFIX))
+        return {*map(os.path.normpath, (*self.command_paths.mentioned, *FILE_NAME.findall(values)))}
 
     def _filled(self, name: str, *, is_cut: bool = True) -> Iterator[str]:
         """Yields what a path may stand for: the directory before its unknown part, if it has one.
@@ -151,6 +152,12 @@ class Ownership:
         return {one for one in values if 0 < len(one) <= _VALUE_LENGTH_MAX and one.isprintable()}
 
 
+def tests_in(directory: Path) -> set[Path]:
+    with suppress(OSError):
+        return {directory / name for name in os.listdir(directory) if _TESTS.fullmatch(name)}
+    return set()
+
+
 def _without_base(found: re.Match[str]) -> str:
     """A variable that starts a path usually holds the script's directory."""
     return "" if found[1] and VARIABLE_PREFIX not in found[1] else found[0]
@@ -160,8 +167,9 @@ def real(path: str | Path) -> Path:
     return Path(os.path.realpath(path))
 
 
-def _in_real_directory(file: Path) -> Path:
-    return real(file.parent) / file.name
+def _in_real_directories(files: Sequence[Path]) -> list[Path]:
+    directories = {one: real(one) for one in {file.parent for file in files}}
+    return [directories[file.parent] / file.name for file in files]
 
 
 def outermost(paths: Iterable[Path]) -> list[Path]:

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import glob
 import os
 from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.executor.confine.project_view import ProjectView
+from maxwell.executor.javascript_modules import JAVASCRIPT_SUFFIXES
 from maxwell.executor.judge_only import find_records, list_files, tracking_repositories
 from maxwell.executor.own_files.named_paths import NamedPaths
-from maxwell.executor.own_files.ownership import TEST_RUNNER, outermost, real
+from maxwell.executor.own_files.ownership import TEST_RUNNER, outermost, real, tests_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -19,7 +21,6 @@ if TYPE_CHECKING:
 
 ATTEMPT_PATH: Final = Path("/run/attempt")
 """Where a sandbox shows an attempt's directory, unless the batch has a `--workdir`."""
-_NODE_SUFFIXES: Final = frozenset({".js", ".mjs", ".cjs", ".ts"})
 
 
 def command_view(files: Ownership) -> ProjectView:
@@ -80,9 +81,13 @@ def judge_secrets(files: Ownership) -> set[Path]:
     """Returns the judge's files and the tests, apart from those that the job is meant to have."""
     given = [real(entry.host) for entry in files.job.dirs]
     given = [path for path in given if not files.project.is_relative_to(path)]
-    data = (p for p in files.judge_data | files.tests if not any(map(p.is_relative_to, given)))
+    packages = {file.parent for file in files.command_code if file.name == "__init__.py"}
+    tests = files.tests.union(*map(tests_in, packages))
+    data = (p for p in files.judge_data | tests if not any(map(p.is_relative_to, given)))
     needed = {one for path in (*files.command_code, *given) for one in (path, *path.parents)}
     secrets = {*data, *files.judge_code} - needed
+    for source in [path for path in secrets if path.suffix == ".py"]:
+        secrets.update(source.parent.glob(f"__pycache__/{glob.escape(source.stem)}.*.pyc"))
     return {path for path in secrets if not files.is_writable(path)}
 
 
@@ -92,12 +97,14 @@ def top_names(paths: Iterable[Path], home: Path) -> set[str]:
 
 def _with_packages(code: Iterable[Path], home: Path) -> set[Path]:
     """A package may load any of its modules and data files."""
-    found: set[Path] = set()
-    for file in code:
-        inside = takewhile(lambda one: not home.is_relative_to(one), file.parents)
-        found.update([file, *takewhile(lambda one: (one / "__init__.py").is_file(), inside)])
-        if file.suffix in _NODE_SUFFIXES:
-            found.update((home / "node_modules", home / "package.json"))
+    found = set(code)
+    for directory in {file.parent for file in found}:
+        inside = takewhile(
+            lambda one: not home.is_relative_to(one), (directory, *directory.parents)
+        )
+        found.update(takewhile(lambda one: (one / "__init__.py").is_file(), inside))
+    if any(path.suffix in JAVASCRIPT_SUFFIXES for path in found):
+        found.update((home / "node_modules", home / "package.json"))
     return found
 
 
