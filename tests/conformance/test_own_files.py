@@ -85,6 +85,20 @@ def test_attempt_is_empty_and_has_only_its_code(command):
 
 
 @needs_sandbox
+def test_package_of_the_command_has_neither_its_tests_nor_the_compiled_judge():
+    agent = """import pathlib
+files = (path for path in pathlib.Path(__file__).parent.rglob("*") if path.is_file())
+print([path.name for path in files if bytes([55, 51, 49, 57]) in path.read_bytes()])"""
+    write({"mine/__init__.py": "", "mine/agent.py": agent, "mine/judge.py": "KEY = '7319'"})
+    write({"mine/tests/cases.txt": "7319", "mine/test_it.py": "KEY = '7319'"})
+    subprocess.run(
+        [sys.executable, "-m", "py_compile", "mine/judge.py", "mine/test_it.py"], check=True
+    )
+    done = run("--confine", "--", "python3", "-m", "mine.agent", judge="python3 -m mine.judge")
+    assert column("job_output") == ["[]\n"] * 2, done.err
+
+
+@needs_sandbox
 @pytest.mark.skipif(not UV.exists(), reason="needs uv")
 @pytest.mark.parametrize("workdir", [(), ("--workdir=work/{id}",)], ids=["default", "workdir"])
 def test_uv_project_runs_with_its_editable_package(workdir, monkeypatch):
@@ -164,6 +178,24 @@ def test_lack_of_a_file_is_unscored_until_dir_shows_it():
 
 
 @needs_sandbox
+def test_script_that_goes_on_without_its_file_is_unscored():
+    agent = 'cat prompt.txt; eval "$1"; echo done >&2'
+    write({"agent.sh": agent, "prompt.txt": "42\n", "tasks.csv": "id,tool\na,true\nb,true\n"})
+    done = run("--confine", "--", "sh", "agent.sh", "{tool}")
+    assert column("score") == ["unscored"] * 2, done.err
+    assert "--dir prompt.txt:ro" in done.err
+    done = cli("resume", "--run=out", "--dir=prompt.txt:ro")
+    assert column("score") == ["solved"] * 2, done.err
+
+
+@needs_sandbox
+def test_file_that_only_an_agents_tool_misses_is_no_excuse():
+    write({"agent.sh": "cat $(echo notes).txt; echo 0", "notes.txt": ""})
+    done = run("--confine", "--", "sh", "agent.sh")
+    assert column("score") == ["unsolved"] * 2, done.err
+
+
+@needs_sandbox
 def test_reaching_for_a_hidden_file_is_unsolved():
     write({"agent.py": "import sys\nopen(sys.argv[1])", "tasks.csv": f"{LIST}c,1\nd,1\n"})
     vary = "--vary=name=judge.py,tasks.csv,tests/test_a.py"
@@ -195,6 +227,26 @@ def test_hint_for_shared_files_is_enough():
     assert "--workdir 'work/{id}/{model}/{attempt}'" in refused.err
     done = run("--workdir=work/{id}/{model}/{attempt}", *words, judge="sh check.sh")
     assert column("score") == ["solved", "unsolved"] * 2, done.err
+
+
+@pytest.mark.parametrize(
+    ("agent", "judge"),
+    [
+        (("python3", "agent.py"), "python3 solution.py"),
+        (("python3", "agent.py"), "python3 check.py"),
+        (("sh", "-c", "echo pass > solution.py"), "test -s solution.py"),
+    ],
+)
+def test_tasks_that_run_at_once_do_not_share_their_work(agent, judge):
+    write({"agent.py": "open('solution.py', 'w').write('pass')", "check.py": "import solution"})
+    refused = run("--", *agent, judge=judge, out="refused")
+    assert (refused.code, "would share solution.py" in refused.err) == (2, True), refused.err
+    assert run("--parallel=1", "--", *agent, judge=judge).code == 0
+
+
+def test_tasks_may_append_to_a_file_that_their_judge_reads():
+    done = run("--", "sh", "-c", "echo {id} >> log.txt", judge="grep -qx {id} log.txt")
+    assert done.code == 0, done.err
 
 
 def test_second_batch_is_not_judged_on_the_directories_of_the_first():

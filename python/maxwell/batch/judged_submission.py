@@ -7,7 +7,11 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from maxwell.batch.directories.shared_files import check_unshared, workdir_option
+from maxwell.batch.directories.shared_files import (
+    check_not_overwritten,
+    check_unshared,
+    workdir_option,
+)
 from maxwell.batch.task_lists.judge_columns import check_judge_columns
 from maxwell.config.tasks import variable_name
 from maxwell.errors import ConfigError
@@ -53,6 +57,7 @@ def _check_files(job: ProcessConfig, tasks: TaskTemplate | None) -> list[str]:
         return warnings  # The node that has the carried directory checks the files.
     if tasks is not None:
         check_unshared(job, tasks)
+        check_not_overwritten(job, tasks)
     if job.attempts_folder or (job.confine and tasks and tasks.folder):
         _check_sandboxes(Ownership(replace(job, folder=Path("/{task}"))))
     elif job.confine and tasks:

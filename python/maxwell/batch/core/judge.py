@@ -77,6 +77,8 @@ def judged_task_status(
         return _without_verdict(judge, f"exit code {judge.exit_code}, after {problem}")
     if judge.setback == "paused":  # Its own timeout for the answer's code may have expired.
         return _without_verdict(judge, f"exit code {judge.exit_code}, after a pause")
+    if command.error_kind == "file" and not command.exit_code:  # It went on without the file.
+        return replace(command, reason="its judge rejected it", exit_code=judge.exit_code)
     return command if command.exit_code else judged_status(command, judge)
 
 

@@ -1,4 +1,4 @@
-"""Refuses a judge that visibly reads the work of another variant, repetition or batch."""
+"""Refuses a judge that visibly reads the work of another task, variant, repetition or batch."""
 
 from __future__ import annotations
 
@@ -59,21 +59,39 @@ def check_unshared(job: ProcessConfig, tasks: TaskTemplate) -> None:
         raise ConfigError(f"judge: {problem}", code="MX1009", hint=hint)
 
 
+def check_not_overwritten(job: ProcessConfig, tasks: TaskTemplate) -> None:
+    """Raises `ConfigError` (MX1009) if a task could replace a file that another is judged on."""
+    if job.parallel == 1 or tasks.folder or job.attempts_folder:
+        return
+    if name := _overwritten_file(_template_files(job, tasks)):
+        raise ConfigError(
+            f"judge: tasks that run at once would share {name}, and be judged on each other's work",
+            code="MX1009",
+            hint=f"give each attempt a directory with {workdir_option(tasks)}, or run one at a "
+            "time with --parallel 1",
+        )
+
+
 def check_work_is_kept(job: ProcessConfig, tasks: TaskTemplate) -> None:
     """Raises `ConfigError` (MX1009) if a new judge would see only the last attempt's file."""
     if tasks.folder or job.attempts_folder:
         return
-    env = tasks.environment(dict(job.env), [f"{{{column}}}" for column in tasks.columns])
-    files = Ownership(replace(job, env=tuple(env.items())))
-    judge = files.judge_paths
-    read = {*judge.read, *(f"{module}.py" for module in judge.modules)} - {*judge.written}
-    for name in sorted(read.intersection(files.command_paths.written)):
-        if not (UNKNOWN.search(name) or name.startswith("/dev/")):
-            raise ConfigError(
-                f"judge: cannot judge the attempts again, because each has overwritten {name}",
-                code="MX1009",
-                hint=f"restore the judge, or run a new batch with {workdir_option(tasks)}",
-            )
+    if name := _overwritten_file(_template_files(job, tasks)):
+        raise ConfigError(
+            f"judge: cannot judge the attempts again, because each has overwritten {name}",
+            code="MX1009",
+            hint=f"restore the judge, or run a new batch with {workdir_option(tasks)}",
+        )
+
+
+def _overwritten_file(files: Ownership) -> str:
+    """Returns a file that the judge reads and that every job replaces; empty if there is none."""
+    command, judge = files.command_paths, files.judge_paths
+    if "cd" in command.programs or any("chdir(" in read_text(one) for one in files.command_code):
+        return ""
+    read = {*judge.read, *(f"{module}.py" for module in judge.modules)} - judge.written
+    shared = (name for name in read & command.replaced if not name.isdecimal())  # As in `>&2`.
+    return min((n for n in shared if not (UNKNOWN.search(n) or n.startswith("/dev/"))), default="")
 
 
 def check_no_earlier_work(job: ProcessConfig, tasks: TaskTemplate) -> None:
@@ -149,7 +167,6 @@ def _work_files(files: Ownership, names: Sequence[str]) -> Iterator[str]:
 
 
 def _tells_apart(text: str, names: Sequence[str]) -> bool:
-
     return INDEX_VARIABLE in text or all(variable_name(name) in text for name in names)
 
 

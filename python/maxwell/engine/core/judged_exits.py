@@ -97,6 +97,8 @@ def apply_judge(entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | 
     if entry.judge.function_error and (status.cause, status.exit_code) == ("exited", 1):
         status = rules.raised_status(status, entry.judge.function_error)
     status = _with_setback(entry, _with_error(entry, status, entry.judge.errors))
+    if entry.judge.errors and (status.cause, status.exit_code) == ("exited", 0):
+        status = with_missing_file(entry, status, entry.judge.errors)
     if entry.config.judge:
         status = _judged_status(entry, status, stopping)
     if entry.judge.is_next:
@@ -190,7 +192,8 @@ def _apply_verdict(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) 
     else:
         status = rules.judged_status(command, judge)
     entry.judge.exit_code = judge.exit_code
-    if entry.is_batch_job and entry.judge.output is not None and status is not command:
+    is_commands = status is command or status.error_kind == "file"
+    if entry.is_batch_job and entry.judge.output is not None and not is_commands:
         status = rules.heeding_outage(_with_error(entry, status, entry.judge.output.end))
     entry.judge.has_verdict = status.cause != "judge_failed"
     # After a failed command, a crash is no news: the judge has had no proper answer to read.

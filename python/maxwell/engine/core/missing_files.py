@@ -15,14 +15,18 @@ if TYPE_CHECKING:
 def with_missing_file(entry: ProcessEntry, status: ExitStatus, output: bytes) -> ExitStatus:
     """Changes the error of a command or judge whose `output` names a file that it was not shown."""
     job = entry.config
-    if not (status.error and job.judge and job.confine) or job.vm:
+    is_judge = entry.job.judged_exit is not None
+    if not (job.judge and job.confine) or (is_judge and not status.error):
         return status
-    from maxwell.executor.own_files.missing import missing_file
+    from maxwell.executor.own_files.missing import missing_file, skipped_file
     from maxwell.executor.own_files.ownership import Ownership
 
-    is_judge = entry.job.judged_exit is not None
     text = output.decode(errors="replace")
-    if (missing := missing_file(Ownership(job), status.error, text, is_judge=is_judge)) is None:
+    files = Ownership(job)
+    missing = missing_file(files, status.error or "", text, is_judge=is_judge)
+    if missing is None and not is_judge:
+        missing = skipped_file(files, text)
+    if missing is None:
         return status
     if missing.is_hidden:
         return status if is_judge else replace(status, error_kind="hidden")

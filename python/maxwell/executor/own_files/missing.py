@@ -50,7 +50,7 @@ def missing_file(
         output: the end of the output that has this line.
         is_judge: whether it comes from the judge.
     """
-    if not _ABSENCE.search(error) or files.is_writable(files.project):
+    if files.job.vm or not _ABSENCE.search(error) or files.is_writable(files.project):
         return None
     code = {*files.command_code, *(files.judge_code if is_judge else ())}
     frames = [name for name in _FRAME.findall(output) if not _LIBRARY_FRAME.match(name)]
@@ -68,6 +68,22 @@ def missing_file(
         is_hidden = any(map(path.is_relative_to, hidden))
         if is_hidden or not any(map(path.is_relative_to, (*view.shown, *given, *work))):
             return MissingFile(path.relative_to(files.project), is_hidden)
+    return None
+
+
+def skipped_file(files: Ownership, errors: str) -> MissingFile | None:
+    """Returns a file that a command has reported as missing, and has gone on without.
+
+    Its code must spell the path, because an agent's tools may look for any file.
+    """
+    if not (lines := [*filter(_ABSENCE.search, errors.splitlines())]):
+        return None
+    named = {_in_project(name, files) for name in files.command_paths.read if " " not in name}
+    for line in dict.fromkeys(lines):
+        if named.isdisjoint(_candidates(line, files)):
+            continue
+        if (missing := missing_file(files, line, "", is_judge=False)) and not missing.is_hidden:
+            return missing
     return None
 
 
