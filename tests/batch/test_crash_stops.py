@@ -116,6 +116,17 @@ def test_repetitions_of_one_task_stop_nothing(failure):
     assert scores(batch) == ["unsolved"] * 4 + ["solved"] * 8
 
 
+@both_roles
+def test_repair_after_a_small_pilot_costs_no_task(failure):
+    batch = new_batch(5, judge="check")
+    batch.cursor.limit_to_pilot(2, 5)
+    batch.reload_queue()
+    assert play(batch, lambda _: failure(*NO_KEY)) == [1, 2]
+    batch = resumed(batch)
+    play(batch, lambda _: ACCEPTED)
+    assert scores(batch) == ["solved"] * 5
+
+
 def test_new_judge_that_crashes_alike_is_no_consent():
     batch = new_batch(5, judge="check")
     play(batch, lambda _: judge_crashed(*NO_KEY))

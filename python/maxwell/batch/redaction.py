@@ -73,9 +73,13 @@ class Redactor:
 
     def text(self, text: str) -> str:
         """Returns an argument or a shell command without its secrets."""
+        return _without_labelled(self.output(text))
+
+    def output(self, text: str) -> str:
+        """Like `text`, but ignores labels, which in output are often names such as `KeyError`."""
         for secret in self._secrets:
             text = text.replace(secret, REDACTED)
-        return _without_labelled(SECRET_FORMS.sub(REDACTED, text))
+        return SECRET_FORMS.sub(REDACTED, text)
 
     def words(self, words: Iterable[str]) -> list[str]:
         """Returns a command's arguments without their secrets."""

@@ -224,8 +224,8 @@ class ComparisonBuilder:
         yield f"left out, with no scored run: {', '.join(labels)}"
         if self._batch.outcome in (None, "finished"):  # Otherwise, its stop is the likely cause.
             yield (
-                "resuming cannot correct a misspelt value; run a new batch with only the right "
-                "one, so that the others are not paid for again"
+                "if a value is misspelt, run a new batch with only the right one, "
+                "so that the others are not paid for again"
             )
 
     def _exclusion_notes(self, counts: Counts) -> Iterator[str]:

@@ -125,11 +125,15 @@ class CrashStops:
         return True
 
     def _is_excused(self, key: int, check: CrashCheck) -> bool:
-        """Returns whether a run has ended with too few crashes to blame the set-up."""
+        """Returns whether a run has ended with too few crashes to blame the set-up.
+
+        After a pilot, the rest of the list can still show that.
+        """
         if check.first is None or check.is_stopped:
             return False
-        has_worked = key == JUDGE and bool(self._batch.cursor.has_judge_finished)
-        return has_worked or not check.first.is_setup
+        cursor = self._batch.cursor
+        has_worked = key == JUDGE and bool(cursor.has_judge_finished)
+        return has_worked or not (check.first.is_setup or cursor.tasks_max)
 
     def _cancellation(self) -> Cancellation | None:
         """Returns why no attempt is worth starting, if the judge or every variant is stopped."""

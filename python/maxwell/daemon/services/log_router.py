@@ -27,6 +27,7 @@ from maxwell.engine.core.journal import Journal
 from maxwell.engine.core.judge_output import END_BYTES_MAX, JudgeOutput
 from maxwell.engine.core.judged_exits import watch_errors
 from maxwell.engine.core.transcript_writer import TranscriptWriter
+from maxwell.records.function_command import function_of
 from maxwell.records.segments import RetentionPolicy
 
 if TYPE_CHECKING:
@@ -180,7 +181,7 @@ class DaemonJournal(Journal):
             if not self.logs.has_stderr(entry.number):
                 contents.insert(0, JUDGE_START)
         elif stream == "stderr":
-            watch_errors(entry, data)
+            watch_errors(entry, data, is_function=bool(function_of(entry.config.command)))
         length = self.logs.write(entry.number, STDOUT if stream == "stdout" else STDERR, *contents)
         if length is not None:
             self._channel.put(LogAppended(entry.number, length), can_wait=entry.is_local_batch_job)

@@ -14,7 +14,7 @@ from maxwell.engine.core.missing_files import with_missing_file
 from maxwell.engine.core.spending_limits import has_spent_own_funds
 from maxwell.records.exit_policy import ExitFacts, after_exit
 from maxwell.records.exit_status import ExitStatus
-from maxwell.records.function_command import function_of, requires_grade
+from maxwell.records.function_command import requires_grade
 from maxwell.records.judging import Judging
 
 if TYPE_CHECKING:
@@ -58,11 +58,11 @@ class JudgeState:
         """Whether the command lacked memory and was not accepted, so that it must run again."""
 
 
-def watch_errors(entry: ProcessEntry, stderr: bytes) -> None:
+def watch_errors(entry: ProcessEntry, stderr: bytes, *, is_function: bool) -> None:
     """Takes in a command's standard error, which may name the exception of its Python function."""
     if entry.is_batch_job:
         entry.judge.errors = (entry.judge.errors + stderr)[-END_BYTES_MAX:]
-    if function_of(entry.config.command):
+    if is_function:
         from maxwell.engine.core.crashes import function_error
 
         if name := function_error(stderr.decode(errors="replace")):
@@ -73,10 +73,15 @@ def _with_error(entry: ProcessEntry, status: ExitStatus, output: bytes) -> ExitS
     """Adds the error to the status of a process that has failed by itself."""
     if not (output and status.exit_code and status.cause in _OWN_FAILURES):
         return status
+    from maxwell.batch.redaction import Redactor
     from maxwell.engine.core.crashes import error_of
 
-    answer = entry.judge.answer_start.decode(errors="replace")
-    error, kind = error_of(output.decode(errors="replace"), status.exit_code, answer)
+    redactor = Redactor(entry.config.env)
+    text, answer = (
+        redactor.output(data.decode(errors="replace"))
+        for data in (output, entry.judge.answer_start)
+    )
+    error, kind = error_of(text, status.exit_code, answer)
     if not error:
         return status
     return with_missing_file(entry, replace(status, error=error, error_kind=kind), output)
