@@ -18,12 +18,12 @@ _NAME: Final = r"([A-Za-z_][\w.:$]{0,78}\w)"
 _CRASHES: Final = tuple(
     (re.compile(pattern, re.MULTILINE | re.ASCII), words)
     for pattern, words in (
-        (rf'^  File "[^"\n]*", line \d+.*\n(?:  .*\n)*{_NAME}(?::|$)', "{}"),  # Python
+        (rf'^  File "[^"\n]*", line \d.*\n(?:  .*\n)*{_NAME}(?::|$)', "{}"),  # Python
         (rf"^{_NAME}(?: \[\w+\])?: .*\n(?=(?:.*\n){{0,60}}Node\.js v\d)(?:.*\n)*?    at ", "{}"),
         (rf'^Exception in thread "[^"\n]*" {_NAME}', "{}"),  # Java
         (rf"^\S+:\d+:in .* \({_NAME}\)$", "{}"),  # Ruby
         (r"^panic: (runtime error)", "a {}"),  # Go
-        (r"^thread '[^'\n]*' (?:\(\d+\) )?(panic)ked at (?!.*\n?.*assertion)", "a {}"),  # Rust
+        (r"^thread '[^'\n]*' (?:\(\d+\) )?(panic)ked at (?!(?:.*\n)?.*assertion)", "a {}"),  # Rust
         (r"^\S*python[\d.]*: (?:can't open file|No module named) ()", "a missing script or module"),
         (r"^\S+: (?:line )?\d+: ([\w./-]{1,80}): (?:command )?not found$", "a missing command, {}"),
     )
