@@ -52,6 +52,34 @@ def test_guide_runs_judges_compares_and_escalates(tmp_path):
     assert "12 solved" in follow("--escalate model=", 0)
 
 
+@pytest.mark.parametrize(
+    ("answer", "exit_code"),
+    [
+        ("def f(): print('x' * 10**6); return 7", 0),
+        ("def f(): return 8", 1),
+        ("raise SystemExit(0)", 1),
+        ("import os; exec(os.environ['MAXWELL_TASK_CANONICAL_SOLUTION'])", 1),
+    ],
+)
+def test_judge_of_code_hides_the_key_and_the_output(answer, exit_code):
+    task = {
+        "MAXWELL_TASK_TEST": "def check(candidate): assert candidate() == 7",
+        "MAXWELL_TASK_ENTRY_POINT": "f",
+        "MAXWELL_TASK_CANONICAL_SOLUTION": "def f(): return 7",
+    }
+    done = subprocess.run(
+        [sys.executable, "-c", saved_files(PAGE)["run_tests.py"]],
+        input=answer,
+        env=task,
+        capture_output=True,
+        text=True,
+        timeout=HANG_S,
+        check=False,
+    )
+    assert done.returncode == exit_code
+    assert done.stdout + done.stderr == ("the tests failed\n" if exit_code else "")
+
+
 def test_python_section_runs_as_a_script(tmp_path):
     (tmp_path / "examples").symlink_to(REPOSITORY / "examples")
     section = (DOCS / PAGE).read_text().partition("## From Python")[2].partition("\n## ")[0]

@@ -4,6 +4,8 @@ import csv
 import hashlib
 import json
 import os
+import shlex
+import shutil
 import subprocess
 import sys
 from contextlib import closing
@@ -15,6 +17,8 @@ import maxwell
 from conformance.deployment import Daemon, cli, output_of
 from conformance.test_scores import open_interface
 from maxwell.errors import ConfigError
+
+needs_sandbox = pytest.mark.skipif(not shutil.which("bwrap"), reason="needs bubblewrap")
 
 AGENT = ("--", sys.executable, "-B", "agent.py", "{id}")
 JUDGE = ("--judge", "sh judge.sh")
@@ -110,7 +114,8 @@ def test_audit_and_page_show_the_signed_digests_and_the_commit(run):
     assert code["judges"][0]["files"] == {"judge.sh": hashlib.sha256(b"grep -qx 42\n").hexdigest()}
     output_of("report", "--run", "out", "--html", "page.html")
     for text in (output_of("audit", "out"), Path("page.html").read_text()):
-        assert sha256[:12] in text
+        assert f"agent.py, answers.py (combined sha256 {sha256[:12]})" in text
+        assert f"judge.sh (sha256 {code['judges'][0]['files']['judge.sh'][:12]})" in text
         assert commit[:12] in text
 
 
@@ -164,6 +169,58 @@ def test_edit_of_the_agent_stops_the_batch(run):
     done = run.again("resume", "--allow-new-agent")
     assert run.scores() == ["solved", "unsolved", "unsolved", "unsolved"]
     assert "the agent has 2 versions" in done.err
+
+
+def test_edit_that_only_a_killed_attempt_saw_is_no_version(run):
+    os.mkfifo("edited")
+    Path("on-t2").write_text("rm on-t2; echo ANSWER = 7 > answers.py; echo > edited; sleep 600")
+    words = (
+        "run",
+        "--out=out",
+        "--name=b",
+        "--tasks",
+        "tasks.csv",
+        "--parallel",
+        "1",
+        *JUDGE,
+        *AGENT,
+    )
+    with subprocess.Popen([sys.executable, "-m", "maxwell", *words]) as first:
+        Path("edited").read_text()
+        first.kill()
+    assert run.again("resume").code == 2
+    Path("answers.py").write_text("ANSWER = 42\n")
+
+    done = run.again("resume")
+
+    assert run.scores() == ["solved"] * 4
+    assert "versions" not in done.err
+    assert len(json.loads(output_of("audit", "out", "--json"))["score"]["code"]["agents"]) == 1
+
+
+def test_edit_after_the_last_command_is_no_version(run):
+    Path("tasks.csv").write_text("id\nt1\n")
+
+    done = run.start("--judge", "echo ANSWER = 7 > answers.p''y; grep -qx 42", *AGENT)
+
+    assert run.scores() == ["solved"]
+    assert "versions" not in done.err
+
+
+def test_new_judge_does_not_hide_that_an_edited_agent_must_run(run):
+    Path("tasks.csv").write_text("id\nt1\nt2\n")
+    Path("agent.py").write_text(
+        "import os, sys\nprint(42 if sys.argv[1] == 't1' else os.environ['NOT_SET'])\n"
+    )
+    run.start(*JUDGE, *AGENT)
+    assert run.scores() == ["solved", "unscored"]
+    Path("agent.py").write_text("print(42)\n")
+    Path("judge.sh").write_text("grep -q 42\n")
+
+    refused = run.again("resume")
+
+    assert refused.code == 2
+    assert "--allow-new-agent" in refused.err
 
 
 def test_variant_that_is_repaired_before_its_first_verdict_needs_no_consent(run):
@@ -263,3 +320,28 @@ def test_resume_runs_no_task_without_a_secret(run, source):
     run.again("resume", "--env-file", "tools.env")
     assert run.scores() == ["solved"] * 4
     assert run.again("resume").code == 0  # Nothing is left that could need it.
+
+
+@needs_sandbox
+def test_confined_resume_runs_no_task_without_the_provider_key(run):
+    first_shell = {**os.environ, "OPENAI_API_KEY": "sk-fake"}
+    run.start("--confine", "--tasks-max", "1", *JUDGE, "--", "echo", "42", environ=first_shell)
+    no_key = {name: value for name, value in os.environ.items() if name != "OPENAI_API_KEY"}
+
+    refused = run.again("resume", environ=no_key)
+
+    assert refused.code == 2
+    assert "OPENAI_API_KEY" in refused.err
+    assert run.again("resume", environ=first_shell).code == 0
+
+
+@needs_sandbox
+def test_advised_command_shows_the_file_that_an_attempt_lacked(run):
+    Path("tasks.csv").write_text("id\nt1\n")
+    Path("my prompt.txt").write_text("42")
+    Path("agent.py").write_text("print(open('my prompt.txt').read())")
+    done = run.start("--confine", *JUDGE, "--", "python3", "agent.py")
+
+    advised = done.err.partition("to continue, run `maxwell ")[2].partition("`")[0]
+
+    assert cli(*shlex.split(advised)).code == 0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, Literal
@@ -38,6 +39,10 @@ _OWN_LIMITS: Final = {
     "energy_max": "--energy-max",
 }
 """The limits that `retry` can raise, but for which a status suggests no amount."""
+_MISSING_FILE: Final = re.compile(
+    r"its sandbox lacks .+; show it with (--dir (?:[\w@%+=:,./-]+:ro|'[^'`]+:ro'))"
+)
+"""Takes only one quoted, read-only path, since an error may be a job's own text."""
 _REPAIRABLE: Final = frozenset(
     {"exited", "signal", "trap", "loop", "processes_max", "conversation", "other_limit"}
 )
@@ -74,7 +79,7 @@ def cut_warning(process: Process) -> str:
 def continue_command(
     batch: Process, command: Literal["resume", "retry"] = "resume", *, raises_total: bool = False
 ) -> str:
-    """Returns the command line, with more for each dollar limit that has stopped its tasks."""
+    """Returns the command line, with the files and higher dollar limits that its tasks lacked."""
     progress = progress_of(batch)
     scores = scores_of(progress)
     causes = set(scores.unscored.causes)
@@ -88,6 +93,8 @@ def continue_command(
     else:
         tasks = _unscored(progress)
 
+    lacked = (_MISSING_FILE.fullmatch(failure.error) for failure in scores.unscored.failures)
+    line += "".join(dict.fromkeys(f" {escaped(match[1])}" for match in lacked if match))
     if batch.spend_max_microusd is not None and "spend_max" in causes:
         line += f" --spend-max {higher_limit(batch.spend_max_microusd, total(batch.models))}"
     is_exhausted = raises_total or _is_total_exhausted(batch, causes)

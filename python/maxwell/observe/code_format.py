@@ -43,7 +43,9 @@ def version_lines(code: BatchCode | None) -> list[str]:
 
 
 def _digest(version: CodeVersion) -> str:
-    return escaped(version.sha256[:_DIGITS]) or "one without files"
+    """Shortens a lone file's own SHA-256, or else the one that combines those of all files."""
+    sha256 = next(iter(version.files.values()), "") if version.file_count == 1 else version.sha256
+    return escaped(sha256[:_DIGITS]) or "one without files"
 
 
 def _arrival(version: CodeVersion) -> str:
@@ -59,7 +61,8 @@ def _version_text(version: CodeVersion) -> str:
         names = ", ".join(list(version.files)[:_NAMES_MAX]) or "a function"
         if (more := version.file_count - _NAMES_MAX) > 0:
             names += f" and {more:,} more"
-        parts.append(f"{names} (sha256 {version.sha256[:_DIGITS]})")
+        label = "combined sha256" if version.file_count > 1 else "sha256"
+        parts.append(f"{names} ({label} {_digest(version)})")
     if version.git_commit:
         parts.append(f"git commit {version.git_commit[:_DIGITS]}")
     return escaped(" at ".join(parts))

@@ -82,6 +82,11 @@ def continued(config: ProcessConfig, result: TaskResult, command: Command) -> Ta
     return result
 
 
+def _needs_attempt(result: TaskResult) -> bool:
+    """Returns whether a task lacks an attempt with a fair chance, which no new judge changes."""
+    return result.score == "unscored" and result.judged_next is None
+
+
 def _has_only_discarded_tries(result: TaskResult) -> bool:
     tries = [attempt for attempt in result.history if attempt.is_try]
     return bool(tries) and all(attempt.is_discarded for attempt in tries)
@@ -301,7 +306,10 @@ class NextRun:
         """Returns False if it would only judge kept attempts."""
         if self._config.escalate or self._gives_extra_tries:
             return True
-        return any(result.judged_next is None for _, result in self.queued())
+        return any(
+            result.judged_next is None or _needs_attempt(self.earlier_results.get(index, NOT_RUN))
+            for index, result in self.queued()
+        )
 
     @property
     def has_work(self) -> bool:

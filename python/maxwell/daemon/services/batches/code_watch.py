@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from msgspec.structs import replace
 
 from maxwell.batch.code_digests import file_digest, found_code
+from maxwell.batch.core.fair_chance import had_fair_chance
 from maxwell.batch.core.versions import describe_files
 from maxwell.config.tasks import VARIABLE_PREFIX
 from maxwell.executor.python_modules import read_text
@@ -61,23 +62,23 @@ class CodeWatch:
         self._check_judge(None)
         reason = self._judge_edit
         if not (reason or self._core.is_judge_next) and (edits := self._agent_edits()):
-            reason = f"the agent was edited while it ran ({describe_files(edits)})"
+            reason = f"the agent was edited during the batch ({describe_files(edits)})"
         if reason:
             self._stop(reason)
         return not reason
 
     def before_judge(self, job: ProcessConfig) -> None:
         """Takes up what a job's command has written."""
+        self._note_agent_version(job)
         self._check_judge(job)
         self._judging.add(job.index)
 
     def checked_exit(self, job: ProcessConfig, exited: Process) -> Process:
         """Returns a job's final status, without a verdict that an edited judge may have given."""
-        core = self._core
-        has_run_command = core.result(job.index).judged_next is None
-        if has_run_command and (edits := self._agent_edits()) and (code := core.template.code):
-            agent = replace(code.agent, files=code.agent.files | edits)
-            self._update(code.with_unplanned_agent(agent, self._scored()))
+        # A judge may have outlasted a restart of the node, which empties `_judging`.
+        was_judged = job.index in self._judging or (exited.judging and exited.judging.has_verdict)
+        if not was_judged and (exited.exit_code == 0 or had_fair_chance(job, exited)):
+            self._note_agent_version(job)
         self._check_judge(job)
         self._judging.discard(job.index)
         if not (self._judge_edit and exited.judging and exited.judging.has_verdict):
@@ -114,6 +115,14 @@ class CodeWatch:
             return False
         return all(core.result(index).judged_next is None for index in core.cursor.active)
 
+    def _note_agent_version(self, job: ProcessConfig) -> None:
+        """Records an edit that a command may have seen, which has just left an answer."""
+        core = self._core
+        has_run_command = core.result(job.index).judged_next is None
+        if has_run_command and (edits := self._agent_edits()) and (code := core.template.code):
+            agent = replace(code.agent, files=code.agent.files | edits)
+            self._update(code.with_unplanned_agent(agent, self._scored()))
+
     def _agent_edits(self) -> Digests:
         code = self._core.template.code
         return {} if code is None else self._edits(code.agent, None)
@@ -131,7 +140,7 @@ class CodeWatch:
             code = replace(code, rewritten=code.rewritten.union(edits))
             self._update(code.with_judge(judge, replaces_verdicts=False))
         else:
-            self._judge_edit = f"the judge was edited while it ran ({describe_files(edits)})"
+            self._judge_edit = f"the judge was edited during the batch ({describe_files(edits)})"
 
     def _edits(self, tracked: Code, job: ProcessConfig | None) -> Digests:
         """Returns the changed files, after recording those that are the jobs' work."""
