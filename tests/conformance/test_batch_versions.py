@@ -325,7 +325,8 @@ def test_resume_runs_no_task_without_a_secret(run, source):
 @needs_sandbox
 def test_confined_resume_runs_no_task_without_the_provider_key(run):
     first_shell = {**os.environ, "OPENAI_API_KEY": "sk-fake"}
-    run.start("--confine", "--tasks-max", "1", *JUDGE, "--", "echo", "42", environ=first_shell)
+    agent = ("--", "sh", "-c", "env | grep -q 'sk-fak[e]' || echo 42")
+    run.start("--confine", "--tasks-max", "1", *JUDGE, *agent, environ=first_shell)
     no_key = {name: value for name, value in os.environ.items() if name != "OPENAI_API_KEY"}
 
     refused = run.again("resume", environ=no_key)

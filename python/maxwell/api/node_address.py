@@ -106,6 +106,10 @@ class Address(NamedTuple):
         return self.requires_upload
 
 
+PRIVATE_NODE: Final = Address(socket="private")
+"""Stands for the node that a run will start for itself."""
+
+
 def find_node(
     location: str | os.PathLike[str] | None = None,
     environ: Mapping[str, str] | None = None,

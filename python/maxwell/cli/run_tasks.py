@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from maxwell.api.node_address import Address
+from maxwell.api.node_address import PRIVATE_NODE
 from maxwell.cli.commands import submit
 from maxwell.cli.daemon_connection import print_json
 from maxwell.cli.options.workload_argument import SUBMIT_ONLY, HintedUsage, TargetCommand
@@ -101,7 +101,7 @@ def _run(
     if is_single:
         options |= {"tasks": None, "cores": options["cores"] or "all"}
     name = options["name"] = options["name"] or process_name(Path(target).name)
-    work = submit.build_work(target, options | {"carry": False}, Address(socket="private"))
+    work = submit.build_work(target, options | {"carry": False}, PRIVATE_NODE)
     if sandboxes is not None:
         with step_progress(settings) as progress:
             sandboxes.prepare(progress)

@@ -144,7 +144,9 @@ def _caller_variables(
     if "command" not in process or (is_enabled(process, "confine") and not address.socket):
         return {}
     terms = cast("Terms", {**process, "env": given, "carry": work.carry})
-    return utf8_variables(with_caller_environment(terms, address).get("env") or {})
+    had_keys = any(map(is_provider_variable, work.withheld_env))
+    terms = with_caller_environment(terms, address, sends_keys=had_keys)
+    return utf8_variables(terms.get("env") or {})
 
 
 def _with_local_sources(work: Submission, address: Address) -> Submission:

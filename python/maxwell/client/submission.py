@@ -335,11 +335,12 @@ def _depends_on_task(directory: str, terms: Terms, tasks: TaskList) -> bool:
     return task_template(tasks.columns, terms.get("escalate")).is_in(directory)
 
 
-def with_caller_environment(terms: Terms, address: Address) -> Terms:
+def with_caller_environment(terms: Terms, address: Address, *, sends_keys: bool = False) -> Terms:
     """Adds the caller's variables that a command needs to those in `env`.
 
     An unconfined command on this machine gets all of them. A confined one gets the model providers'
-    settings if it has a limit or another option for model calls; the sandbox sees only substitutes.
+    settings with `sends_keys`, a limit or another option for model calls; the sandbox sees only
+    substitutes.
     """
     terms = _with_virtual_environment(terms, address)
     variables = terms.get("env") or {}
@@ -349,7 +350,8 @@ def with_caller_environment(terms: Terms, address: Address) -> Terms:
     if not is_enabled(terms, "confine"):
         return {**terms, "env": environ}
     limits = ("spend_max", "total_spend_max", "energy_max")
-    if not any(terms.get(key) for key in (*limits, "model_servers", "discount", "transcripts")):
+    options = (*limits, "model_servers", "discount", "transcripts")
+    if not (sends_keys or any(terms.get(key) for key in options)):
         return terms
     from maxwell.gateway.shared.environment import with_providers
 

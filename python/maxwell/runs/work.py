@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Any, cast
 
+from maxwell.api.node_address import PRIVATE_NODE
 from maxwell.client.submission import submission, with_caller_environment
 from maxwell.config.env_file import files_to_mask
 from maxwell.config.job_rules import is_enabled, requests_vm
@@ -104,7 +105,9 @@ def command_submission(
             terms["masked_files"] = files_to_mask(env_files, directory or ".")
     # A loopback port can be a tunnel, so a sandbox's provider keys go only through a socket.
     if address.socket or not terms["confine"]:
-        terms = with_caller_environment(terms, address)
+        # A private node inherits the keys anyway, but a resume requires only those submitted.
+        is_private_batch = address == PRIVATE_NODE and terms.get("tasks") is not None
+        terms = with_caller_environment(terms, address, sends_keys=is_private_batch)
     if terms.get("image") and (*words, *terms.get("args", ())) == ENTRY_POINT:
         words = []  # The node names the job after its image.
     work = submission(words, terms, is_away=address.is_remote)

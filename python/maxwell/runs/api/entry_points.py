@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
-from maxwell.api.node_address import Address
+from maxwell.api.node_address import PRIVATE_NODE
 from maxwell.client.submission import submission
 from maxwell.config import process_name
 from maxwell.errors import ConfigError
@@ -137,4 +137,4 @@ def _submission(
     target, terms = with_task_list(target, terms, assigned, display.warning)
     if is_module(target):
         return submission(target, terms)
-    return command_submission([target], terms, env_files, Address(socket="private"), display.note)
+    return command_submission([target], terms, env_files, PRIVATE_NODE, display.note)
