@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.batch_scores import names_text, progress_of
 from maxwell.observe.call_table import escaped
+from maxwell.records.task_results import BY_CAUSE
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -87,5 +88,8 @@ def _group_text(group: FailureGroup, redacted: Callable[[str], str]) -> str:
     words = redacted(group.reason) or CAUSE_WORDS.get(group.cause, group.cause)
     text = escaped(": ".join(filter(None, [words, group.error])))
     similar = ", and similar" if group.folds and group.count > 1 else ""
+    if similar and group.folds == BY_CAUSE:  # Its texts are those of only one task.
+        text = escaped(CAUSE_WORDS.get(group.cause) or _LABELS.get(group.cause, group.cause))
+        similar = ", with various errors"
     names = {index: redacted(name) for index, name in group.names.items()}
     return f"{group.count:,} × {text}{similar}{names_text(names, group.count)}"

@@ -16,6 +16,8 @@ Score: TypeAlias = Literal["solved", "unsolved", "unscored"]
 PIDS_MAX: Final = 64
 RESULT_DAYS: Final = 7
 """How long a cluster keeps the files and logs of an attempt."""
+BY_CAUSE: Final = 3
+"""The `FailureGroup.folds` after which a group has any tasks with its cause."""
 EMPTY_RESULT: Final = "empty"
 """The `result_id` of an attempt that changed no files and logged nothing."""
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.records.task_results import FailureGroup
+from maxwell.records.task_results import BY_CAUSE, FailureGroup
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -26,8 +26,6 @@ STORED_MAX: Final = 16
 """The cursor is rewritten after every job. Only a greater number of causes can exceed this."""
 SHOWN_MAX: Final = 6
 NAMES_MAX: Final = 5
-BY_CAUSE: Final = 3
-"""The number of folds after which a group has all tasks with its cause."""
 _TEXT_LENGTH_MAX: Final = 300
 _VALUE: Final = re.compile(r"""(?<!\w)(?:'[^']*'|"[^"]*")|\[[^][]*\]|-?\b\w*\d[\w.]*""")
 _SELF_EXPLAINING: Final = frozenset({
