@@ -129,6 +129,15 @@ def test_attempt_whose_work_is_gone_keeps_its_verdict_and_is_named():
     assert scores(batch).not_judged_again.names == {1: "t1"}
 
 
+def test_work_that_is_always_lost_is_repeated_only_twice():
+    batch = new_batch(1, judge="j")
+    for _ in range(3):
+        run(batch, judged(75))
+        pass_delay(batch)
+        batch.give_up_judging(batch.start_attempt(spending(batch)), "its output is gone")
+    assert (batch.has_work, batch.result(1).score) == (False, "unscored")
+
+
 @pytest.mark.parametrize("escalate", ["", STEPS])
 def test_command_and_judge_are_each_repeated_twice_after_75(escalate):
     batch = new_batch(1, judge="j", escalate=escalate)

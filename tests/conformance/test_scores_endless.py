@@ -60,6 +60,16 @@ def test_memory_limit_counts_although_the_judge_finishes_only_later(
     assert REASON.format("memory") in results[0].reason
 
 
+def test_answer_that_prints_for_ever_is_kept_and_paid_for_once(tmp_path):
+    noisy = "head -c 40000000 /dev/zero; sleep 600"
+    (tmp_path / "tasks.csv").write_text(f"code\ntrue\n{noisy}\n")
+    options = ["--out=out", "--tasks=tasks.csv", "--judge=sh", "--judge-timeout=5s"]
+    done = cli("run", *options, "--", "echo", "{code}", cwd=tmp_path)
+    assert "1 solved, 1 unsolved, 0 unscored" in done.err
+    _, row = maxwell.open_run(tmp_path / "out").rows()
+    assert (row["attempts"], row["job_output"]) == (1, f"{noisy}\n")
+
+
 def test_exception_in_an_answer_is_unsolved_and_named(tmp_path):
     (tmp_path / "tasks.csv").write_text("code\npass\nraise ValueError\n")
     judge = f"--judge={sys.executable} -"

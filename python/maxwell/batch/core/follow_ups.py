@@ -70,9 +70,16 @@ def after_verdict(config: ProcessConfig, result: TaskResult) -> TaskResult:
     """Marks a task as queued if it has another attempt to judge, or is unsolved and has a step."""
     result = without_interruptions(result)
     has_step = result.outcome == "failed" and result.next_step < step_count(config)
-    if has_step or result.judged_next is not None:
+    if (has_step and not _keeps_losing_work(result)) or result.judged_next is not None:
         return replace(result, outcome="queued")
     return result
+
+
+def _keeps_losing_work(result: TaskResult) -> bool:
+    """Returns whether a task's work was gone before its verdict, on every repeat."""
+    attempts = result.history[-len(REPEAT_DELAYS_S) - 1 :]
+    lost = sum(one.work is not None and one.work.is_abandoned for one in attempts)
+    return lost > len(REPEAT_DELAYS_S)
 
 
 def without_interruptions(result: TaskResult) -> TaskResult:

@@ -177,12 +177,20 @@ class DaemonJournal(Journal):
         self.copy_kept_logs(entry)
         contents = [data]
         if entry.judge.output is not None:
-            entry.judge.output.add(data)
+            logged = entry.judge.output.add(data)
+            if entry.is_batch_job:
+                entry.stdout_bytes -= len(data) - len(logged)  # A log with fewer is damaged.
+                if not logged:
+                    return
+                contents = [logged]
             if not self.logs.has_stderr(entry.number):
                 contents.insert(0, JUDGE_START)
         elif stream == "stderr":
             watch_errors(entry, data, is_function=bool(function_of(entry.config.command)))
-        length = self.logs.write(entry.number, STDOUT if stream == "stdout" else STDERR, *contents)
+        self._write_output(t_ns, entry, STDOUT if stream == "stdout" else STDERR, *contents)
+
+    def _write_output(self, t_ns: int, entry: ProcessEntry, stream: int, *contents: bytes) -> None:
+        length = self.logs.write(entry.number, stream, *contents)
         if length is not None:
             self._channel.put(LogAppended(entry.number, length), can_wait=entry.is_local_batch_job)
         elif (why := self.logs.write_errors.get(entry.number)) is not None:
@@ -252,12 +260,14 @@ class DaemonJournal(Journal):
             self._channel.put(LogAppended(entry.number, length), can_wait=True)
 
     def end_output(self, t_ns: int, process: str) -> None:
-        """Drops the in-memory state of an exited process's logs."""
-        del t_ns
+        """Completes an exited process's logs, and drops their in-memory state."""
         self.flush()
         entry = None if self._process_table is None else self._process_table.by_name.get(process)
         if entry is not None and not entry.judge.is_next:
             self.copy_kept_logs(entry)
+            judge = entry.judge.output
+            if entry.is_batch_job and judge is not None and (end := judge.unlogged_end()):
+                self._write_output(t_ns, entry, STDERR, end)
             self.logs.forget(entry.number)
             self.calls.forget(entry.number)
             self.transcript_logs.forget(entry.number)
