@@ -128,7 +128,7 @@ def test_broken_judge_is_shown_once_while_waiting_and_then_replaced(
             await_true("the judge's error", lambda: "misspelt" in log.read_text())
         finally:
             (tmp_path / "gate").touch()
-    assert log.read_text().count("misspelt") == 1
+    assert log.read_text().count("keeps failing with: misspelt") == 1
     (resume,) = advised(log.read_text().replace("COMMAND", "true"))
     assert shell(*resume, "--wait").code == 0
     assert "replaced verdict: unsolved (its judge" in daemon.request("why", f"{name}-1", "-v")

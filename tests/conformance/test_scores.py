@@ -53,7 +53,7 @@ def open_interface(way, name, daemon):
 
 def agent(script=ANSWER):
     """Returns a command that leaves a file for `agent_runs` once `script` has ended."""
-    record = 'echo $MAXWELL_TASK_ID $MAXWELL_TASK_MODEL >> "$0.ran"'
+    record = 'echo $MAXWELL_TASK_ID ${MAXWELL_TASK_MODEL-} >> "$0.ran"'
     return ["sh", "-c", f"{script}; code=$?; {record}; exit $code", "{id}{attempt}"]
 
 
@@ -135,16 +135,29 @@ def test_broken_judge_stops_before_the_second_step(batch, way):
 
 
 @every_way
-def test_failed_setup_has_its_own_cause_and_is_retried_after_a_repair(batch):
-    command = agent(f"cat checkout.txt >&2 && {ANSWER}")
+def test_failed_setup_is_unscored_and_continues_after_a_repair(batch):
+    command = agent(f'(: "${{CHECKOUT?}}") && {ANSWER}')
+    batch.start(command, tasks="tasks.csv", judge=JUDGE, escalate="model=small,large")
+    assert batch.wait() == 1
+    assert column(batch, "score") == ["unscored"] * 3
+    assert_printed(batch, "CHECKOUT: parameter not set")
+    assert agent_runs() == ["a small", "b small", "c small"]
+
+    batch.resume(env={"CHECKOUT": "yes"})
+    assert batch.wait() == 0
+    assert column(batch, "solved_without_extra_tries") == ["1"] * 3
+
+
+@every_way
+def test_retry_of_chosen_tasks_is_an_extra_try(batch):
+    command = agent(f'test -n "$REPAIRED" && {ANSWER}')
     batch.start(command, tasks="tasks.csv", judge=JUDGE, escalate="model=small,large")
     assert batch.wait() == 1
     assert column(batch, "cause") == ["exited"] * 3
     assert_printed(batch, "--task ID")
     before = agent_runs()
 
-    Path("checkout.txt").touch()
-    batch.retry(task=["a", "c"])
+    batch.retry(task=["a", "c"], env={"REPAIRED": "yes"})
     batch.wait()
     assert [
         (row["score"], row["extra_tries"], row["solved_without_extra_tries"])
