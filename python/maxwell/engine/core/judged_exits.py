@@ -116,11 +116,11 @@ def apply_judge(entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | 
 
 
 def _with_setback(entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
-    if entry.clock is None:
+    if (clock := entry.launch.clock) is None:
         return status
-    if entry.clock.was_crowded and status.cause == "timeout":
+    if clock.was_crowded and status.cause == "timeout":
         return replace(status, setback="crowded")
-    return replace(status, setback="paused") if entry.clock.was_paused else status
+    return replace(status, setback="paused") if clock.was_paused else status
 
 
 def _judged_status(
@@ -188,10 +188,11 @@ def _apply_verdict(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) 
     elif entry.is_batch_job:
         status = rules.judged_task_status(command, judge, entry.bill.models)
         entry.judge.had_setback = bool(judge.setback)
+        clock = entry.launch.clock
         entry.judge.reached_limit = rules.reached_limit(
             judge,
             entry.bill.models,
-            was_kept_by_calls=entry.clock is not None and entry.clock.was_kept_by_calls,
+            was_kept_by_calls=clock is not None and clock.was_kept_by_calls,
             has_spent_funds=has_spent_own_funds(entry),
         )
     else:

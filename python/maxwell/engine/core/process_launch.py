@@ -11,6 +11,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import ProcessConfig
     from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.core.task_clock import TaskClock
 
 
 class Launch:
@@ -25,6 +26,8 @@ class Launch:
         """The Linux PID of a command's supervisor, once the command's main process exists."""
         self.launched_ns: int | None = None
         """When a command was allowed to execute, which precedes its registration with a cell."""
+        self.clock: TaskClock | None = None
+        """Set once a batch's command or judge has started."""
         self.lacked_memory = False
         """Whether the host has killed a process of this task; see `host_kills`."""
 

@@ -37,8 +37,8 @@ class TaskClocks:
 
     def start(self, entry: ProcessEntry, limit_ns: int | None) -> TaskClock:
         self._account_for_absence()
-        entry.clock = self._clocks[entry] = TaskClock(limit_ns, self._source.monotonic_ns())
-        return entry.clock
+        entry.launch.clock = self._clocks[entry] = TaskClock(limit_ns, self._source.monotonic_ns())
+        return entry.launch.clock
 
     def stop(self, entry: ProcessEntry) -> None:
         if entry in self._clocks:
