@@ -25,7 +25,8 @@ _FREE_JUDGE_NS: Final = 10 * NS_PER_S
 
 
 def _is_free_judge(job: ProcessEntry, now_ns: int) -> bool:
-    if job.job.judged_exit is None or job.clock is None or job.clock.has_called:
+    clock = job.launch.clock
+    if job.job.judged_exit is None or clock is None or clock.has_called:
         return False
     return job.is_alive and now_ns - (job.launch.launched_ns or now_ns) > _FREE_JUDGE_NS
 
