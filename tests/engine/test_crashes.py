@@ -111,7 +111,12 @@ def test_error_of_python(tmp_path, code, line, kind):
 
 @pytest.mark.parametrize(
     ("script", "kind"),
-    [("set -u; echo $NO_KEY", "variable"), ("missing", "setup"), ("grep a /missing", "crash")],
+    [
+        ("set -u; echo $NO_KEY", "variable"),
+        ("missing", "setup"),
+        ("grep a /missing", "crash"),
+        ("grep a missing.txt", "answer"),
+    ],
 )
 def test_error_of_shell(script, kind):
     command = ["/bin/sh", "-c", script]

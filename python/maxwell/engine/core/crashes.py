@@ -84,6 +84,8 @@ _UNUSABLE: Final = re.compile(
     re.IGNORECASE,
 )
 """How programs explain an exit code above 1, if it is for something other than a failed test."""
+_MISSING_WORK: Final = re.compile(r"(?!\S*sh:)\S+: (?!/|\.\./)[^:]+: No such file or directory$")
+"""A tool such as `grep` lacks a file of the job's directory, which the job was to write."""
 
 
 def function_error(output: str) -> str:
@@ -147,6 +149,8 @@ def _kind(line: str, output: str, exit_code: int, answer: str, *, is_crash: bool
     frames: list[tuple[str, str]] = _FRAME.findall(traceback)
     was_caught = not (is_crash or heading)
     if _is_in_answer(frames, answer) or (was_caught and _CODE_ERROR.match(line)):
+        return "answer"
+    if _MISSING_WORK.match(line):
         return "answer"
     if frames and "argv" in frames[-1][1] and _ARGUMENT_ERROR.match(line):
         return "setup"
