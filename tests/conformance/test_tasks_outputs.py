@@ -80,7 +80,7 @@ def test_why_leads_with_the_input_the_answer_and_the_reason(run):
     assert wrong[5].startswith("  cost  ")
     assert "`maxwell why asked-1 -v --" in wrong[-1]
     assert crashed[2] == "  error     no such file"
-    assert crashed[4:6] == ["  answer    (no output)", "  stderr    no such file"]
+    assert crashed[4:6] == ["  answer    (no output)", "  judge     expected 42"]
     assert (long[3], long[8].strip()) == ("  answer    1 […]", "\\x1b[2J\\x00\\xff")
     assert (late[0], late[3]) == ("asked-4: unsolved (reached its deadline)", "  answer    so far")
     verbose = why("asked-1", "-v", *where)
