@@ -16,7 +16,7 @@ from cluster.nodes import cluster
 from daemon.browser import open_page
 from maxwell.api.state_dir import read_connection_info
 from maxwell.client.sync import connect_sync
-from maxwell.records.task_results import TaskOutputs
+from maxwell.records.task_results import BY_CAUSE, TaskOutputs
 from maxwell.runs.page.document import report_page
 from maxwell.runs.saved_run import SavedRun
 from support.program import (
@@ -166,6 +166,12 @@ def test_list_tells_a_wrong_answer_from_a_crash_a_loop_and_a_timeout(tmp_path):
         ]
         await page.enter("#verdict", "crash")
         assert await listed(page) == ["crash"]
+        # A group that was folded by its cause holds the error of only one of its tasks.
+        group = {"cause": "wrong_answer", "error": "got 41", "count": 9, "folds": BY_CAUSE}
+        progress = {"failed": 9, "scores": {"unsolved": {"failures": [group]}, "unscored": {}}}
+        assert await page.run(f"failureLines({json.dumps(progress)})") == [
+            "unsolved: 9 × wrong answer, with various errors"
+        ]
 
     browse(tmp_path, check)
     slow = tmp_path / "slow"

@@ -2,6 +2,7 @@
 "use strict";
 // assembly.py replaces the placeholder with CAUSE_WORDS from maxwell/observe/batch_failures.py.
 const CAUSE_WORDS = __CAUSE_WORDS__;
+const BY_CAUSE = 3;  // As in maxwell/records/task_results.py.
 
 // These four follow maxwell/observe/batch_scores.py.
 function taskNames(group) {
@@ -39,6 +40,9 @@ function failureLines(progress) {
     return largestFirst(progress.failures).map(([cause, count]) => `not solved: ${integer(count)} × ${CAUSE_WORDS[cause] ?? cause}`);
   }
   return groups.map(group => {
+    if (group.folds === BY_CAUSE && group.count > 1) {  // Its texts are those of only one task.
+      return `${group.score}: ${integer(group.count)} × ${CAUSE_WORDS[group.cause] ?? group.cause}, with various errors${taskNames(group)}`;
+    }
     const text = [group.reason || (CAUSE_WORDS[group.cause] ?? group.cause), group.error].filter(Boolean).join(": ");
     return `${group.score}: ${integer(group.count)} × ${text}${group.folds && group.count > 1 ? ", and similar" : ""}${taskNames(group)}`;
   });
