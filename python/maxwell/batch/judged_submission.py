@@ -17,8 +17,8 @@ from maxwell.config.tasks import variable_name
 from maxwell.errors import ConfigError
 from maxwell.executor.confine.project_view import uv_environment, uv_projects
 from maxwell.executor.judge import check_judge
-from maxwell.executor.judge_only import list_files, tracking_repositories
-from maxwell.executor.own_files.ownership import Ownership, real
+from maxwell.executor.judge_only import list_files, real, tracking_repositories
+from maxwell.executor.own_files.ownership import Ownership
 
 if TYPE_CHECKING:
     from maxwell.config.schema import ProcessConfig

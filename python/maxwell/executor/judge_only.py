@@ -79,9 +79,9 @@ def hidden_paths(job: ProcessConfig) -> tuple[str, ...]:
     """
     if not hides_files(job):
         return ()
-    paths = {_reachable_part(_real(name)) for name in job.judge_only_files}
+    paths = {_reachable_part(real(name)) for name in job.judge_only_files}
     for root in _visible_roots(job):
-        paths.update(map(_real, find_records(root)))
+        paths.update(map(real, find_records(root)))
     paths |= tracking_repositories(paths)
     return tuple(str(path) for path in sorted(paths) if os.path.exists(path))
 
@@ -89,7 +89,7 @@ def hidden_paths(job: ProcessConfig) -> tuple[str, ...]:
 def tracking_repositories(paths: Iterable[str | Path]) -> set[Path]:
     """Returns the git directories from which `git show` could print one of the paths."""
     found: set[Path] = set()
-    for path in map(_real, paths):
+    for path in map(real, paths):
         # The nearest repository may be one that a job has created.
         for root in (one for one in path.parents if os.path.lexists(one / ".git")):
             if (repository := find_repository(root)) and _tracks(repository, root, path):
@@ -125,9 +125,9 @@ def _reachable_part(path: Path) -> Path:
 
 def _visible_roots(job: ProcessConfig) -> set[Path]:
     """Returns the directories of a sandbox in which its user may have run batches."""
-    roots = {_real(path) for path in (job.folder, *(entry.host for entry in job.dirs)) if path}
-    if job.judge_folder is not None and is_system_path(_real(job.judge_folder)):
-        roots.add(_real(job.judge_folder))  # Every sandbox shows a project in /opt or /usr/src.
+    roots = {real(path) for path in (job.folder, *(entry.host for entry in job.dirs)) if path}
+    if job.judge_folder is not None and is_system_path(real(job.judge_folder)):
+        roots.add(real(job.judge_folder))  # Every sandbox shows a project in /opt or /usr/src.
     return roots - {Path("/")}  # It stands for a directory that another node carries.
 
 
@@ -177,5 +177,5 @@ def _is_run(directory: Path) -> bool:
     return False
 
 
-def _real(path: str | Path) -> Path:
+def real(path: str | Path) -> Path:
     return Path(os.path.realpath(path))

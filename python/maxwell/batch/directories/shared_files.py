@@ -17,8 +17,9 @@ from maxwell.config.escalation import ATTEMPT
 from maxwell.config.tasks import VARIABLE_PREFIX, variable_name
 from maxwell.config.variants import changing_names
 from maxwell.errors import ConfigError
+from maxwell.executor.judge_only import real
 from maxwell.executor.own_files.named_paths import FILE_NAME, UNKNOWN, NamedPaths, shape
-from maxwell.executor.own_files.ownership import Ownership, real
+from maxwell.executor.own_files.ownership import Ownership
 from maxwell.executor.python_modules import read_text
 
 if TYPE_CHECKING:

@@ -10,8 +10,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from maxwell.executor.judge_only import real
 from maxwell.executor.own_files.named_paths import NamedPaths, shape
-from maxwell.executor.own_files.ownership import TEST_RUNNER, real
+from maxwell.executor.own_files.ownership import TEST_RUNNER
 from maxwell.executor.own_files.views import batch_files, judge_secrets, top_names
 
 if TYPE_CHECKING:

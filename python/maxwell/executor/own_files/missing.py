@@ -7,8 +7,7 @@ import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from maxwell.executor.judge_only import find_records
-from maxwell.executor.own_files.ownership import real
+from maxwell.executor.judge_only import find_records, real
 from maxwell.executor.own_files.views import (
     ATTEMPT_PATH,
     batch_files,

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.config.shell_quoting import with_variables
 from maxwell.config.tasks import VARIABLE_PREFIX
-from maxwell.executor.judge_only import without_judge_columns
+from maxwell.executor.judge_only import real, without_judge_columns
 from maxwell.executor.named_code import named_code
 from maxwell.executor.own_files.named_paths import FILE_NAME, UNKNOWN, NamedPaths, shape
 
@@ -161,10 +161,6 @@ def tests_in(directory: Path) -> set[Path]:
 def _without_base(found: re.Match[str]) -> str:
     """A variable that starts a path usually holds the script's directory."""
     return "" if found[1] and VARIABLE_PREFIX not in found[1] else found[0]
-
-
-def real(path: str | Path) -> Path:
-    return Path(os.path.realpath(path))
 
 
 def _in_real_directories(files: Sequence[Path]) -> list[Path]:

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.executor.confine.project_view import ProjectView
 from maxwell.executor.javascript_modules import JAVASCRIPT_SUFFIXES
-from maxwell.executor.judge_only import find_records, list_files, tracking_repositories
+from maxwell.executor.judge_only import find_records, list_files, real, tracking_repositories
 from maxwell.executor.own_files.named_paths import NamedPaths
-from maxwell.executor.own_files.ownership import TEST_RUNNER, outermost, real, tests_in
+from maxwell.executor.own_files.ownership import TEST_RUNNER, outermost, tests_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
