@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 Quoting = Literal["", "'", '"', "$'", "#", "((", "<<", "<<'"]
-"""What opened the innermost construct. `<<'` is a here-document whose delimiter is quoted."""
+"""The opening token of the innermost construct. `<<'` starts a quoted here-document."""
 
 _PIECE: Final = re.compile(r"""\$\(\(|\$\(|\$'|\(\(|\)\)|<<<|[\w./-]+|.""", re.DOTALL)
 _HERE_DOCUMENT: Final = re.compile(r"""<<(-?)[ \t]*((?:'[^']*'|"[^"]*"|[^\s;&|<>()'"])+)""")

@@ -10,14 +10,14 @@ from maxwell.records.exit_causes import Cause
 from maxwell.records.states import Outcome
 
 Setback: TypeAlias = Literal["paused", "crowded"]
-"""What may have caused a failure of a batch's process, through no fault of its own.
+"""An outside cause that may explain the failure of a batch's process.
 
 `crowded` means that it timed out after longer waits for a core than its clock leaves out.
 """
 ErrorKind: TypeAlias = Literal[
     "", "variable", "file", "hidden", "setup", "outage", "answer", "crash"
 ]
-"""What an error says about its cause.
+"""The kind of cause that an error message names.
 
 A `variable` is not set, or a sandbox lacks a `file` of the project, or one that is `hidden` from it
 on purpose. After a `setup` error, such as a failed import, the program cannot run as

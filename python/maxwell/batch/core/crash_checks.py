@@ -54,7 +54,7 @@ class Crash(NamedTuple):
 
 
 class CrashCheck(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What one run of a batch has seen of a command or of its judge."""
+    """Evidence about a command or its judge, collected in one run of a batch."""
 
     first: Crash | None = None
     crashes: int = 0

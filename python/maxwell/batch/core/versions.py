@@ -62,7 +62,7 @@ class Code(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class FoundCode(msgspec.Struct, frozen=True, kw_only=True):
-    """What a batch's command and judge name now.
+    """The current code of a batch's command and judge.
 
     Attributes:
         variant_files: the agent's files for each variant; empty if all have the same.

@@ -29,7 +29,7 @@ _VALUE_LENGTH_MAX: Final = 128
 
 
 class Ownership:
-    """What one job and its judge name. All paths are absolute, and directories are resolved.
+    """The files that one job and its judge name, as absolute paths in resolved directories.
 
     Attributes:
         project: the directory from which the command's relative scripts are found.
