@@ -137,4 +137,9 @@ def _source_imports(name: str, module: SavedModule) -> list[str]:
         code = compile(module.source, module.path, "exec", dont_inherit=True)
     except (SyntaxError, ValueError):  # The job reports it, if it does import the module.
         return []
-    return list(imported_names(code, name if module.directories else name.rpartition(".")[0]))
+    return list(imported_names(code, package_name(name, module)))
+
+
+def package_name(name: str, module: SavedModule) -> str:
+    """Returns the package from which a module's relative imports start."""
+    return name if module.directories else name.rpartition(".")[0]

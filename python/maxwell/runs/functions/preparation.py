@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shlex
 import sys
@@ -32,7 +31,7 @@ from maxwell.runs.functions.columns import (
     row_columns,
 )
 from maxwell.runs.functions.package import Package, Role, package_of
-from maxwell.runs.functions.runner import PICKLE_FILE, SETTINGS_FILE
+from maxwell.runs.functions.reach import reached_columns
 from maxwell.runs.functions.store import store_directory
 
 if TYPE_CHECKING:
@@ -71,16 +70,19 @@ def prepare(
     columns = _read_columns(command, terms, on_warning)
     is_confined = is_enabled(terms, "confine")
     packages: list[Package] = []
+    reached: list[str] = []
     if callable(command):
         role = Role(command_columns(columns, _named(terms, "judge_only")), is_confined=is_confined)
         packages.append(package_of(command, role, _environment(terms)))
+        if judge is not None:
+            reached = reached_columns(command, packages[0], [column.name for column in columns])
         command = _use_as_command(packages[0], terms)
         if isinstance(judge, str):
-            _check_shared_columns(packages[0], role, judge, terms)
+            _check_shared_columns(reached, role, judge, terms)
     if callable(judge):
         job = terms | {"command": command}
         package, judge_terms = prepare_judge(judge, terms, job, columns)
-        if keys := _judge_keys(package, command, packages, terms):
+        if keys := _judge_keys(judge, package, command, reached, terms):
             terms["judge_only"] = [*_listed(terms, "judge_only"), *keys]
         packages.append(package)
         terms |= judge_terms
@@ -162,30 +164,37 @@ def _read_columns(
 
 
 def _check_shared_columns(
-    package: Package, role: Role, judge: str, terms: Mapping[str, Any]
+    reached: Sequence[str], role: Role, judge: str, terms: Mapping[str, Any]
 ) -> None:
     """Refuses a column that a judge's command would keep from a function that seems to read it."""
     varied = [*(terms.get("vary") or ()), *escalated_names(terms.get("escalate"))]
     revealed = {*map(variable_name, terms.get("reveal") or ())}
     for name in own_columns([column.name for column in role.columns], varied):
         is_hidden = variable_name(name) not in revealed and is_named(name, judge)
-        if is_hidden and not is_answer_key(name) and _mentions(package, name):
+        if is_hidden and not is_answer_key(name) and name in reached:
             raise contested_error(name)
 
 
 def _judge_keys(
-    judge: Package, command: object, functions: Sequence[Package], terms: Mapping[str, Any]
+    judge: object,
+    package: Package,
+    command: object,
+    reached: Sequence[str],
+    terms: Mapping[str, Any],
 ) -> list[str]:
-    """Returns the columns that a judge function reads, if the job visibly uses only others."""
+    """Returns the columns that a judge function reads, if the job visibly uses only others.
+
+    `reached` has the columns that the job's function names, if it is one.
+    """
     if terms.get("tasks") is None:
         return []
     names = own_columns(terms["tasks"].columns, terms.get("vary") or ())
     words = [*_words(command), *_words(terms.get("args"))]
     used = columns_of_program(words, str(terms.get("cwd") or ""), terms.get("env") or {}, names)
-    used += [name for name in names if any(_mentions(one, name) for one in functions)]
+    used += [name for name in names if name in reached]
     decided = {*map(variable_name, (*used, *_named(terms, "judge_only"), *_named(terms, "reveal")))}
-    others = (name for name in names if used and variable_name(name) not in decided)
-    return [name for name in others if _mentions(judge, name)]
+    read = reached_columns(judge, package, names) if used else ()
+    return [name for name in read if variable_name(name) not in decided]
 
 
 def _listed(terms: Mapping[str, Any], option: str) -> Sequence[str]:
@@ -197,16 +206,6 @@ def _named(terms: Mapping[str, Any], option: str) -> list[str]:
     """Returns the columns that an option may mean, since a comma can be part of a name."""
     given = _listed(terms, option)
     return [*given, *(name.strip() for text in given for name in text.split(","))]
-
-
-def _mentions(package: Package, column: str) -> bool:
-    """Looks for a column's name as a string or in a template, in a function and its modules."""
-    modules = json.loads(package.files[SETTINGS_FILE])["modules"].values()
-    code = package.files[PICKLE_FILE] + "".join(one["source"] for one in modules).encode()
-    name = column.encode()
-    # Pickle and marshal put a string's length before it, in one byte or in four.
-    stored = (bytes([len(name) % 256]) + name, len(name).to_bytes(4, "little") + name)
-    return any(text in code for text in (*stored, b"'%b'" % name, b'"%b"' % name, b"{%b}" % name))
 
 
 def _use_as_command(package: Package, terms: dict[str, Any]) -> list[str]:
