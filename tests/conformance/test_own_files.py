@@ -276,3 +276,52 @@ def test_prepared_directory_is_refused_once_a_batch_has_changed_it():
     assert run(*start, "touch", "done", judge=judge, out="writes").code == 0
     refused = run(*start, "true", judge=judge)
     assert (refused.code, "work/a has changed" in refused.err) == (2, True), refused.err
+
+
+SANDBOXES = [pytest.param(["--confine"], marks=needs_sandbox, id="confined"), []]
+REQUESTS = "id,prompt\n" + "".join(f"{n},Write solution.py for check.json.\n" for n in "abcd")
+
+
+@pytest.mark.parametrize("sandbox", SANDBOXES)
+@pytest.mark.parametrize(
+    ("judge", "code"),
+    [
+        ("python3 judge.py", "open('solution.py')"),
+        ("python3 judge.py", "from solution import f"),
+        ('python3 "$PWD/solution.py"', ""),
+    ],
+)
+def test_work_that_is_never_written_is_unsolved(sandbox, judge, code):
+    write({"tasks.csv": REQUESTS, "judge.py": code})
+    done = run(*sandbox, "--workdir=work/{id}", "--", "echo", "{prompt}", judge=judge)
+    assert column("score") == ["unsolved"] * 4, done.err
+
+
+@needs_sandbox
+def test_tests_of_work_that_is_never_written_fail():
+    write({"tasks.csv": REQUESTS, "test_it.py": "import solution"})
+    done = run("--confine", "--", "echo", "{prompt}", judge="python3 -m unittest test_it.py")
+    assert column("score") == ["unsolved"] * 4, done.err
+
+
+@pytest.mark.parametrize("sandbox", SANDBOXES)
+@pytest.mark.parametrize("code", ["open('cases.json')", "open('check.json')", "import absent"])
+def test_judge_without_a_file_of_its_own_is_unscored(sandbox, code):
+    write({"tasks.csv": REQUESTS, "judge.py": f"{code}\nopen('solution.py')"})
+    done = run(*sandbox, "--workdir=work/{id}", "--", "echo", "{prompt}")
+    assert column("score") == ["unscored"] * 4, done.err
+
+
+def test_judge_that_cannot_find_written_work_is_unscored():
+    write({"tasks.csv": REQUESTS, "judge.py": "import sys\nsys.path.clear()\nimport solution"})
+    done = run("--workdir=work/{id}", "--", "sh", "-c", "touch solution.py")
+    assert column("score") == ["unscored"] * 4, done.err
+
+
+def test_function_that_judges_unwritten_work_gives_a_verdict():
+    def judge(row, answer):
+        return bool(Path("solution.py").read_text())
+
+    write({"tasks.csv": REQUESTS})
+    batch = maxwell.run_batch(["echo", "{prompt}"], "tasks.csv", judge=judge, workdir="work/{id}")
+    assert [row["score"] for row in batch.rows()] == ["unsolved"] * 4

@@ -15,14 +15,15 @@ Setback: TypeAlias = Literal["paused", "crowded"]
 `crowded` means that it timed out after longer waits for a core than its clock leaves out.
 """
 ErrorKind: TypeAlias = Literal[
-    "", "variable", "file", "hidden", "setup", "outage", "answer", "crash"
+    "", "variable", "file", "hidden", "work", "setup", "outage", "answer", "crash"
 ]
 """The kind of cause that an error message names.
 
 A `variable` is not set, or a sandbox lacks a `file` of the project, or one that is `hidden` from it
-on purpose. After a `setup` error, such as a failed import, the program cannot run as
-it stands. An `outage` is that of a model's provider. `answer` is typical of reading, running or
-rejecting an answer. `crash` is any other crash, and an ordinary message has no kind.
+on purpose. A judge lacks the `work` that its job was to write. After a `setup` error, such as a
+failed import, the program cannot run as it stands. An `outage` is that of a model's provider.
+`answer` is typical of reading, running or rejecting an answer. `crash` is any other crash, and an
+ordinary message has no kind.
 """
 
 

@@ -1,4 +1,4 @@
-"""Explains the failure of a confined batch's process for lack of a file of its project."""
+"""Explains the failure of a judged job's process for lack of a file."""
 
 from __future__ import annotations
 
@@ -13,16 +13,21 @@ if TYPE_CHECKING:
 
 
 def with_missing_file(entry: ProcessEntry, status: ExitStatus, output: bytes) -> ExitStatus:
-    """Changes the error of a command or judge whose `output` names a file that it was not shown."""
+    """Changes the error of a command or judge whose `output` names a file that it lacks."""
     job = entry.config
     is_judge = entry.job.judged_exit is not None
-    if not (job.judge and job.confine) or (is_judge and not status.error):
+    may_lack_file = bool(status.error) if is_judge else job.confine
+    if not (job.judge and job.judge_folder and may_lack_file):
         return status
-    from maxwell.executor.own_files.missing import missing_file, skipped_file
+    from maxwell.executor.own_files.missing import lacks_work, missing_file, skipped_file
     from maxwell.executor.own_files.ownership import Ownership
 
     text = output.decode(errors="replace")
     files = Ownership(job)
+    if is_judge and lacks_work(files, status.error or ""):
+        return replace(status, error_kind="work")
+    if not job.confine:
+        return status
     missing = missing_file(files, status.error or "", text, is_judge=is_judge)
     if missing is None and not is_judge:
         missing = skipped_file(files, text)

@@ -1,4 +1,4 @@
-"""Recognises a failure for lack of a file that the project has, but that a sandbox did not show."""
+"""Recognises a failure for lack of a file: one that a sandbox did not show, or a job's work."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _ABSENCE: Final = re.compile(
     r"|no module named|ENOENT"
 )
 _MODULE: Final = re.compile(r"No module named '?([\w.]+)")
-_PATH: Final = re.compile(r"""'([^']+)'|"([^"]+)"|([^\s'"`:,()]+)""")
+_PATH: Final = re.compile(r"""(?<!\w)'([^']+)'|"([^"]+)"|([^\s'"`:,()]+)""")
 _FRAME: Final = re.compile(r'^ *File "([^"\n]+)", line \d', re.MULTILINE)
 _LIBRARY_FRAME: Final = re.compile(r"<frozen |.*/lib(64)?/python[\d.]+t?/|.*/dist-packages/")
 
@@ -84,6 +84,15 @@ def skipped_file(files: Ownership, errors: str) -> MissingFile | None:
         if (missing := missing_file(files, line, "", is_judge=False)) and not missing.is_hidden:
             return missing
     return None
+
+
+def lacks_work(files: Ownership, error: str) -> bool:
+    """Returns whether a judge's error is about a file that the job was to write, and has not."""
+    if not _ABSENCE.search(error):
+        return False
+    paths = (path for path in _candidates(error, files) if files.project in path.parents)
+    names = {str(path.relative_to(files.project)) for path in paths}
+    return any(files.is_asked_for(one) and not os.path.exists(files.folder / one) for one in names)
 
 
 def _is_shown_code(name: str, files: Ownership) -> bool:

@@ -98,6 +98,11 @@ class Ownership:
         roots = (self.folder, *(real(entry.host) for entry in self.job.dirs if not entry.read_only))
         return self.job.confine and any(map(path.is_relative_to, roots))
 
+    def is_asked_for(self, name: str) -> bool:
+        """Returns whether the job is to write a relative path. A task may mention its tests too."""
+        is_judges = _JUDGE_NAME.search(name) and name not in self._written
+        return not is_judges and self._is_work(self.judge_home / name)
+
     @cached_property
     def _all_judge_code(self) -> list[Path]:
         return self._code(self.judge_command, self.judge_home)
