@@ -122,4 +122,4 @@ def test_empty_value_is_accepted_through_its_variable_or_beside_a_key(submit):
 
 def test_list_with_a_null_matches_the_batch_of_an_earlier_release():
     stored, given = (TaskList(["id", "hint"], [["a", hint]]) for hint in ("null", ""))
-    assert added_rows("b", stored, given) == []
+    assert added_rows("b", stored, given, is_exact=False) == []

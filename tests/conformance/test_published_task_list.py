@@ -103,3 +103,14 @@ def test_audit_finds_the_format_that_a_variable_selected(tmp_path, text, variabl
     done = cli(tmp_path, "audit run --tasks=list")
     assert done.code == 0, done.err
     assert "the batch has the 2 tasks of list" in done.out.decode()
+
+
+@pytest.mark.parametrize(("stored", "given"), [("null", None), (None, "null")])
+def test_text_null_differs_from_an_empty_value(tmp_path, stored, given):
+    for name, hint in (("stored", stored), ("given", given)):
+        write_list(tmp_path / f"{name}.jsonl", [{"id": "a", "hint": hint}])
+    assert cli(tmp_path, "run --out=run --tasks=stored.jsonl -- echo {hint}").code == 0
+    assert cli(tmp_path, "audit run --tasks=stored.jsonl").code == 0
+    audit = json.loads(cli(tmp_path, "audit run --tasks=given.jsonl --json").out)
+    assert not audit["ok"]
+    assert "changes or repeats 'a'" in cli(tmp_path, "resume --run=run --tasks=given.jsonl").err

@@ -226,6 +226,8 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
     With `--repeat N`, the last name is `repetition`, with the values 1 to N."""
     task_bytes: int = 0
     """The size of that list."""
+    has_exact_values: bool = False
+    """False if a release up to 0.6.0 stored the list, in which `null` may mean an empty value."""
     id_column: str = ""
     """The column that names its tasks: `id`, or a unique `task_id`, `instance_id` or
     `question_id`."""
@@ -452,7 +454,9 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     error: str | msgspec.UnsetType = msgspec.UNSET
     """The line of output with which the command of a batch's job, or else its judge, failed."""
     error_kind: str | msgspec.UnsetType = msgspec.UNSET
-    """`variable`, `setup`, `outage`, `answer` or `crash`, if Maxwell recognizes that error."""
+    """The kind of that error, if Maxwell recognizes it: a `variable` is not set, a sandbox lacks a
+    `file` or one that is `hidden` on purpose, or a judge lacks the job's `work`; otherwise `setup`,
+    `outage`, `answer` or `crash`."""
     judging: Judging | msgspec.UnsetType = msgspec.UNSET
     """Set once a job's command has finished and gone to its judge, whatever became of that."""
     batch: BatchProgress | msgspec.UnsetType = msgspec.UNSET

@@ -137,7 +137,8 @@ def _audit_task_list(files: RunFiles, tasks: Path, audit: Audit) -> None:
     score, audit.score = audit.score, None  # A failed audit shows no score.
     if score is None:
         raise no_signed_tasks(files.path)
-    audit.checks.append(check_task_list(tasks, score, partial(_tasks, files)))
+    is_exact = _decoded(files, STATUS_FILE, _Status).process.batch.has_exact_values
+    audit.checks.append(check_task_list(tasks, score, partial(_tasks, files), is_exact=is_exact))
     audit.score = score
 
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from maxwell.audit.result import Check
 from maxwell.batch.task_lists.placeholders import is_used
 from maxwell.batch.task_lists.reader import TaskTerms, read_source
-from maxwell.batch.task_matching import is_same_value
+from maxwell.batch.task_matching import comparable
 from maxwell.config.variants import REPETITION
 from maxwell.errors import BadReceipt
 from maxwell.units import format_count
@@ -23,7 +23,9 @@ if TYPE_CHECKING:
     from maxwell.records.task_results import Task, TaskList
 
 
-def check_task_list(path: Path, score: SignedScore, tasks: Callable[[], Iterable[Task]]) -> Check:
+def check_task_list(
+    path: Path, score: SignedScore, tasks: Callable[[], Iterable[Task]], *, is_exact: bool
+) -> Check:
     """Requires the batch to have the list's rows in their order, and names its other columns.
 
     Raises:
@@ -43,7 +45,8 @@ def check_task_list(path: Path, score: SignedScore, tasks: Callable[[], Iterable
         for column, value in zip(expected.columns, expected.rows[number - 1], strict=True):
             if column not in task.values:
                 raise _differs(f"the batch lacks the column {column!r} of {path}")
-            if not is_same_value(task.values[column], value):
+            stored, given = comparable((task.values[column], value), is_exact=is_exact)
+            if stored != given:
                 raise _differs(f"{task.name!r} has another {column!r} than task {number} of {path}")
         added.update(dict.fromkeys(name for name in task.values if name not in expected.columns))
     detail = f"the batch has the {format_count(count, 'task')} of {path}"

@@ -54,7 +54,7 @@ def read_tasks(body: Submission) -> tuple[Submission, TaskTemplate | None]:
     check_vary(body.tasks.vary)
     vary = with_repeat(body.tasks.vary, body.tasks.repeat)
     template = task_template(body.tasks.columns, process.get("escalate"))
-    template = replace(template, variables=body.tasks.variables, vary=vary)
+    template = replace(template, variables=body.tasks.variables, vary=vary, has_exact_values=True)
     below = ""
     if isinstance(folder := process.get("folder"), str):
         base, below = split_folder(template, folder)

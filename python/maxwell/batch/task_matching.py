@@ -22,7 +22,12 @@ _CORRECTION_HINT: Final = "with --judge, the columns of --judge-only may change"
 
 
 def corrected_list(
-    batch: str, known: TaskList, given: TaskList, judge_only: Iterable[str]
+    batch: str,
+    known: TaskList,
+    given: TaskList,
+    judge_only: Iterable[str],
+    *,
+    is_exact: bool = True,
 ) -> TaskList:
     """Returns a batch's list with the `judge_only` values of the rows that differ only in those.
 
@@ -38,11 +43,11 @@ def corrected_list(
         if variable_name(column) not in hidden or position == id_position
     ]
     outdated: defaultdict[tuple[str, ...], list[int]] = defaultdict(list)
-    for index, row in _unmatched(known.rows, rows).items():
-        outdated[_comparable(row[position] for position in fixed)].append(index)
+    for index, row in _unmatched(known.rows, rows, is_exact=is_exact).items():
+        outdated[comparable((row[n] for n in fixed), is_exact=is_exact)].append(index)
     corrections: defaultdict[tuple[str, ...], list[list[str]]] = defaultdict(list)
-    for row in _unmatched(rows, known.rows).values():
-        corrections[_comparable(row[position] for position in fixed)].append(row)
+    for row in _unmatched(rows, known.rows, is_exact=is_exact).values():
+        corrections[comparable((row[n] for n in fixed), is_exact=is_exact)].append(row)
 
     result = list(known.rows)
     for values, new_rows in corrections.items():
@@ -58,14 +63,16 @@ def corrected_list(
     return replace(known, rows=result)
 
 
-def added_rows(batch: str, known: TaskList, given: TaskList) -> list[list[str]]:
+def added_rows(
+    batch: str, known: TaskList, given: TaskList, *, is_exact: bool = True
+) -> list[list[str]]:
     """Returns the rows of a list that a batch lacks, in the order of the batch's columns.
 
     Raises:
         ConfigError: MX1006 if the list is invalid, MX1009 if it changes a column or a task.
     """
     rows = _reordered(given, known.columns)
-    added = list(_unmatched(rows, known.rows).values())
+    added = list(_unmatched(rows, known.rows, is_exact=is_exact).values())
 
     position = TaskTemplate(known.columns).id_position
     if position is not None:
@@ -81,7 +88,7 @@ def added_rows(batch: str, known: TaskList, given: TaskList) -> list[list[str]]:
     if has_unnamed and len(added) < len(rows):
         missing = [
             member_name(batch, index)
-            for index, row in _unmatched(known.rows, rows).items()
+            for index, row in _unmatched(known.rows, rows, is_exact=is_exact).items()
             if position is None or not row[position]
         ]
         if missing:
@@ -119,22 +126,19 @@ def _column_order(known: Sequence[str], given: Sequence[str]) -> list[int]:
     return [positions[variable] for variable in variables]
 
 
-def is_same_value(stored: str, given: str) -> bool:
-    """Returns whether a batch's value and that of a list are the same."""
-    return _comparable([stored]) == _comparable([given])
+def comparable(row: Iterable[str], *, is_exact: bool) -> tuple[str, ...]:
+    """Returns what two equal rows share. See `TaskTemplate.has_exact_values` for `is_exact`."""
+    return tuple(row if is_exact else ("" if value == "null" else value for value in row))
 
 
-def _comparable(row: Iterable[str]) -> tuple[str, ...]:
-    """A JSON null is empty, but releases up to 0.6.0 stored its text."""
-    return tuple("" if value == "null" else value for value in row)
-
-
-def _unmatched(rows: Iterable[list[str]], others: Iterable[list[str]]) -> dict[int, list[str]]:
+def _unmatched(
+    rows: Iterable[list[str]], others: Iterable[list[str]], *, is_exact: bool
+) -> dict[int, list[str]]:
     """Returns the rows, by number, that remain after each of `others` has matched an equal one."""
-    available = Counter(map(_comparable, others))
+    available = Counter(comparable(row, is_exact=is_exact) for row in others)
     remaining: dict[int, list[str]] = {}
     for number, row in enumerate(rows, start=1):
-        if available[values := _comparable(row)]:
+        if available[values := comparable(row, is_exact=is_exact)]:
             available[values] -= 1
         else:
             remaining[number] = row

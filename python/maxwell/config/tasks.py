@@ -53,6 +53,8 @@ class TaskTemplate(msgspec.Struct, frozen=True):
             It is empty without a `folder`, and if a release up to 0.4.0 started the batch.
         vary: see `TaskList.vary`.
         other_id: the one of `OTHER_ID_COLUMNS` that names the tasks, or an empty string.
+        has_exact_values: false if a release up to 0.6.0 started the batch. It stored a JSON null
+            as the text `null`, which must therefore match an empty value.
     """
 
     columns: list[str]
@@ -63,6 +65,7 @@ class TaskTemplate(msgspec.Struct, frozen=True):
     run_id: str = ""
     vary: dict[str, list[str]] = {}
     other_id: str = ""
+    has_exact_values: bool = False
 
     @property
     def id_position(self) -> int | None:

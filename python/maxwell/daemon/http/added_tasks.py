@@ -31,11 +31,13 @@ async def with_only_added_tasks(engine: EngineClient, submission: Submission) ->
     if not submission.is_resume or submission.tasks is None or "name" not in process:
         return submission
     name = str(process["name"])
-    known = await _stored_list(engine, name)
+    known, is_exact = await _stored_list(engine, name)
     hidden: list[str] = []
     if submission.has_new_judge and isinstance(judge_only := process.get("judge_only"), list):
         hidden = [str(column) for column in cast("list[object]", judge_only)]
-    count, rows = await asyncio.to_thread(_changes, name, known, submission.tasks, hidden)
+    count, rows = await asyncio.to_thread(
+        _changes, name, known, submission.tasks, hidden, is_exact=is_exact
+    )
     if count > BATCH_COUNT_MAX:
         raise ConfigError(
             f"tasks: the batch would have {count:,} rows (maximum {BATCH_COUNT_MAX:,})",
@@ -50,26 +52,27 @@ async def with_only_added_tasks(engine: EngineClient, submission: Submission) ->
 
 
 def _changes(
-    name: str, known: TaskList, given: TaskList, correctable: list[str]
+    name: str, known: TaskList, given: TaskList, correctable: list[str], *, is_exact: bool
 ) -> tuple[int, list[list[str]]]:
     """Returns the length of a batch's next list, and the rows that the engine must store."""
     numbers = omitted_numbers(known, given)
     whole = known if numbers is None else without_column(known, numbers)
     if correctable:
-        whole = corrected_list(name, whole, given, correctable)
-    whole = replace(whole, rows=[*whole.rows, *added_rows(name, whole, given)])
+        whole = corrected_list(name, whole, given, correctable, is_exact=is_exact)
+    whole = replace(whole, rows=[*whole.rows, *added_rows(name, whole, given, is_exact=is_exact)])
     if numbers is not None:
         whole = numbered(whole, numbers, given.vary)
     is_corrected = whole.rows[: len(known.rows)] != known.rows
     return len(whole.rows), whole.rows if is_corrected else whole.rows[len(known.rows) :]
 
 
-async def _stored_list(engine: EngineClient, name: str) -> TaskList:
+async def _stored_list(engine: EngineClient, name: str) -> tuple[TaskList, bool]:
+    """Returns a batch's list, and `TaskTemplate.has_exact_values`."""
     columns: list[str] = []
     rows: list[list[str]] = []
-    while tasks := (await engine.request(GetTasks(name, after=len(rows)), TaskPage)).tasks:
-        columns = list(tasks[0].values)
+    while (page := await engine.request(GetTasks(name, after=len(rows)), TaskPage)).tasks:
+        columns = list(page.tasks[0].values)
         if not columns:
             raise ConfigError(f"tasks: batch {name!r} has no task list", code="MX1009")
-        rows += (list(task.values.values()) for task in tasks)
-    return TaskList(columns, rows)
+        rows += (list(task.values.values()) for task in page.tasks)
+    return TaskList(columns, rows), page.has_exact_values

@@ -241,6 +241,8 @@ class TaskPage(msgspec.Struct, frozen=True, tag="task_page"):
     """By index, the output of the process whose log has a task's outputs, if this node has it."""
     pick_states: tuple[str, ...] = ()
     """See `TaskTable`."""
+    has_exact_values: bool = False
+    """See `TaskTemplate`."""
 
 
 class GetRetrySubmission(msgspec.Struct, frozen=True, tag="get_retry_submission"):

@@ -193,6 +193,7 @@ class JobQueries:
             progress.has_judge,
             logged_bytes,
             row_states(progress),
+            progress.has_exact_values,
         )
 
     def _logged_bytes(self, tasks: list[Task]) -> dict[int, int]:

@@ -143,6 +143,7 @@ def _progress(template: BatchTemplate, cursor: BatchCursor, *, has_finished: boo
         id_column=template.tasks.id_column if template.tasks else "",
         task_folder=template.tasks.folder if template.tasks else "",
         run_id=template.tasks.run_id if template.tasks else "",
+        has_exact_values=bool(template.tasks and template.tasks.has_exact_values),
         task_bytes=0 if template.tasks is None else template.tasks.size_bytes,
         escalate=config.escalate.partition("=")[0],
         steps=tuple(step.result for step in cursor.steps),
