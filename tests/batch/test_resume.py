@@ -120,13 +120,26 @@ def test_new_judge_that_rejects_all_solutions_starts_no_agent_until_another_resu
     assert history(batch, 1) == [(0, "unsolved"), (1, "solved")]
 
 
-def test_attempt_whose_work_is_gone_keeps_its_verdict_and_is_named():
+@pytest.mark.parametrize("verdict", [ACCEPTED, REJECTED])
+def test_attempt_whose_work_is_gone_loses_the_old_judges_verdict(verdict):
     batch = new_batch(1, judge="j")
-    run(batch, ACCEPTED)
+    run(batch, verdict)
     batch = resumed(batch, has_new_judge=True)
     batch.give_up_judging(batch.start_attempt(spending(batch)), "its output is gone")
-    assert outcomes(batch) == ["succeeded"]
+    assert (batch.result(1).score, batch.has_work) == ("unscored", False)
     assert scores(batch).not_judged_again.names == {1: "t1"}
+    batch = resumed(batch)
+    run(batch, ACCEPTED)
+    assert (outcomes(batch), scores(batch).extra_tries) == (["succeeded"], 0)
+
+
+def test_rejection_that_led_to_the_next_step_stands_if_its_work_is_gone():
+    batch = new_batch(1, judge="j", escalate="m=a,b")
+    run(batch, REJECTED, ACCEPTED)
+    batch = resumed(batch, has_new_judge=True)
+    batch.give_up_judging(batch.start_attempt(spending(batch)), "its output is gone")
+    run(batch, ACCEPTED)
+    assert history(batch, 1) == [(0, "unsolved"), (1, "solved")]
 
 
 def test_work_that_is_always_lost_is_repeated_only_twice():

@@ -145,17 +145,26 @@ class User:
         return [*words, "--", *self._program(AGENT_SCRIPT, "agent"), *placeholders]
 
     def _lose_outputs(self):
-        kept = sorted(self._programs.finished.keys() - self._reference.lost)
-        kept = [attempt for attempt in kept if self._reference.counts(attempt)]
+        reference = self._reference
+        kept = sorted(self._programs.finished.keys() - reference.lost)
+        kept = [
+            attempt
+            for attempt in kept
+            if attempt == reference.attempts(attempt.task)[-1]
+            or reference.verdicts[attempt] == "unsolved"
+        ]
+        kept = [attempt for attempt in kept if reference.counts(attempt)]
         if self._scenario.limit:  # Without it, nothing might show that the next judge works.
             kept = [attempt for attempt in kept if attempt != self._scenario.finite_attempt]
-        for attempt in self._rng.sample(kept, min(2, len(kept))):
+        for attempt in sorted(self._rng.sample(kept, min(2, len(kept)))):
             output = self._programs.output(attempt).encode()
             files = [path for path in self._machine.logs.rglob("*") if path.is_file()]
             copies = [path for path in files if output in path.read_bytes()]
             assert copies, f"the output of {attempt} was not kept"
             self._machine.delete(copies)
-            self._reference.lost.add(attempt)
+            if reference.lose(attempt):
+                del self._programs.finished[attempt]
+                self._editions.pop(attempt, None)
 
     def _follow(self, words, phase, *, is_pilot=False):
         """Runs a command, and then each hint, until the batch or its pilot is complete."""
@@ -273,5 +282,4 @@ class User:
         else:
             assert "solved without the" not in self._printed
         named = re.search(r"\(([^()]*)\) could not be judged again", self._printed)
-        lost = {attempt.task for attempt in self._reference.lost}
-        assert set(named[1].split(", ") if named else ()) == lost
+        assert set(named[1].split(", ") if named else ()) == self._reference.tasks_with_losses

@@ -55,12 +55,13 @@ def after_job(
     if (attempt := before.judged_next) is None:
         return _after_attempt(template, before, exited, judgement)
     result = replace(before, follow_ups=before.follow_ups + 1)
-    if exited is not None:
-        result = replace(_with_usage(result, exited), attempts=before.attempts)
-        attempt = _judged_again(_with_cost(attempt, exited), exited, judgement)
-    else:
-        attempt = _with_judgement(attempt, judgement)
-    return with_attempt(result, attempt)
+    if exited is None:
+        return with_attempt(result, _with_judgement(attempt, judgement))
+    result = replace(_with_usage(result, exited), attempts=before.attempts)
+    attempt = _with_cost(attempt, exited)
+    if exited.cause == WORK_GONE:
+        return given_up(result, attempt, judgement.reason)
+    return with_attempt(result, _judged_again(attempt, exited, judgement))
 
 
 def _after_attempt(
@@ -158,8 +159,6 @@ def _is_hindrance_to_blame(attempt: TaskAttempt, exited: Process) -> bool:
 def _judged_again(attempt: TaskAttempt, exited: Process, judgement: Judgement) -> TaskAttempt:
     work = attempt.work
     assert work is not None, "BUG: there was nothing to judge"
-    if exited.cause == WORK_GONE:
-        return given_up(attempt, judgement.reason)
     work = replace(_with_judge_cost(work, exited), withheld=None)
     if exited.judging and exited.judging.exit_code is not None:
         work = replace(work, judge_pid=exited.pid, judge_result_id=exited.result_id or "")
@@ -224,16 +223,23 @@ def withdrawn(attempt: TaskAttempt) -> TaskAttempt:
     return replace(_with_judgement(attempt, _WITHDRAWN), work=work)
 
 
-def given_up(attempt: TaskAttempt, loss: str) -> TaskAttempt:
-    """Returns an attempt that its judge will not see, with its last verdict if it had one."""
+def given_up(result: TaskResult, attempt: TaskAttempt, loss: str) -> TaskResult:
+    """Ends an attempt's wait for a judge that will never see it.
+
+    It keeps an earlier judge's verdict only if that is a rejection which led to a further attempt.
+    """
     work = attempt.work
     assert work is not None, "BUG: there was nothing to judge"
-    if work.replaced:
+    work = replace(work, awaits_judge=False, loss=loss)
+    is_last = attempt.number == result.history[-1].number
+    if work.replaced and work.replaced[-1].verdict != "solved" and not is_last:
         attempt = _with_judgement(attempt, work.replaced[-1])
-    else:
-        work = replace(work, is_abandoned=True)
-    work = replace(work, awaits_judge=False, replaced=work.replaced[:-1], loss=loss)
-    return replace(attempt, work=work)
+        return with_attempt(
+            result, replace(attempt, work=replace(work, replaced=work.replaced[:-1]))
+        )
+    if work.replaced:
+        attempt = _with_judgement(attempt, Judgement("interrupted", WORK_GONE, loss))
+    return with_attempt(result, replace(attempt, work=replace(work, is_abandoned=True)))
 
 
 def with_attempt(result: TaskResult, attempt: TaskAttempt) -> TaskResult:

@@ -241,8 +241,7 @@ class Batch:
         before = self.result(index)
         assert before.judged_next is not None, "BUG: the job is an attempt"
         result = replace(before, repeats=0, follow_ups=before.follow_ups + 1)
-        result = with_attempt(result, given_up(before.judged_next, loss))
-        result = after_verdict(self.config, result)
+        result = after_verdict(self.config, given_up(result, before.judged_next, loss))
         self._record(index, None, before, result)
         self._finish(index, result)
         self._conclude()

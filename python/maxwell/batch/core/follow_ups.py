@@ -70,13 +70,19 @@ def after_verdict(config: ProcessConfig, result: TaskResult) -> TaskResult:
     """Marks a task as queued if it has another attempt to judge, or is unsolved and has a step."""
     result = without_interruptions(result)
     has_step = result.outcome == "failed" and result.next_step < step_count(config)
-    if (has_step and not _keeps_losing_work(result)) or result.judged_next is not None:
+    if (has_step and not _waits_after_loss(result)) or result.judged_next is not None:
         return replace(result, outcome="queued")
     return result
 
 
-def _keeps_losing_work(result: TaskResult) -> bool:
-    """Returns whether a task's work was gone before its verdict, on every repeat."""
+def _waits_after_loss(result: TaskResult) -> bool:
+    """Returns whether a task whose work is gone needs a `resume` to pay for it again.
+
+    That is so if only its judge was to be replaced, or if every repeat has lost its work too.
+    """
+    last = result.history[-1].work
+    if last is not None and last.is_abandoned and last.replaced:
+        return True
     attempts = result.history[-len(REPEAT_DELAYS_S) - 1 :]
     lost = sum(one.work is not None and one.work.is_abandoned for one in attempts)
     return lost > len(REPEAT_DELAYS_S)
