@@ -82,22 +82,39 @@ def test_error_that_an_answer_can_cause_is_unsolved(failure):
     assert scores(batch) == ["unsolved"] * 5
 
 
-@both_roles
-def test_resume_without_a_repair_scores_only_an_unclear_error(failure):
-    for error, jobs, score in ((NO_KEY, 10, "unsolved"), (NO_MODULE, 6, "unscored")):
-        batch = new_batch(10, judge="check")
-        play(batch, lambda _, error=error: failure(*error))
-        batch = resumed(batch)
-        assert len(play(batch, lambda _, error=error: failure(*error))) == jobs
-        assert set(scores(batch)) == {score}
+UNCLEAR_ONLY_FOR_A_COMMAND = pytest.mark.parametrize(
+    ("failure", "error", "score"),
+    [
+        (crashed, NO_KEY, "unsolved"),
+        (crashed, NO_MODULE, "unscored"),
+        (judge_crashed, NO_KEY, "unscored"),
+        (judge_crashed, NO_MODULE, "unscored"),
+    ],
+)
 
 
-@both_roles
-@pytest.mark.parametrize(("error", "score"), [(NO_MODULE, "unscored"), (NO_KEY, "unsolved")])
-def test_two_crashes_blame_the_setup_only_if_that_is_clear(failure, error, score):
+@UNCLEAR_ONLY_FOR_A_COMMAND
+def test_resume_without_a_repair(failure, error, score):
+    batch = new_batch(10, judge="check")
+    play(batch, lambda _: failure(*error))
+    batch = resumed(batch)
+    assert len(play(batch, lambda _: failure(*error))) == (10 if score == "unsolved" else 6)
+    assert set(scores(batch)) == {score}
+
+
+@UNCLEAR_ONLY_FOR_A_COMMAND
+def test_two_crashes(failure, error, score):
     batch = new_batch(2, judge="check")
     play(batch, lambda _: failure(*error))
     assert scores(batch) == [score] * 2
+
+
+def test_first_verdict_after_a_resume_scores_the_answers_that_crash_the_judge():
+    batch = new_batch(6, judge="check")
+    play(batch, lambda _: judge_crashed(*NO_KEY))
+    batch = resumed(batch)
+    play(batch, lambda index: ACCEPTED if index == 5 else judge_crashed(*NO_KEY))
+    assert scores(batch) == ["unsolved"] * 4 + ["solved", "unsolved"]
 
 
 @both_roles

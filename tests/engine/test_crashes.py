@@ -8,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from maxwell.engine.core.crashes import ERROR_LENGTH_MAX, crash_of, error_of
+from maxwell.engine.core.judge_output import END_BYTES_MAX
 
 UNITTEST = """import unittest
 class Test(unittest.TestCase):
@@ -154,6 +155,32 @@ def test_error_in_the_code_of_an_answer_is_not_the_judges(tmp_path, program, ans
     command = [sys.executable, "-IS", tmp_path / "program.py"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert error_of(done.stderr, done.returncode, answer)[1] == kind
+
+
+@pytest.mark.parametrize(
+    ("code", "answer", "kind"),
+    [
+        ("int(answer)", "It is 18.\n", "answer"),
+        ("int(answer)", "", "answer"),
+        ("float(answer.lower().replace(',', ''))", "About 1,250\nor so\n", "answer"),
+        ("int(answer.split()[-1])", "word " * 5_000 + "end", "answer"),
+        ("{}[answer.strip()]", "red\n", "answer"),
+        ("raise ValueError(f'expected 18, got {answer.strip()}')", "17\n", "answer"),
+        ("_, number = answer.split(':')", "17\n", "answer"),
+        ("json.loads(answer)", "It is 18.\n", "answer"),
+        ("int('#### 18')", "18\n", "setup"),
+        ("int('#### 18')", "10\n", "setup"),
+        ("raise ValueError('no rubric')", "18\n", "crash"),
+        ("json.loads('#### 18')", "18\n", "crash"),
+        ("os.environ['PATH'].split('####')[1]", "18\n", "setup"),
+    ],
+)
+def test_judges_error_is_about_the_answer_only_if_it_can_be(tmp_path, code, answer, kind):
+    (tmp_path / "judge.py").write_text(f"import json, os, sys\nanswer = sys.stdin.read()\n{code}")
+    command = [sys.executable, "-IS", tmp_path / "judge.py"]
+    done = subprocess.run(command, input=answer, capture_output=True, text=True, check=False)
+    start = answer[:END_BYTES_MAX]
+    assert error_of(done.stderr, done.returncode, start, is_cut=start != answer)[1] == kind
 
 
 @pytest.mark.parametrize("runner", ["pytest", "unittest"])

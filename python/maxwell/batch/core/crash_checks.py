@@ -8,7 +8,8 @@ set-up. So each run of a batch checks its judge, and the command of each variant
 - Any other result shows that it works, which releases the verdicts and reverses the stop.
 
 An error that is not clearly one of the set-up is also released if the run ends with fewer crashes,
-or if it recurs after the user has resumed the batch.
+or if it recurs after the user has resumed the batch. That does not apply to a judge that has never
+given a verdict, because nothing shows that it can accept any answer.
 """
 
 from __future__ import annotations
@@ -66,9 +67,12 @@ class CrashCheck(msgspec.Struct, frozen=True, omit_defaults=True):
         return self.crashes >= CRASHES_MAX
 
     def after(
-        self, crash: Crash | None, earlier: TaskAttempt | None, *, may_stop: bool
+        self, crash: Crash | None, earlier: TaskAttempt | None, *, may_stop: bool, is_unproven: bool
     ) -> CrashCheck:
-        """Adds a result, given the task's previous one from the same command or judge."""
+        """Adds a result, given the task's previous one from the same command or judge.
+
+        `is_unproven` is true for a judge that has never given a verdict.
+        """
         if self.works or crash is None:
             return WORKS
         first = self.first or crash
@@ -77,7 +81,7 @@ class CrashCheck(msgspec.Struct, frozen=True, omit_defaults=True):
         if earlier is None or not crash.is_like(earlier.error):
             is_counted = may_stop or self.crashes + 1 < CRASHES_MAX
             return CrashCheck(first, self.crashes + is_counted)
-        if crash.is_setup and earlier.verdict == "interrupted":
+        if (crash.is_setup or is_unproven) and earlier.verdict == "interrupted":
             return CrashCheck(first, self.crashes)
         return WORKS
 

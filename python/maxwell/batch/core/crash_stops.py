@@ -73,8 +73,13 @@ class CrashStops:
         """Returns whether the verdict must be withheld."""
         check = self._checks.get(key, UNTRIED)
         if not check.works:
-            check = self._changes[key] = check.after(crash, earlier, may_stop=self._may_stop(index))
+            check = self._changes[key] = check.after(
+                crash, earlier, may_stop=self._may_stop(index), is_unproven=self._is_unproven(key)
+            )
         return not check.works
+
+    def _is_unproven(self, key: int) -> bool:
+        return key == JUDGE and not self._batch.cursor.has_judge_finished
 
     def _may_stop(self, index: int) -> bool:
         """The rows of the first task cannot show that an error recurs on others, if any exist."""
@@ -131,9 +136,9 @@ class CrashStops:
         """
         if check.first is None or check.is_stopped:
             return False
-        cursor = self._batch.cursor
-        has_worked = key == JUDGE and bool(cursor.has_judge_finished)
-        return has_worked or not (check.first.is_setup or cursor.tasks_max)
+        if key == JUDGE:
+            return not self._is_unproven(key)
+        return not (check.first.is_setup or self._batch.cursor.tasks_max)
 
     def _cancellation(self) -> Cancellation | None:
         """Returns why no attempt is worth starting, if the judge or every variant is stopped."""

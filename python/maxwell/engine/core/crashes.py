@@ -10,6 +10,8 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
 if TYPE_CHECKING:
     from maxwell.records.exit_status import ErrorKind
 
@@ -42,10 +44,15 @@ _DECORATION: Final = re.compile(
     r"\x1b\[[\d;]*m|^ +\| |^Exception ignored .*\nTraceback .*\n(?:  .*\n)*.*\n", re.MULTILINE
 )
 """Colours, the margin of an exception group, and the errors of Python's shutdown."""
+_TRACEBACK: Final = "Traceback (most recent call last)"
 _FRAME: Final = re.compile(r'^  File "([^"\n]*)", line .*(?:\n    (.*))?', re.MULTILINE)
 """A frame's file and its line of source."""
 _CODE_ERROR: Final = re.compile(r"(?:Name|Syntax|Indentation)Error")
 _ARGUMENT_ERROR: Final = re.compile(r"IndexError: list|ValueError: .* values to unpack")
+_READS_ARGUMENT: Final = re.compile("argv|environ")
+_UNQUOTED_PARSE_ERROR: Final = re.compile(r"ValueError: .*(?:to unpack|substring not found|empty)")
+_QUOTED: Final = re.compile(r"""(?<!\w)(?:'([^']*)'?|"([^"]*)"?)""")
+_QUOTED_LENGTH_MAX: Final = 40
 _ENVIRON_LOOKUP: Final = re.compile(
     r'^  File "(?:<frozen os>|[^"\n]*/os\.py)", line \d+, in __getitem__\n(?:    .*\n)*KeyError',
     re.MULTILINE,
@@ -110,10 +117,12 @@ def crash_of(output: str, exit_code: int) -> str:
     return found[1].format(found[0][1])
 
 
-def error_of(output: str, exit_code: int, answer: str = "") -> tuple[str, ErrorKind]:
+def error_of(
+    output: str, exit_code: int, answer: str | None = None, *, is_cut: bool = False
+) -> tuple[str, ErrorKind]:
     """Returns the printable line that states an error, which is usually the last, and its kind.
 
-    `answer` is the input of a judge, which may have run it.
+    `answer` is the input of a judge, which may have run it. If it `is_cut`, it is only the start.
 
     >>> error_of('  File "a.py", line 1, in <module>\\nImportError: x\\nSee the manual.\\n', 1)
     ('ImportError: x', 'setup')
@@ -127,7 +136,10 @@ def error_of(output: str, exit_code: int, answer: str = "") -> tuple[str, ErrorK
         start = output.rfind("\n", 0, found[0].start(1)) + 1
         line = output[start:].partition("\n")[0]
     line = _printable(line)
-    return line, _kind(line, output, exit_code, answer, is_crash=found is not None)
+    kind = _kind(line, output, exit_code, answer or "", is_crash=found is not None)
+    if answer is None or found is None or _has_run_answer(output, answer):
+        return line, kind
+    return line, _judges_kind(line, answer, is_cut=is_cut) or kind
 
 
 def _printable(line: str) -> str:
@@ -145,14 +157,14 @@ def _last_crash(output: str) -> tuple[re.Match[str], str] | None:
 
 
 def _kind(line: str, output: str, exit_code: int, answer: str, *, is_crash: bool) -> ErrorKind:
-    _, heading, traceback = output.rpartition("Traceback (most recent call last)")
+    _, heading, traceback = output.rpartition(_TRACEBACK)
     frames: list[tuple[str, str]] = _FRAME.findall(traceback)
     was_caught = not (is_crash or heading)
-    if _is_in_answer(frames, answer) or (was_caught and _CODE_ERROR.match(line)):
+    if _has_run_answer(output, answer) or (was_caught and _CODE_ERROR.match(line)):
         return "answer"
     if _MISSING_WORK.match(line):
         return "answer"
-    if frames and "argv" in frames[-1][1] and _ARGUMENT_ERROR.match(line):
+    if frames and _READS_ARGUMENT.search(frames[-1][1]) and _ARGUMENT_ERROR.match(line):
         return "setup"
     names_variable = _MISSING_VARIABLE.search(line) and (is_crash or not _ADVICE.search(line))
     if names_variable or _ENVIRON_LOOKUP.search(traceback):
@@ -163,8 +175,43 @@ def _kind(line: str, output: str, exit_code: int, answer: str, *, is_crash: bool
     return "crash" if is_crash or (exit_code > 1 and _UNUSABLE.search(line)) else ""
 
 
-def _is_in_answer(frames: list[tuple[str, str]], answer: str) -> bool:
+def _judges_kind(line: str, answer: str, *, is_cut: bool) -> ErrorKind:
+    """Tells a judge's failure to read the answer from one to read its key. Empty if unclear."""
+    name, _, message = line.partition(": ")
+    if name.endswith("JSONDecodeError"):
+        return "crash" if _is_json(answer) else ""
+    if name not in {"ValueError", "KeyError"} or _UNQUOTED_PARSE_ERROR.match(line):
+        return ""
+    text = _loosely(answer)
+    quoted = [_loosely("".join(found).partition("\\")[0]) for found in _QUOTED.findall(message)]
+    if name == "KeyError":
+        return "answer" if quoted == [text] else ""
+    if quoted:
+        return (
+            "answer"
+            if is_cut or any(one[:_QUOTED_LENGTH_MAX] in text for one in quoted)
+            else "setup"
+        )
+    shown = re.escape(text[:_QUOTED_LENGTH_MAX])
+    return "answer" if re.search(rf"(?<!\w){shown}", _loosely(message)) else "crash"
+
+
+def _loosely(text: str) -> str:
+    """Drops what a judge often changes before it parses an answer."""
+    return " ".join(text.casefold().replace(",", "").split())
+
+
+def _is_json(text: str) -> bool:
+    try:
+        msgspec.json.decode(text)
+    except (msgspec.DecodeError, RecursionError):
+        return False
+    return True
+
+
+def _has_run_answer(output: str, answer: str) -> bool:
     """Returns whether Python was running text other than that of `-c`, or a line of an answer."""
+    frames: list[tuple[str, str]] = _FRAME.findall(output.rpartition(_TRACEBACK)[2])
     files = [file for file, _ in frames]
     if "<stdin>" in files or "<string>" in files[1:]:
         return True

@@ -77,11 +77,11 @@ def _with_error(entry: ProcessEntry, status: ExitStatus, output: bytes) -> ExitS
     from maxwell.engine.core.crashes import error_of
 
     redactor = Redactor(entry.config.env)
-    text, answer = (
-        redactor.output(data.decode(errors="replace"))
-        for data in (output, entry.judge.answer_start)
-    )
-    error, kind = error_of(text, status.exit_code, answer)
+    text = redactor.output(output.decode(errors="replace"))
+    start, answer = entry.judge.answer_start, None
+    if entry.job.judged_exit is not None:
+        answer = redactor.output(start.decode(errors="replace"))
+    error, kind = error_of(text, status.exit_code, answer, is_cut=len(start) >= END_BYTES_MAX)
     if not error:
         return status
     return with_missing_file(entry, replace(status, error=error, error_kind=kind), output)
