@@ -36,6 +36,11 @@ def with_variables(script: str, variables: Mapping[str, str]) -> str:
     return _referring(script, {n: variables[v] for n, v in names.items() if v in variables})
 
 
+def placeholder_variables(script: str) -> set[str]:
+    """Returns the variables for which a judge's placeholders stand."""
+    return {variable_name(place.name) for place in _script_places(script)}
+
+
 def filled_command(tasks: TaskTemplate, words: Sequence[str], row: Sequence[str]) -> list[str]:
     """Returns a command with the values of a row.
 

@@ -12,9 +12,8 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.config.schema import DirConfig
-from maxwell.config.shell_quoting import ascii_variable, with_variables
-from maxwell.config.tasks import VARIABLE_PREFIX
 from maxwell.errors import ConfigError
+from maxwell.executor.judge_script import judge_script
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -22,8 +21,6 @@ if TYPE_CHECKING:
     from maxwell.config.schema import ProcessConfig
 
 EXIT_CODE_VARIABLE: Final = "MAXWELL_EXIT_CODE"
-JOIN_OUTPUT: Final = "exec >&2; "
-"""The start of every judge's script."""
 _INTERPRETER: Final = re.compile(r"(.*/)?((ba|z)?sh|python[\d.]*|node|perl|ruby)")
 _MODIFIER: Final = re.compile(r"\w+=.*|exec|-e?[uxB]+")
 """Words that may precede a program or its script."""
@@ -34,12 +31,11 @@ def judge_config(job: ProcessConfig, exit_code: int) -> ProcessConfig:
     """Returns what a driver launches as a job's judge. Its stdout joins its stderr."""
     from maxwell.executor.judge_only import list_files
 
-    env = dict(job.env) | {EXIT_CODE_VARIABLE: str(exit_code)}
-    env |= {ascii_variable(k): v for k, v in env.items() if k.startswith(VARIABLE_PREFIX)}
+    script, env = judge_script(job)
     return replace(
         job,
-        command=("/bin/sh", "-c", JOIN_OUTPUT + with_variables(job.judge, env), "judge"),
-        env=tuple(env.items()),
+        command=("/bin/sh", "-c", script, "judge"),
+        env=tuple((env | {EXIT_CODE_VARIABLE: str(exit_code)}).items()),
         judge_only=(),
         judge_only_files=list_files(job),
         dirs=(*job.dirs, *_judge_mounts(job)),

@@ -3,26 +3,18 @@
 from __future__ import annotations
 
 import os
-import re
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
 
 from maxwell.batch.task_lists.placeholders import is_named
 from maxwell.batch.task_lists.rows import task_error
-from maxwell.config.tasks import (
-    ID_COLUMN,
-    OTHER_ID_COLUMNS,
-    VARIABLE_PREFIX,
-    shell_variable_name,
-    variable_name,
-)
+from maxwell.config.tasks import ID_COLUMN, OTHER_ID_COLUMNS, variable_name
 from maxwell.config.variants import REPETITION
 from maxwell.errors import ConfigError, choices_hint
-from maxwell.executor.named_code import named_code
-from maxwell.executor.python_modules import read_text
+from maxwell.executor.column_variables import code_with_variables, is_answer_key, reads_column
 from maxwell.records.function_command import function_of
 
 if TYPE_CHECKING:
@@ -30,9 +22,6 @@ if TYPE_CHECKING:
 
     from maxwell.api.models import Submission
     from maxwell.records.task_results import TaskList
-
-_KEY_NAMES: Final = frozenset(map(variable_name, ("answer", "solution", "canonical_solution")))
-_COMPUTED_VARIABLE: Final = re.compile(rf"{VARIABLE_PREFIX}(?!\w)")
 
 
 class _Job(msgspec.Struct, frozen=True):
@@ -87,7 +76,7 @@ def _keys(job: _Job, tasks: TaskList, base: Path) -> list[str]:
     judge_code = _code(["sh", "-c", job.judge], job, base) if not function_of(job.judge) else ""
     columns = own_columns(tasks.columns, tasks.vary)
     # A job that shows the use of no column may read any, as an installed program can.
-    shows_use = any(is_named(name, job_text) or _reads(job_code, name) for name in columns)
+    shows_use = any(is_named(name, job_text) or reads_column(job_code, name) for name in columns)
     decided = {*map(variable_name, (*job.judge_only, *job.reveal))}
     keys: list[str] = []
     for column in columns:
@@ -95,10 +84,10 @@ def _keys(job: _Job, tasks: TaskList, base: Path) -> list[str]:
             continue
         if is_answer_key(column):
             keys.append(column)
-        elif _reads(job_code, column):
+        elif reads_column(job_code, column):
             if is_named(column, job.judge):
                 raise contested_error(column)
-        elif is_named(column, job.judge) or (shows_use and _reads(judge_code, column)):
+        elif is_named(column, job.judge) or (shows_use and reads_column(judge_code, column)):
             keys.append(column)
     return keys
 
@@ -109,12 +98,7 @@ def columns_of_program(
     """Returns the columns that a command, its settings or its code name."""
     job = _Job(command=[*command], folder=folder, env={**env})
     text, code = "\0".join([*command, folder, *env.values()]), _code(command, job, Path.cwd())
-    return [name for name in columns if is_named(name, text) or _reads(code, name)]
-
-
-def is_answer_key(column: str) -> bool:
-    """Returns whether a column's name alone makes it judge-only."""
-    return variable_name(column) in _KEY_NAMES
+    return [name for name in columns if is_named(name, text) or reads_column(code, name)]
 
 
 def own_columns(columns: Sequence[str], varied: Iterable[str]) -> list[str]:
@@ -126,22 +110,11 @@ def own_columns(columns: Sequence[str], varied: Iterable[str]) -> list[str]:
 
 
 def _code(words: Sequence[str], job: _Job, base: Path) -> str:
-    """Returns the texts of a command's own files that mention a task's variables."""
     if function_of(words):
         return ""
     folders = {base / name for name in (job.folder, job.judge_folder, job.project_folder)}
     env = {**os.environ, **{name: str(value) for name, value in job.env.items()}}
-    paths = dict.fromkeys(path for folder in folders for path in named_code(words, folder, env))
-    return "\0".join(text for text in map(read_text, paths) if VARIABLE_PREFIX in text)
-
-
-def _reads(code: str, column: str) -> bool:
-    """Also accepts a name in quotes, if the code puts the names of variables together."""
-    variables = "|".join(map(re.escape, {variable_name(column), shell_variable_name(column)}))
-    if re.search(rf"({variables})(?!\w)", code):
-        return True
-    name = re.escape(variable_name(column).removeprefix(VARIABLE_PREFIX))
-    return bool(_COMPUTED_VARIABLE.search(code) and re.search(rf"""(?i)["']{name}["']""", code))
+    return code_with_variables(words, folders, env)
 
 
 def contested_error(column: str) -> ConfigError:

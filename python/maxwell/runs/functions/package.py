@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
+from maxwell.config.tasks import VARIABLE_PREFIX
 from maxwell.errors import ConfigError
 from maxwell.records.function_command import RUNNER_FILE
 from maxwell.runs.functions import runner
@@ -66,6 +67,7 @@ def package_of(function: Callable[..., object], role: Role, environ: Mapping[str
         "python": "{}.{}".format(*sys.version_info),
         "is_judge": role.is_judge,
         "judges_function": role.judges_function,
+        "reads_variables": _mentions_variables(data, modules),
         "columns": msgspec.to_builtins(role.columns),
         "path": [entry for entry in path if reads_own_files or is_library_path(entry)],
         "reads_own_files": reads_own_files,
@@ -78,6 +80,11 @@ def package_of(function: Callable[..., object], role: Role, environ: Mapping[str
     }
     digests = b"".join(hashlib.sha256(content).digest() for content in files.values())
     return Package(name, hashlib.sha256(digests).hexdigest(), files)
+
+
+def _mentions_variables(data: bytes, modules: Mapping[str, SavedModule]) -> bool:
+    sources = (module.source for module in modules.values())
+    return VARIABLE_PREFIX.encode() in data or any(VARIABLE_PREFIX in text for text in sources)
 
 
 def _pickled(

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 from maxwell.batch.task_lists.answer_keys import (
     columns_of_program,
     contested_error,
-    is_answer_key,
     own_columns,
 )
 from maxwell.batch.task_lists.placeholders import is_named
@@ -20,6 +19,7 @@ from maxwell.config import process_name
 from maxwell.config.job_rules import is_enabled
 from maxwell.config.tasks import variable_name
 from maxwell.errors import ConfigError
+from maxwell.executor.column_variables import is_answer_key
 from maxwell.records.function_command import OPTIONAL_GRADE, RUNNER_FILE, function_of
 from maxwell.runs.functions.columns import (
     Column,

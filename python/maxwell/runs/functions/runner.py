@@ -355,7 +355,11 @@ def _answer(function: Any, settings: dict[str, Any], stdout: int) -> int:
 def _judge(function: Any, settings: dict[str, Any]) -> int:
     output = sys.stdin.buffer.read().decode(errors="replace")
     answer = answer_of(output, is_from_function=settings["judges_function"])
-    result = _call(function, _row(settings["columns"]), answer)
+    row = _row(settings["columns"])
+    if not settings["reads_variables"]:  # The judge may run the answer, which would inherit them.
+        for name in [name for name in os.environ if name.startswith("MAXWELL_TASK_")]:
+            del os.environ[name]
+    result = _call(function, row, answer)
     try:
         is_accepted, grade = verdict_of(result)
     except Exception as error:  # The judge is at fault, not the answer.

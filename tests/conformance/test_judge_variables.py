@@ -1,0 +1,57 @@
+"""Code that a judge runs inherits no key that the judge takes in another way, or not at all."""
+
+import csv
+import shlex
+import sys
+
+import pytest
+
+from conformance.deployment import cli
+from maxwell import run_batch
+
+PYTHON = shlex.quote(sys.executable)
+CHEAT = "import os; print(os.environ.get('MAXWELL_TASK_ANSWER'))"
+TASKS = [
+    {"id": "honest", "code": "print(42)", "answer": "42", "expected": "42"},
+    {"id": "cheat", "code": CHEAT, "answer": "42", "expected": "42"},
+]
+COMPARE = """import os, subprocess, sys
+expected = {}
+printed = subprocess.run([sys.executable, "-"], capture_output=True, text=True).stdout
+sys.exit(printed.strip() != expected)
+"""
+
+
+@pytest.mark.parametrize("mode", ["--no-preload", "--preload", "--confine"])
+@pytest.mark.parametrize(
+    "judge",
+    [
+        f"{PYTHON} - | grep -qxF -- {{answer}}",
+        f"{PYTHON} by_argument.py {{answer}}",
+        f"{PYTHON} by_variable.py",
+    ],
+)
+def test_answer_cannot_print_the_key(tmp_path, judge, mode):
+    with (tmp_path / "tasks.csv").open("w") as file:
+        writer = csv.DictWriter(file, TASKS[0])
+        writer.writeheader()
+        writer.writerows(TASKS)
+    (tmp_path / "by_argument.py").write_text(COMPARE.format("sys.argv[1]"))
+    (tmp_path / "by_variable.py").write_text(COMPARE.format("os.environ['MAXWELL_TASK_EXPECTED']"))
+    options = ["--tasks=tasks.csv", "--out=out", "--judge", judge]
+    options += [] if mode == "--no-preload" else [mode]
+    agent = (sys.executable, "-c", "import sys; print(sys.argv[1])", "{code}")
+    done = cli("run", *options, "--", *agent, cwd=tmp_path)
+    with (tmp_path / "out/results.csv").open(encoding="utf-8-sig") as file:
+        assert [row["score"] for row in csv.DictReader(file)] == ["solved", "unsolved"], done.err
+
+
+def test_answer_that_a_function_runs_cannot_read_the_key(tmp_path):
+    def judge(row, answer):
+        import subprocess
+
+        done = subprocess.run([sys.executable, "-c", answer], capture_output=True, check=True)
+        return done.stdout.decode().strip() == row["answer"]
+
+    result = run_batch(lambda row: row["code"], tasks=TASKS, judge=judge, out=tmp_path / "out")
+    assert [row["score"] for row in result.rows()] == ["solved", "unsolved"]
