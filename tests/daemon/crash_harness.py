@@ -10,6 +10,7 @@ import sqlite3
 import sys
 import time
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 
@@ -101,13 +102,24 @@ def read_lines(path: Path) -> list[str]:
     return path.read_text("utf-8").splitlines() if path.exists() else []
 
 
+def assert_is_correction(before: dict[str, Any], after: dict[str, Any]) -> None:
+    """Checks that an exit record has changed only by the late usage of an interrupted call."""
+    bills = [*before["models"], *(before["prior"] or {}).get("models", ())]
+    assert any(bill["reserve_charged"] for bill in bills), (before, after)
+    refund_credits = before["request_credits"] - after["request_credits"]
+    assert refund_credits >= 0, (before, after)
+    corrected = {name: after[name] for name in ("models", "prior", "request_credits")}
+    corrected["paid_credits"] = before["paid_credits"] - refund_credits
+    assert after == before | corrected, (before, after)
+
+
 class CrashHarness(NodeProcess):
     """Starts, loads and kills a daemon, then checks its persisted state."""
 
     def __init__(self, folder: Path, provider: Provider, seed: int) -> None:
         self._folder = folder
         self._provider = provider
-        self._ended: dict[int, dict[str, str]] = {}
+        self._ended: dict[int, dict[str, Any]] = {}
         """Exit records by process number, collected here because the daemon evicts old ones."""
         self._boots = 0
         # Register the model in advance, so that every boot can use it immediately.
@@ -229,7 +241,9 @@ class CrashHarness(NodeProcess):
         with sqlite3.connect(self.state / "node.db") as database:
             for number, value in database.execute("SELECT key, value FROM ended").fetchall():
                 record = json.loads(value)["record"]
-                assert self._ended.setdefault(number, record) == record
+                if (before := self._ended.get(number, record)) != record:
+                    assert_is_correction(before, record)
+                self._ended[number] = record
         database.close()
 
     def _sum(self, name: str, field: str) -> int:
