@@ -34,7 +34,9 @@ def call():
             f"Content-Length: {len(body)}\\r\\n\\r\\n{body}".encode())
         print(connection.makefile().read().split()[1], flush=True)
 call()
-input()
+print("waiting", flush=True)
+while not os.path.exists("/tmp/restarted"):
+    time.sleep(0.2)
 call()
 """
 
@@ -142,12 +144,7 @@ def test_vm_with_top_ups_resumes_when_its_account_is_funded(state: Path) -> None
 
 
 def test_model_calls_work_after_a_restart(state: Path) -> None:
-    # The guest's uptime stops while it is on disk, so a jump in the date reveals the restart.
-    wait = (
-        "offset = time.time() - time.monotonic()\nprint('waiting', flush=True)\n"
-        "while time.time() - time.monotonic() < offset + 1: time.sleep(0.2)"
-    )
-    command = ["python3", "-c", AGENT.replace("input()", wait)]
+    command = ["python3", "-c", AGENT]
     with serving() as provider:
         with DaemonProcess(state) as node:
             job = node.client.submit(
@@ -156,6 +153,7 @@ def test_model_calls_work_after_a_restart(state: Path) -> None:
             await_true("the first call returns", lambda: job.info().outcome or lines(job)[1:])
         with DaemonProcess(state, "--budget", "10kJ") as node:
             job = node.client.process("job")
+            job.exec_detached(["touch", "/tmp/restarted"])
             assert sum(model.calls for model in job.wait().models) == 2
             assert lines(job) == ["200", "waiting", "200"]
 
