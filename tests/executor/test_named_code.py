@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from maxwell.executor import named_code as named_code_module
 from maxwell.executor import python_modules
 from maxwell.executor.named_code import named_code
 from maxwell.executor.own_files import named_paths
@@ -124,3 +125,40 @@ def test_each_job_reads_only_the_files_that_have_changed(
 
     assert paths() == {"new"}
     assert read & {"a.py", "b.py", "c.py"} == {"b.py", "c.py"}
+
+
+def wait_for_next_timestamp(probe):
+    probe.touch()
+    first = probe.stat().st_ctime_ns
+    while probe.stat().st_ctime_ns == first:
+        probe.touch()
+
+
+def test_imports_are_searched_again_only_after_a_change(tmp_path, monkeypatch):
+    def found():
+        wait_for_next_timestamp(tmp_path / "probe")
+        return {file.name for file in named_code(["python3", "a.py"], home, {})}
+
+    searched, imports_of_file = [], named_code_module.imports_of_file
+    monkeypatch.setattr(python_modules, "SETTLED_NS", 0)
+    monkeypatch.setattr(
+        named_code_module,
+        "imports_of_file",
+        lambda file: searched.append(file) or imports_of_file(file),
+    )
+    (home := tmp_path / "project").mkdir()
+    (home / "space").mkdir()
+    for name, text in {"a.py": "import b", "b.py": "import c, space.d", "e.py": ""}.items():
+        (home / name).write_text(text)
+    assert found() == found() == {"a.py", "b.py"}
+    assert len(searched) == 2
+
+    expected = found()
+    for name in ("c.py", "space/d.py", "space/__init__.py"):
+        (home / name).touch()
+        expected.add(name.removeprefix("space/"))
+        assert found() == expected
+    (home / "c.py").write_text("import e")
+    assert found() == {*expected, "e.py"}
+    (home / "b.py").unlink()
+    assert found() == {"a.py"}

@@ -10,6 +10,7 @@ from __future__ import annotations
 import fnmatch
 import os
 import re
+import time
 import tomllib
 from contextlib import suppress
 from itertools import islice
@@ -20,6 +21,7 @@ from maxwell.executor.confine.interpreter import find_program
 from maxwell.executor.javascript_modules import JAVASCRIPT_SUFFIXES, imported_files
 from maxwell.executor.python_modules import (
     ModuleSearch,
+    Snapshot,
     imports_of,
     imports_of_file,
     is_library,
@@ -28,7 +30,7 @@ from maxwell.executor.python_modules import (
 from maxwell.executor.shell_commands import simple_commands
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Hashable, Iterable, Mapping, Sequence
 
 FILES_MAX: Final = 2_000
 """The search ends here, so that checking the files before each job takes a few milliseconds."""
@@ -53,6 +55,9 @@ _RUN_OPTIONS_WITH_VALUE: Final = re.compile(
     r"|(no-|only-)?group|(default-)?index|(extra-)?index-url|find-links|(cache-dir|config-file))"
 )
 _SYSTEM_PREFIXES: Final = frozenset(map(Path, ("/", "/usr", "/usr/local")))
+_SEARCHES_CACHED: Final = 32
+_searches: Final[dict[Hashable, tuple[Snapshot, dict[Path, None]]]] = {}
+"""The results of searches for imports, which each task of a batch would repeat."""
 
 
 class _Place(NamedTuple):
@@ -208,10 +213,17 @@ class _Search:
                 return
 
     def _modules(self, first: Iterable[Path], search: ModuleSearch) -> None:
-        pending = list(first)
+        started_ns, pending = time.time_ns(), list(first)
+        key = tuple(pending), search.state(), tuple(self.files), frozenset(self._written)
+        if (known := _searches.get(key)) and known[0].is_current():
+            self.files |= known[1]
+            return
         for file in pending:
             if self._add(file):
                 pending += search.imported_by(imports_of_file(file), file)
+        if len(_searches) >= _SEARCHES_CACHED:
+            _searches.clear()
+        _searches[key] = Snapshot({*pending, *search.directories()}, started_ns), self.files.copy()
 
     def _tests(self, arguments: Sequence[str], place: _Place) -> None:
         """Adds the named tests. What they import from the working directory is under test."""

@@ -13,9 +13,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 
 _T = TypeVar("_T")
+SETTLED_NS: Final = 1_000_000_000
+"""The resolution of the coarsest timestamps, within which a second change would not show."""
 _FILES_CACHED: Final = 4_096
 _TEXT_BYTES_MAX: Final = 1 << 20
 _LIBRARY_DIRECTORIES: Final = frozenset({"site-packages", "dist-packages", "node_modules"})
@@ -47,6 +49,15 @@ def read_text(path: Path) -> str:
     return data.decode("utf-8-sig", errors="replace")
 
 
+def file_state(path: str | Path) -> tuple[int, ...]:
+    """Returns what changes with a file, or with a directory's entries. The time of that is last."""
+    try:
+        status = os.stat(path)
+    except (OSError, ValueError):
+        return (0,)
+    return status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
+
+
 def cached_per_file(parse: Callable[[Path], _T]) -> Callable[[Path], _T]:
     """Parses a file again only after it has changed. The engine searches them before each job."""
 
@@ -54,15 +65,20 @@ def cached_per_file(parse: Callable[[Path], _T]) -> Callable[[Path], _T]:
     def parse_once(path: Path, _state: tuple[int, ...]) -> _T:
         return parse(path)
 
-    def cached(path: Path) -> _T:
-        try:
-            status = os.stat(path)
-        except (OSError, ValueError):
-            return parse(path)
-        state = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
-        return parse_once(path, state)
+    return lambda path: parse_once(path, file_state(path))
 
-    return cached
+
+class Snapshot:
+    """Tells whether some files and directories are as a search found them from `started_ns` on."""
+
+    def __init__(self, paths: Iterable[Path], started_ns: int) -> None:
+        self._states = {str(path): file_state(path) for path in paths}
+        changed_ns = max((state[-1] for state in self._states.values()), default=0)
+        self._is_settled = changed_ns < started_ns - SETTLED_NS
+
+    def is_current(self) -> bool:
+        states = self._states.items()
+        return self._is_settled and all(file_state(path) == state for path, state in states)
 
 
 class Imports(NamedTuple):
@@ -123,6 +139,15 @@ class ModuleSearch:
                 self._roots += (site / line for line in lines if line.startswith(("/", ".")))
             for file in site.glob("__editable__*finder.py"):
                 self._mapped |= {k: Path(v) for k, v in _MAPPED.findall(read_text(file))}
+
+    def state(self) -> Hashable:
+        """Returns a value that is equal for searches that will find the same in the same files."""
+        return self._folder, *map(tuple, (self._roots, self._mapped.items(), self._below.items()))
+
+    def directories(self) -> set[Path]:
+        """Returns the directories in which a new entry could change what it has found so far."""
+        steps = [(one, part) for part, directories in self._below for one in directories]
+        return {one for one, _ in steps} | {one / p for one, p in steps if os.path.isdir(one / p)}
 
     def imported_by(self, imports: Imports, file: Path | None) -> Iterator[Path]:
         """Yields the files that a source imports directly."""

@@ -8,6 +8,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.config.inline_code import shell_scripts
 from maxwell.config.shell_quoting import quoted_after
+from maxwell.executor.own_files.file_sets import (
+    TOP_LEVEL,
+    matching,
+    outside,
+    relative_names,
+    with_parents,
+)
 from maxwell.executor.own_files.named_paths import NamedPaths
 from maxwell.executor.own_files.ownership import TEST_RUNNER
 
@@ -15,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
     from pathlib import Path
 
+    from maxwell.executor.own_files.file_sets import Files
     from maxwell.executor.own_files.ownership import Ownership
 
 _IMPORTS_FROM_DIRECTORY: Final = re.compile(r"\b(python[\d.]*|run)( -\S+)* (-m|-c|--module)\b")
@@ -39,26 +47,30 @@ def project_command(files: Ownership, words: Sequence[str], *, is_judge: bool) -
     text = " ".join(words)
     code = files.judge_code if is_judge else files.command_code
     if TEST_RUNNER.search(text):  # It finds the code under test from the place of the tests.
-        code = [file for file in code if file not in files.tests and file.parent == home]
+        code = outside(matching(code, home, TOP_LEVEL), frozenset(files.tests))
     programs = (name for name in NamedPaths(words).programs if re.match(r"[^/].*/bin/[^/]+$", name))
-    names = [*(os.path.relpath(file, home) for file in code), *map(os.path.normpath, programs)]
-    names = [name for name in names if os.path.exists(home / name)]
-    if not (is_judge and files.job.confine):
-        names = [name for name in names if not os.path.exists(files.folder / name)]
+    names = [*relative_names(code, home), *map(os.path.normpath, programs)]
+
+    def is_in_project(name: str) -> bool:
+        is_replaced = not (is_judge and files.job.confine) and os.path.exists(files.folder / name)
+        return os.path.exists(home / name) and not is_replaced
+
+    needs_path = _IMPORTS_FROM_DIRECTORY.search(text) and not TEST_RUNNER.search(text)
     variables: dict[str, str] = {}
-    if names and _IMPORTS_FROM_DIRECTORY.search(text) and not TEST_RUNNER.search(text):
+    if needs_path and any(map(is_in_project, names)):
         variables["PYTHONPATH"] = ":".join(filter(None, (str(home), files.env.get("PYTHONPATH"))))
         if is_judge:  # Otherwise a module of the attempt would replace the judge's.
             variables["PYTHONSAFEPATH"] = "1"
     elif listed := files.env.get("PYTHONPATH"):
         variables["PYTHONPATH"] = _with_project_entries(listed, home, code)
-    return ProjectCommand(_with_absolute_paths(words, names, home), variables)
+    named = [name for name in names if name in text and is_in_project(name)]
+    return ProjectCommand(_with_absolute_paths(words, named, home), variables)
 
 
-def _with_project_entries(listed: str, home: Path, code: Sequence[Path]) -> str:
+def _with_project_entries(listed: str, home: Path, code: Files) -> str:
     """Adds the project's version of each relative entry of PYTHONPATH that has imported code."""
     relative = (home / entry for entry in listed.split(":") if not os.path.isabs(entry))
-    used = (str(one) for one in relative if any(one in file.parents for file in code))
+    used = (str(one) for one in relative if one in with_parents(code))
     return ":".join([listed, *used])
 
 

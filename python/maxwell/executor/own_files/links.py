@@ -6,12 +6,15 @@ Only `--dir` and the paths that a script spells out need a link, so most directo
 from __future__ import annotations
 
 import os
+import re
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from maxwell.executor.judge_only import real
-from maxwell.executor.own_files.named_paths import NamedPaths, shape
+from maxwell.executor.own_files.file_sets import TOP_LEVEL, directories_of, matching, members
+from maxwell.executor.own_files.named_paths import NamedPaths, paths_of_code, shape
 from maxwell.executor.own_files.ownership import TEST_RUNNER
 from maxwell.executor.own_files.views import batch_files, judge_secrets, top_names
 
@@ -19,6 +22,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from maxwell.executor.own_files.ownership import Ownership
+
+_NOT_PYTHON: Final = re.compile(r"(?!.*\.py$)")
 
 
 def link_project_files(files: Ownership, words: Sequence[str], *, is_judge: bool) -> None:
@@ -42,21 +47,27 @@ def link_project_files(files: Ownership, words: Sequence[str], *, is_judge: bool
 
 def _script_names(files: Ownership, words: Sequence[str]) -> set[str]:
     """Returns the entries that hold the code which the command's shell scripts start."""
-    named = NamedPaths(words, (file for file in files.command_code if file.suffix != ".py")).read
+    named = NamedPaths(words, matching(files.command_code, files.project, _NOT_PYTHON)).read
     paths = {files.project / name for name in named if not os.path.isabs(name)}
-    return top_names(paths.intersection(files.command_code), files.project)
+    return top_names(paths & members(files.command_code), files.project)
 
 
 def _judge_names(files: Ownership, words: Sequence[str]) -> set[str]:
-    named = NamedPaths(words, files.judge_code).read
-    tops = {shape(name).partition("/")[0] for name in named}
-    code, data, tests = (
-        top_names(paths, files.judge_home)
-        for paths in (files.judge_code, files.judge_data, files.tests)
-    )
+    home = files.judge_home
+    tops = {*_tops(NamedPaths(words)), *_tops_of_code(paths_of_code(files.judge_code))}
+    entries = (*directories_of(files.judge_code), *matching(files.judge_code, home, TOP_LEVEL))
+    code, data, tests = (top_names(one, home) for one in (entries, files.judge_data, files.tests))
     if TEST_RUNNER.search(files.job.judge) or any("*" in top for top in tops):
         tops |= (data - code) | (data & tests)
     return tops & (code | data)
+
+
+def _tops(paths: NamedPaths) -> set[str]:
+    """Returns the first parts of the paths that a program may read."""
+    return {shape(name).partition("/")[0] for name in paths.read}
+
+
+_tops_of_code: Final = lru_cache(maxsize=32)(_tops)
 
 
 def _given_names(files: Ownership) -> set[str]:

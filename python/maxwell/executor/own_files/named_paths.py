@@ -10,11 +10,12 @@ import os
 import re
 import warnings
 from contextlib import suppress
+from functools import lru_cache
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.inline_code import other_code, shell_scripts
-from maxwell.executor.python_modules import cached_per_file, read_text
+from maxwell.executor.python_modules import cached_per_file, file_state, read_text
 from maxwell.executor.shell_commands import simple_commands
 
 if TYPE_CHECKING:
@@ -52,7 +53,7 @@ class NamedPaths:
         mentioned: the files in all of its text, also in a sentence such as a prompt.
     """
 
-    def __init__(self, command: Sequence[str] = (), code: Iterable[Path] = ()) -> None:
+    def __init__(self, command: Sequence[str] = (), code: Sequence[Path] = ()) -> None:
         self.read: set[str] = set()
         self.opened: set[str] = set()
         self.written: set[str] = set()
@@ -61,10 +62,10 @@ class NamedPaths:
         self.programs: set[str] = set()
         self.mentioned: set[str] = set()
         self._command(command, depth=0)
-        for file in code:
-            self._include(_paths_of_file(file))
+        if code:
+            self.include(paths_of_code(code))
 
-    def _include(self, other: NamedPaths) -> None:
+    def include(self, other: NamedPaths) -> None:
         self.read |= other.read
         self.opened |= other.opened
         self.written |= other.written
@@ -172,6 +173,19 @@ class NamedPaths:
                 case _:
                     pass
             pending += ast.iter_child_nodes(node)
+
+
+def paths_of_code(code: Sequence[Path]) -> NamedPaths:
+    """Returns the same object until one of the files changes. The caller must not alter it."""
+    return _paths_of_files(tuple(code), tuple(map(file_state, code)))
+
+
+@lru_cache(maxsize=32)
+def _paths_of_files(code: tuple[Path, ...], _states: object) -> NamedPaths:
+    paths = NamedPaths()
+    for file in code:
+        paths.include(_paths_of_file(file))
+    return paths
 
 
 @cached_per_file

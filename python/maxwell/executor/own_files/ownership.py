@@ -14,12 +14,20 @@ from maxwell.config.shell_quoting import with_variables
 from maxwell.config.tasks import VARIABLE_PREFIX
 from maxwell.executor.judge_only import real, without_judge_columns
 from maxwell.executor.named_code import named_code
+from maxwell.executor.own_files.file_sets import (
+    directories_of,
+    matching,
+    members,
+    outside,
+    with_parents,
+)
 from maxwell.executor.own_files.named_paths import FILE_NAME, UNKNOWN, NamedPaths, shape
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
     from maxwell.config.schema import ProcessConfig
+    from maxwell.executor.own_files.file_sets import Files
 
 TEST_RUNNER: Final = re.compile(r"\b(pytest|unittest)\b")
 _TESTS: Final = re.compile(r"tests?|(test_.*|.*_test|conftest)\.py|pytest\.ini")
@@ -48,7 +56,7 @@ class Ownership:
         self.judge_command: Final = ("sh", "-c", with_variables(job.judge, self.env))
 
     @cached_property
-    def command_code(self) -> list[Path]:
+    def command_code(self) -> Files:
         return self._code(self.job.command, self.project)
 
     @cached_property
@@ -56,14 +64,19 @@ class Ownership:
         return NamedPaths(self.job.command, self.command_code)
 
     @cached_property
-    def judge_code(self) -> list[Path]:
-        return [file for file in self._all_judge_code if not self._is_work(file)]
+    def judge_code(self) -> Files:
+        code = self._all_judge_code
+        work = filter(self._is_work, matching(code, self.judge_home, _WORK_NAME))
+        return outside(code, frozenset(work))
+
+    @cached_property
+    def own_judge_code(self) -> Files:
+        """Leaves out the code that the judge shares with the command."""
+        return outside(self.judge_code, members(self.command_code))
 
     @cached_property
     def judge_paths(self) -> NamedPaths:
-        """Leaves out the code that the judge shares with the command."""
-        own = (file for file in self.judge_code if file not in self.command_code)
-        return NamedPaths(self.judge_command, own)
+        return NamedPaths(self.judge_command, self.own_judge_code)
 
     @cached_property
     def work(self) -> set[str]:
@@ -85,7 +98,7 @@ class Ownership:
     def judge_data(self) -> set[Path]:
         """The other existing files and directories of the project that the judge names."""
         home = self.judge_home
-        directories = {file.parent for file in self.judge_code if file not in self.command_code}
+        directories = directories_of(self.own_judge_code)
         found = set(self.tests) if TEST_RUNNER.search(self.job.judge) else set[Path]()
         for name in (one for read in self.judge_paths.read for one in self._filled(read)):
             bases = [home, *directories, *([self.folder] if name.startswith("../") else [])]
@@ -95,8 +108,12 @@ class Ownership:
 
     def is_writable(self, path: Path) -> bool:
         """Returns whether a sandboxed job can change a path."""
-        roots = (self.folder, *(real(entry.host) for entry in self.job.dirs if not entry.read_only))
-        return self.job.confine and any(map(path.is_relative_to, roots))
+        return any(map(path.is_relative_to, self._writable_roots))
+
+    @cached_property
+    def _writable_roots(self) -> list[Path]:
+        given = (real(entry.host) for entry in self.job.dirs if not entry.read_only)
+        return [self.folder, *given] if self.job.confine else []
 
     def is_asked_for(self, name: str) -> bool:
         """Returns whether the job is to write a relative path. A task may mention its tests too."""
@@ -104,26 +121,27 @@ class Ownership:
         return not is_judges and self._is_work(self.judge_home / name)
 
     @cached_property
-    def _all_judge_code(self) -> list[Path]:
+    def _all_judge_code(self) -> Files:
         return self._code(self.judge_command, self.judge_home)
 
-    def _code(self, command: Sequence[str], home: Path) -> list[Path]:
+    def _code(self, command: Sequence[str], home: Path) -> Files:
         files = _in_real_directories(named_code(command, home, self.env))
-        if any(map(self.is_writable, files)):  # A job could make it import any file of the host.
-            files = [file for file in files if home in real(file).parents]
+        if not with_parents(files).isdisjoint(self._writable_roots):
+            # A job could make it import any file of the host.
+            files = tuple(file for file in files if home in real(file).parents)
         if any("../" in word for word in command):
             above = _in_real_directories(named_code(command, self.folder, self.env))
-            files += (f for f in above if home in real(f).parents and not self.is_writable(f))
+            files += tuple(f for f in above if home in real(f).parents and not self.is_writable(f))
         return files
 
     def _is_work(self, path: Path) -> bool:
         """A job does not get to replace a file of its judge just by naming it."""
-        if self.judge_home not in path.parents or path in self.command_code:
+        if self.judge_home not in path.parents or path in members(self.command_code):
             return False
         name = str(path.relative_to(self.judge_home))
         if _WORK_NAME.match(name) or not os.path.lexists(path):
             return name in self._written or name in self._mentioned
-        is_judges = path in self._all_judge_code or _JUDGE_NAME.search(name)
+        is_judges = path in members(self._all_judge_code) or _JUDGE_NAME.search(name)
         return name in self._written and not is_judges
 
     @cached_property
@@ -168,9 +186,11 @@ def _without_base(found: re.Match[str]) -> str:
     return "" if found[1] and VARIABLE_PREFIX not in found[1] else found[0]
 
 
-def _in_real_directories(files: Sequence[Path]) -> list[Path]:
-    directories = {one: real(one) for one in {file.parent for file in files}}
-    return [directories[file.parent] / file.name for file in files]
+def _in_real_directories(files: Sequence[Path]) -> Files:
+    directories = {one: real(one) for one in directories_of(tuple(files))}
+    if all(one == resolved for one, resolved in directories.items()):
+        return tuple(files)
+    return tuple(directories[file.parent] / file.name for file in files)
 
 
 def outermost(paths: Iterable[Path]) -> list[Path]:

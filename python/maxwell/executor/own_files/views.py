@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import glob
 import os
+import re
 from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -11,16 +12,26 @@ from typing import TYPE_CHECKING, Final
 from maxwell.executor.confine.project_view import ProjectView
 from maxwell.executor.javascript_modules import JAVASCRIPT_SUFFIXES
 from maxwell.executor.judge_only import find_records, list_files, real, tracking_repositories
+from maxwell.executor.own_files.file_sets import (
+    directories_of,
+    matching,
+    members,
+    outside,
+    with_parents,
+)
 from maxwell.executor.own_files.named_paths import NamedPaths
 from maxwell.executor.own_files.ownership import TEST_RUNNER, outermost, tests_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from maxwell.executor.own_files.file_sets import Files
     from maxwell.executor.own_files.ownership import Ownership
 
 ATTEMPT_PATH: Final = Path("/run/attempt")
 """Where a sandbox shows an attempt's directory, unless the batch has a `--workdir`."""
+_JAVASCRIPT_FILE: Final = re.compile(rf".*({'|'.join(map(re.escape, JAVASCRIPT_SUFFIXES))})$")
+_PACKAGE_FILE: Final = re.compile(r"(.*/)?__init__\.py$")
 
 
 def command_view(files: Ownership) -> ProjectView:
@@ -42,8 +53,8 @@ def command_view(files: Ownership) -> ProjectView:
 def judge_view(files: Ownership) -> ProjectView:
     """Returns the view of a job's judge: its own files and the command's code."""
     home = files.judge_home
-    shown = files.judge_data | _with_packages([*files.judge_code, *files.command_code], home)
-    shown |= {file.parent for file in files.judge_code if home in file.parent.parents}
+    shown = files.judge_data | _with_packages(files.own_judge_code + files.command_code, home)
+    shown |= {one for one in directories_of(files.judge_code) if home in one.parents}
     if TEST_RUNNER.search(files.job.judge):
         shown.add(home / "pyproject.toml")
     named = NamedPaths(files.judge_command).read
@@ -52,7 +63,9 @@ def judge_view(files: Ownership) -> ProjectView:
     # The submitter's $PWD may lead through a link.
     ways = {one for name in named if name[0] == "/" for one in (Path(name), *Path(name).parents)}
     cwd = ATTEMPT_PATH if files.job.attempts_folder else None
-    own = {home, *files.judge_data, *files.judge_code} - {*map(real, list_files(files.job))}
+    own = {home, *files.judge_data, *members(files.judge_code)} - {
+        *map(real, list_files(files.job))
+    }
     hidden = batch_files(files, shown) - own if files.job.batch else set[Path]()
     return ProjectView(
         home=home,
@@ -81,11 +94,11 @@ def judge_secrets(files: Ownership) -> set[Path]:
     """Returns the judge's files and the tests, apart from those that the job is meant to have."""
     given = [real(entry.host) for entry in files.job.dirs]
     given = [path for path in given if not files.project.is_relative_to(path)]
-    packages = {file.parent for file in files.command_code if file.name == "__init__.py"}
+    packages = directories_of(matching(files.command_code, files.project, _PACKAGE_FILE))
     tests = files.tests.union(*map(tests_in, packages))
     data = (p for p in files.judge_data | tests if not any(map(p.is_relative_to, given)))
-    needed = {one for path in (*files.command_code, *given) for one in (path, *path.parents)}
-    secrets = {*data, *files.judge_code} - needed
+    needed = with_parents(files.command_code + tuple(given))
+    secrets = {*data, *files.own_judge_code} - needed
     for source in [path for path in secrets if path.suffix == ".py"]:
         secrets.update(source.parent.glob(f"__pycache__/{glob.escape(source.stem)}.*.pyc"))
     return {path for path in secrets if not files.is_writable(path)}
@@ -95,15 +108,16 @@ def top_names(paths: Iterable[Path], home: Path) -> set[str]:
     return {path.relative_to(home).parts[0] for path in paths if home in path.parents}
 
 
-def _with_packages(code: Iterable[Path], home: Path) -> set[Path]:
-    """A package may load any of its modules and data files."""
-    found = set(code)
-    for directory in {file.parent for file in found}:
+def _with_packages(code: Files, home: Path) -> set[Path]:
+    """A package may load any of its modules and data files, so it stands for them."""
+    packages: set[Path] = set()
+    for directory in directories_of(code):
         inside = takewhile(
             lambda one: not home.is_relative_to(one), (directory, *directory.parents)
         )
-        found.update(takewhile(lambda one: (one / "__init__.py").is_file(), inside))
-    if any(path.suffix in JAVASCRIPT_SUFFIXES for path in found):
+        packages.update(takewhile(lambda one: (one / "__init__.py").is_file(), inside))
+    found = {*packages, *outside(code, frozenset(packages))}
+    if matching(code, home, _JAVASCRIPT_FILE):
         found.update((home / "node_modules", home / "package.json"))
     return found
 
@@ -118,8 +132,8 @@ def batch_files(files: Ownership, shown: Iterable[Path]) -> set[Path]:
         found.update(find_records(root) if root.is_dir() else ())
     if job.batch:
         for name in top_names([files.folder], files.project):
-            needed = (*files.command_code, *files.judge_code, *files.judge_data, *given)
-            if not any(path.is_relative_to(files.project / name) for path in needed):
+            needed = files.command_code, files.judge_code, (*files.judge_data, *given)
+            if not any(files.project / name in with_parents(paths) for paths in needed):
                 found.add(files.project / name)
     return found - {files.folder}
 
