@@ -4,11 +4,13 @@ import csv
 import io
 import json
 import random
+import tracemalloc
 
 import pytest
 
 from maxwell.api.log_files import NOTE, STDERR, STDOUT, LogWriter
-from maxwell.api.task_outputs import judging_notice, read_outputs, split_log
+from maxwell.api.output_text import shortened
+from maxwell.api.task_outputs import LogSplitter, judging_notice, read_outputs, split_log
 from maxwell.errors import NodeError
 from maxwell.observe.task_table import TaskTable
 from maxwell.records.judging import AttemptWork
@@ -70,6 +72,29 @@ def test_any_frames_keep_the_whole_answer():
     for _ in range(500):
         frames = generator.choices([ANSWER, WARNING, START, NO, AGAIN], k=generator.randrange(8))
         assert split_log(frames, JUDGED, has_judge=True).job == "42\n" * frames.count(ANSWER)
+
+
+def test_output_is_shortened_alike_as_it_arrives_afterwards_and_twice():
+    generator = random.Random(1)
+    for _ in range(500):
+        sizes = generator.choices(range(40), k=generator.randrange(12))
+        frames = [(STDOUT, bytes(generator.choices(b"a\n\xc3\xa9", k=size))) for size in sizes]
+        whole = b"".join(data for _, data in frames).decode(errors="backslashreplace")
+        splitter = LogSplitter(JUDGED, has_judge=True, length_max=100)
+        splitter.add(frames)
+        short = splitter.finish().job
+        assert short == shortened(whole, 100) == shortened(short, 100)
+
+
+def test_ends_of_a_long_answer_take_little_memory(tmp_path):
+    writer = LogWriter(tmp_path)
+    for _ in range(160):
+        writer.write(7, STDOUT, bytes(64 << 10))
+    tracemalloc.start()
+    read_outputs(writer.path(7), JUDGED, has_judge=True, length_max=1_000)
+    _, peak_bytes = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert peak_bytes < 1 << 20
 
 
 @pytest.mark.parametrize("floods", [STDOUT, STDERR])

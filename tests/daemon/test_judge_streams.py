@@ -28,11 +28,14 @@ def input_from_copy(directory, *frames):
     return target.getvalue()
 
 
-def test_rotated_log_gives_what_the_first_judge_read(tmp_path):
-    assert input_from_copy(tmp_path, *[(STDOUT, SEGMENT)] * 3, (STDOUT, b"42")) == SEGMENT + b"42"
+def test_rotated_log_of_an_earlier_release_is_read_if_it_has_the_whole_answer(tmp_path):
+    frames = [*[(STDERR, SEGMENT)] * 3, (STDOUT, SEGMENT), (STDOUT, b"42")]
+    assert input_from_copy(tmp_path, *frames) == SEGMENT + b"42"
 
 
-@pytest.mark.parametrize("later", [[(STDERR, SEGMENT)] * 3, [(NOTE, b"full disk")]])
+@pytest.mark.parametrize(
+    "later", [[(STDOUT, SEGMENT)] * 3, [(STDERR, SEGMENT)] * 3, [(NOTE, b"full disk")]]
+)
 def test_displaced_or_incomplete_output_is_lost(tmp_path, later):
     with pytest.raises(OutputLostError):
         input_from_copy(tmp_path, (STDOUT, b"42"), *later)

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 LOG_BYTES_MAX: Final = 16 << 20
 """Maximum log size per process. A segment rotates once it has reached half of this."""
 ATTACHED_BYTES_MAX: Final = 1 << 30
-"""Maximum log size for a process with an attached client, which needs all its output."""
+"""Maximum log size for a process whose attached client or judge needs all its output."""
 HEADER_BYTES: Final = 5
 STDOUT: Final = 1
 STDERR: Final = 2
@@ -33,6 +33,7 @@ NOTE: Final = 0
 HEADROOM_BYTES_MAX: Final = 64 << 20
 HEADROOM_DIVISOR: Final = 25
 """Logs leave 4 % of the disk free, up to `HEADROOM_BYTES_MAX`. ext4 itself withholds up to 2 %."""
+_READ_BYTES: Final = 1 << 20
 _SUFFIX: Final = ".log"
 _ROTATED_SUFFIX: Final = ".1"
 _POSITION_MARKER: Final = 0xFF
@@ -67,6 +68,13 @@ class FrameDecoder:
             yield self._buffer[start], bytes(self._buffer[head:end])
             start = end
         del self._buffer[:start]
+
+
+def segment_frames(segment: BinaryIO) -> Iterator[tuple[int, bytes]]:
+    """Yields `(stream, content)` for each complete frame in the rest of a file."""
+    decoder = FrameDecoder()
+    while data := segment.read(_READ_BYTES):
+        yield from decoder.feed(data)
 
 
 class LogPosition:
@@ -129,7 +137,7 @@ class LogWriter:
         old, new = log_path(self._directory, old_pid), log_path(self._directory, pid)
         with suppress(OSError), old.open("rb") as segment:
             position = LogPosition.read(segment) or LogPosition()
-            for stream, content in FrameDecoder().feed(segment.read()):
+            for stream, content in segment_frames(segment):
                 if stream > STDERR:
                     return  # The log is damaged.
                 position.bytes[stream] += len(content)
@@ -177,6 +185,11 @@ class LogWriter:
         """Returns the total bytes logged so far for a running process."""
         position = self._positions.get(pid)
         return 0 if position is None else position.size
+
+    def stdout_bytes(self, pid: int) -> int:
+        """Returns how much standard output has been logged for a running process."""
+        position = self._positions.get(pid)
+        return 0 if position is None else position.bytes[STDOUT]
 
     def path(self, pid: int) -> Path:
         return log_path(self._directory, pid)

@@ -13,11 +13,12 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.api.log_files import NOTE, STDERR, STDOUT, FrameDecoder
 from maxwell.api.log_reader import LogFormat, LogReader
+from maxwell.api.output_text import OutputText, mark
 from maxwell.records.old_scores import old_reason_names_judge
 from maxwell.records.task_results import TaskOutputs
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Iterable, Iterator
     from pathlib import Path
 
     from maxwell.api.models import Process
@@ -29,6 +30,7 @@ EXPIRED: Final = "the log has expired"
 _INCOMPLETE: Final = "the rest of the log is missing"
 _UNSEPARATED: Final = "this may begin with the job's standard error"
 _NOTICE: Final = re.compile(rb"maxwell: judging attempt \d+ again\n")
+_ANSWER_PART: Final = (STDOUT, b"")
 
 _Frame = tuple[int, bytes]
 
@@ -36,11 +38,6 @@ _Frame = tuple[int, bytes]
 def judging_notice(attempt_number: int) -> bytes:
     """Returns the stderr frame that follows an attempt's log in that of a job that only judges."""
     return f"maxwell: judging attempt {attempt_number} again\n".encode()
-
-
-def mark(reason: str) -> str:
-    """Returns the text that stands where output is missing."""
-    return f"[maxwell: {reason}]"
 
 
 def has_judge(batch: Process) -> bool:
@@ -61,47 +58,91 @@ def missing_outputs(reason: str, attempt: TaskAttempt, *, has_judge: bool) -> Ta
 
 
 def read_outputs(
-    log: Path, attempt: TaskAttempt, *, has_judge: bool, logged_bytes: int = 0
+    log: Path,
+    attempt: TaskAttempt,
+    *,
+    has_judge: bool,
+    logged_bytes: int = 0,
+    length_max: int | None = None,
 ) -> TaskOutputs:
-    """Reads a log on this machine, as `split_log` does. A silent job has no file."""
+    """Reads a log on this machine with a `LogSplitter`. A silent job has no file."""
+    splitter = LogSplitter(attempt, has_judge=has_judge, length_max=length_max)
     try:
-        return split_log(_frames(log), attempt, has_judge=has_judge, logged_bytes=logged_bytes)
+        splitter.add(_frames(log))
     except OSError as error:
         reason = f"failed to read the log: {error.strerror}"
         return missing_outputs(reason, attempt, has_judge=has_judge)
+    return splitter.finish(logged_bytes)
 
 
 def split_log(
     frames: Iterable[_Frame], attempt: TaskAttempt, *, has_judge: bool, logged_bytes: int = 0
 ) -> TaskOutputs:
-    """Returns the outputs in an attempt's log, with a mark for each of its notes.
+    """Returns the whole outputs in an attempt's log, as a `LogSplitter` does."""
+    splitter = LogSplitter(attempt, has_judge=has_judge)
+    splitter.add(frames)
+    return splitter.finish(logged_bytes)
+
+
+class LogSplitter:
+    """Collects the outputs in an attempt's log, with a mark for each of its notes.
 
     Args:
-        frames: all of the log, including empty frames.
-        attempt: the attempt whose `latest_pid` wrote it.
+        attempt: the attempt whose `latest_pid` wrote the log.
         has_judge: whether the batch has a judge.
-        logged_bytes: how much that process wrote, if known. A log with less is incomplete.
+        length_max: the number of characters to which each output is shortened, if any.
     """
-    log = list(frames)
-    has_notes = any(stream == NOTE for stream, _ in log)
-    is_incomplete = not has_notes and sum(len(data) for _, data in log) < logged_bytes
-    if is_incomplete:
-        log.append((NOTE, _INCOMPLETE.encode()))
-    command, judge = log, []
-    if was_judged(attempt, has_judge=has_judge):
-        command, judge = _separate(log)
-    return TaskOutputs(
-        job=_text(command, STDOUT), job_errors=_text(command, STDERR), judge=_text(judge, STDERR)
-    )
+
+    def __init__(
+        self, attempt: TaskAttempt, *, has_judge: bool, length_max: int | None = None
+    ) -> None:
+        self._was_judged = was_judged(attempt, has_judge=has_judge)
+        self._length_max = length_max
+        self._answer = OutputText(length_max)
+        self._log: list[_Frame] = []
+        """The frames so far, with `_ANSWER_PART` for each series of stdout frames."""
+        self._size_bytes = 0
+        self._has_judge_started = False
+
+    def add(self, frames: Iterable[_Frame]) -> None:
+        """Takes in the next frames, including empty ones."""
+        for stream, data in frames:
+            self._size_bytes += len(data)
+            self._has_judge_started |= self._was_judged and _is_judge_start(stream, data)
+            if stream == NOTE and not self._has_judge_started:
+                self._answer.add_note(data)
+            if stream != STDOUT:
+                self._log.append((stream, data))
+                continue
+            # Only a command writes to stdout, even after a frame that imitates a judge's start.
+            self._answer.add(data)
+            if self._log[-1:] != [_ANSWER_PART]:
+                self._log.append(_ANSWER_PART)
+
+    def finish(self, logged_bytes: int = 0) -> TaskOutputs:
+        """Returns the outputs. A log with less than the process's `logged_bytes` is incomplete."""
+        if self._size_bytes < logged_bytes and all(stream != NOTE for stream, _ in self._log):
+            self.add([(NOTE, _INCOMPLETE.encode())])
+        command, judge = _separate(self._log) if self._was_judged else (self._log, [])
+        return TaskOutputs(
+            job=self._answer.finish(), job_errors=self._errors(command), judge=self._errors(judge)
+        )
+
+    def _errors(self, frames: Iterable[_Frame]) -> str:
+        text = OutputText(self._length_max)
+        for stream, data in frames:
+            if stream == STDERR:
+                text.add(data)
+            elif stream == NOTE:
+                text.add_note(data)
+        return text.finish()
 
 
 def _separate(log: list[_Frame]) -> tuple[list[_Frame], list[_Frame]]:
     """Returns the frames of the command, and those of its latest judge."""
     starts = [place for place, frame in enumerate(log) if _is_judge_start(*frame)]
     if starts:
-        # Only a command writes to stdout, even after a frame that imitates a judge's start.
-        late_stdout = [frame for frame in log[starts[0] :] if frame[0] == STDOUT]
-        return log[: starts[0]] + late_stdout, log[starts[-1] + 1 :]
+        return log[: starts[0]], log[starts[-1] + 1 :]
     # The judge was silent, rotation has deleted its start, or an earlier release wrote the log.
     end = max((place + 1 for place, (stream, _) in enumerate(log) if stream == STDOUT), default=0)
     rest = log[end:]
@@ -113,19 +154,6 @@ def _separate(log: list[_Frame]) -> tuple[list[_Frame], list[_Frame]]:
 
 def _is_judge_start(stream: int, data: bytes) -> bool:
     return stream == STDERR and (data == JUDGE_START or _NOTICE.fullmatch(data) is not None)
-
-
-def _text(frames: Sequence[_Frame], wanted: int) -> str:
-    r"""Joins one stream, with each note on a line of its own. An invalid byte becomes `\xNN`."""
-    text = bytearray()
-    for stream, data in frames:
-        if stream == wanted:
-            text += data
-        elif stream == NOTE:
-            if text and not text.endswith(b"\n"):
-                text += b"\n"
-            text += f"{mark(data.decode(errors='replace').strip())}\n".encode()
-    return text.decode(errors="backslashreplace")
 
 
 def _frames(log: Path) -> Iterator[_Frame]:

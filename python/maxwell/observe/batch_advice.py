@@ -31,6 +31,7 @@ _REMEDIES: Final = {
     "crash": "repair what causes the error",
     "start_failed": "remove what kept the jobs from starting",
     "host_memory": "make more memory available",
+    "output_lost": "make room on the disk",
 }
 """The steps that must precede `resume`, by cause."""
 _OWN_LIMITS: Final = {
@@ -44,7 +45,16 @@ _MISSING_FILE: Final = re.compile(
 )
 """Takes only one quoted, read-only path, since an error may be a job's own text."""
 _REPAIRABLE: Final = frozenset(
-    {"exited", "signal", "trap", "loop", "processes_max", "conversation", "other_limit"}
+    {
+        "exited",
+        "signal",
+        "trap",
+        "loop",
+        "output_max",
+        "processes_max",
+        "conversation",
+        "other_limit",
+    }
 )
 
 

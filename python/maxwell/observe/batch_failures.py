@@ -26,6 +26,8 @@ CAUSE_WORDS: Final = {
     "memory_max": "reached the memory limit",
     "host_memory": "killed by the host for lack of memory",
     "processes_max": "reached the limit on processes",
+    "output_max": "reached the 64 MiB limit on standard output",
+    "output_lost": "the answer could not be stored",
     "timeout": "timed out",
     "kill_requested": "killed on request",
     "grant_ended": "the grant ended",
@@ -47,6 +49,7 @@ _LABELS: Final = {
     "energy_max": "energy limit",
     "memory_max": "memory limit",
     "processes_max": "process limit",
+    "output_max": "output limit",
 }
 
 

@@ -83,6 +83,10 @@ _JUDGE_RULE: Final = (
     "A job has solved its task only if its judge exits with 0. `maxwell logs` shows the judge's "
     "output after the job's, and the bill covers both."
 )
+_ANSWER_RULE: Final = (
+    "The standard output of a task, or of a job with a judge, is its answer. The job fails without "
+    "a judge's verdict unless its log has all of it."
+)
 _GPU_RULE: Final = (
     "A command pays for its GPUs' energy above idle, even while it is paused. It receives SIGTERM "
     "when only its shutdown reserve is left, and is killed five seconds later or as soon as its "
@@ -99,6 +103,8 @@ def rule(process: ProcessRecord) -> str:
         return _SPEND_RULE
     if process.cause in {"wrong_answer", "judge_failed"}:
         return _JUDGE_RULE
+    if process.cause in {"output_max", "output_lost"}:
+        return _ANSWER_RULE
     if process.cause == "results_missing":
         return _RESULTS_RULE
     if process.gpu is not None and process.cause in {"budget_exhausted", "energy_max"}:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from maxwell.api.task_outputs import mark
+from maxwell.api.output_text import shortened
 from maxwell.util.inert_json import HIGH_CONTROLS
 
 CELL_LENGTH_MAX: Final = 1_000
@@ -19,11 +19,7 @@ def spreadsheet_text(output: str) -> str:
     >>> spreadsheet_text("a\x1b[2J\0\nb\n")
     'a\\x1b[2J\\x00\nb'
     """
-    text = output.removesuffix("\n")
-    if text != output:
-        text = text.removesuffix("\r")
-    if len(text) > CELL_LENGTH_MAX:
-        half = CELL_LENGTH_MAX // 2
-        gap = mark(f"{len(text) - CELL_LENGTH_MAX:,} characters omitted")
-        text = f"{text[:half]}{gap}{text[-half:]}"
+    text = shortened(output, CELL_LENGTH_MAX)
+    if text.endswith("\n"):
+        text = text[:-1].removesuffix("\r")
     return _CONTROL_IN_CELL.sub(lambda match: match[0].encode("unicode_escape").decode(), text)

@@ -22,6 +22,8 @@ Cause = Literal[
     "memory_max",
     "host_memory",
     "processes_max",
+    "output_max",
+    "output_lost",
     "timeout",
     "run_ended",
     "kill_requested",

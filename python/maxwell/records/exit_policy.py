@@ -35,6 +35,7 @@ _OWN_CAUSES: Final = _CAUSES_WITH_CODE | {
     "memory_max",
     "host_memory",
     "processes_max",
+    "output_max",
 }
 """These show that a process has ended by itself, even if it was told to stop."""
 
@@ -128,6 +129,8 @@ def after_exit(exited: ExitFacts, job: JobFacts) -> Decision:
         return "restart"
     if exited.cause == "host_memory":  # Only a batch's job has this cause.
         return "batch"
+    if exited.cause == "output_lost":
+        return "batch"
     if job.is_scored and _batch_repeats(exited, job):
         return "batch"
     return "end"
@@ -166,6 +169,8 @@ def _may_restart(exited: ExitFacts, job: JobFacts) -> bool:
         return False
     if job.is_scored and exited.cause == "host_memory":
         return False  # A restart would not wait for memory.
+    if exited.cause == "output_lost":
+        return False  # A restart would not wait for space.
     if job.is_scored and _is_verdict(exited):
         return job.restart == "on-failure"  # Only `retries` asks for another try at a task.
     if exited.cause == "judge_failed":

@@ -315,14 +315,13 @@ class BatchRun:
             self._job_names = {job.name for job in node.processes(ended=True)}
         if not progress:
             return True
+        from maxwell.client.requests import tasks_path
         from maxwell.observe.comparison_plot import comparison_svg
         from maxwell.observe.plot_settings import default_plot_settings
         from maxwell.observe.solved_plot import solved_svg
-        from maxwell.observe.task_table import TaskTable
 
-        table = TaskTable.of(progress)
-        rows = table.csv_rows(batch.tasks(outputs=True))
-        self._write_result(self._dir.results, table.csv_header() + rows)
+        table = b"".join(node.chunks(f"{tasks_path(self.name)}?csv=1"))
+        self._write_result(self._dir.results, table)
         with default_plot_settings():
             self._write_result(self._dir.solved_plot, solved_svg(progress))
             if progress.vary:

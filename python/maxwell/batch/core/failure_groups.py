@@ -31,6 +31,7 @@ _VALUE: Final = re.compile(r"""(?<!\w)(?:'[^']*'|"[^"]*")|\[[^][]*\]|-?\b\w*\d[\
 _SELF_EXPLAINING: Final = frozenset({
     "timeout", "loop", "spend_max", "energy_max", "budget_exhausted", "memory_max", "host_memory",
     "processes_max", "kill_requested", "node_lost", "node_shutdown", "results_missing",
+    "output_max", "output_lost",
 })  # fmt: skip
 """The causes whose reasons add only amounts or names, and which strike at any line of output."""
 _PLAIN_REJECTIONS: Final = ("its judge rejected it", "its judge rejected it with exit code 1")

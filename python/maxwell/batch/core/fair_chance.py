@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 ANSWERS: Final = frozenset({"exited", "wrong_answer", "signal", "trap", "timeout"})
 """The causes of a wrong answer, unless something has hindered the job first."""
-_OWN_LIMITS: Final = frozenset({"energy_max", "loop", "memory_max", "processes_max"})
+_OWN_LIMITS: Final = frozenset({"energy_max", "loop", "memory_max", "output_max", "processes_max"})
 
 
 class _Job(NamedTuple):
@@ -64,7 +64,7 @@ def _was_paused_or_crowded(job: _Job) -> bool:
 
 
 def _was_ended_from_outside(job: _Job) -> bool:
-    """It was killed, or has lost its node, its memory, its credits or its judge."""
+    """It was killed, or has lost its node, its memory, its credits, its answer or its judge."""
     return job.exited.cause not in ANSWERS and job.exited.cause != "spend_max"
 
 

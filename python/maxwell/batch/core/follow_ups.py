@@ -55,7 +55,7 @@ def followed_up(
         if exited.cause == "host_memory":
             return _after_memory_kill(result)
         has_declined = declines_score(config, exited) and not blocker_of(exited)
-        if has_declined or waiting is not None:
+        if has_declined or waiting is not None or exited.cause == "output_lost":
             is_first_judge = judged is None and waiting is not None
             return _repeated(result, 0 if is_first_judge else before.repeats)
         return _after_node_fault(config, result, exited)

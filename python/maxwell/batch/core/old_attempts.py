@@ -13,7 +13,7 @@ from maxwell.records.judging import CLEAN_EXIT, AttemptWork, Judgement
 if TYPE_CHECKING:
     from maxwell.records.task_results import TaskAttempt, TaskResult
 
-_UNJUDGED_CAUSES: Final = frozenset({"energy_max", "kill_requested"})
+_UNJUDGED_CAUSES: Final = frozenset({"energy_max", "kill_requested", "output_lost", "output_max"})
 """No judge follows these, and the reason for a kill is the user's own text."""
 _NO_VERDICT: Final = "its judge gave no verdict"
 _REJECTED: Final = "its judge rejected it"

@@ -63,8 +63,9 @@ def command(
     """Print the output of a job.
 
     Writes the captured stdout to stdout and the captured stderr to stderr. A fleet run retains the
-    newest 16 MiB per stream, and a node retains the newest 8 to 16 MiB per attempt. `maxwell run
-    MODULE.wasm` does not capture output.
+    newest 16 MiB per stream, and a node retains the newest 8 to 16 MiB per attempt. A task, or a
+    job with a judge, keeps all of its stdout and both ends of its stderr. `maxwell run MODULE.wasm`
+    does not capture output.
     """
     if follow:
         click.get_current_context().with_resource(wake_on_signals())

@@ -15,11 +15,12 @@ from msgspec.structs import replace
 
 from maxwell.api.log_files import FrameDecoder, log_path
 from maxwell.api.models import API
-from maxwell.api.task_outputs import EXPIRED, missing_outputs, read_outputs, split_log
+from maxwell.api.task_outputs import EXPIRED, LogSplitter, missing_outputs, read_outputs
 from maxwell.config.batches import member_name
 from maxwell.daemon.http.internal_request import internal_get
 from maxwell.daemon.rpc.batch_messages import GetTasks, TaskPage
 from maxwell.errors import MaxwellError
+from maxwell.observe.output_text import CELL_LENGTH_MAX
 from maxwell.records.task_results import TaskAttempt, TaskOutputs
 
 if TYPE_CHECKING:
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
     from maxwell.records.task_results import Task, TaskResult
 
 _TASKS_AT_ONCE: Final = 8
-"""Hides the latency of other nodes. As a log has up to 16 MiB, it also bounds the memory."""
+"""Hides the latency of other nodes. It also bounds the memory that whole outputs take."""
 _INLINE_BYTES_MAX: Final = 256 << 10
 """A longer log is read in a thread, so that other requests need not wait."""
 
@@ -46,6 +47,7 @@ class TaskListing:
         self._request, self._engine, self._logs = request, engine, logs
         self._name: str = request.path_params["name"]
         self._only, self._has_outputs = only, outputs
+        self._length_max: int | None = None
 
     async def page(self, after: int = 0) -> TaskPage:
         wanted = GetTasks(self._name, after, with_logs=self._has_outputs)
@@ -60,21 +62,22 @@ class TaskListing:
             from maxwell.observe.task_table import TaskTable
 
             table = TaskTable(page.tasks[0].values, page.steps, page.grade_floor, page.pick_states)
-            encode = table.csv_rows
+            encode, self._length_max = table.csv_rows, CELL_LENGTH_MAX
             yield table.csv_header()
         while page.tasks:
             if self._has_outputs:
-                async for tasks in self._with_outputs(page):
-                    yield encode(tasks)
+                async for task in self._with_outputs(page):
+                    yield encode([task])
             else:
                 yield encode(page.tasks)
             page = await self.page(page.tasks[-1].index)
 
-    async def _with_outputs(self, page: TaskPage) -> AsyncIterator[list[Task]]:
+    async def _with_outputs(self, page: TaskPage) -> AsyncIterator[Task]:
         for start in range(0, len(page.tasks), _TASKS_AT_ONCE):
             tasks = page.tasks[start : start + _TASKS_AT_ONCE]
             outputs = await asyncio.gather(*(self._outputs(task, page) for task in tasks))
-            yield [replace(task, outputs=own) for task, own in zip(tasks, outputs, strict=True)]
+            for task, own in zip(tasks, outputs, strict=True):
+                yield replace(task, outputs=own)
 
     async def _outputs(self, task: Task, page: TaskPage) -> TaskOutputs:
         attempt = task.result.deciding_attempt or _unrecorded_attempt(task.result)
@@ -87,8 +90,13 @@ class TaskListing:
             return missing_outputs(EXPIRED, attempt, has_judge=page.has_judge)
 
         def read() -> TaskOutputs:
-            log = log_path(self._logs, attempt.latest_pid)
-            return read_outputs(log, attempt, has_judge=page.has_judge, logged_bytes=logged_bytes)
+            return read_outputs(
+                log_path(self._logs, attempt.latest_pid),
+                attempt,
+                has_judge=page.has_judge,
+                logged_bytes=logged_bytes,
+                length_max=self._length_max,
+            )
 
         # The log of a job that only judged also has a copy of the attempt's, of unknown size.
         is_short = logged_bytes <= _INLINE_BYTES_MAX and attempt.latest_pid == attempt.pid
@@ -102,11 +110,13 @@ class TaskListing:
             owner, query = member_name(self._name, task.index), {"result": attempt.latest_result_id}
         parts = internal_get(self._request.scope, f"{API}/processes/{owner}/logs", urlencode(query))
         decoder = FrameDecoder()
+        splitter = LogSplitter(attempt, has_judge=has_judge, length_max=self._length_max)
         try:
-            frames = [frame async for part in parts for frame in decoder.feed(part)]
+            async for part in parts:
+                splitter.add(decoder.feed(part))
         except MaxwellError as error:
             return missing_outputs(error.message, attempt, has_judge=has_judge)
-        return split_log(frames, attempt, has_judge=has_judge)
+        return splitter.finish()
 
 
 def _unrecorded_attempt(result: TaskResult) -> TaskAttempt | None:

@@ -15,9 +15,15 @@ from maxwell.api.log_files import STDERR, STDOUT, LogWriter
 from maxwell.api.task_outputs import JUDGE_START, judging_notice
 from maxwell.api.transcript_log import TRANSCRIPTS_STREAM
 from maxwell.daemon.rpc.messages import LogAppended
+from maxwell.daemon.storage.attempt_log import (
+    ANSWER_BYTES_MAX,
+    ANSWER_TOO_LONG,
+    OutputEnds,
+    answer_lost,
+    has_answer,
+)
 from maxwell.daemon.storage.audit_log import OMITTED_EVENTS, with_short_name
 from maxwell.daemon.storage.judge_input import (
-    NOT_LOGGED,
     OUTPUT_GONE,
     OutputLostError,
     copy_kept_stdout,
@@ -86,6 +92,7 @@ class DaemonJournal(Journal):
         self._channel = channel
         self._persistent = persistent
         self._unlogged: list[CallEvent] = []
+        self._error_ends = defaultdict[int, OutputEnds](OutputEnds)
         persistent.log_calls = self.flush
         self._process_table: ProcessTable | None = None
         if records is not None:
@@ -175,26 +182,56 @@ class DaemonJournal(Journal):
         if entry is None:
             return
         self.copy_kept_logs(entry)
-        contents = [data]
         if entry.judge.output is not None:
-            logged = entry.judge.output.add(data)
-            if entry.is_batch_job:
-                entry.stdout_bytes -= len(data) - len(logged)  # A log with fewer is damaged.
-                if not logged:
-                    return
-                contents = [logged]
-            if not self.logs.has_stderr(entry.number):
-                contents.insert(0, JUDGE_START)
+            entry.judge.output.add(data)
         elif stream == "stderr":
             watch_errors(entry, data, is_function=bool(function_of(entry.config.command)))
-        self._write_output(t_ns, entry, STDOUT if stream == "stdout" else STDERR, *contents)
+        if not has_answer(entry):
+            self._write_output(t_ns, entry, STDOUT if stream == "stdout" else STDERR, data)
+            return
+        is_answer = stream == "stdout" and entry.judge.output is None
+        logged_bytes = (self._log_answer if is_answer else self._log_errors)(t_ns, entry, data)
+        entry.stdout_bytes -= len(data) - logged_bytes  # A log with fewer is damaged.
 
-    def _write_output(self, t_ns: int, entry: ProcessEntry, stream: int, *contents: bytes) -> None:
+    def _log_answer(self, t_ns: int, entry: ProcessEntry, data: bytes) -> int:
+        """Returns how many of the bytes the log should have."""
+        kept = data[: max(0, ANSWER_BYTES_MAX - self.logs.stdout_bytes(entry.number))]
+        self.logs.attach(entry.number)
+        if kept and not self._write_output(t_ns, entry, STDOUT, kept):
+            entry.judge.answer_failure = answer_lost(self.logs.write_errors[entry.number])
+        if len(kept) < len(data):
+            entry.judge.answer_failure = ANSWER_TOO_LONG
+        return len(kept)
+
+    def _log_errors(self, t_ns: int, entry: ProcessEntry, data: bytes) -> int:
+        """Returns how many bytes of a command's stderr, or of a judge's output, it has logged."""
+        ends = self._error_ends[entry.number]
+        if (first := ends.add(data)) and not self._write_errors(t_ns, entry, first):
+            ends.take_back(first)
+            return 0
+        return len(first)
+
+    def _write_errors(self, t_ns: int, entry: ProcessEntry, data: bytes) -> bool:
+        if entry.judge.output is None or self.logs.has_stderr(entry.number):
+            return self._write_beside_answer(t_ns, entry, data)
+        return self._write_beside_answer(t_ns, entry, JUDGE_START, data)
+
+    def _write_beside_answer(self, t_ns: int, entry: ProcessEntry, *contents: bytes) -> bool:
+        """Appends to stderr. A failure leaves no note, which would mean a gap in the answer."""
+        had_gap = entry.number in self.logs.write_errors
+        self.logs.attach(entry.number)
+        is_written = self._write_output(t_ns, entry, STDERR, *contents)
+        if not had_gap:
+            self.logs.write_errors.pop(entry.number, None)
+        return is_written
+
+    def _write_output(self, t_ns: int, entry: ProcessEntry, stream: int, *contents: bytes) -> bool:
         length = self.logs.write(entry.number, stream, *contents)
-        if length is not None:
+        if length is None:
+            self._warn_of_gap(t_ns, entry, "log", self.logs.write_errors[entry.number])
+        else:
             self._channel.put(LogAppended(entry.number, length), can_wait=entry.is_local_batch_job)
-        elif (why := self.logs.write_errors.get(entry.number)) is not None:
-            self._warn_of_gap(t_ns, entry, "log", why)
+        return length is not None
 
     def _warn_of_gap(self, t_ns: int, entry: ProcessEntry, log: str, why: str) -> None:
         """The log itself gets a note only if a later write succeeds."""
@@ -216,28 +253,20 @@ class DaemonJournal(Journal):
         entry.judge.output = JudgeOutput(filter(None, directories), config.grade)
         # Otherwise the mark waits for the judge's first output, so that a silent job has no log.
         if self.logs.has_stderr(entry.number):
-            self.logs.write(entry.number, STDERR, JUDGE_START)
+            self._write_beside_answer(0, entry, JUDGE_START)
         return copy
 
     def _copy_stdout(self, entry: ProcessEntry, copy: IO[bytes]) -> str:
         """Writes a judge's input, and returns its digest."""
         if (kept := entry.job.kept) is not None:
             try:
-                copied = copy_kept_stdout(kept, copy)
+                return copy_kept_stdout(kept, copy)
             except OutputLostError as error:
                 entry.judge.loss = error.strerror or OUTPUT_GONE
                 raise
-        elif entry.number in self.logs.write_errors:
-            raise OutputLostError(NOT_LOGGED)
-        else:
-            usage = entry.job.earlier_usage
-            assert usage is not None, "BUG: a judge without a command"
-            copied = copy_stdout(
-                self.logs.path(entry.number), copy, logged_bytes=usage.stdout_bytes
-            )
-        if not copied.has_beginning:
-            entry.warnings.append("its output exceeded the log, so its judge got only the end")
-        return copied.digest
+        usage = entry.job.earlier_usage
+        assert usage is not None, "BUG: a judge without a command"
+        return copy_stdout(self.logs.path(entry.number), copy, logged_bytes=usage.stdout_bytes)
 
     def copy_kept_logs(self, entry: ProcessEntry) -> None:
         """Begins the logs of a job that runs only a judge with those of its attempt, once.
@@ -255,19 +284,19 @@ class DaemonJournal(Journal):
             self.logs.begin_with(entry.number, Path(kept.log))
             if not self.logs.has_begun(entry.number):
                 self.logs.write_errors.setdefault(entry.number, OUTPUT_GONE)
-        notice = judging_notice(kept.number)
-        if (length := self.logs.write(entry.number, STDERR, notice)) is not None:
-            self._channel.put(LogAppended(entry.number, length), can_wait=True)
+        self._write_beside_answer(0, entry, judging_notice(kept.number))
 
     def end_output(self, t_ns: int, process: str) -> None:
         """Completes an exited process's logs, and drops their in-memory state."""
         self.flush()
         entry = None if self._process_table is None else self._process_table.by_name.get(process)
-        if entry is not None and not entry.judge.is_next:
+        if entry is None:
+            return
+        ends = self._error_ends.pop(entry.number, None)
+        if ends and (end := ends.end()) and self._write_errors(t_ns, entry, end):
+            entry.stdout_bytes += len(end)
+        if not entry.judge.is_next:
             self.copy_kept_logs(entry)
-            judge = entry.judge.output
-            if entry.is_batch_job and judge is not None and (end := judge.unlogged_end()):
-                self._write_output(t_ns, entry, STDERR, end)
             self.logs.forget(entry.number)
             self.calls.forget(entry.number)
             self.transcript_logs.forget(entry.number)

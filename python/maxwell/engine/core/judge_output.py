@@ -17,8 +17,6 @@ TAIL_LENGTH_MAX: Final = 300
 DIGEST_LENGTH: Final = 16
 END_BYTES_MAX: Final = 16 << 10
 """Leaves room for a long message after the line that names an error."""
-_LOGGED_BYTES_MAX: Final = 1 << 20
-"""With more, a judge that passes on an answer's output could displace that answer from the log."""
 _LINE_BYTES_MAX: Final = 64 << 10
 """A longer line is digested in parts, so a path that spans two of them is not ignored."""
 _DURATION: Final = re.compile(rb" in \d+\.\d+s\b")
@@ -44,17 +42,13 @@ class JudgeOutput:
         self._hash = hashlib.sha256()
         self._open_line = b""
         self.end = b""
-        self._size_bytes = 0
         self.grade_reader: GradeReader | None = None
         if grade_pattern:
             from maxwell.engine.core import grade_reader
 
             self.grade_reader = grade_reader.GradeReader(grade_pattern)
 
-    def add(self, data: bytes) -> bytes:
-        """Takes in some output, and returns the part that a batch's job logs at once."""
-        logged = data[: max(0, _LOGGED_BYTES_MAX - self._size_bytes)]
-        self._size_bytes += len(data)
+    def add(self, data: bytes) -> None:
         if self.grade_reader is not None:
             self.grade_reader.add(data)
         self.end = (self.end + data)[-END_BYTES_MAX:]
@@ -64,14 +58,6 @@ class JudgeOutput:
             end = len(pending)
         self._hash.update(self._normalized(pending[:end]))
         self._open_line = pending[end:]
-        return logged
-
-    def unlogged_end(self) -> bytes:
-        """Returns the end of what `add` has held back, after a note on any that is left out."""
-        held_bytes = max(0, self._size_bytes - _LOGGED_BYTES_MAX)
-        if (omitted_bytes := held_bytes - len(self.end)) > 0:
-            return f"\n[maxwell: {omitted_bytes:,} bytes omitted]\n".encode() + self.end
-        return self.end[len(self.end) - held_bytes :]
 
     def tail(self) -> str:
         """Returns the end of the output as one printable line, with a traceback's last frame."""

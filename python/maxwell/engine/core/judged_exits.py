@@ -38,6 +38,8 @@ class JudgeState:
         self.answer_digest = ""
         self.answer_start = b""
         """The beginning of the judge's input."""
+        self.answer_failure: ExitStatus | None = None
+        """Set if the log lacks some of the command's standard output, which no judge may see."""
         self.loss = ""
         """Why the output of a kept attempt cannot be judged, now or later."""
         self.output: JudgeOutput | None = None
@@ -89,7 +91,7 @@ def _with_error(entry: ProcessEntry, status: ExitStatus, output: bytes) -> ExitS
 
 def is_judged_next(entry: ProcessEntry, status: ExitStatus) -> bool:
     """Returns whether a judge will continue a job whose command has ended with `status`."""
-    if not entry.config.judge or entry.job.judged_exit is not None:
+    if not entry.config.judge or entry.job.judged_exit is not None or entry.judge.answer_failure:
         return False
     return _decide(entry, status, is_node_stopping=False) == "judge"
 
@@ -99,6 +101,8 @@ def apply_judge(entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | 
 
     `stopping` is `Engine.stopping`.
     """
+    if entry.judge.answer_failure and rules.needs_judge(status, is_judge=False):
+        return entry.judge.answer_failure
     if entry.judge.function_error and (status.cause, status.exit_code) == ("exited", 1):
         status = rules.raised_status(status, entry.judge.function_error)
     status = _with_setback(entry, _with_error(entry, status, entry.judge.errors))

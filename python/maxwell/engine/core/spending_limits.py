@@ -105,6 +105,8 @@ def stop_status(entry: ProcessEntry, now_ns: int) -> ExitStatus | None:
     """Returns the exit status of a running command if a limit requires it to stop."""
     if status := energy_exhausted(entry):
         return status
+    if (status := entry.judge.answer_failure) and status.cause == "output_max":
+        return status
     # `maxwell fund` extends a default budget, so a pausable job pauses at the end of it.
     if entry.config.on_broke != "pause" and has_spent_default_budget(entry):
         return out_of_funds(
