@@ -325,3 +325,10 @@ def test_function_that_judges_unwritten_work_gives_a_verdict():
     write({"tasks.csv": REQUESTS})
     batch = maxwell.run_batch(["echo", "{prompt}"], "tasks.csv", judge=judge, workdir="work/{id}")
     assert [row["score"] for row in batch.rows()] == ["unsolved"] * 4
+
+
+def test_unwritten_work_does_not_vouch_for_a_broken_judge():
+    write({"tasks.csv": REQUESTS, "judge.py": "open('solution.py')\nopen('cases.json')"})
+    command = ("sh", "-c", "test $0 = a || touch solution.py", "{id}")
+    done = run("--workdir=work/{id}", "--parallel=1", "--", *command)
+    assert column("score") == ["unsolved", "unscored", "unscored", "unscored"], done.err

@@ -116,7 +116,7 @@ def test_error_of_python(tmp_path, code, line, kind):
         ("set -u; echo $NO_KEY", "variable"),
         ("missing", "setup"),
         ("grep a /missing", "crash"),
-        ("grep a missing.txt", "answer"),
+        ("grep a missing.txt", "work"),
     ],
 )
 def test_error_of_shell(script, kind):

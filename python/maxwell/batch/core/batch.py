@@ -402,7 +402,8 @@ class Batch:
 
     def _check_judge(self, attempt: TaskAttempt, exited: Process | None) -> None:
         cursor = self.cursor
-        judging = None if exited is None else exited.judging
+        # A judge that finds no work has not shown that it can judge any.
+        judging = None if exited is None or exited.error_kind == "work" else exited.judging
         if judging and judging.has_verdict and attempt.obstacle != "crash":
             self.note_verdict(attempt)
         elif cursor.new_judge_check is not None:  # The judge may have reached its limit twice.

@@ -64,7 +64,8 @@ class CrashStops:
             crash = None if ran_to_its_end else command_crash(batch.config, exited)
             if self._add(self._key(index, attempt.step), index, crash, earlier):
                 return with_attempt(result, withheld(attempt, is_judge=False))
-        tests_judge = attempt.verdict == "solved" or (has_verdict and ran_to_its_end)
+        had_work = ran_to_its_end and exited.error_kind != "work"
+        tests_judge = attempt.verdict == "solved" or (has_verdict and had_work)
         if exited.judging and tests_judge and self._add(JUDGE, index, judge_crash(exited), earlier):
             return with_attempt(result, withheld(attempt, is_judge=True))
         return result

@@ -163,7 +163,7 @@ def _kind(line: str, output: str, exit_code: int, answer: str, *, is_crash: bool
     if _has_run_answer(output, answer) or (was_caught and _CODE_ERROR.match(line)):
         return "answer"
     if _MISSING_WORK.match(line):
-        return "answer"
+        return "work"
     if frames and _READS_ARGUMENT.search(frames[-1][1]) and _ARGUMENT_ERROR.match(line):
         return "setup"
     names_variable = _MISSING_VARIABLE.search(line) and (is_crash or not _ADVICE.search(line))
