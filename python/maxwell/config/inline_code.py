@@ -9,11 +9,12 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+PYTHON: Final = re.compile(r"(python|pypy)[\d.]*t?")
 _SHELL: Final = re.compile(r"(a|ba|da|k|mk|z)?sh")
 _SHELL_OPTION_WITH_VALUE: Final = re.compile(r"[-+][a-zA-Z]*[oO]|--rcfile|--init-file")
 _CODE_OPTIONS: Final = (
-    (re.compile(r"(python|pypy)[\d.]*|fish|t?csh"), re.compile(r"-[a-zA-Z]*c")),
-    (re.compile(r"node(js)?|bun"), re.compile(r"-[ep]+|--eval|--print")),
+    (re.compile(rf"{PYTHON.pattern}|fish|t?csh"), re.compile(r"-[a-zA-Z]*c")),
+    (re.compile(r"node(js)?|tsx|ts-node|deno|bun"), re.compile(r"-[ep]+|--eval|--print")),
     (re.compile(r"perl|ruby|lua|julia|Rscript"), re.compile(r"-[a-z]*[eE]")),
     (re.compile(r"php"), re.compile(r"-r")),
 )
@@ -74,11 +75,16 @@ def stdin_interpreter(words: Sequence[str]) -> str:
     ('python3', '')
     """
     for position, name in enumerate(map(os.path.basename, words)):
-        if is_shell(name) or any(names.fullmatch(name) for names, _ in _CODE_OPTIONS):
+        if is_interpreter(name):
             rest = words[position + 1 :]
             script = next((word for word in rest if word in {"-", "-s"} or word[:1] != "-"), "-")
             return name if script in {"-", "-s"} else ""
     return ""
+
+
+def is_interpreter(program: str) -> bool:
+    name = os.path.basename(program)
+    return is_shell(name) or any(names.fullmatch(name) for names, _ in _CODE_OPTIONS)
 
 
 def is_shell(program: str) -> bool:

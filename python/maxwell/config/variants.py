@@ -111,6 +111,11 @@ def variant_numbers(vary: Vary) -> list[int]:
     return [numbers.setdefault(row[:width], len(numbers)) for row in product(*vary.values())]
 
 
+def variant_of(numbers: Sequence[int], index: int) -> int:
+    """Returns the variant of the row that has an index, or a turn, given `variant_numbers`."""
+    return numbers[(index - 1) % len(numbers)]
+
+
 def has_repetitions(vary: Vary) -> bool:
     return REPETITION in vary or any(len(set(values)) < len(values) for values in vary.values())
 

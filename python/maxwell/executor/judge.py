@@ -11,8 +11,10 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.config.inline_code import is_interpreter
 from maxwell.config.schema import DirConfig
 from maxwell.errors import ConfigError
+from maxwell.executor.judge_only import list_files, real
 from maxwell.executor.judge_script import judge_script
 
 if TYPE_CHECKING:
@@ -21,16 +23,15 @@ if TYPE_CHECKING:
     from maxwell.config.schema import ProcessConfig
 
 EXIT_CODE_VARIABLE: Final = "MAXWELL_EXIT_CODE"
-_INTERPRETER: Final = re.compile(r"(.*/)?((ba|z)?sh|python[\d.]*|node|perl|ruby)")
 _MODIFIER: Final = re.compile(r"\w+=.*|exec|-e?[uxB]+")
 """Words that may precede a program or its script."""
+_SUBCOMMANDS: Final = ("run", "test", "task", "eval")
+"""Those of Deno and Bun."""
 _OWN_DIRECTORY: Final = "give the job a directory of its own with --workdir"
 
 
 def judge_config(job: ProcessConfig, exit_code: int) -> ProcessConfig:
     """Returns what a driver launches as a job's judge. Its stdout joins its stderr."""
-    from maxwell.executor.judge_only import list_files
-
     script, env = judge_script(job)
     return replace(
         job,
@@ -61,7 +62,7 @@ def check_judge(
     _check_syntax(job.judge)
     if job.folder == job.judge_folder == Path("/"):
         return []  # The node that has the carried directory checks the files.
-    home, words = _real(job.judge_folder), script_words(job.judge)
+    home, words = real(job.judge_folder), script_words(job.judge)
     cwd = job.folder / "{task}" if has_task_directories or job.attempts_folder else job.folder
     writable = _writable(replace(job, folder=cwd))
     named = _named_script(words)
@@ -75,15 +76,15 @@ def check_judge(
         _check_program(named, job, cwd, home, os.R_OK if program[1:] else os.X_OK)
     if not job.confine:
         return []
-    check_directories(_judge_mounts(replace(job, folder=cwd)), _real(cwd), os.environ)
+    check_directories(_judge_mounts(replace(job, folder=cwd)), real(cwd), os.environ)
     is_exposed = any(map(home.is_relative_to, writable))
     # Elsewhere, a file among the arguments is the work to be judged.
     for word in words if is_exposed else program:
         is_named = bool(named) and word == named
         if not (os.path.isfile(path := cwd / word) or is_named):  # The job could create it.
             continue
-        real, links = resolve_symlinks(path)
-        if any(one.is_relative_to(root) for one in (real, *links) for root in writable):
+        target, links = resolve_symlinks(path)
+        if any(one.is_relative_to(root) for one in (target, *links) for root in writable):
             hint = f"keep the judge's files outside the job's directories: {separation_hint}"
             if not (is_exposed or os.path.exists(home / word)):
                 hint = f"there is no {home / word}; to run a file of the job, write '$PWD/{word}'"
@@ -110,7 +111,7 @@ def _program(words: Sequence[str]) -> list[str]:
     command = [word for word in words if not _MODIFIER.fullmatch(word)]
     if command[:2] == ["uv", "run"]:
         command = ["python", *command[2:]] if "".join(command[2:3]).endswith(".py") else command[2:]
-    is_script = len(command) > 1 and bool(_INTERPRETER.fullmatch(command[0]))
+    is_script = len(command) > 1 and is_interpreter(command[0]) and command[1] not in _SUBCOMMANDS
     return command[: 1 + is_script]
 
 
@@ -124,7 +125,7 @@ def _check_syntax(script: str) -> None:
 
 
 def _check_program(word: str, job: ProcessConfig, cwd: Path, home: Path, mode: int) -> None:
-    path = _real(cwd / word)
+    path = real(cwd / word)
     if os.path.isabs(word):
         is_on_host = path.is_relative_to(home) or not job.confine
         if is_on_host and not (os.path.isfile(path) and os.access(path, mode)):
@@ -139,12 +140,12 @@ def _judge_mounts(job: ProcessConfig) -> list[DirConfig]:
     """Returns the submitted directory, read-only, if a judge in a VM names a path in it."""
     if not job.vm or job.judge_folder is None:
         return []
-    home, words = _real(job.judge_folder), script_words(job.judge)
+    home, words = real(job.judge_folder), script_words(job.judge)
     if any(map(home.is_relative_to, _writable(job))):
         return []
     paths = [Path(word[word.index("/") :]) for word in words if "/" in word]
     # The submitter's $PWD may lead through a link.
-    names = {name for path in paths for name in (path, *path.parents) if _real(name) == home}
+    names = {name for path in paths for name in (path, *path.parents) if real(name) == home}
     if str(home) in job.judge or any(word.startswith("../") for word in words):
         names.add(home)
     names -= {entry.host for entry in job.dirs}
@@ -153,7 +154,7 @@ def _judge_mounts(job: ProcessConfig) -> list[DirConfig]:
 
 def _writable(job: ProcessConfig) -> list[Path]:
     paths = (job.folder, *(entry.host for entry in job.dirs if not entry.read_only))
-    return [_real(path) for path in paths if path is not None]
+    return [real(path) for path in paths if path is not None]
 
 
 def script_words(script: str) -> list[str]:
@@ -164,7 +165,3 @@ def script_words(script: str) -> list[str]:
         return list(lexer)
     except ValueError:  # A shell has more kinds of quoting.
         return script.split()
-
-
-def _real(path: Path) -> Path:
-    return Path(os.path.realpath(path))

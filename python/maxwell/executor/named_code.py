@@ -17,6 +17,7 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from maxwell.config.inline_code import PYTHON, is_interpreter, is_shell
 from maxwell.executor.confine.interpreter import find_program
 from maxwell.executor.javascript_modules import JAVASCRIPT_SUFFIXES, imported_files
 from maxwell.executor.python_modules import (
@@ -38,9 +39,6 @@ _TEST_DIRECTORIES_MAX: Final = 200
 """An argument of `pytest` may be any directory, such as the root."""
 _DEPTH_MAX: Final = 16
 """The limit on commands that start each other."""
-_PYTHON: Final = re.compile(r"(python|pypy)[\d.]*t?")
-_SHELL: Final = re.compile(r"(ba|da|k|z)?sh|source|\.")
-_INTERPRETER: Final = re.compile(r"node|tsx|ts-node|deno|bun|perl|ruby|php|lua|julia|Rscript")
 _TAKES_PROGRAM_FILE: Final = re.compile(r"[gm]?awk|sed|jq")
 _WRAPPER: Final = re.compile(
     r"env|exec|command|time|timeout|nice|nohup|setsid|stdbuf|xargs|npx"
@@ -109,15 +107,15 @@ class _Search:
             return
         place = place._replace(env=env, depth=place.depth + 1)
         name, arguments = os.path.basename(words[0]), words[1:]
-        if _SHELL.fullmatch(name):
+        if is_shell(name) or name in {"source", "."}:
             self._shell(arguments, place)
-        elif _PYTHON.fullmatch(name):
+        elif PYTHON.fullmatch(name):
             self._python(arguments, _prefix(words[0], place), place)
         elif name == "pytest":
             self._tests(arguments, place)
         elif name in {"uv", "poetry", "pdm", "pipenv"} and "run" in arguments:
             self._project_command(arguments, place)
-        elif _INTERPRETER.fullmatch(name):
+        elif is_interpreter(name):
             scripts = (place.path(word) for word in arguments if word != "run" and word[:1] != "-")
             if not {"-e", "-p", "--eval"} & {*arguments[:1]} and (script := next(scripts, None)):
                 self._interpreted(script)

@@ -18,7 +18,7 @@ from maxwell.batch.core.crash_checks import (
 )
 from maxwell.batch.core.follow_ups import after_verdict
 from maxwell.batch.core.template import step_count
-from maxwell.config.variants import variant_numbers
+from maxwell.config.variants import variant_numbers, variant_of
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.task_results import PIDS_MAX, TaskAttempt
 
@@ -44,8 +44,7 @@ class CrashStops:
         return variant_numbers(tasks.vary if tasks else {})
 
     def _key(self, index: int, step: int) -> int:
-        variant = self._variants[(index - 1) % len(self._variants)]
-        return variant * step_count(self._batch.config) + step
+        return variant_of(self._variants, index) * step_count(self._batch.config) + step
 
     def examine(
         self, index: int, before: TaskResult, result: TaskResult, exited: Process

@@ -20,7 +20,7 @@ from maxwell.batch.core.results import NOT_RUN, Command, is_unstarted
 from maxwell.batch.core.scores import scores_of
 from maxwell.batch.core.template import step_count
 from maxwell.batch.core.total import Spending, describe_shortfall
-from maxwell.config.variants import original_task, pilot_rows, variant_numbers
+from maxwell.config.variants import original_task, pilot_rows, variant_numbers, variant_of
 from maxwell.errors import ConfigError, NodeError
 from maxwell.records.pick import Goal, Pick
 
@@ -102,7 +102,7 @@ def _renewed_tasks(cursor: BatchCursor, vary: Vary, results: dict[int, TaskResul
     discarded = defaultdict[int, set[int]](set)
     declining: set[int] = set()
     for index in sorted(results, key=cursor.turn_of):
-        variant = numbers[(index - 1) % len(numbers)]
+        variant = variant_of(numbers, index)
         if _has_only_discarded_tries(results[index]):
             discarded[variant].add(index)
         elif variant in discarded and results[index].score != "unscored":

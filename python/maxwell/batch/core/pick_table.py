@@ -10,11 +10,12 @@ stopped from outside, as by a kill or a shared limit, is left out.
 
 from __future__ import annotations
 
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.batch.core.fair_chance import ANSWERS
-from maxwell.config.variants import variant_numbers
+from maxwell.config.variants import variant_numbers, variant_of
 from maxwell.records.scored_runs import for_pick, scored_run, unscored_try
 
 if TYPE_CHECKING:
@@ -100,6 +101,7 @@ class PickTable:
 
     def __init__(self, vary: Vary) -> None:
         self._numbers = variant_numbers(vary)
+        self.variant_of: Final = partial(variant_of, self._numbers)
         self.rows_per_task: Final = len(self._numbers)
         self.columns: Final = [Column() for _ in range(max(self._numbers) + 1)]
         for offset, number in enumerate(self._numbers):
@@ -109,10 +111,6 @@ class PickTable:
         """The rows that have ended, by turn. None stands for an unscored one."""
         self._errors: dict[int, ScoredRun | None] = {}
         """Those of them that an error has left unscored, each with its `unscored_try`."""
-
-    def variant_of(self, turn: int) -> int:
-        """Returns the variant of the row that has a turn, or an index."""
-        return self._numbers[(turn - 1) % self.rows_per_task]
 
     def record(self, turn: int, result: TaskResult) -> bool:
         """Takes up a row's latest result, and returns whether its column may have changed."""

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.batch.code_digests import found_code
 from maxwell.batch.core.versions import TrackedCode, describe_files, has_answer, has_verdict
-from maxwell.config.variants import variant_numbers
+from maxwell.config.variants import variant_numbers, variant_of
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -94,7 +94,7 @@ class CodeChange:
             return list(results.values())
         spared = {n for n, files in enumerate(variant_files) if {*files}.isdisjoint(changed)}
         numbers = variant_numbers(vary)
-        return [one for n, one in results.items() if numbers[(n - 1) % len(numbers)] not in spared]
+        return [one for n, one in results.items() if variant_of(numbers, n) not in spared]
 
 
 def _if_changed(found: Code, earlier: Code | None) -> Code | None:
