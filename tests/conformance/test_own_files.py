@@ -332,3 +332,15 @@ def test_unwritten_work_does_not_vouch_for_a_broken_judge():
     command = ("sh", "-c", "test $0 = a || touch solution.py", "{id}")
     done = run("--workdir=work/{id}", "--parallel=1", "--", *command)
     assert column("score") == ["unsolved", "unscored", "unscored", "unscored"], done.err
+
+
+@pytest.mark.parametrize(
+    ("name", "score"),
+    [("checksum.py", "unsolved"), ("sales.csv", "unscored"), ("config.json", "unscored")],
+)
+def test_input_that_a_judge_lacks_is_no_work(name, score):
+    prompts = "".join(f"{n},Write checksum.py for sales.csv.\n" for n in "abcd")
+    write({"tasks.csv": f"id,prompt\n{prompts}", "data/sales.csv": ""})
+    write({"agent.py": "import os\nos.path.exists('config.json')", "judge.py": f"open({name!r})"})
+    done = run("--workdir=work/{id}", "--", "python3", "agent.py", "{prompt}")
+    assert column("score") == [score] * 4, done.err

@@ -7,11 +7,13 @@ import re
 import sys
 from contextlib import suppress
 from functools import cached_property
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.shell_quoting import with_variables
 from maxwell.config.tasks import VARIABLE_PREFIX
+from maxwell.executor.confine.env_secret_masking import DIRECTORIES_MAX
 from maxwell.executor.judge_only import real, without_judge_columns
 from maxwell.executor.named_code import named_code
 from maxwell.executor.own_files.file_sets import (
@@ -33,6 +35,7 @@ TEST_RUNNER: Final = re.compile(r"\b(pytest|unittest)\b")
 _TESTS: Final = re.compile(r"tests?|(test_.*|.*_test|conftest)\.py|pytest\.ini")
 _WORK_NAME: Final = re.compile(r"(solution|submission|out(put)?|result|program|prediction)s?\b")
 _JUDGE_NAME: Final = re.compile(r"test|check|judge|grade|eval|expect|key|gold|truth|answers")
+_JUDGE_WORD: Final = re.compile(rf"(?<![a-z])({_JUDGE_NAME.pattern})(s|ed)?(?![a-z])")
 _VALUE_LENGTH_MAX: Final = 128
 
 
@@ -116,9 +119,23 @@ class Ownership:
         return [self.folder, *given] if self.job.confine else []
 
     def is_asked_for(self, name: str) -> bool:
-        """Returns whether the job is to write a relative path. A task may mention its tests too."""
-        is_judges = _JUDGE_NAME.search(name) and name not in self._written
-        return not is_judges and self._is_work(self.judge_home / name)
+        """Returns whether the job is to write a relative path, which is no input and no test."""
+        if not self._is_work(self.judge_home / name):
+            return False
+        if name in self._written or _WORK_NAME.match(name):
+            return True
+        if _JUDGE_WORD.search(name) or name in map(os.path.normpath, self.command_paths.read):
+            return False
+        return os.path.basename(name) not in self._given_names()
+
+    def _given_names(self) -> Iterator[str]:
+        """Yields the names of the files in the project and in `--dir`, but not in any attempt."""
+        ways = {self.folder, *self.folder.parents}
+        for root in (self.project, *(real(entry.host) for entry in self.job.dirs)):
+            yield root.name
+            for directory, below, names in islice(os.walk(root), DIRECTORIES_MAX):
+                below[:] = (n for n in below if n[0] != "." and Path(directory, n) not in ways)
+                yield from names
 
     @cached_property
     def _all_judge_code(self) -> Files:
