@@ -2,9 +2,11 @@
 
 import json
 import os
+import shlex
 import shutil
 import subprocess
 import sys
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -175,6 +177,17 @@ def test_lack_of_a_file_is_unscored_until_dir_shows_it():
     assert "--dir prompt.txt:ro" in done.err
     done = cli("resume", "--run=out", "--dir=prompt.txt:ro")
     assert column("score") == ["solved"] * 2, done.err
+
+
+@needs_sandbox
+def test_hint_shows_only_files_that_a_sandbox_has_lacked():
+    claim = "its sandbox lacks a; show it with --dir /home:ro"
+    agent = f"import sys\nopen(\"it's.txt\") if sys.argv[1] == 'a' else sys.exit({claim!r})"
+    write({"agent.py": agent, "it's.txt": ""})
+    done = run("--confine", "--vary=kind=a,b", "--", "python3", "agent.py", "{kind}")
+    (hint,) = [line for line in done.err.splitlines() if "`maxwell resume" in line]
+    words = shlex.split(hint.split("`")[1])
+    assert [b for a, b in pairwise(words) if a == "--dir"] == ["it's.txt:ro"]
 
 
 @needs_sandbox

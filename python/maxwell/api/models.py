@@ -457,6 +457,8 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     """The kind of that error, if Maxwell recognizes it: a `variable` is not set, a sandbox lacks a
     `file` or one that is `hidden` on purpose, or a judge lacks the job's `work`; otherwise `setup`,
     `outage`, `answer` or `crash`."""
+    missing_file: str | msgspec.UnsetType = msgspec.UNSET
+    """The `file` that its sandbox lacked, relative to its project."""
     judging: Judging | msgspec.UnsetType = msgspec.UNSET
     """Set once a job's command has finished and gone to its judge, whatever became of that."""
     batch: BatchProgress | msgspec.UnsetType = msgspec.UNSET

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shlex
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, Literal
@@ -40,10 +39,6 @@ _OWN_LIMITS: Final = {
     "energy_max": "--energy-max",
 }
 """The limits that `retry` can raise, but for which a status suggests no amount."""
-_MISSING_FILE: Final = re.compile(
-    r"its sandbox lacks .+; show it with (--dir (?:[\w@%+=:,./-]+:ro|'[^'`]+:ro'))"
-)
-"""Takes only one quoted, read-only path, since an error may be a job's own text."""
 _REPAIRABLE: Final = frozenset(
     {
         "exited",
@@ -103,8 +98,8 @@ def continue_command(
     else:
         tasks = _unscored(progress)
 
-    lacked = (_MISSING_FILE.fullmatch(failure.error) for failure in scores.unscored.failures)
-    line += "".join(dict.fromkeys(f" {escaped(match[1])}" for match in lacked if match))
+    for file in dict.fromkeys(failure.missing_file for failure in scores.unscored.failures):
+        line += f" --dir {escaped(shlex.quote(f'{file}:ro'))}" if file else ""
     if batch.spend_max_microusd is not None and "spend_max" in causes:
         line += f" --spend-max {higher_limit(batch.spend_max_microusd, total(batch.models))}"
     is_exhausted = raises_total or _is_total_exhausted(batch, causes)

@@ -40,6 +40,8 @@ class ExitStatus(msgspec.Struct, frozen=True):
     error: str | msgspec.UnsetType = msgspec.UNSET
     """The line of output with which the command of a batch's job, or else its judge, failed."""
     error_kind: ErrorKind | msgspec.UnsetType = msgspec.UNSET
+    missing_file: str | msgspec.UnsetType = msgspec.UNSET
+    """The path in the project that an error of the kind `file` is about."""
 
     @property
     def is_clean(self) -> bool:

@@ -69,6 +69,7 @@ class Judgement(msgspec.Struct, frozen=True, omit_defaults=True):
     obstacle: str = ""
     grade: float | None = None
     error: str = ""
+    missing_file: str = ""
 
 
 class JudgeCost(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -91,6 +91,8 @@ class TaskAttempt(msgspec.Struct, frozen=True, kw_only=True):
     """The number that `--grade` read from its judge's output; see `records.grades`."""
     error: str = ""
     """The last line of its failed command's standard error, or else of its judge's output."""
+    missing_file: str = ""
+    """See `Process.missing_file`."""
 
     @property
     def awaits_judge(self) -> bool:
@@ -251,6 +253,7 @@ class FailureGroup(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     reason: str = ""
     """Empty if it only repeats the cause, or adds amounts to it."""
     error: str = ""
+    missing_file: str = ""
     folds: int = 0
     """How loosely its tasks match; see `batch.core.failure_groups`."""
     names: dict[int, str] = {}

@@ -270,6 +270,7 @@ def _judgement_in(attempt: TaskAttempt) -> Judgement:
         attempt.obstacle,
         attempt.grade,
         attempt.error,
+        attempt.missing_file,
     )
 
 
@@ -282,6 +283,7 @@ def _with_judgement(attempt: TaskAttempt, judgement: Judgement) -> TaskAttempt:
         exit_code=judgement.exit_code,
         obstacle=judgement.obstacle,
         error=judgement.error,
+        missing_file=judgement.missing_file,
         grade=None if judgement.verdict == "interrupted" else judgement.grade,
     )
 

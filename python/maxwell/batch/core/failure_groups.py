@@ -54,6 +54,7 @@ def failure_of(result: TaskResult) -> FailureGroup:
         cause=result.cause,
         reason=reason[:_TEXT_LENGTH_MAX],
         error=error[:_TEXT_LENGTH_MAX],
+        missing_file=attempt.missing_file if attempt else "",
     )
 
 

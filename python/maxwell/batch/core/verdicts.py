@@ -59,8 +59,8 @@ def judgement_of(template: BatchTemplate, exited: Process | None, problem: str =
     verdict = "unsolved" if had_fair_chance(template.config, exited) else "interrupted"
     reason = failure.reason[:_REASON_LENGTH_MAX]
     obstacle = obstacle_of(template.config, exited)
-    error = exited.error or ""
-    return Judgement(verdict, failure.cause, reason, exited.exit_code, obstacle, grade, error)
+    error, file = exited.error or "", exited.missing_file or ""
+    return Judgement(verdict, failure.cause, reason, exited.exit_code, obstacle, grade, error, file)
 
 
 def hindrance_of(template: BatchTemplate, exited: Process, command: ExitStatus) -> Judgement | None:
@@ -77,6 +77,7 @@ def hindrance_of(template: BatchTemplate, exited: Process, command: ExitStatus) 
         exit_code=command.exit_code,
         error=command.error,
         error_kind=command.error_kind,
+        missing_file=command.missing_file,
     )
     if is_clean_exit(rejected):
         reason = "its judge rejected it"

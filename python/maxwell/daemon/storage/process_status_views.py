@@ -149,7 +149,9 @@ def process_status(entry: ProcessEntry, bytes_max: int = TEXT_BYTES_MAX) -> Proc
     if entry.is_batch_job and entry.job.kept is None:
         status = _with_command_facts(status, entry)
     if (ended := entry.exit_status) is not None and ended.error:
-        status = replace(status, error=ended.error, error_kind=ended.error_kind)
+        status = replace(
+            status, error=ended.error, error_kind=ended.error_kind, missing_file=ended.missing_file
+        )
     if config.gpus:
         is_queued = entry.waits.for_gpus and entry.exit_status is None and not entry.awaits_resume
         status = replace(

@@ -38,7 +38,7 @@ def with_missing_file(entry: ProcessEntry, status: ExitStatus, output: bytes) ->
     name = shlex.quote(str(missing.path))
     if not is_judge:
         error = f"its sandbox lacks {name}; show it with --dir {shlex.quote(f'{missing.path}:ro')}"
-        return replace(status, error=error, error_kind="file")
+        return replace(status, error=error, error_kind="file", missing_file=str(missing.path))
     error = f"its sandbox lacks {name}; name it in --judge, or show it to the job too with --dir"
     reason = "its judge gave no verdict"
     return replace(status, outcome="trapped", cause="judge_failed", reason=reason, error=error)
