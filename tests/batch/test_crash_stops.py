@@ -109,6 +109,20 @@ def test_two_crashes(failure, error, score):
     assert scores(batch) == [score] * 2
 
 
+def test_judge_that_crashes_on_each_tasks_own_key_gives_no_score():
+    batch = new_batch(5, judge="check")
+    play(batch, lambda index: judge_crashed(f"KeyError: '{'k' * index}'", "crash"))
+    assert set(scores(batch)) == {"unscored"}
+
+
+def test_crash_after_a_failed_command_does_not_prove_the_judge():
+    batch = new_batch(3, judge="check")
+    failed = crashed(*NO_JSON)
+    failed = replace(failed, judging=replace(failed.judging, crash="KeyError"))
+    play(batch, lambda index: failed if index == 1 else judge_crashed(*NO_KEY))
+    assert scores(batch) == ["unsolved", "unscored", "unscored"]
+
+
 def test_first_verdict_after_a_resume_scores_the_answers_that_crash_the_judge():
     batch = new_batch(6, judge="check")
     play(batch, lambda _: judge_crashed(*NO_KEY))

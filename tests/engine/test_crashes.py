@@ -168,7 +168,11 @@ def test_error_in_the_code_of_an_answer_is_not_the_judges(tmp_path, program, ans
         ("raise ValueError(f'expected 18, got {answer.strip()}')", "17\n", "answer"),
         ("_, number = answer.split(':')", "17\n", "answer"),
         ("json.loads(answer)", "It is 18.\n", "answer"),
+        ("float(answer.replace('$', ''))", "about $5\n", "answer"),
         ("int('#### 18')", "18\n", "setup"),
+        ("int('1,000')", "1000\n", "setup"),
+        ("{}['Paris']", "Paris\n", "setup"),
+        ("int('\\nso it is 7')", "18\n", "setup"),
         ("int('#### 18')", "10\n", "setup"),
         ("raise ValueError('no rubric')", "18\n", "crash"),
         ("json.loads('#### 18')", "18\n", "crash"),
@@ -180,7 +184,8 @@ def test_judges_error_is_about_the_answer_only_if_it_can_be(tmp_path, code, answ
     command = [sys.executable, "-IS", tmp_path / "judge.py"]
     done = subprocess.run(command, input=answer, capture_output=True, text=True, check=False)
     start = answer[:END_BYTES_MAX]
-    assert error_of(done.stderr, done.returncode, start, is_cut=start != answer)[1] == kind
+    keys = ["#### 18", "1,000", "Paris"]
+    assert error_of(done.stderr, done.returncode, start, keys, is_cut=start != answer)[1] == kind
 
 
 @pytest.mark.parametrize("runner", ["pytest", "unittest"])

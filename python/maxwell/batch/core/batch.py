@@ -404,7 +404,9 @@ class Batch:
         cursor = self.cursor
         # A judge that finds no work has not shown that it can judge any.
         judging = None if exited is None or exited.error_kind == "work" else exited.judging
-        if judging and judging.has_verdict and attempt.obstacle != "crash":
+        # Neither has one that crashes after a failed command, which `crash_checks` ignores.
+        is_unexamined = bool(judging and judging.crash and not judging.command.is_clean)
+        if judging and judging.has_verdict and attempt.obstacle != "crash" and not is_unexamined:
             self.note_verdict(attempt)
         elif cursor.new_judge_check is not None:  # The judge may have reached its limit twice.
             cursor.new_judge_check = cursor.new_judge_check.after(attempt)

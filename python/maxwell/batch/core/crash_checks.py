@@ -48,6 +48,11 @@ class Crash(NamedTuple):
     def is_like(self, error: str) -> bool:
         return _PARTICULARS.sub("", self.error) == _PARTICULARS.sub("", error)
 
+    def has_type_of(self, other: Crash) -> bool:
+        """Ignores the message, which may quote a task's key, unless it quotes a name in code."""
+        name = self.error.partition(":")[0]
+        return name == other.error.partition(":")[0] and not _ABOUT_NAME.match(self.error)
+
     @property
     def is_lack(self) -> bool:
         """Whether something is missing, which may have another name for each task."""
@@ -76,7 +81,8 @@ class CrashCheck(msgspec.Struct, frozen=True, omit_defaults=True):
         if self.works or crash is None:
             return WORKS
         first = self.first or crash
-        if not (crash.is_like(first.error) or (crash.is_lack and first.is_lack)):
+        is_alike = crash.is_like(first.error) or (crash.is_lack and first.is_lack)
+        if not (is_alike or (is_unproven and crash.has_type_of(first))):
             return WORKS
         if earlier is None or not crash.is_like(earlier.error):
             is_counted = may_stop or self.crashes + 1 < CRASHES_MAX

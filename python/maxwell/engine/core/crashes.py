@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from maxwell.records.exit_status import ErrorKind
 
 ERROR_LENGTH_MAX: Final = 300
@@ -53,6 +55,7 @@ _READS_ARGUMENT: Final = re.compile("argv|environ")
 _UNQUOTED_PARSE_ERROR: Final = re.compile(r"ValueError: .*(?:to unpack|substring not found|empty)")
 _QUOTED: Final = re.compile(r"""(?<!\w)(?:'([^']*)'?|"([^"]*)"?)""")
 _QUOTED_LENGTH_MAX: Final = 40
+_ESCAPE: Final = re.compile(r"\\[nrt]")
 _ENVIRON_LOOKUP: Final = re.compile(
     r'^  File "(?:<frozen os>|[^"\n]*/os\.py)", line \d+, in __getitem__\n(?:    .*\n)*KeyError',
     re.MULTILINE,
@@ -118,11 +121,17 @@ def crash_of(output: str, exit_code: int) -> str:
 
 
 def error_of(
-    output: str, exit_code: int, answer: str | None = None, *, is_cut: bool = False
+    output: str,
+    exit_code: int,
+    answer: str | None = None,
+    keys: Sequence[str] = (),
+    *,
+    is_cut: bool = False,
 ) -> tuple[str, ErrorKind]:
     """Returns the printable line that states an error, which is usually the last, and its kind.
 
     `answer` is the input of a judge, which may have run it. If it `is_cut`, it is only the start.
+    `keys` are the values of the task that only the judge has.
 
     >>> error_of('  File "a.py", line 1, in <module>\\nImportError: x\\nSee the manual.\\n', 1)
     ('ImportError: x', 'setup')
@@ -139,7 +148,7 @@ def error_of(
     kind = _kind(line, output, exit_code, answer or "", is_crash=found is not None)
     if answer is None or found is None or _has_run_answer(output, answer):
         return line, kind
-    return line, _judges_kind(line, answer, is_cut=is_cut) or kind
+    return line, _judges_kind(line, answer, keys, is_cut=is_cut) or kind
 
 
 def _printable(line: str) -> str:
@@ -175,30 +184,28 @@ def _kind(line: str, output: str, exit_code: int, answer: str, *, is_crash: bool
     return "crash" if is_crash or (exit_code > 1 and _UNUSABLE.search(line)) else ""
 
 
-def _judges_kind(line: str, answer: str, *, is_cut: bool) -> ErrorKind:
+def _judges_kind(line: str, answer: str, keys: Sequence[str], *, is_cut: bool) -> ErrorKind:
     """Tells a judge's failure to read the answer from one to read its key. Empty if unclear."""
     name, _, message = line.partition(": ")
     if name.endswith("JSONDecodeError"):
         return "crash" if _is_json(answer) else ""
     if name not in {"ValueError", "KeyError"} or _UNQUOTED_PARSE_ERROR.match(line):
         return ""
-    text = _loosely(answer)
-    quoted = [_loosely("".join(found).partition("\\")[0]) for found in _QUOTED.findall(message)]
+    quoted = [_ESCAPE.sub(" ", "".join(found)).strip() for found in _QUOTED.findall(message)]
+    if len(quoted) == 1 and quoted[0] and quoted[0] in (key.strip() for key in keys):
+        return "setup"
+    text = _words(answer)
     if name == "KeyError":
-        return "answer" if quoted == [text] else ""
+        return "answer" if [*map(_words, quoted)] == [text] else ""
     if quoted:
-        return (
-            "answer"
-            if is_cut or any(one[:_QUOTED_LENGTH_MAX] in text for one in quoted)
-            else "setup"
-        )
-    shown = re.escape(text[:_QUOTED_LENGTH_MAX])
-    return "answer" if re.search(rf"(?<!\w){shown}", _loosely(message)) else "crash"
+        is_of_answer = is_cut or any(_words(one[:_QUOTED_LENGTH_MAX]) in text for one in quoted)
+        return "answer" if is_of_answer else "setup"
+    return "answer" if text[:_QUOTED_LENGTH_MAX] in _words(message) else "crash"
 
 
-def _loosely(text: str) -> str:
-    """Drops what a judge often changes before it parses an answer."""
-    return " ".join(text.casefold().replace(",", "").split())
+def _words(text: str) -> str:
+    """Keeps only letters and digits, because a judge often edits an answer before it parses it."""
+    return "".join(filter(str.isalnum, text.casefold()))
 
 
 def _is_json(text: str) -> bool:

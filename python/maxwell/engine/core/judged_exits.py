@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.batch.core import judge as rules
+from maxwell.config.tasks import variable_name
 from maxwell.engine.core.exit_facts import job_facts
 from maxwell.engine.core.host_kills import blamed_on_host, is_killed_outright
 from maxwell.engine.core.judge_output import END_BYTES_MAX
@@ -83,7 +84,10 @@ def _with_error(entry: ProcessEntry, status: ExitStatus, output: bytes) -> ExitS
     start, answer = entry.judge.answer_start, None
     if entry.job.judged_exit is not None:
         answer = redactor.output(start.decode(errors="replace"))
-    error, kind = error_of(text, status.exit_code, answer, is_cut=len(start) >= END_BYTES_MAX)
+    env = dict(entry.config.env)
+    keys = [env.get(variable_name(column), "") for column in entry.config.judge_only]
+    is_cut = len(start) >= END_BYTES_MAX
+    error, kind = error_of(text, status.exit_code, answer, keys, is_cut=is_cut)
     if not error:
         return status
     return with_missing_file(entry, replace(status, error=error, error_kind=kind), output)
@@ -206,6 +210,8 @@ def _apply_verdict(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) 
     if entry.is_batch_job and entry.judge.output is not None and not is_commands:
         status = rules.heeding_outage(_with_error(entry, status, entry.judge.output.end))
     entry.judge.has_verdict = status.cause != "judge_failed"
+    if entry.judge.has_verdict and judge.exit_code and entry.judge.output is not None:
+        entry.judge.crash = entry.judge.output.crash(judge.exit_code)
     # After a failed command, a crash is no news: the judge has had no proper answer to read.
     if status.cause == "wrong_answer" and not command.exit_code:
         return _with_crash(entry, status)
@@ -214,8 +220,6 @@ def _apply_verdict(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) 
 
 def _with_crash(entry: ProcessEntry, rejected: ExitStatus) -> ExitStatus:
     """Names a crash of the judge in the reason, if there was one."""
-    output = entry.judge.output
-    entry.judge.crash = "" if output is None else output.crash(rejected.exit_code or 0)
     if not entry.judge.crash:
         return rejected
     if not entry.is_batch_job:  # A batch's summary lists the errors.
