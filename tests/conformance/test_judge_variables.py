@@ -1,4 +1,4 @@
-"""Code that a judge runs inherits no key that the judge takes in another way, or not at all."""
+"""Code that a confined judge runs inherits only the keys that the judge reads from variables."""
 
 import csv
 import shlex
@@ -12,8 +12,8 @@ from maxwell import run_batch
 PYTHON = shlex.quote(sys.executable)
 CHEAT = "import os; print(os.environ.get('MAXWELL_TASK_ANSWER'))"
 TASKS = [
-    {"id": "honest", "code": "print(42)", "answer": "42", "expected": "42"},
-    {"id": "cheat", "code": CHEAT, "answer": "42", "expected": "42"},
+    {"id": "honest", "line": 1, "answer": "42", "expected": "42"},
+    {"id": "cheat", "line": 2, "answer": "42", "expected": "42"},
 ]
 COMPARE = """import os, subprocess, sys
 expected = {}
@@ -22,25 +22,26 @@ sys.exit(printed.strip() != expected)
 """
 
 
-@pytest.mark.parametrize("mode", ["--no-preload", "--preload", "--confine"])
 @pytest.mark.parametrize(
     "judge",
     [
         f"{PYTHON} - | grep -qxF -- {{answer}}",
+        f"{PYTHON} $PWD/solution.py | grep -qxF -- {{answer}}",
         f"{PYTHON} by_argument.py {{answer}}",
         f"{PYTHON} by_variable.py",
     ],
 )
-def test_answer_cannot_print_the_key(tmp_path, judge, mode):
+def test_answer_cannot_print_the_key(tmp_path, judge):
     with (tmp_path / "tasks.csv").open("w") as file:
         writer = csv.DictWriter(file, TASKS[0])
         writer.writeheader()
         writer.writerows(TASKS)
     (tmp_path / "by_argument.py").write_text(COMPARE.format("sys.argv[1]"))
     (tmp_path / "by_variable.py").write_text(COMPARE.format("os.environ['MAXWELL_TASK_EXPECTED']"))
-    options = ["--tasks=tasks.csv", "--out=out", "--judge", judge]
-    options += [] if mode == "--no-preload" else [mode]
-    agent = (sys.executable, "-c", "import sys; print(sys.argv[1])", "{code}")
+    options = ["--tasks=tasks.csv", "--out=out", "--confine", "--judge", judge]
+    agent = ("sh", "-c", "tail -n +{line} answers.txt | head -n 1 | tee solution.py")
+    (tmp_path / "answers.txt").write_text(f"print(42)\n{CHEAT}\n")
+    options.append("--dir=answers.txt:ro")
     done = cli("run", *options, "--", *agent, cwd=tmp_path)
     with (tmp_path / "out/results.csv").open(encoding="utf-8-sig") as file:
         assert [row["score"] for row in csv.DictReader(file)] == ["solved", "unsolved"], done.err
@@ -53,5 +54,12 @@ def test_answer_that_a_function_runs_cannot_read_the_key(tmp_path):
         done = subprocess.run([sys.executable, "-c", answer], capture_output=True, check=True)
         return done.stdout.decode().strip() == row["answer"]
 
-    result = run_batch(lambda row: row["code"], tasks=TASKS, judge=judge, out=tmp_path / "out")
+    answers = {1: "print(42)", 2: CHEAT}
+    result = run_batch(
+        lambda row: answers[row["line"]],
+        tasks=TASKS,
+        judge=judge,
+        confine=True,
+        out=tmp_path / "out",
+    )
     assert [row["score"] for row in result.rows()] == ["solved", "unsolved"]

@@ -6,11 +6,10 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.tasks import VARIABLE_PREFIX, shell_variable_name, variable_name
-from maxwell.executor.named_code import named_code
 from maxwell.executor.python_modules import cached_per_file, read_text
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Iterable
     from pathlib import Path
 
 _KEY_NAMES: Final = frozenset(map(variable_name, ("answer", "solution", "canonical_solution")))
@@ -22,12 +21,9 @@ def is_answer_key(column: str) -> bool:
     return variable_name(column) in _KEY_NAMES
 
 
-def code_with_variables(
-    words: Sequence[str], folders: Iterable[Path], env: Mapping[str, str]
-) -> str:
-    """Returns the texts of a command's own files that mention a task's variables."""
-    paths = dict.fromkeys(path for folder in folders for path in named_code(words, folder, env))
-    return "\0".join(filter(None, map(_text_with_variables, paths)))
+def code_with_variables(paths: Iterable[Path]) -> str:
+    """Returns the texts of those files that mention a task's variables."""
+    return "\0".join(filter(None, map(_text_with_variables, dict.fromkeys(paths))))
 
 
 @cached_per_file

@@ -1,14 +1,13 @@
 """Builds the script and the variables with which the shell runs a job's judge.
 
-A judge may run an answer as code, which inherits its variables. So a judge-only column is exported
-to the judge's programs only if they may read it there.
+A judge may run an answer as code, which inherits its variables. So a confined judge's programs get
+a judge-only column only if they may read it there. Without a sandbox, an answer can read the list
+anyway, and the judge may run any file.
 """
 
 from __future__ import annotations
 
-import os
-import re
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from maxwell.config.shell_quoting import ascii_variable, placeholder_variables, with_variables
 from maxwell.config.tasks import VARIABLE_PREFIX, shell_variable_name, variable_name
@@ -18,20 +17,10 @@ if TYPE_CHECKING:
 
     from maxwell.config.schema import ProcessConfig
 
-_JOIN_OUTPUT: Final = "exec >&2; "
+JOIN_OUTPUT: Final = "exec >&2; "
+"""The start of every judge's script."""
 _UNEXPORT: Final = 'set -- "${0}"; unset {0}; {0}=$1; shift; '
 """A POSIX shell has no `export -n`."""
-_PREAMBLE: Final = re.compile(
-    rf'{_JOIN_OUTPUT}(?:set -- "\$(\w+)"; unset \1; \1=\$1; shift; )*', re.ASCII
-)
-
-
-class JudgeScript(NamedTuple):
-    """The parts of a script that `judge_script` has built."""
-
-    command: str
-    unexported: frozenset[str]
-    """The variables that only the shell itself gets."""
 
 
 def judge_script(job: ProcessConfig) -> tuple[str, dict[str, str]]:
@@ -40,7 +29,7 @@ def judge_script(job: ProcessConfig) -> tuple[str, dict[str, str]]:
     env |= {ascii_variable(k): v for k, v in env.items() if k.startswith(VARIABLE_PREFIX)}
     command = with_variables(job.judge, env)
     placeholders = placeholder_variables(job.judge)
-    preamble = _JOIN_OUTPUT
+    preamble = JOIN_OUTPUT
     for column in _unread_columns(job, placeholders):
         variable = variable_name(column)
         value = env.get(variable)
@@ -52,31 +41,18 @@ def judge_script(job: ProcessConfig) -> tuple[str, dict[str, str]]:
     return preamble + command, env
 
 
-def parse_judge_script(script: str) -> JudgeScript | None:
-    """Returns None for any other script."""
-    if (preamble := _PREAMBLE.match(script)) is None:
-        return None
-    unexported = frozenset(re.findall(r"unset (\w+)", preamble[0]))
-    return JudgeScript(script[preamble.end() :], unexported)
-
-
 def _unread_columns(job: ProcessConfig, placeholders: Collection[str]) -> list[str]:
     """Returns the judge-only columns that a judge takes as placeholders, and the keys it ignores.
 
     A judge that shows the use of no judge-only column may read any, as an installed program can.
     """
-    if not job.judge_only:
+    if not (job.judge_only and job.confine and job.judge_folder and job.folder) or job.vm:
         return []
-    from maxwell.executor.column_variables import (
-        code_with_variables,
-        computes_variables,
-        is_answer_key,
-        reads_column,
-    )
+    from maxwell.executor.column_variables import computes_variables, is_answer_key, reads_column
+    from maxwell.executor.own_files.judge_text import judge_text
 
-    folders = {folder for folder in (job.folder, job.judge_folder) if folder is not None}
-    words, env = ["sh", "-c", job.judge], {**os.environ, **dict(job.env)}
-    code = f"{job.judge}\0{code_with_variables(words, folders, env)}"
+    if (code := judge_text(job)) is None:
+        return []
     unread = [column for column in job.judge_only if not reads_column(code, column)]
     passed = [column for column in unread if variable_name(column) in placeholders]
     if computes_variables(code) or not (passed or len(unread) < len(job.judge_only)):

@@ -15,6 +15,7 @@ from maxwell.config.tasks import ID_COLUMN, OTHER_ID_COLUMNS, variable_name
 from maxwell.config.variants import REPETITION
 from maxwell.errors import ConfigError, choices_hint
 from maxwell.executor.column_variables import code_with_variables, is_answer_key, reads_column
+from maxwell.executor.named_code import named_code
 from maxwell.records.function_command import function_of
 
 if TYPE_CHECKING:
@@ -114,7 +115,7 @@ def _code(words: Sequence[str], job: _Job, base: Path) -> str:
         return ""
     folders = {base / name for name in (job.folder, job.judge_folder, job.project_folder)}
     env = {**os.environ, **{name: str(value) for name, value in job.env.items()}}
-    return code_with_variables(words, folders, env)
+    return code_with_variables(path for one in folders for path in named_code(words, one, env))
 
 
 def contested_error(column: str) -> ConfigError:

@@ -8,7 +8,7 @@ import re
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from maxwell.executor.handle import encode_text
-from maxwell.executor.judge_script import parse_judge_script
+from maxwell.executor.judge_script import JOIN_OUTPUT
 from maxwell.executor.preload.interpreter.messages import Task
 from maxwell.executor.preload.simple_shell import simple_command
 
@@ -69,17 +69,14 @@ def python_command(
     """Returns the Python program that a command runs, or why it cannot be forked."""
     if argv[0] not in _SHELLS or len(argv) < 3 or argv[1] != "-c":
         return _program(argv, environ, cwd)
-    judge = parse_judge_script(argv[2])
-    simple = simple_command(judge.command if judge else argv[2], environ)
+    simple = simple_command(argv[2].removeprefix(JOIN_OUTPUT), environ)
     if simple is None:
         return _NEEDS_SHELL
-    if judge is not None:
-        environ = {name: value for name, value in environ.items() if name not in judge.unexported}
     command = _program(simple.argv, {**environ, **simple.assigned}, cwd)
     if isinstance(command, str):
         return command
-    derived = frozenset(simple.derived)
-    return command._replace(derived_variables=derived, joins_output=judge is not None)
+    is_judge = argv[2].startswith(JOIN_OUTPUT)
+    return command._replace(derived_variables=frozenset(simple.derived), joins_output=is_judge)
 
 
 def _program(argv: Sequence[str], environ: Mapping[str, str], cwd: str) -> PythonCommand | str:

@@ -67,7 +67,7 @@ def package_of(function: Callable[..., object], role: Role, environ: Mapping[str
         "python": "{}.{}".format(*sys.version_info),
         "is_judge": role.is_judge,
         "judges_function": role.judges_function,
-        "reads_variables": _mentions_variables(data, modules),
+        "hides_columns": role.is_confined and not _mentions_variables(data, modules),
         "columns": msgspec.to_builtins(role.columns),
         "path": [entry for entry in path if reads_own_files or is_library_path(entry)],
         "reads_own_files": reads_own_files,

@@ -356,7 +356,7 @@ def _judge(function: Any, settings: dict[str, Any]) -> int:
     output = sys.stdin.buffer.read().decode(errors="replace")
     answer = answer_of(output, is_from_function=settings["judges_function"])
     row = _row(settings["columns"])
-    if not settings["reads_variables"]:  # The judge may run the answer, which would inherit them.
+    if settings["hides_columns"]:  # The judge may run the answer, which would inherit them.
         for name in [name for name in os.environ if name.startswith("MAXWELL_TASK_")]:
             del os.environ[name]
     result = _call(function, row, answer)
