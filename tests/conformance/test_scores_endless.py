@@ -2,11 +2,14 @@
 
 import csv
 import sys
+import time
 
 import pytest
 
 import maxwell
 from conformance.deployment import cli
+from maxwell.observe.batch_explanation import progress_line
+from support.program import HANG_S
 
 REASON = "its judge reached the {} limit twice"
 AGENT = 'case $0$1 in weakb) echo "while sleep 1; do :; done";; *) echo true;; esac'
@@ -96,3 +99,16 @@ def test_more_time_for_the_judge_scores_the_answers_again(tmp_path):
     assert "1 solved, 1 unsolved" in done.err
     (tmp_path / "go").touch()
     assert "2 solved" in cli("resume", "--run=out", "--judge-timeout=1min", cwd=tmp_path).err
+
+
+def test_progress_says_that_the_batch_waits_for_a_judge(shared_deployment, tmp_path):
+    with maxwell.connect_sync(shared_deployment("node").home.state) as node:
+        batch = node.submit(
+            ["echo", "{task}"], tasks=["true", "sleep 600"], judge="sh", cwd=tmp_path, name="held"
+        )
+        deadline_s = time.monotonic() + HANG_S
+        expected = "held: 1 of 2 done, 1 active (1 waiting for a judge)"
+        while (line := progress_line(batch.info())) != expected:
+            assert time.monotonic() < deadline_s, line
+            time.sleep(0.1)
+        batch.kill()

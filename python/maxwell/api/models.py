@@ -204,6 +204,8 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
     queued: int
     active: int
     """Jobs that hold a slot: starting, running or waiting for a retry."""
+    judging: int = 0
+    """Those of them whose judges have run on the batch's own node for over a second."""
     succeeded: int
     failed: int
     cancelled: int

@@ -126,11 +126,13 @@ def progress_line(batch: Process) -> str:
     parts += filter(None, [pick_clause(progress)])
     counts = run_counts(progress)
     parts += [f"{counts[key]:,} {key}" for key in ("unsolved", "unscored") if counts[key]]
-    parts.append(f"{progress.active:,} active")
+    judging = f" ({progress.judging:,} waiting for a judge)" if progress.judging else ""
+    parts.append(f"{progress.active:,} active{judging}")
     if batch.models or progress.total_spend_max_microusd is not None:
         parts.append(_spending(batch))
-    if (pace_s := seconds_per_task(batch)) is not None:
-        left = progress.queued + progress.active
+    left = progress.queued + progress.active
+    awaits_only_judges = 0 < left == progress.judging  # The pace says nothing about those.
+    if not awaits_only_judges and (pace_s := seconds_per_task(batch)) is not None:
         payable = payable_tasks(batch)
         parts.append(f"{'at most' if may_end_early else 'about'} {seconds(pace_s * payable)} left")
         parts += [f"the total covers about {payable:,} more"] if payable < left else []

@@ -49,6 +49,7 @@ class ActiveBatch:
         admitted: the workload of its local jobs; None while it is prepared again after a restart.
         fetching: its latest jobs that had to wait for their images.
         wait: why its next job cannot be paid for yet.
+        judging: see `BatchProgress.judging`.
         newest_index: the task that started last.
     """
 
@@ -61,6 +62,7 @@ class ActiveBatch:
         self.admitted = admitted
         self.fetching: list[ProcessEntry] = []
         self.wait: Wait | None = None
+        self.judging = 0
         self.newest_index = core.cursor.index_at(core.cursor.last_index)
         self._clock = clock
         self._starts_s = clock.monotonic_s() + _delay_left_s(core, clock)
@@ -107,8 +109,10 @@ class ActiveBatch:
         core = self.core
         wall_s = self._clock.wall_s()
         status = batch_status(self.number, core.template, core.cursor, wall_s, bytes_max)
-        if status.outcome is None and status.batch and (standing := self._standing()):
-            status = replace(status, batch=replace(status.batch, standing=standing))
+        if status.outcome is None and status.batch:
+            judging = min(self.judging, status.batch.active)
+            progress = replace(status.batch, standing=self._standing(), judging=judging)
+            status = replace(status, batch=progress)
         if status.outcome is None and (reason := self._wait_reason()):
             return replace(status, reason=reason)
         return status

@@ -24,11 +24,16 @@ _FREE_JUDGE_NS: Final = 10 * NS_PER_S
 """A judge that has called no model for this long is unlikely to, and may never end."""
 
 
+def _judge_age_ns(job: ProcessEntry, now_ns: int) -> int:
+    """Returns 0 unless the job's judge is running."""
+    is_judging = job.job.judged_exit is not None and job.is_alive
+    return now_ns - (job.launch.launched_ns or now_ns) if is_judging else 0
+
+
 def _is_free_judge(job: ProcessEntry, now_ns: int) -> bool:
     clock = job.launch.clock
-    if job.job.judged_exit is None or clock is None or clock.has_called:
-        return False
-    return job.is_alive and now_ns - (job.launch.launched_ns or now_ns) > _FREE_JUDGE_NS
+    has_not_called = clock is not None and not clock.has_called
+    return has_not_called and _judge_age_ns(job, now_ns) > _FREE_JUDGE_NS
 
 
 class BatchGate:
@@ -65,19 +70,23 @@ class BatchGate:
         if batch.core.advance(self._engine.clock.source.monotonic_s()):
             self._registry.save(batch)
         self._cancel_if_grant_ended(batch)
-        if batch.wait is not None and batch.wait.kind == "total":
-            self._release_dollars_of_free_judges()
+        self._watch_judges()
 
-    def _release_dollars_of_free_judges(self) -> None:
-        """Once a second, keeps endless judges from holding up the tasks that wait for a total."""
+    def _watch_judges(self) -> None:
+        """Once a second, counts slow judges, and keeps endless ones from holding up a total."""
         if (now_ns := self._engine.clock.elapsed_ns) < self._judges_due_ns:
             return
         self._judges_due_ns = now_ns + NS_PER_S
-        for batch in self._registry.active.values():
+        batches = self._registry.active.values()
+        lacks_dollars = any(batch.wait and batch.wait.kind == "total" for batch in batches)
+        for batch in batches:
+            batch.judging = 0
             for index in batch.core.cursor.active if batch.core.config.judge else ():
                 job = self._engine.processes.by_name.get(member_name(batch.name, index))
-                if job is not None and _is_free_judge(job, now_ns):
-                    batch.core.expect_no_cost(index)
+                if job is not None and _judge_age_ns(job, now_ns) > NS_PER_S:
+                    batch.judging += 1
+                    if lacks_dollars and _is_free_judge(job, now_ns):
+                        batch.core.expect_no_cost(index)
 
     def _has_next(self, batch: ActiveBatch) -> bool:
         return batch.core.has_next and not self.is_quiescing
