@@ -100,6 +100,9 @@ def test_new_judge_does_not_get_an_answer_past_the_limit(tmp_path, first_judge):
     )
     assert cli("resume", "--run=out", "--judge=true", cwd=tmp_path).code == 1
     assert scores(tmp_path / "out") == [("unsolved", "output_max"), ("solved", "")]
+    table = cli("report", "--run=out", "--csv", cwd=tmp_path).out
+    assert table == (tmp_path / "out/results.csv").read_bytes()
+    assert b"y\n[maxwell: its standard output exceeded the limit of 64 MiB]" in table
 
 
 @pytest.mark.parametrize("small", ["100m"], indirect=True)

@@ -65,21 +65,30 @@ def read_outputs(
     logged_bytes: int = 0,
     length_max: int | None = None,
 ) -> TaskOutputs:
-    """Reads a log on this machine with a `LogSplitter`. A silent job has no file."""
-    splitter = LogSplitter(attempt, has_judge=has_judge, length_max=length_max)
+    """Reads a log on this machine with `split_log`. A silent job has no file."""
     try:
-        splitter.add(_frames(log))
+        return split_log(
+            _frames(log),
+            attempt,
+            has_judge=has_judge,
+            logged_bytes=logged_bytes,
+            length_max=length_max,
+        )
     except OSError as error:
         reason = f"failed to read the log: {error.strerror}"
         return missing_outputs(reason, attempt, has_judge=has_judge)
-    return splitter.finish(logged_bytes)
 
 
 def split_log(
-    frames: Iterable[_Frame], attempt: TaskAttempt, *, has_judge: bool, logged_bytes: int = 0
+    frames: Iterable[_Frame],
+    attempt: TaskAttempt,
+    *,
+    has_judge: bool,
+    logged_bytes: int = 0,
+    length_max: int | None = None,
 ) -> TaskOutputs:
-    """Returns the whole outputs in an attempt's log, as a `LogSplitter` does."""
-    splitter = LogSplitter(attempt, has_judge=has_judge)
+    """Returns the outputs in an attempt's log, as a `LogSplitter` does."""
+    splitter = LogSplitter(attempt, has_judge=has_judge, length_max=length_max)
     splitter.add(frames)
     return splitter.finish(logged_bytes)
 

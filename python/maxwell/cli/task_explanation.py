@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from maxwell.api.task_outputs import has_judge, missing_outputs, split_log
 from maxwell.cli.ui.advised_commands import with_node
@@ -43,6 +43,10 @@ def with_verdicts(text: str, status: Process, task: Task | None) -> str:
     return f"{text}\nits grade is {status.judging.grade:g}\n"
 
 
+_LENGTH_MAX: Final = 200_000
+"""A summary shows only a few lines from the ends of each output."""
+
+
 def task_facts(job: ProcessView, status: Process, task: Task) -> TaskFacts | None:
     """Returns None for a mere copy of a job, which has neither an input nor a judge."""
     batch = job.node.process(split_member_name(job.name)[0]).info()
@@ -54,7 +58,7 @@ def task_facts(job: ProcessView, status: Process, task: Task) -> TaskFacts | Non
         return None
     try:
         frames = job.output(follow=False, attempt=attempt.number if status.outcome else 0)
-        outputs = split_log(frames, attempt, has_judge=is_judged)
+        outputs = split_log(frames, attempt, has_judge=is_judged, length_max=_LENGTH_MAX)
     except MaxwellError as error:
         outputs = missing_outputs(error.message, attempt, has_judge=is_judged)
     return TaskFacts(batch, status, task, attempt, outputs)

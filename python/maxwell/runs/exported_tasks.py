@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from maxwell.api.task_outputs import has_judge, missing_outputs
 from maxwell.errors import MaxwellError
+from maxwell.runs.saved_process import SavedProcess
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -19,8 +20,14 @@ _UNKNOWN_PARAMETER: Final = "MX1001"
 _OLD_NODE: Final = "the batch's node runs an earlier release; use `maxwell logs`"
 
 
-def exported_tasks(batch: ProcessView) -> Iterator[Task]:
-    """Yields each task with its outputs, or with marks if its node cannot list them."""
+def exported_tasks(batch: ProcessView, length_max: int | None = None) -> Iterator[Task]:
+    """Yields each task with its outputs, or with marks if its node cannot list them.
+
+    A saved run shortens them to `length_max` as it reads them, which saves memory.
+    """
+    if isinstance(batch, SavedProcess):
+        yield from batch.tasks(outputs=True, length_max=length_max)
+        return
     try:
         yield from batch.tasks(outputs=True)
     except MaxwellError as error:

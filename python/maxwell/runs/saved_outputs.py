@@ -16,7 +16,9 @@ if TYPE_CHECKING:
     from maxwell.runs.saved_run import SavedRun
 
 
-def with_outputs(run: SavedRun, *, has_judge: bool) -> Iterator[Task]:
+def with_outputs(
+    run: SavedRun, *, has_judge: bool, length_max: int | None = None
+) -> Iterator[Task]:
     """Yields each task with the outputs of its deciding attempt."""
     # A silent process has no log, so only its record can tell empty output from a missing file.
     # Each record serves once, so that crafted tasks cannot all repeat one large log.
@@ -29,5 +31,7 @@ def with_outputs(run: SavedRun, *, has_judge: bool) -> Iterator[Task]:
             outputs = missing_outputs(EXPIRED, attempt, has_judge=has_judge)
         else:
             frames = run.frames(attempt.latest_pid)
-            outputs = split_log(frames, attempt, has_judge=has_judge, logged_bytes=size)
+            outputs = split_log(
+                frames, attempt, has_judge=has_judge, logged_bytes=size, length_max=length_max
+            )
         yield replace(task, outputs=outputs)

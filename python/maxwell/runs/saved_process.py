@@ -48,13 +48,13 @@ class SavedProcess:
             return explain_batch(status)
         return self._explain_job()
 
-    def tasks(self, *, outputs: bool = False) -> Iterator[Task]:
+    def tasks(self, *, outputs: bool = False, length_max: int | None = None) -> Iterator[Task]:
         progress = self._require_batch()
         if not outputs:
             return self.node.tasks()
         from maxwell.runs.saved_outputs import with_outputs
 
-        return with_outputs(self.node, has_judge=progress.has_judge)
+        return with_outputs(self.node, has_judge=progress.has_judge, length_max=length_max)
 
     def task(self, index: int) -> Task | None:
         count = self._require_batch().count

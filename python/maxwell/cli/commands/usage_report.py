@@ -181,12 +181,14 @@ def _print_tasks(batch: ProcessView, *, csv: bool, json: bool) -> None:
     from maxwell.cli.ui.process_notices import shown_comparison, summary_lines
     from maxwell.observe.batch_advice import row_noun
     from maxwell.observe.batch_scores import score_text
+    from maxwell.observe.output_text import CELL_LENGTH_MAX
     from maxwell.observe.task_table import TaskTable
     from maxwell.runs.exported_tasks import exported_tasks
     from maxwell.units import format_count
 
     status, progress = _batch_status(batch)
-    tasks = exported_tasks(batch) if csv or json else batch.tasks()
+    length_max = CELL_LENGTH_MAX if csv else None
+    tasks = exported_tasks(batch, length_max) if csv or json else batch.tasks()
     tasks = _all_tasks(tasks, batch.name, progress.count)
     tasks = chain([next(tasks)], tasks)  # A refused request prints no header.
     table = TaskTable.of(progress)

@@ -11,7 +11,7 @@ from tempfile import TemporaryFile
 from typing import IO, TYPE_CHECKING, Final
 
 from maxwell.api.call_log import CALL_LOG_BYTES_MAX, CALLS_STREAM, encode_event
-from maxwell.api.log_files import STDERR, STDOUT, LogWriter
+from maxwell.api.log_files import NOTE, STDERR, STDOUT, LogWriter
 from maxwell.api.task_outputs import JUDGE_START, judging_notice
 from maxwell.api.transcript_log import TRANSCRIPTS_STREAM
 from maxwell.daemon.rpc.messages import LogAppended
@@ -199,8 +199,9 @@ class DaemonJournal(Journal):
         self.logs.attach(entry.number)
         if kept and not self._write_output(t_ns, entry, STDOUT, kept):
             entry.judge.answer_failure = answer_lost(self.logs.write_errors[entry.number])
-        if len(kept) < len(data):
+        if len(kept) < len(data) and entry.judge.answer_failure is not ANSWER_TOO_LONG:
             entry.judge.answer_failure = ANSWER_TOO_LONG
+            self._write_output(t_ns, entry, NOTE, f"{ANSWER_TOO_LONG.reason}\n".encode())
         return len(kept)
 
     def _log_errors(self, t_ns: int, entry: ProcessEntry, data: bytes) -> int:
