@@ -103,6 +103,15 @@ class _PreparedJob(NamedTuple):
     parsed: Submit
 
 
+def _for_peers(submission: api.Submission, config: ProcessConfig) -> api.Submission:
+    """Omits `judge_only_files` if no sandbox hides them, because a node of 0.4.0 lacks the key."""
+    if config.confine or config.vm or REQUEST_GRANT.get():
+        return submission
+    process = dict(submission.process or {})
+    process.pop("judge_only_files", None)
+    return replace(submission, process=process)
+
+
 def _retry_submission(submission: api.Submission, parsed: Submit, row: JobRow) -> str:
     """Returns what retries a portable batch. Unlike its job spec, this names the client's files."""
     config = parsed.processes[0]
@@ -116,7 +125,7 @@ def _retry_submission(submission: api.Submission, parsed: Submit, row: JobRow) -
         has_default_parallel=config.has_default_parallel,
         carry_node=row.directory_node if row.folder_at else "",
     )
-    return retry_submission(submission, parsed.tasks)
+    return retry_submission(_for_peers(submission, config), parsed.tasks)
 
 
 async def _exclusion_warnings(submission: api.Submission) -> list[str]:
@@ -347,14 +356,14 @@ class SubmissionRouter:
             spec = with_relative_masks(spec, carried.path)
         has_bid = config.bid_ppm is not None or config.urgency_millis > URGENCY_MILLIS_DEFAULT
         stored = replace(  # These fields describe the request or the batch, and not a job.
-            without_run_options(spec),
+            without_run_options(_for_peers(spec, config)),
             has_default_parallel=False,
             is_retry=False,
             withheld_env=[],
             carry_node="",
         )
         if home:
-            stored.process = (spec.process or {}) | {"account": account}
+            stored.process = (stored.process or {}) | {"account": account}
         row = JobRow(
             name=config.name,
             id=spec.id or secrets.token_hex(16),
