@@ -131,6 +131,7 @@ def test_attempt_whose_work_is_gone_loses_the_old_judges_verdict(verdict):
     batch = resumed(batch)
     run(batch, ACCEPTED)
     assert (outcomes(batch), scores(batch).extra_tries) == (["succeeded"], 0)
+    assert not scores(batch).not_judged_again.count
 
 
 def test_rejection_that_led_to_the_next_step_stands_if_its_work_is_gone():

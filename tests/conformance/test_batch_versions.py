@@ -252,6 +252,19 @@ def test_work_that_the_judge_imports_is_not_its_code(run, is_left_over):
     assert Path("judged").read_text() == "\n" * 4
 
 
+def test_repaired_agent_replaces_the_answers_on_which_the_judge_crashed(run):
+    Path("judge.py").write_text("import json, sys\nassert json.load(sys.stdin)['sum'] == 42\n")
+    Path("answers.py").write_text("ANSWER = '{}'\n")
+    run.start("--judge", f"{sys.executable} judge.py", *AGENT)
+    assert run.scores() == ["unscored"] * 4
+    Path("answers.py").write_text("""ANSWER = '{"sum": 42}'\n""")
+
+    done = run.again("resume")
+    assert run.scores() == ["solved"] * 4
+    assert "extra tr" not in done.err
+    assert "versions" not in done.err
+
+
 def test_answers_that_overwrote_each_other_are_not_judged_again(run):
     Path("judge.sh").write_text('grep -x "$MAXWELL_TASK_ID" answer.txt\n')
     run.start("--parallel", "1", *JUDGE, "--", "sh", "-c", "echo {id} > answer.txt")

@@ -11,7 +11,6 @@ class Reference:
         grades: the number that the judge printed with each of those verdicts, or None.
         endless: the attempts whose verdict is that of a judge that could not finish.
         lost: the rejected attempts whose output is gone, and which a later one has followed.
-        tasks_with_losses: the tasks that have lost the output of any attempt.
         edition: the number of times that the keys were corrected.
     """
 
@@ -22,7 +21,6 @@ class Reference:
         self.grades = {}
         self.endless = set()
         self.lost = set()
-        self.tasks_with_losses = set()
         self.edition = 0
 
     def run(self, tasks, *, repeat=0, only=None):
@@ -39,7 +37,6 @@ class Reference:
 
     def lose(self, attempt):
         """Returns whether the attempt must run again, because no new judge can see its output."""
-        self.tasks_with_losses.add(attempt.task)
         if attempt != self.attempts(attempt.task)[-1]:
             self.lost.add(attempt)
             return False

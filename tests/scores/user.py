@@ -282,4 +282,5 @@ class User:
         else:
             assert "solved without the" not in self._printed
         named = re.search(r"\(([^()]*)\) could not be judged again", self._printed)
-        assert set(named[1].split(", ") if named else ()) == self._reference.tasks_with_losses
+        lost = {attempt.task for attempt in self._reference.lost}
+        assert set(named[1].split(", ") if named else ()) == lost

@@ -184,7 +184,7 @@ async def test_work_is_gone_only_once_every_member_lacks_it(world, monkeypatch):
     assert len(agent_runs(batch)) == 1
     await a.client.remove(b)
     progress = await resume(batch, a)
-    assert (progress.succeeded, progress.scores.not_judged_again.count) == (1, 1)
+    assert (progress.succeeded, progress.scores.not_judged_again.count) == (1, 0)
     assert len(agent_runs(batch)) == 2
 
 

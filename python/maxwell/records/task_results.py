@@ -280,7 +280,7 @@ class Scores(msgspec.Struct, frozen=True, kw_only=True):
     unscored: TaskGroup = TaskGroup()
     """The other failed tasks, which `resume` continues."""
     not_judged_again: TaskGroup = TaskGroup()
-    """The tasks with an attempt that has a `loss`."""
+    """The tasks with an attempt that has a `loss`, unless it has been repeated."""
     extra_tries: int = 0
     solved_by_extra_tries: int = 0
     grade_floor: float = 0.0

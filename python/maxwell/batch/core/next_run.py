@@ -9,7 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.batch.core.agenda import Agenda
-from maxwell.batch.core.attempts import for_new_judge, withdrawn
+from maxwell.batch.core.attempts import for_new_judge, with_attempt, withdrawn
 from maxwell.batch.core.cursor import OMITTED, cancelled
 from maxwell.batch.core.follow_ups import without_interruptions
 from maxwell.batch.core.judge_checks import NewJudgeCheck
@@ -43,6 +43,8 @@ class RunRequest(msgspec.Struct, frozen=True):
         has_new_judge: whether a judge was given, even the same one. `resume` then judges the kept
             attempts again, and so does `retry` if the batch stopped because its judge was suspect.
         has_changed_judge: whether its command or code differs. Both then judge them again.
+        has_changed_agent: whether that differs. If the judge does not, the agent's repair is the
+            remedy for the answers on which the judge has crashed, so they are replaced.
         chosen: the only tasks that a retry runs, from the first step; empty for all.
         tasks_max: the size of the pilot. By default, only a `resume` without a judge ends it.
         pick: the new goal of `--pick`; `none` to run every row, and None to keep the batch's.
@@ -53,6 +55,7 @@ class RunRequest(msgspec.Struct, frozen=True):
     command: Command = "retry"
     has_new_judge: bool = False
     has_changed_judge: bool = False
+    has_changed_agent: bool = False
     chosen: frozenset[int] = frozenset()
     tasks_max: int | None = None
     pick: Goal | Literal["none"] | None = None
@@ -139,8 +142,16 @@ def _without_unused_try(result: TaskResult) -> TaskResult:
 
 def _abandoned(attempt: TaskAttempt) -> TaskAttempt:
     assert attempt.work is not None, "BUG: there was nothing to judge"
-    work = replace(attempt.work, awaits_judge=False, is_abandoned=True)
+    work = replace(attempt.work, awaits_judge=False, withheld=None, is_abandoned=True)
     return replace(attempt, work=work, is_discarded=attempt.is_try)
+
+
+def _without_crashed_answer(result: TaskResult) -> TaskResult:
+    """Gives up the work on which an unproven judge has crashed, so that it was no try."""
+    attempt = result.judged_next
+    if attempt is None or attempt.obstacle != "crash":
+        return result
+    return with_attempt(result, replace(_abandoned(attempt), is_discarded=False))
 
 
 class NextRun:
@@ -275,6 +286,8 @@ class NextRun:
         request = self._request
         if self._has_new_judge and result.judged_next is not None:
             result = replace(result, history=tuple(map(for_new_judge, result.history)))
+        elif request.has_changed_agent:
+            result = _without_crashed_answer(result)
         if index in request.chosen:
             if result.solution is not None or result.outcome == "succeeded":
                 name = self._results.name(index)
@@ -295,6 +308,13 @@ class NextRun:
         if index in self._renewed:
             result = replace(result, first_extra=result.next_attempt)  # See `for_pick`.
         return continued(self._config, result, request.command)
+
+    @property
+    def kept_results(self) -> dict[int, TaskResult]:
+        """The `earlier_results`, without the answers that a repaired agent replaces."""
+        if self._has_new_judge or not self._request.has_changed_agent:
+            return self.earlier_results
+        return {index: _without_crashed_answer(one) for index, one in self.earlier_results.items()}
 
     @property
     def task_count(self) -> int:

@@ -159,7 +159,9 @@ def _cause(result: TaskResult) -> str:
 
 
 def _loss(result: TaskResult) -> str:
+    """Ignores an attempt that a later one has made up for."""
     for attempt in result.history:
-        if attempt.work is not None and attempt.work.loss:
-            return attempt.work.loss
+        work = attempt.work
+        if work is not None and work.loss and (result.score == "unscored" or not work.is_abandoned):
+            return work.loss
     return ""

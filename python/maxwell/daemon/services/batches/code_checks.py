@@ -44,6 +44,7 @@ class CodeChange:
             if found.judge is not None:
                 self._judge = _if_changed(found.judge.without(tracked.work), tracked.judge)
             self._lost_judge = _lost_script(self._judge, tracked.judge)
+        self.has_new_agent: Final = self._agent is not None
         self.has_new_judge: Final = self._judge is not None and not self._lost_judge
 
     def adopted(

@@ -126,6 +126,7 @@ class RetryChecks:
             command="resume" if request.is_resume else "retry",
             has_new_judge=request.has_new_judge,
             has_changed_judge=request.has_changed_judge,
+            has_changed_agent=CodeChange(record.code, request.found_code).has_new_agent,
             chosen=self._chosen(config.name, record, request.task_ids),
             tasks_max=request.tasks_max,
             pick=cast('Goal | Literal["none"] | None', request.pick),
@@ -161,7 +162,7 @@ class RetryChecks:
         record = self._tasks.record(request.processes[0].name)
         assert record is not None, "BUG: the run was not planned"
         return CodeChange(record.code, request.found_code).adopted(
-            next_run.earlier_results,
+            next_run.kept_results,
             record.tasks.vary if record.tasks else {},
             runs_command=next_run.may_run_command,
             allows_new_agent=request.allows_new_agent,
