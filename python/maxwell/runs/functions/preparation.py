@@ -188,11 +188,13 @@ def _judge_keys(
     """
     if terms.get("tasks") is None:
         return []
+    hidden = {*map(variable_name, _named(terms, "judge_only"))}
     names = own_columns(terms["tasks"].columns, terms.get("vary") or ())
+    names = [name for name in names if variable_name(name) not in hidden]
     words = [*_words(command), *_words(terms.get("args"))]
     used = columns_of_program(words, str(terms.get("cwd") or ""), terms.get("env") or {}, names)
     used += [name for name in names if name in reached]
-    decided = {*map(variable_name, (*used, *_named(terms, "judge_only"), *_named(terms, "reveal")))}
+    decided = {*map(variable_name, (*used, *_named(terms, "reveal")))}
     read = reached_columns(judge, package, names) if used else ()
     return [name for name in read if variable_name(name) not in decided]
 
