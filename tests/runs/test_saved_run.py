@@ -3,6 +3,7 @@
 The run is that of release 0.4.0: as it was saved, and with the plain files of a save today.
 """
 
+import gzip
 import json
 import lzma
 import os
@@ -24,7 +25,7 @@ from maxwell.errors import ConfigError
 from maxwell.records.run_directory import RunDirectory
 from maxwell.records.run_files import RunFiles
 from maxwell.records.task_results import Task
-from maxwell.runs.result_writer import write_results
+from maxwell.runs.export import export_run
 from maxwell.runs.results import RunStatus
 from maxwell.runs.saved_run import SavedRun
 from support.program import CliResult, assert_no_traceback, assert_refused
@@ -59,7 +60,7 @@ def old(tmp_path):
 
 @pytest.fixture
 def new(old):
-    write_results(old / "node", "eval", old)
+    export_run(old)
     for database in old.glob("node/*.db"):
         database.unlink()
     return old
@@ -93,6 +94,14 @@ def edit_lines(run, name, edit):
         edit_lines(run, "saved/status.json", lambda lines: lines[0]["sizes"].update(size))
 
 
+def inline_details(run, jobs):
+    """Gives the lines of jobs the form that they have in release 0.6.0."""
+    lines = gzip.decompress((run / "saved/details.jsonl.gz").read_bytes()).splitlines()
+    for job, line in zip(jobs, lines, strict=True):
+        del job["details"]
+        job.update(json.loads(line))
+
+
 def test_plain_files_and_databases_give_the_same_answers_and_stay_untouched(old, ask):
     before = snapshot(old)
     derived = [ask(line) for line in COMMANDS]
@@ -102,7 +111,7 @@ def test_plain_files_and_databases_give_the_same_answers_and_stay_untouched(old,
     assert ask("logs b").out == b"b large 2 large 2\n"
     assert len(ask("calls --json").out.splitlines()) == 5
 
-    write_results(old / "node", "eval", old)
+    export_run(old)
     for database in old.glob("node/*.db"):
         database.unlink()
     before = snapshot(old)
@@ -170,11 +179,11 @@ def test_huge_log_is_refused(new, ask):
 def test_save_follows_no_link_and_keeps_other_files(old, tmp_path):
     (tmp_path / "outside").mkdir()
     (old / "saved").symlink_to(tmp_path / "outside")
-    write_results(old / "node", "eval", old)
+    export_run(old)
     (old / "saved/notes").touch()
     (old / "saved/jobs.jsonl").unlink()
     (old / "saved/jobs.jsonl").symlink_to(tmp_path / "outside/file")
-    write_results(old / "node", "eval", old)
+    export_run(old)
     assert (old / "saved/notes").exists()
     assert not list((tmp_path / "outside").iterdir())
 
@@ -184,6 +193,16 @@ def test_endless_line_is_refused(new, ask):
     size = {"saved/jobs.jsonl": 1 << 40}
     edit_lines(new, "saved/status.json", lambda lines: lines[0]["sizes"].update(size))
     assert_refused(ask("logs eval-1"), 2, "too long")
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_damaged_details_give_an_error(new, ask, seed):
+    draw, path = random.Random(seed), new / "saved/details.jsonl.gz"
+    data = bytearray(path.read_bytes())
+    place = draw.randrange(10, len(data) - 1)
+    data[place:] = draw.choice([b"", draw.randbytes(1) + b"?" + data[place + 2 :]])
+    path.write_bytes(data)
+    assert_refused(ask("why eval-2"), 2, "details.jsonl.gz")
 
 
 def test_newer_format_asks_for_an_upgrade(new, ask):
@@ -312,6 +331,7 @@ def test_edited_results_give_plain_text_or_an_error(new, ask, seed):
 
     share = draw.choice([0.01, 0.05, 0.3])
     edit_lines(new, "saved/tasks.jsonl", partial(edit, kind=Task))
+    edit_lines(new, "saved/jobs.jsonl", partial(inline_details, new))
     edit_lines(new, "saved/jobs.jsonl", partial(edit, kind=ExitedProcess))
     edit_lines(new, "saved/status.json", partial(edit, kind=RunStatus))
     for line in COMMANDS:

@@ -13,6 +13,12 @@ from typing import TYPE_CHECKING, Final, Self
 
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.receipts.score_statement import SCORE_BYTES_MAX, SignedFile, read_score
+from maxwell.records.export_files import (
+    COMPARISON_PLOT_FILE,
+    RESULTS_FILE,
+    SCORE_FILE,
+    SOLVED_PLOT_FILE,
+)
 from maxwell.records.run_directory import HISTORY_FILE, NODE_DIR, RECORDS_DIR, SAVED_DIR
 
 if TYPE_CHECKING:
@@ -22,11 +28,10 @@ if TYPE_CHECKING:
     from maxwell.receipts.score_statement import ScoreStatement
     from maxwell.records.run_files import RunFiles
 
-SCORE_FILE: Final = "score.cbor"
 RECORDS_PATH: Final = f"{NODE_DIR}/{RECORDS_DIR}"
 NODE_PATHS: Final = (f"{NODE_DIR}/logs", RECORDS_PATH)
 COVERED_PATHS: Final = (
-    HISTORY_FILE, "results.csv", "solved.svg", "comparison.svg", SAVED_DIR, *NODE_PATHS,
+    HISTORY_FILE, RESULTS_FILE, SOLVED_PLOT_FILE, COMPARISON_PLOT_FILE, SAVED_DIR, *NODE_PATHS,
 )  # fmt: skip
 """Every file at or below these paths must be signed, unless its name starts with a dot."""
 MISMATCH_CODE: Final = "MX1613"

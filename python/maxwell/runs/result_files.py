@@ -1,4 +1,4 @@
-"""Reads the plain files in which each save stores a run's results."""
+"""Reads the plain files in a run's export."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import msgspec
 from maxwell.errors import ConfigError
 from maxwell.records.run_directory import JOBS_FILE, STATUS_FILE, TASKS_FILE
 from maxwell.records.task_results import Task
+from maxwell.runs.job_lines import JobLine, JobReader
 from maxwell.runs.results import SCHEMA, RunStatus, SavedJob, check_size, task_count
 from maxwell.runs.sorted_lines import SortedLines
 
@@ -31,10 +32,11 @@ class ResultFiles:
 
     def __init__(self, files: RunFiles, status: bytes) -> None:
         self._files = files
+        self._complete = JobReader(files).job
         self.status: Final = _decode_status(files, status)
         with ExitStack() as stack:
             self._tasks = self._open(stack, TASKS_FILE, Task)
-            self._jobs = self._open(stack, JOBS_FILE, SavedJob)
+            self._jobs = self._open(stack, JOBS_FILE, JobLine)
             self._open_files = stack.pop_all()
 
     def close(self) -> None:
@@ -55,11 +57,11 @@ class ResultFiles:
         return self._expect(index, next(records, None))
 
     def jobs(self) -> Iterator[SavedJob]:
-        return self._jobs.records()
+        return map(self._complete, self._jobs.records())
 
     def jobs_named(self, name: str) -> list[SavedJob]:
         records = self._jobs.skipping(lambda job: job.process.name < name)
-        return list(takewhile(lambda job: job.process.name == name, records))
+        return list(map(self._complete, takewhile(lambda job: job.process.name == name, records)))
 
     def _open(self, stack: ExitStack, name: str, kind: type[T]) -> SortedLines[T]:
         lines = stack.enter_context(closing(SortedLines(self._files, name, kind)))

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import msgspec
 
 from maxwell.api.models import Process
+from maxwell.errors import ConfigError
 from maxwell.records.judging import KeptAttempt
 
 if TYPE_CHECKING:
@@ -47,15 +48,20 @@ class _OutputSize(msgspec.Struct):
 _decode_output_size: Final = msgspec.json.Decoder(_OutputSize | None).decode
 
 
-class SavedJob(msgspec.Struct, frozen=True):
-    """A node's `ExitedProcess`. The parts that only an explanation needs stay encoded."""
+class JobDetails(msgspec.Struct, frozen=True, kw_only=True):
+    """The parts of a node's `ExitedProcess` that only an explanation needs. They stay encoded."""
 
-    process: Process
-    record: msgspec.Raw
-    history: msgspec.Raw
+    record: msgspec.Raw = _NULL
+    history: msgspec.Raw = _NULL
     bid_reasons: tuple[str, ...] = ()
     earlier: msgspec.Raw = _NULL
     kept: KeptAttempt | None = None
+
+
+class SavedJob(JobDetails, frozen=True, kw_only=True):
+    """A node's `ExitedProcess`."""
+
+    process: Process
 
     def logged_bytes(self) -> int:
         """Returns the size of its output on both streams, or 0 if its record is damaged."""
@@ -64,6 +70,23 @@ class SavedJob(msgspec.Struct, frozen=True):
         except (ValueError, RecursionError, msgspec.MsgspecError):
             return 0
         return sum(part.stdout_bytes for part in parts if part is not None)
+
+
+class NoResults(ConfigError):
+    """A run's node has not accepted its batch, or its single job has not exited."""
+
+
+class ExportSource(Protocol):
+    """The results and logs of one batch or job, such as a `SavedRun`. See there for the methods."""
+
+    @property
+    def status(self) -> RunStatus: ...
+
+    def tasks(self) -> Iterator[Task]: ...
+
+    def jobs(self) -> Iterator[SavedJob]: ...
+
+    def frames(self, pid: int, directory: str = "") -> Iterator[tuple[int, bytes]]: ...
 
 
 class Results(Protocol):
