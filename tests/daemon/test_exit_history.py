@@ -3,16 +3,19 @@
 import os
 import signal
 import sqlite3
+import zlib
 from contextlib import closing
 from itertools import islice
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
 from daemon.daemon_process import DaemonProcess
 from maxwell import connect_sync
-from maxwell.api.log_files import STDOUT, LogWriter, log_path
+from maxwell.api.log_files import STDOUT, LogWriter, frame, log_path
+from maxwell.api.log_packs import GROUP_SIZE
 from maxwell.api.models import NewGrant
 from maxwell.daemon.name_generator import NameGenerator
 from maxwell.daemon.services.batches.attempt_logs import find_kept_attempt
@@ -20,6 +23,7 @@ from maxwell.daemon.storage import exit_history
 from maxwell.daemon.storage.backups import RollbackFence
 from maxwell.daemon.storage.database import Store
 from maxwell.daemon.storage.exit_archive import ARCHIVE_FILE
+from maxwell.daemon.storage.exit_compression import compress_record, expand_record
 from maxwell.daemon.storage.exit_history import ExitHistory
 from maxwell.daemon.storage.process_status_views import ExitedProcess
 from maxwell.daemon.storage.state import PersistentState
@@ -87,6 +91,7 @@ class Node:
         self.persistent.clock.state.boot_offset_ns += seconds * 10**9
         for pid in pids:
             self.logs.write(pid, STDOUT, bytes(50_000))
+            self.logs.forget(pid)
             process = replace(self.sample.process, pid=pid, name=name or f"job-{pid}")
             self.history.add(replace(self.sample, process=process))
         self.persistent.store.commit()
@@ -173,6 +178,38 @@ def test_damaged_archive_is_replaced_and_its_logs_still_expire(node):
     node.run([6, 7])
     assert node.logged == [2, 3, 4, 5, 6, 7]
     assert "job-4" in node.history
+
+
+def test_logs_are_packed_in_groups_and_expire_from_their_pack(node):
+    node.run(range(1, GROUP_SIZE))
+    assert len(node.logged) == GROUP_SIZE - 1
+    node.stop()
+    node.start()
+    node.logs.write(900, STDOUT, b"still running")
+    node.run([GROUP_SIZE])
+    assert node.logged == [900]
+    assert list(node.logs.read(7)) == [frame(STDOUT, bytes(50_000))]
+    node.run([901], seconds=91 * 86_400)
+    assert sorted(os.listdir(node.state / "logs")) == ["900.log", "901.log"]
+
+
+def test_packed_logs_expire_after_the_archive_is_lost(node):
+    node.run(range(1, GROUP_SIZE + 1))
+    node.stop()
+    assert not node.logged
+    (node.state / ARCHIVE_FILE).unlink()
+    node.start(total_bytes=0)
+    assert {pid for pid, _ in node.logs.packed()} <= set(node.history.recent)
+
+
+def test_record_is_stored_in_a_fraction_of_its_size(sample):
+    record = msgspec.json.encode(sample)
+    stored = compress_record(record)
+    assert len(stored) < len(record) / 5
+    assert expand_record(stored) == expand_record(record) == record
+    for damaged in (stored[:-1], stored[1:], b"", None, zlib.compress(bytes(1 << 20), wbits=13)):
+        with pytest.raises(ValueError, match="damaged"):
+            expand_record(damaged)
 
 
 def test_generated_names_skip_a_long_history_in_few_lookups():

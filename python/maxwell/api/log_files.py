@@ -5,7 +5,8 @@ four-byte big-endian length, and the data. The engine writes the files, and the 
 same bytes. An empty stderr frame marks where a judge's output begins; see `api.task_outputs`.
 
 A log has up to two segments: `PID.log` and the older `PID.log.1`. Every segment except a process's
-first starts with a `LogPosition` header, which the HTTP API does not send.
+first starts with a `LogPosition` header, which the HTTP API does not send. A small log of an exited
+process may have moved into a pack (`api.log_packs`), but is still known by the path of its file.
 """
 
 from __future__ import annotations
@@ -14,9 +15,12 @@ import errno
 import os
 import struct
 from contextlib import suppress
+from heapq import nsmallest
+from io import BytesIO
 from typing import TYPE_CHECKING, BinaryIO, Final
 
-from maxwell.records.segments import FILE_BYTES_MIN
+from maxwell.api.log_packs import GROUP_SIZE, PACKED_BYTES_MAX, LogPacks
+from maxwell.util.durability import sync_path
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -33,9 +37,15 @@ NOTE: Final = 0
 HEADROOM_BYTES_MAX: Final = 64 << 20
 HEADROOM_DIVISOR: Final = 25
 """Logs leave 4 % of the disk free, up to `HEADROOM_BYTES_MAX`. ext4 itself withholds up to 2 %."""
+_PACKED_AT_ONCE_MAX: Final = 3 * GROUP_SIZE
+"""Outpaces the exits, and bounds the engine's pause when it has a backlog."""
 _READ_BYTES: Final = 1 << 20
 _SUFFIX: Final = ".log"
 _ROTATED_SUFFIX: Final = ".1"
+_APPEND_FLAGS: Final = (
+    os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
+)
+"""A job may be able to write to a run's directory."""
 _POSITION_MARKER: Final = 0xFF
 _POSITION: Final = struct.Struct(">B6Q")
 
@@ -108,7 +118,7 @@ class LogPosition:
 
 
 class LogWriter:
-    """Writes, measures and deletes process logs.
+    """Writes, measures, packs and deletes process logs.
 
     Args:
         directory: the log directory; created if missing.
@@ -126,6 +136,9 @@ class LogWriter:
         self._positions: dict[int, LogPosition] = {}
         self._bytes_max = bytes_max
         self._attached: set[int] = set()
+        self._packs = LogPacks(directory)
+        self._finished: set[int] = set()
+        """The logs that wait to be packed."""
         self.write_errors: dict[int, str] = {}
 
     def attach(self, pid: int) -> None:
@@ -135,6 +148,8 @@ class LogWriter:
     def continue_log(self, old_pid: int, pid: int) -> None:
         """Makes the log of an earlier boot's process the beginning of a new process's log."""
         old, new = log_path(self._directory, old_pid), log_path(self._directory, pid)
+        with suppress(OSError):
+            self._unpack(old_pid)
         with suppress(OSError), old.open("rb") as segment:
             position = LogPosition.read(segment) or LogPosition()
             for stream, content in segment_frames(segment):
@@ -148,24 +163,25 @@ class LogWriter:
 
     def read(self, pid: int) -> Iterator[bytes]:
         """Yields the frames of each readable segment of a log, oldest first."""
-        for path in self._segments(pid):
-            with suppress(OSError), open(path, "rb") as segment:
+        with suppress(OSError):
+            for segment in open_segments(self.path(pid)):
                 LogPosition.read(segment)
                 yield segment.read()
 
     def begin_with(self, pid: int, source: Path) -> None:
         """Makes a copy of another log the beginning of a process's log, or leaves it a note."""
-        from shutil import copyfile
+        from shutil import copyfileobj
 
         self.delete(pid)
         target = self.path(pid)
         try:
-            for old, new in ((rotated_path(source), rotated_path(target)), (source, target)):
-                if old.exists():
-                    new.touch(0o600)
-                    with new.open("rb") as empty:
-                        _check_headroom(empty.fileno(), old.stat().st_size)
-                    copyfile(old, new)
+            for segment in open_segments(source):
+                with suppress(FileNotFoundError):
+                    target.rename(rotated_path(target))
+                with open(os.open(target, _APPEND_FLAGS, 0o600), "ab") as copy:
+                    _check_headroom(copy.fileno(), segment.seek(0, os.SEEK_END))
+                    segment.seek(0)
+                    copyfileobj(segment, copy)
         except OSError as error:
             self.delete(pid)
             self.write_errors[pid] = f"failed to copy the earlier log: {error.strerror}"
@@ -245,9 +261,7 @@ class LogWriter:
     @staticmethod
     def _append(path: str, length: int, encoded: bytes, *, is_note: bool) -> None:
         """Appends all bytes or none, because a partial frame would corrupt later frames."""
-        flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC
-        flags |= os.O_NOFOLLOW | os.O_NONBLOCK  # A job may be able to write to a run's directory.
-        descriptor = os.open(path, flags, 0o600)
+        descriptor = os.open(path, _APPEND_FLAGS, 0o600)
         try:
             _check_headroom(descriptor, len(encoded), is_note=is_note)
             if os.write(descriptor, encoded) < len(encoded):
@@ -264,21 +278,76 @@ class LogWriter:
         self._positions.pop(pid, None)
 
     def disk_bytes(self, pid: int) -> int:
-        """Returns the disk space of a process's log; 0 if it has none."""
+        """Returns the disk space of a process's log, once it is packed; 0 if it has none."""
+        size = self._file_bytes(pid)
+        with suppress(OSError):
+            return size or self._packs.size(pid)
+        return 0
+
+    def _file_bytes(self, pid: int) -> int:
         size = 0
         for segment in self._segments(pid):
             with suppress(OSError):
-                size += max(FILE_BYTES_MIN, os.lstat(segment).st_size)
+                size += max(1, os.lstat(segment).st_size)
         return size
+
+    def finish(self, pid: int) -> None:
+        """Lets `pack` take the log of a process whose exit is durable."""
+        self._finished.add(pid)
+
+    def pack(self) -> None:
+        """Moves a group of finished logs into packs, if there is one. Others keep their files."""
+        if len(self._finished) < GROUP_SIZE:
+            return
+        logs: dict[int, bytes] = {}
+        for pid in nsmallest(_PACKED_AT_ONCE_MAX, self._finished):
+            self._finished.remove(pid)
+            with suppress(OSError):
+                if not self.has_begun(pid) and (log := self._read_small_file(pid)):
+                    logs[pid] = log
+        with suppress(OSError):  # The next boot tries again.
+            self._packs.add(logs)
+            for pid in logs:
+                os.unlink(self._segments(pid)[1])
+
+    def _read_small_file(self, pid: int) -> bytes:
+        """Returns a log that fits in a pack, or else nothing."""
+        rotated, path = self._segments(pid)
+        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK)
+        try:
+            size = os.fstat(descriptor).st_size
+            if size > PACKED_BYTES_MAX or os.access(rotated, os.F_OK):
+                return b""
+            log = os.read(descriptor, size)
+        finally:
+            os.close(descriptor)
+        return log if len(log) == size else b""
+
+    def _unpack(self, pid: int) -> None:
+        """Gives a packed log its own file again, so that it can grow."""
+        if not self._file_bytes(pid) and (log := self._packs.read(pid)):
+            partial = self._directory / f".new{_SUFFIX}"
+            partial.unlink(missing_ok=True)
+            self._append(str(partial), 0, log, is_note=False)
+            sync_path(partial)
+            partial.replace(self.path(pid))
+            sync_path(self._directory)
+        self._packs.remove(pid)
 
     def delete(self, pid: int) -> None:
         """Deletes a process's log, if it has one."""
+        with suppress(OSError):
+            self._packs.remove(pid)
         for segment in self._segments(pid):
             with suppress(OSError):
                 os.unlink(segment)
 
+    def packed(self) -> Iterator[tuple[int, Path]]:
+        """Yields the PID and the pack of each packed log."""
+        return self._packs.pids()
+
     def files(self) -> Iterator[tuple[int, os.DirEntry[str]]]:
-        """Yields each log's PID and newest segment."""
+        """Yields the PID and the newest segment of each log that is not packed."""
         with suppress(FileNotFoundError), os.scandir(self._directory) as entries:
             for entry in entries:
                 name = entry.name.removesuffix(_ROTATED_SUFFIX)
@@ -304,6 +373,38 @@ def _check_headroom(descriptor: int, size: int, *, is_note: bool = False) -> Non
         headroom //= 2
     if headroom and disk.f_bfree * disk.f_frsize - size < headroom:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
+def open_segments(path: Path) -> Iterator[BinaryIO]:
+    """Yields the segments of a log that no longer rotates, oldest first, and closes them.
+
+    Raises:
+        OSError: a segment exists, but cannot be read.
+    """
+    has_file = False
+    for segment_path in (rotated_path(path), path):
+        try:
+            segment = segment_path.open("rb")
+        except FileNotFoundError:
+            continue
+        has_file = True
+        with segment:
+            yield segment
+    if not has_file and (log := packed_log(path)):
+        yield BytesIO(log)
+
+
+def packed_log(path: Path) -> bytes:
+    """Returns a log whose file is missing from its pack; empty if it is not there either."""
+    is_of_process = path.suffix == _SUFFIX and path.stem.isdecimal()
+    return LogPacks(path.parent).read(int(path.stem)) if is_of_process else b""
+
+
+def has_log(path: Path) -> bool:
+    """Returns whether a log exists and can be opened."""
+    with suppress(OSError):
+        return any(True for _ in open_segments(path))
+    return False
 
 
 def rotated_path(path: Path) -> Path:

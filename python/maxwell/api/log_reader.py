@@ -1,9 +1,10 @@
-"""Reads a process log while the engine appends to it and rotates it."""
+"""Reads a process log while the engine appends to it, rotates it and packs it."""
 
 from __future__ import annotations
 
 import os
 from contextlib import ExitStack, suppress
+from io import BytesIO
 from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
 
 from maxwell.api.log_files import (
@@ -14,6 +15,7 @@ from maxwell.api.log_files import (
     FrameDecoder,
     LogPosition,
     frame,
+    packed_log,
     rotated_path,
 )
 
@@ -89,6 +91,8 @@ class LogReader:
             self._file = None
 
     def _is_rotated(self, file: BinaryIO) -> bool:
+        if isinstance(file, BytesIO):
+            return True
         try:
             return not os.path.samestat(os.fstat(file.fileno()), self._path.stat())
         except FileNotFoundError:
@@ -97,19 +101,21 @@ class LogReader:
     def _open_next(self) -> bytes | None:
         """Opens the oldest unread segment, and returns a message if output was deleted unread."""
         with ExitStack() as stack:
-            unread: dict[int, tuple[BinaryIO, LogPosition]] = {}
-            # In this order, a concurrent rotation cannot hide the older segment.
+            files: list[BinaryIO] = []
+            # In this order, a concurrent rotation or packing cannot hide a segment.
             for path in (self._path, rotated_path(self._path)):
                 with suppress(FileNotFoundError):
-                    file = stack.enter_context(path.open("rb", buffering=0))
-                    position = LogPosition.read(file)
-                    if position is not None and position.size > self._segment_start:
-                        unread[position.size] = file, position
+                    files.append(stack.enter_context(path.open("rb", buffering=0)))
+            unread: dict[int, tuple[BinaryIO, LogPosition]] = {}
+            for file in files or [BytesIO(packed_log(self._path))]:
+                position = LogPosition.read(file)
+                if position is not None and position.size > self._segment_start:
+                    unread[position.size] = file, position
             if not unread:
                 return None
             self._segment_start = min(unread)
             file, position = unread[self._segment_start]
-            self._file = os.fdopen(os.dup(file.fileno()), "rb", buffering=0)
+            self._file = os.fdopen(os.dup(file.fileno()), "rb", buffering=0) if files else file
         wanted = max(self._start, self._offset)
         self._offset = self._format.offset(position)
         if self._offset <= wanted:

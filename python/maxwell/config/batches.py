@@ -20,6 +20,7 @@ COUNT_MAX: Final = 1_024
 """Maximum number of copies of a process outside a batch, and a batch's default `parallel`."""
 BATCH_COUNT_MAX: Final = 100_000
 """Maximum size of a daemon's batch. Name generation may have to skip this many reserved names."""
+_LONG_INDEX_MIN: Final = 1_000_000
 
 
 def batch_names(stem: str) -> Iterator[str]:
@@ -53,6 +54,20 @@ def split_member_name(name: str) -> tuple[str, int]:
     if batch and is_index and len(digits) <= len(str(BATCH_COUNT_MAX)):
         return batch + grant_suffix, int(digits)
     return "", 0
+
+
+def task_key(batch: str, index: int) -> str:
+    """Returns the key of a task in a node's tables. The keys of a batch sort by index.
+
+    >>> task_key("a", 12), task_key("a", 1_000_000)
+    ('a/000012', 'a/~1000000')
+    """
+    return f"{batch}/{index:06}" if index < _LONG_INDEX_MIN else f"{batch}/~{index}"
+
+
+def task_index(key: str) -> int:
+    """Returns the index in a `task_key`."""
+    return int(key.partition("/")[2].removeprefix("~"))
 
 
 def is_member_name(name: str, template: ProcessConfig) -> bool:

@@ -20,9 +20,10 @@ from maxwell.api.state_dir import DATABASE_FILE
 from maxwell.batch.core.cursor import BatchCursor
 from maxwell.batch.core.results import NOT_RUN
 from maxwell.batch.core.scores import scores_of, with_scores
-from maxwell.config.batches import member_name
+from maxwell.config.batches import member_name, task_key
 from maxwell.config.tasks import TaskTemplate
 from maxwell.daemon.storage.exit_archive import ARCHIVE_FILE
+from maxwell.daemon.storage.exit_compression import expand_record
 from maxwell.records.task_results import Task, TaskResult
 from maxwell.runs.results import RunStatus, SavedJob, check_size, task_count
 from maxwell.runs.untrusted_database import UntrustedDatabase
@@ -187,7 +188,7 @@ class NodeResults:
                 yield None
 
     def _key(self, index: int) -> str:
-        return f"{self._name}/{index:06}"
+        return task_key(self._name, index)
 
     # Crafted pages can repeat rows without end, so both scans insist on ascending keys.
 
@@ -206,7 +207,10 @@ class NodeResults:
             if not (isinstance(name, str) and isinstance(pid, int) and (name, pid) > previous):
                 raise self._files.error(self._archive.name, "its index is damaged")
             previous = name, pid
-            yield name, pid, record
+            try:
+                yield name, pid, expand_record(record)
+            except ValueError as error:
+                raise self._files.error(self._archive.name, error) from error
 
     def _decode(self, source: UntrustedDatabase, value: bytes, kind: type[T]) -> T:
         try:

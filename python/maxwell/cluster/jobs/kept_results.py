@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from maxwell.api.abridged_text import BRIEF_BYTES_MAX
 from maxwell.api.call_log import CALLS_STREAM
-from maxwell.api.log_files import log_path
+from maxwell.api.log_files import has_log, log_path
 from maxwell.api.state_dir import LOGS_DIR
 from maxwell.api.transcript_log import TRANSCRIPTS_STREAM
 from maxwell.cluster.core.job_status import encode_exit_record, listed_row
@@ -83,7 +83,7 @@ class KeptResults:
         member, result, nodes = self._member, None, list[str]()
         kinds = ("", CALLS_STREAM, TRANSCRIPTS_STREAM)
         paths = {kind: log_path(self._logs / kind, process.pid) for kind in kinds}
-        paths = {kind: path for kind, path in paths.items() if path.exists()}
+        paths = {kind: path for kind, path in paths.items() if has_log(path)}
         if not (paths or archive or process.judging):  # A later judge needs its `JobRow.sent`.
             return EMPTY_RESULT, []
         process = replace(process, result_id=(result_id := f"{row.id}.{row.fence}"))

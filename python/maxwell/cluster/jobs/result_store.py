@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import shutil
 import sqlite3
 import tempfile
@@ -18,6 +20,7 @@ from maxwell.api.log_files import (
     HEADROOM_DIVISOR,
     FrameDecoder,
     LogPosition,
+    open_segments,
     rotated_path,
 )
 from maxwell.api.log_reader import LogReader
@@ -83,15 +86,19 @@ class ResultStore(UploadStore):
 
     def add_log(self, path: Path) -> tuple[str, bytes]:
         """Joins a log's segments, and returns an entry of `Result.logs`. May raise `OSError`."""
-        if not rotated_path(path).exists() and path.stat().st_size <= INLINE_BYTES_MAX:
-            return "", path.read_bytes()
+        segments = open_segments(path)
+        if (first := next(segments, None)) is None:
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT))
+        start = first.read(INLINE_BYTES_MAX + 1)
+        if len(start) <= INLINE_BYTES_MAX and not rotated_path(path).exists():
+            return "", start
         self.check_room(0)
         with tempfile.NamedTemporaryFile(dir=self.directory, suffix=".part") as out:
-            for segment in filter(Path.exists, (rotated_path(path), path)):
-                with segment.open("rb") as file:
-                    if out.tell():
-                        LogPosition.read(file)
-                    shutil.copyfileobj(file, out)
+            out.write(start)
+            shutil.copyfileobj(first, out)
+            for segment in segments:
+                LogPosition.read(segment)
+                shutil.copyfileobj(segment, out)
             out.flush()
             return self.add_pinned(Path(out.name)), b""
 

@@ -13,7 +13,7 @@ from starlette.responses import Response
 
 from maxwell.api import models as api
 from maxwell.api.daily_usage import read_daily_usage
-from maxwell.api.log_files import log_path
+from maxwell.api.log_files import has_log, log_path
 from maxwell.api.metrics_snapshot import MetricsSnapshot
 from maxwell.api.state_dir import DATABASE_FILE
 from maxwell.batch.submission import with_total
@@ -280,7 +280,7 @@ class Handlers:
         status = self._for_client(listing.processes[0])
         name, found = member_name(status.name, query.task), None
         directory = self._logs / query.kind
-        if not status.node and log_path(directory, query.pid).exists():
+        if not status.node and has_log(log_path(directory, query.pid)):
             wanted_task = GetTasks(batch, query.task - 1, count_max=1)
             page = await self._engine.request(wanted_task, TaskPage)
             if any(query.pid in task.result.pids for task in page.tasks):

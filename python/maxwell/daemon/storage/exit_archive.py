@@ -38,6 +38,7 @@ class ArchiveRow(NamedTuple):
     """The disk space of the row and of the process's logs."""
     name: str | None = None
     record: bytes | None = None
+    """See `exit_compression`."""
 
 
 class ExitArchive:

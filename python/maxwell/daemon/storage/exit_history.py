@@ -2,15 +2,17 @@
 
 An exit is committed to the state database together with its charges. Committed exits are copied
 in groups to the archive (`maxwell.daemon.storage.exit_archive`). Only the most recent ones stay in
-memory and in the state database.
+memory and in the state database. The logs of archived exits are packed (`maxwell.api.log_packs`).
 """
 
 from __future__ import annotations
 
 import logging
+import os
 import sqlite3
 from collections import OrderedDict
 from contextlib import suppress
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -18,6 +20,7 @@ from msgspec.structs import replace
 
 from maxwell.config.job_names import has_grant_suffix, unqualified_name
 from maxwell.daemon.storage.exit_archive import ARCHIVE_FILE, ArchiveRow, ExitArchive
+from maxwell.daemon.storage.exit_compression import compress_record, expand_record
 from maxwell.daemon.storage.process_status_views import ExitedProcess
 from maxwell.errors import NodeError
 from maxwell.units import NS_PER_S
@@ -39,7 +42,7 @@ BACKLOG_MAX: Final = 20_000
 """Exits that can wait for an unwritable archive: twice the processes that can exit at once."""
 DELETIONS_MAX: Final = 4 * GROUP_MAX
 """Deletions per group, which outpace additions without stalling the engine."""
-ROW_OVERHEAD_BYTES: Final = 300
+ROW_OVERHEAD_BYTES: Final = 100
 """The measured share of a row in the indexes and in the unused space of pages."""
 _DAMAGE_CODES: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
@@ -120,8 +123,8 @@ class ExitHistory:
 
     def _read(self, query: Callable[[ExitArchive], list[bytes]]) -> list[ExitedProcess]:
         try:
-            found = [_decoder.decode(record) for record in query(self._open())]
-        except (OSError, sqlite3.Error, msgspec.DecodeError) as error:
+            found = [_decoder.decode(expand_record(record)) for record in query(self._open())]
+        except (OSError, sqlite3.Error, ValueError, msgspec.DecodeError) as error:
             self._on_error(error)
             raise NodeError(
                 f"failed to read the history of exited jobs in {self._path}: {error}",
@@ -191,13 +194,15 @@ class ExitHistory:
                     del self._table[pid]
             self._unarchived = {}
             self._sweep(archive, count_max)
+            for logs in self._logs:
+                logs.pack()
             self._is_failing = False
         except (OSError, sqlite3.Error) as error:
             self._on_error(error)
 
     def _row(self, exited: ExitedProcess) -> ArchiveRow:
-        pid, record = exited.process.pid, msgspec.json.encode(exited)
-        size_bytes = len(record) + ROW_OVERHEAD_BYTES + self._log_bytes(pid)
+        pid, record = exited.process.pid, compress_record(msgspec.json.encode(exited))
+        size_bytes = len(record) + ROW_OVERHEAD_BYTES + self._finish_logs(pid)
         return ArchiveRow(pid, exited.exited_ns, size_bytes, exited.process.name, record)
 
     def _sweep(self, archive: ExitArchive, count_max: int) -> bool:
@@ -224,14 +229,22 @@ class ExitHistory:
         return self._archive
 
     def _unknown_logs(self, archive: ExitArchive) -> Iterator[ArchiveRow]:
-        """Yields rows for logs without a record, such as an earlier release's, so they expire."""
-        known = {pid for pid, _ in self._store.rows("processes")} | self._unarchived.keys()
+        """Yields rows for logs without a record, such as an earlier release's, so they expire.
+
+        It also finishes the logs that earlier boots have not packed.
+        """
+        active = {pid for pid, _ in self._store.rows("processes")}
         for logs in self._logs:
-            for pid, file in logs.files():
-                if pid not in known and not archive.size_of(pid):
-                    age_s = self._clock.age_s(file.stat(follow_symlinks=False).st_mtime)
+            paths = [(pid, file.path) for pid, file in logs.files() if pid not in active]
+            for pid, _ in paths:
+                logs.finish(pid)
+            # Only logs with a row are packed, so their rows are missing only from a new archive.
+            for pid, path in chain(paths, () if archive.size_bytes else logs.packed()):
+                if pid not in self._unarchived and not archive.size_of(pid):
+                    age_s = self._clock.age_s(os.lstat(path).st_mtime)
                     exited_ns = self._clock.steady_ns() - int(age_s * NS_PER_S)
-                    yield ArchiveRow(pid, exited_ns, self._log_bytes(pid))
+                    size_bytes = sum(each.disk_bytes(pid) for each in self._logs)
+                    yield ArchiveRow(pid, exited_ns, size_bytes)
 
     def _on_error(self, error: Exception) -> None:
         """Reports a failure once, and sets a damaged archive aside so that a new one starts."""
@@ -244,8 +257,14 @@ class ExitHistory:
             with suppress(OSError):
                 self._path.replace(f"{self._path}.damaged")
 
-    def _log_bytes(self, pid: int) -> int:
-        return sum(logs.disk_bytes(pid) for logs in self._logs)
+    def _finish_logs(self, pid: int) -> int:
+        """Lets a process's logs be packed, and returns their size."""
+        total = 0
+        for logs in self._logs:
+            if size_bytes := logs.disk_bytes(pid):
+                logs.finish(pid)
+                total += size_bytes
+        return total
 
     def _delete_logs(self, pid: int) -> None:
         for logs in self._logs:

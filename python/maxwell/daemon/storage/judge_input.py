@@ -7,7 +7,15 @@ import hashlib
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
-from maxwell.api.log_files import NOTE, STDERR, STDOUT, LogPosition, rotated_path, segment_frames
+from maxwell.api.log_files import (
+    NOTE,
+    STDERR,
+    STDOUT,
+    LogPosition,
+    has_log,
+    open_segments,
+    segment_frames,
+)
 from maxwell.engine.core.judge_output import DIGEST_LENGTH
 
 if TYPE_CHECKING:
@@ -34,21 +42,18 @@ def copy_stdout(log: Path, target: IO[bytes], *, logged_bytes: int) -> str:
     """
     digest = hashlib.sha256()
     found_bytes = 0
-    for path in (rotated_path(log), log):
-        if not path.exists():
-            continue
-        with path.open("rb") as segment:
-            position = LogPosition.read(segment) or LogPosition()
-            if position.bytes[STDOUT] > target.tell():
-                raise OutputLostError("its log has only the end of its output")
-            found_bytes = position.bytes[STDOUT] + position.bytes[STDERR]
-            for stream, content in segment_frames(segment):
-                if stream == NOTE:
-                    raise OutputLostError("some of the job's output could not be logged")
-                found_bytes += len(content)
-                if stream == STDOUT:
-                    target.write(content)
-                    digest.update(content)
+    for segment in open_segments(log):
+        position = LogPosition.read(segment) or LogPosition()
+        if position.bytes[STDOUT] > target.tell():
+            raise OutputLostError("its log has only the end of its output")
+        found_bytes = position.bytes[STDOUT] + position.bytes[STDERR]
+        for stream, content in segment_frames(segment):
+            if stream == NOTE:
+                raise OutputLostError("some of the job's output could not be logged")
+            found_bytes += len(content)
+            if stream == STDOUT:
+                target.write(content)
+                digest.update(content)
     if found_bytes < logged_bytes:
         raise OutputLostError(OUTPUT_GONE)
     return digest.hexdigest()[:DIGEST_LENGTH]
@@ -58,6 +63,6 @@ def copy_kept_stdout(kept: KeptAttempt, target: IO[bytes]) -> str:
     """Like `copy_stdout`, for an attempt that is judged again."""
     if not kept.log:
         return hashlib.sha256().hexdigest()[:DIGEST_LENGTH]
-    if not (log := Path(kept.log)).exists():
+    if not has_log(log := Path(kept.log)):
         raise OutputLostError(OUTPUT_GONE)
     return copy_stdout(log, target, logged_bytes=kept.log_bytes)
