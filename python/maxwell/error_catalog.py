@@ -583,10 +583,11 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "socket."
     ),
     "MX2005": (
-        "The name is already used by an active process or an account, or the account that you are "
-        "closing is still in use. For a process, choose another `--name` or omit the option to "
-        "generate one. If the name is ambiguous, use `NAME@GRANT_ID` for a process or `NAME@NODE` "
-        "for an account. `maxwell node rm` reports this error for a node that is still up. "
+        "The name is already used by an active process, a finished batch or an account, or the "
+        "account that you are closing is still in use. For a process, choose another `--name` or "
+        "omit the option to generate one. If the name is ambiguous, use `NAME@GRANT_ID` for a "
+        "process or `NAME@NODE` for an account. "
+        "`maxwell node rm` reports this error for a node that is still up. "
         "`maxwell exec` and `cp` report it for a job that is paused, has not started or has too "
         "many commands in progress."
     ),

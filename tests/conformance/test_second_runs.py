@@ -89,13 +89,13 @@ def test_idle_agent_solves_nothing_after_a_good_one(mode, daemon_of, tmp_path, r
 
 
 @pytest.mark.parametrize("mode", ["node", "carry"])
-def test_batch_of_the_same_name_is_another_run(mode, daemon_of, tmp_path):
+def test_batch_of_the_same_name_is_refused_and_changes_nothing(mode, daemon_of, tmp_path):
     kind, flags = MODES[mode]
     user = User(tmp_path, daemon_of(kind), flags)
-    for _ in range(2):
-        user.start("same", GOOD)
-        assert user.scores("same") == ["solved", "solved"]
-    assert user.results("*/1") == user.results("*/1.same-*") == ["11", "22"]
+    user.start("same", GOOD)
+    assert "belongs to a finished batch" in user.start("same", "false").err
+    assert user.scores("same") == ["solved", "solved"]
+    assert user.results("*/*") == ["11", "22"]
 
 
 def held_until(gate):

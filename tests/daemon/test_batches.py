@@ -37,7 +37,7 @@ def test_queued_jobs_hold_only_their_names(node):
             request()
     batch.kill()
     assert (batch.wait().outcome, batch.wait().batch.cancelled) == ("killed", 99_998)
-    assert not node.submit(HELLO, name="q").wait().batch
+    assert not node.submit(HELLO, name="q-100000").wait().batch
 
 
 def test_batch_cannot_take_the_name_of_a_running_job(node):

@@ -212,6 +212,7 @@ async def replace_debtor(world, node, kind="command", **options):
     await world.wait(debtor)
     for job in debtor.members.values():
         job.row_id = "replaced"
+    node.daemon.services.batches.archive.forget("again")  # As if newer batches had evicted it.
     namesake = define_judged(world, node, "namesake", [IDLE] * 2, kind=kind, **options)
     await submit_as(namesake, "again")
     return namesake

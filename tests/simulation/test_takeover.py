@@ -260,7 +260,9 @@ async def test_adopted_result_does_not_hide_a_later_job_with_its_name(world):
     batch = await world.submit(a, "reused", SHORT, kind="command", count=2, parallel=2)
     await world.wait(batch)
     await asyncio.sleep(2)
-    await submit_as(world.define(b, "later", Script(exit_codes=(1,)), kind="command"), "reused")
+    with pytest.MonkeyPatch.context() as patch:  # An earlier release accepts the name.
+        patch.setattr("maxwell.cluster.http.submit._is_finished_batch", lambda _: False)
+        await submit_as(world.define(b, "later", Script(exit_codes=(1,)), kind="command"), "reused")
     await b.client.ask(requests.wait("reused"))
     batch.is_over = True
     await retire(a, b)

@@ -52,6 +52,7 @@ from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.http.validation import check_in_place
 from maxwell.daemon.name_generator import NameGenerator
 from maxwell.daemon.rpc.messages import ListProcesses
+from maxwell.daemon.services.batches.queries import name_kept_error
 from maxwell.errors import ConfigError, MaxwellError, VmError
 from maxwell.file_trees.archive.ignore_rules import IgnoreRules
 from maxwell.gateway.shared.providers import SERVERS_VARIABLE
@@ -126,6 +127,10 @@ def _retry_submission(submission: api.Submission, parsed: Submit, row: JobRow) -
         carry_node=row.directory_node if row.folder_at else "",
     )
     return retry_submission(_for_peers(submission, config), parsed.tasks)
+
+
+def _is_finished_batch(process: api.Process | None) -> bool:
+    return process is not None and process.batch is not None and process.outcome is not None
 
 
 async def _exclusion_warnings(submission: api.Submission) -> list[str]:
@@ -419,6 +424,11 @@ class SubmissionRouter:
     ) -> list[str]:
         """Registers a job, and waits briefly for it to start."""
         row, id_, is_named = job.row, job.row.id, "name" in (submission.process or {})
+        if is_named and (
+            _is_finished_batch(await self._locator.local_process(row.name))
+            or await self._peer_keeps_batch(row.name, job.parsed.processes[0])
+        ):
+            raise name_kept_error(row.name)
         for _ in range(JOIN_POLLS):  # A node checks its ledger just after it has joined.
             if self._member.billing.holds(row.home):
                 break
@@ -474,6 +484,11 @@ class SubmissionRouter:
             is_resubmission = "name" in process and pinned.is_live(name)
             if not is_resubmission and (await self._is_taken(name) or pinned.is_live(name)):
                 continue
+            is_new = not (is_resubmission or submission.is_retry)
+            if is_new and await self._peer_keeps_batch(name, config):  # The engine checks its own.
+                if "name" in process:
+                    raise name_kept_error(name)
+                continue
             if config.is_template and not is_resubmission:
                 await self._check_member_names(replace(config, name=name), submission)
             try:
@@ -519,6 +534,16 @@ class SubmissionRouter:
             is_left_out = work.is_retry and row and row.batch == template.name
             if is_member_name(job.name, template) and not is_left_out:
                 raise name_taken_error(job.name)
+
+    async def _peer_keeps_batch(self, name: str, config: ProcessConfig) -> bool:
+        """Returns whether a name refers to a finished batch on a peer.
+
+        The name's row says which peer to ask. It may have expired, so a new batch asks them all.
+        """
+        row = await self._member.find_job(name)
+        if not (config.is_template or (row is not None and row.superseded_on)):
+            return False
+        return _is_finished_batch(await self._locator.peer_process(name))
 
     async def _is_taken(self, name: str) -> bool:
         """Returns whether an unfinished job or a process on a peer has this name."""

@@ -23,6 +23,7 @@ from maxwell.config.task_images import varies_by_task
 from maxwell.daemon.name_generator import NameGenerator
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.services.batches.directory_checks import check_unused
+from maxwell.daemon.services.batches.queries import name_kept_error
 from maxwell.daemon.services.compile_queue import CompileResult
 from maxwell.daemon.services.conversation_totals import restore_totals
 from maxwell.daemon.services.fleet_resources import LoadedResources, needs_loading, uses_own_models
@@ -329,6 +330,9 @@ class SubmissionManager:
         if request.is_named:
             if is_used(process.name):
                 raise _name_in_use_error(process.name)
+            is_new = not (request.is_retry or request.job.epoch)
+            if is_new and process.name in self._batches.queries.finished:
+                raise name_kept_error(process.name)
             return process.name
         candidates = batch_names if process.is_template else self._names.candidates
         # A grant's job also avoids the operator's names, which would shadow its short name.
@@ -531,7 +535,8 @@ class SubmissionManager:
         entries: list[ProcessEntry] = []
         for process in processes:
             admitted = compiled.admitted[process.name]
-            self._batches.archive.forget(process.name, keeps_tasks=pending.request.is_retry)
+            if pending.request.is_retry:
+                self._batches.archive.forget(process.name, keeps_tasks=True)
             if process.is_template:
                 self._batches.control.add(process, admitted, pending.request, next_run)
             else:

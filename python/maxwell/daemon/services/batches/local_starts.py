@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from maxwell.api import models as api
     from maxwell.config import ProcessConfig
     from maxwell.daemon.services.batches.active_batch import ActiveBatch
-    from maxwell.daemon.services.batches.archive import BatchArchive
     from maxwell.daemon.services.batches.machine_room import MachineRoom
     from maxwell.daemon.services.batches.pacing import ProviderPacing
     from maxwell.daemon.services.batches.registry import BatchRegistry
@@ -63,7 +62,6 @@ class LocalStarts:
         persistent: PersistentState,
         *,
         registry: BatchRegistry,
-        archive: BatchArchive,
         gate: BatchGate,
         pacing: ProviderPacing,
         machine: MachineRoom | None,
@@ -73,7 +71,6 @@ class LocalStarts:
         self._engine = engine
         self._persistent = persistent
         self._registry = registry
-        self._archive = archive
         self._gate = gate
         self._pacing = pacing
         self._machine = machine
@@ -218,9 +215,6 @@ class LocalStarts:
         config, job = prepared
         if job.kept is not None:
             self._judged_bytes += job.kept.log_bytes
-        # A task list's results are worth more than the job's name.
-        if not self._archive.has_task_list(config.name):
-            self._archive.forget(config.name)
         entry = self._engine.add(replace(config, start_after_ns=0), admitted, job)
         self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
         self._publish_job("submitted", entry)

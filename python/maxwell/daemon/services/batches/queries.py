@@ -169,6 +169,16 @@ def finished_error(name: str) -> NodeError:
     return NodeError(f"batch {name!r} has finished", code="MX2002", hint=hint)
 
 
+def name_kept_error(name: str) -> NodeError:
+    """Returns the error for a new job or batch that would displace a finished batch."""
+    name = unqualified_name(name)
+    return NodeError(
+        f"the name {name!r} belongs to a finished batch, whose results are kept under it",
+        code="MX2005",
+        hint=f"choose another name or omit it, or continue that batch with `maxwell retry {name}`",
+    )
+
+
 def missing_tasks(batch: Process) -> NodeError:
     """Returns the error for a batch of which this node has only the status."""
     if batch.node and batch.cause == "node_lost":

@@ -90,7 +90,6 @@ class BatchServices:
             engine,
             persistent,
             registry=registry,
-            archive=archive,
             gate=self.gate,
             pacing=self.pacing,
             machine=machine,
