@@ -113,7 +113,7 @@ EXPLANATIONS: Final[dict[str, str]] = {
     ),
     "MX1020": (
         "The output directory contains files that Maxwell did not write, or files from two "
-        "different runs. Maxwell replaces a previous run but never overwrites other files, so "
+        "different runs. Maxwell never overwrites such files, or a run's results, so "
         "nothing was changed. Move the files, or choose a new or empty directory."
     ),
     "MX1021": (

@@ -169,7 +169,7 @@ def test_the_defaults_are_in_the_help(maxwell: Maxwell) -> None:
     assert "[default: the fleet file's setting, else" in text
     assert "else 10kJ of CPU time for a command or VM" in text
     assert "[default: runs/NAME-N; none for a module]" in text
-    assert "Replaces an earlier run" in text
+    assert "A run that it holds" in text
 
 
 def test_unexpected_exception_reports_bug_and_exits_125(

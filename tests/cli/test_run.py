@@ -147,13 +147,13 @@ def test_interrupted_run_is_reported_without_hints_for_killed_processes(
     assert "why killed-1" not in result.err
 
 
-def test_replacing_a_run_prints_a_note(
+def test_moving_a_run_prints_a_note(
     maxwell: Maxwell, hypervisor: FakeHypervisor, fleet: str
 ) -> None:
     del hypervisor
-    assert "replacing" not in maxwell("run", fleet, "--out", "out").err
+    assert "keeping" not in maxwell("run", fleet, "--out", "out").err
     err = maxwell("run", fleet, "--out", "out").err
-    assert re.match(r"out: replacing the run from \d\d:\d\d\n", err)
+    assert re.match(r"keeping the run from \d\d:\d\d in out/earlier-1\n", err)
     assert maxwell("run", fleet, "--out", "out", "--quiet").err == ""
 
 

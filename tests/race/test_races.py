@@ -194,13 +194,14 @@ def test_node_with_a_power_cap_funds_the_race_from_its_income():
     assert (result.ending, result.best.value) == ("finished", 1)
 
 
-def test_out_replaces_a_race_but_not_other_files(state, tmp_path):
+def test_out_keeps_an_earlier_race_and_other_files(state, tmp_path):
     arguments = ("race", "--budget", "9J", "--minimize", LOSS, "--node", state, "--out", tmp_path)
     output_of(*arguments, "--", "echo", "loss=1")
     output_of(*arguments, "--", "echo", "loss=2")
     (tmp_path / "notes.txt").write_text("mine")
     assert "notes.txt" in cli(*arguments, "--", "echo", "loss=3").err
     assert maxwell.RaceResult.load(tmp_path / "race.json").best.value == 2
+    assert maxwell.RaceResult.load(tmp_path / "earlier-1/race.json").best.value == 1
 
 
 @pytest.mark.parametrize(

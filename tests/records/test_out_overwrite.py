@@ -1,4 +1,4 @@
-"""`--out` replaces an earlier run in any state, but never a user's files."""
+"""`--out` keeps an earlier run in any state, and never touches a user's files."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from maxwell.cli.lab_result_files import save_files
 from maxwell.errors import ConfigError
 from maxwell.observe.report import Report
 from maxwell.records.generated_file_detection import check_files
@@ -67,7 +68,7 @@ def snapshot(directory: Path) -> dict[str, bytes | str | None]:
 
 
 @pytest.mark.parametrize("make", RUNS)
-def test_an_earlier_run_is_replaced_when_the_new_one_begins(
+def test_an_earlier_run_is_moved_when_the_new_one_begins(
     tmp_path: Path, make: Callable[[Path], None]
 ) -> None:
     make(tmp_path)
@@ -77,7 +78,33 @@ def test_an_earlier_run_is_replaced_when_the_new_one_begins(
     directory.remove_unused()
     assert snapshot(tmp_path) == before
     directory.clear()
-    assert snapshot(tmp_path) == {"events.jsonl": b"", "output": None}
+    assert {path.name for path in tmp_path.iterdir()} <= {"events.jsonl", "output", "earlier-1"}
+    assert (directory.events.read_bytes(), list(directory.output.iterdir())) == (b"", [])
+    assert contents(snapshot(tmp_path / "earlier-1")) == contents(before)
+
+
+def contents(files: dict[str, bytes | str | None]) -> dict[str, bytes | str]:
+    return {name: content for name, content in files.items() if content}
+
+
+@pytest.mark.parametrize("moved", range(3))
+def test_each_run_is_kept_whole_although_a_move_was_interrupted(tmp_path: Path, moved: int) -> None:
+    for number in (1, 2):
+        for name, content in finished_run().items():
+            (tmp_path / name).write_bytes(content)
+        for name in sorted(finished_run().keys() - {"events.jsonl"})[:moved]:
+            (tmp_path / f"earlier-{number}").mkdir(exist_ok=True)
+            (tmp_path / name).rename(tmp_path / f"earlier-{number}" / name)
+        with RunDirectory(tmp_path) as directory:
+            directory.clear()
+    assert snapshot(tmp_path / "earlier-1") == snapshot(tmp_path / "earlier-2") == finished_run()
+
+
+def test_experiment_keeps_its_earlier_results(tmp_path: Path) -> None:
+    first, second = (b'{"schema": "maxwell.lab.x/1", "seed": %d}' % seed for seed in (1, 2))
+    for figures in (first, second):
+        save_files(tmp_path, {"figures.json": figures})
+    assert contents(snapshot(tmp_path)) == {"figures.json": second, "earlier-1/figures.json": first}
 
 
 def put(name: str, text: str) -> Callable[[Path], None]:

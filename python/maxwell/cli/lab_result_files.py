@@ -32,15 +32,21 @@ def prepare_directory(directory: Path, names: Iterable[str]) -> None:
 
 
 def save_files(directory: Path, files: Mapping[str, bytes]) -> None:
-    """Writes result files, replacing earlier results.
+    """Writes result files, and keeps earlier results in `earlier-N`.
 
     Raises:
         ConfigError: MX1020 if an unrelated file would be overwritten; MX1002 if a write fails.
     """
+    from maxwell.records.run_directory import last_earlier_number
     from maxwell.util.user_file_io import write_file
 
     prepare_directory(directory, files)
     try:
+        earlier = directory / f"earlier-{last_earlier_number(directory) + 1}"
+        for name in files:
+            if (path := directory / name).is_file() and path.stat().st_size:
+                earlier.mkdir(exist_ok=True)
+                (earlier / name).write_bytes(path.read_bytes())
         for name, data in files.items():
             write_file(directory / name, data)
     except OSError as error:

@@ -211,7 +211,7 @@ class Race:
             await account.open()
             try:
                 if run_dir is not None and saved is None:
-                    _replace_run(run_dir, on_notice)
+                    _set_aside_run(run_dir, on_notice)
                 temporary.records = records
                 await controller.run()
             finally:
@@ -268,9 +268,9 @@ def _announce_resume(
         controller.warn("budget", "--budget includes the energy already used; raise it to continue")
 
 
-def _replace_run(run_dir: RunDirectory, on_notice: Callable[[str], None]) -> None:
+def _set_aside_run(run_dir: RunDirectory, on_notice: Callable[[str], None]) -> None:
     if run_dir.race.exists():
-        on_notice(f"replacing the race in {run_dir.path}; --resume continues a race instead")
+        on_notice(f"keeping the last race in {run_dir.next_earlier()}; --resume continues a race")
     run_dir.clear(has_events=False)
 
 

@@ -19,6 +19,7 @@ from maxwell.records.run_directory import (
     CSV_COLUMNS,
     CURVE_COLUMNS,
     CURVES_FILE,
+    EARLIER_RUN,
     EVENTS_FILE,
     JOURNAL_FILE,
     JOURNAL_HEADER,
@@ -105,7 +106,8 @@ def run_files(directory: Path) -> list[Path]:
     found: list[Path] = []
     fleets: dict[str, set[str]] = {}
     for entry in sorted(directory.iterdir()):
-        if entry.name == OUTPUT_DIR:
+        is_earlier = EARLIER_RUN.fullmatch(entry.name) and stat.S_ISDIR(entry.lstat().st_mode)
+        if entry.name == OUTPUT_DIR or is_earlier:
             continue
         try:
             if RACE_RECORDS.fullmatch(entry.name) and (directory / RACE_FILE).exists():

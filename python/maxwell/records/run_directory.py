@@ -14,6 +14,8 @@ local race adds its node's `records`, then `records-2` and so on each time it is
 
 A batch writes `batch.json`, `history.json`, `results.csv`, `solved.svg`, its results as data in
 `saved`, and its private node's state, `node`. A varied batch adds `comparison.svg`.
+
+A directory that is used again keeps its previous runs in `earlier-1`, `earlier-2` and so on.
 """
 
 from __future__ import annotations
@@ -52,6 +54,9 @@ TASKS_FILE: Final = f"{SAVED_DIR}/tasks.jsonl"
 JOBS_FILE: Final = f"{SAVED_DIR}/jobs.jsonl"
 RECORDS_DIR: Final = "records"
 RACE_RECORDS: Final = re.compile(rf"{RECORDS_DIR}(?:-([1-9][0-9]*))?")
+EARLIER_RUN: Final = re.compile(r"earlier-([1-9][0-9]*)")
+_MARKERS: Final = (EVENTS_FILE, RACE_FILE)
+"""A run's other files are recognized by these, so they are moved last."""
 
 RUN_NUMBER_MAX: Final = 99_999
 """Maximum number of runs with the same name in one parent directory."""
@@ -198,8 +203,8 @@ class RunDirectory:
     def claim(self) -> None:
         """Creates and locks the directory without changing its contents.
 
-        The directory may contain only a previous run, which `clear` deletes once the new run has
-        passed validation. Other contents are rejected so that `--out` never deletes user files.
+        The directory may contain only a previous run, which `clear` moves once the new run has
+        passed validation. Other contents are rejected so that `--out` never moves user files.
 
         Raises:
             ConfigError: the directory contains other files (MX1020), is locked by another run
@@ -221,22 +226,44 @@ class RunDirectory:
         logging.getLogger(__name__).info("run directory %s", self.path)
 
     def clear(self, *, has_events: bool = True) -> None:
-        """Deletes the previous run's files, after checking again that Maxwell wrote them.
+        """Moves the previous run to `next_earlier`, after checking again that Maxwell wrote it.
 
         Raises:
-            ConfigError: see `claim`; nothing was deleted.
+            ConfigError: see `claim`.
         """
         try:
-            # A race's other files are recognized by these two, so they must go last.
-            order = {self.journal: 1, self.race: 2}
-            for file in sorted(self._previous_run_files(), key=lambda file: order.get(file, 0)):
-                file.rmdir() if file.is_dir() else file.unlink(missing_ok=True)
+            files = self._previous_run_files()
+            if any(file.is_file() and file.stat().st_size for file in files):
+                self._keep(files)
+            else:
+                for file in files:
+                    file.rmdir() if file.is_dir() else file.unlink()
             self.output.mkdir(exist_ok=True)
             if has_events:
                 self.events.touch()
         except OSError as error:
             raise _cannot_write(self.path, error) from error
         self._cleared = True
+
+    def next_earlier(self) -> Path:
+        """Returns where `clear` puts the previous run. It completes a move that was interrupted."""
+        number = last_earlier_number(self.path)
+        last = self.path / f"earlier-{number}"
+        is_partial = number and not any((last / name).exists() for name in _MARKERS)
+        if is_partial and not any((self.path / file.name).is_file() for file in last.iterdir()):
+            return last
+        return self.path / f"earlier-{number + 1}"
+
+    def _keep(self, files: list[Path]) -> None:
+        """Moves files one by one, because the directory may be a mount point, and is locked."""
+        target = self.next_earlier()
+        for file in sorted(files, key=lambda file: file.name in _MARKERS):
+            if file.is_dir():
+                file.rmdir()
+            else:
+                kept = target / file.relative_to(self.path)
+                kept.parent.mkdir(parents=True, exist_ok=True)
+                file.rename(kept)
 
     def _previous_run_files(self) -> list[Path]:
         """Lists the directory's files, checking that all belong to one run and are deletable."""
@@ -288,6 +315,12 @@ class RunDirectory:
                 ) from error
             return
         self._lock = descriptor
+
+
+def last_earlier_number(directory: Path) -> int:
+    """Returns the highest N of a directory's `earlier-N`, or 0."""
+    matches = (EARLIER_RUN.fullmatch(entry.name) for entry in directory.iterdir())
+    return max((int(match[1]) for match in matches if match), default=0)
 
 
 def _cannot_write(path: Path, error: OSError) -> ConfigError:

@@ -20,7 +20,7 @@ def select_run_directory(out: Path | None, name: str) -> RunDirectory:
 def claim_run_directory(run_dir: RunDirectory, *, quiet: bool = False) -> str | None:
     """Creates and locks a run directory.
 
-    Returns a notice for the user if an earlier run will be replaced, or None if there is no earlier
+    Returns a notice for the user if an earlier run will be moved, or None if there is no earlier
     run or `quiet` is set.
 
     Raises:
@@ -30,4 +30,4 @@ def claim_run_directory(run_dir: RunDirectory, *, quiet: bool = False) -> str | 
     run_dir.claim()
     if earlier_ns is None or quiet:
         return None
-    return f"{run_dir.path}: replacing the run from {format_timestamp(earlier_ns)}"
+    return f"keeping the run from {format_timestamp(earlier_ns)} in {run_dir.next_earlier()}"

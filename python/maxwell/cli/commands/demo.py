@@ -38,8 +38,8 @@ from maxwell.runs.directories import select_run_directory
     "--out",
     type=click.Path(path_type=Path),
     metavar="DIR",
-    help="Run directory. Replaces an earlier run, and must not contain other files.  [default: "
-    "runs/demo-N]",
+    help="Run directory. A run that it holds moves to DIR/earlier-N. It must not hold other "
+    "files.  [default: runs/demo-N]",
 )
 @click.option("--json", is_flag=True, help="Print the report as JSON to standard output.")
 @click.option("--print-fleet", is_flag=True, help="Print the demo's fleet file and exit.")

@@ -162,8 +162,8 @@ EXIT_INTERRUPTED: Final = 130
     "--out",
     type=click.Path(path_type=Path),
     metavar="DIR",
-    help="Directory for the result, the plot and the trials' output. Replaces an earlier run.  "
-    "[default: runs/race-N]",
+    help="Directory for the result, the plot and the trials' output. A run that it holds moves "
+    "to DIR/earlier-N.  [default: runs/race-N]",
 )
 @click.option(
     "--resume",

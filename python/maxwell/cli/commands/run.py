@@ -191,8 +191,8 @@ class _RunCommand(TargetCommand):
     "--out",
     type=click.Path(path_type=Path),
     metavar="DIR",
-    help="Run directory. Replaces an earlier run, unless it is a batch or has sandboxes, and must "
-    "not contain other files.  [default: runs/NAME-N; none for a module]",
+    help="Run directory. A run that it holds moves to DIR/earlier-N. It must not hold a batch, a "
+    "run with sandboxes or other files.  [default: runs/NAME-N; none for a module]",
 )
 @click.option("--json", is_flag=True, help="Print the report as JSON to standard output.")
 @click.option(
