@@ -25,12 +25,10 @@ import fcntl
 import os
 import re
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, Self
+from pathlib import Path
+from typing import Final, Self
 
 from maxwell.errors import ConfigError
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 REPORT_FILE: Final = "report.json"
 EVENTS_FILE: Final = "events.jsonl"
@@ -57,6 +55,10 @@ RACE_RECORDS: Final = re.compile(rf"{RECORDS_DIR}(?:-([1-9][0-9]*))?")
 EARLIER_RUN: Final = re.compile(r"earlier-([1-9][0-9]*)")
 _MARKERS: Final = (EVENTS_FILE, RACE_FILE)
 """A run's other files are recognized by these, so they are moved last."""
+_SIGNS: Final = (RECEIPTS_FILE, JOURNAL_FILE, STATUS_FILE, f"{NODE_DIR}/node.db", "node.db")
+"""Only the directory of a run or a node has one of these."""
+_OWN_DIRECTORIES: Final = (NODE_DIR, SAVED_DIR, OUTPUT_DIR, "transcripts", "logs")
+_OWN_SUFFIXES: Final = (".json", ".jsonl", ".csv", ".svg", ".cbor", ".db")
 
 RUN_NUMBER_MAX: Final = 99_999
 """Maximum number of runs with the same name in one parent directory."""
@@ -406,3 +408,21 @@ def latest_run_directory(parent: Path) -> RunDirectory:
             hint="pass a run directory with `--run DIR`",
         )
     return RunDirectory(max(runs)[1])
+
+
+def check_outside_runs(target: Path) -> None:
+    """Checks that an export would neither replace nor join the files of a run or a node.
+
+    Raises:
+        ConfigError: MX1020 if it would.
+    """
+    real = Path(os.path.realpath(target))
+    for entry in (real, *real.parents):
+        is_own = entry.name in _OWN_DIRECTORIES or entry.suffix in _OWN_SUFFIXES
+        is_own = is_own or bool(RACE_RECORDS.fullmatch(entry.name))
+        if is_own and any(os.path.lexists(entry.parent / name) for name in _SIGNS):
+            raise ConfigError(
+                f"{target} belongs to the run or node in {entry.parent}",
+                code="MX1020",
+                hint="choose another path; nothing was changed",
+            )

@@ -25,6 +25,7 @@ from maxwell.cli.options.help_layout import Command
 from maxwell.cli.options.output_flags import common_options
 from maxwell.cli.ui.console import print_note, printable, terminal_width, write_csv
 from maxwell.errors import ConfigError, NodeError
+from maxwell.records.run_directory import check_outside_runs
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -113,6 +114,8 @@ def command(
         raise click.UsageError("--csv and --json are mutually exclusive")
     if html is not None and (csv or json):
         raise click.UsageError("--html cannot be used with --csv or --json")
+    if (target := html or share) is not None:
+        check_outside_runs(target)
     if share is not None:
         from maxwell.cli.shared_copy import write_shared_copy
 
