@@ -80,6 +80,7 @@ def join(
     owners = ClusterOwners(member, logs.parent)
     routers = nodes, forwarder, accounts, jobs, owners, PriceRouter(member, handlers, proxy)
     operator_app = App(handlers, [route for router in routers for route in router.routes])
+    local.cluster_app = operator_app
     holder_app = App(HolderHandlers(engine, history, logs, uploads, member))
     proxied = ProxyServer(
         member,

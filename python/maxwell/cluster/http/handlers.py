@@ -66,6 +66,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from starlette.requests import Request
+    from starlette.types import ASGIApp
 
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.http.batches.submitter import BatchSubmitter
@@ -87,6 +88,8 @@ class LocalHandlers(Handlers):
 
     cluster_usage: ClusterUsage
     batches: BatchSubmitter
+    cluster_app: ASGIApp | None = None
+    """Serves the requests that a listing makes for a peer, because its logs are on any node."""
 
     def __init__(
         self,
@@ -107,6 +110,12 @@ class LocalHandlers(Handlers):
         """Returns the status of a local process or batch."""
         batch = await self._spread_batch(request)
         return await super().process(request) if batch is None else json_response(batch)
+
+    async def tasks(self, request: Request) -> Response:
+        """Streams the table of a local batch, with the outputs that any node keeps."""
+        if self.cluster_app is not None:
+            request.scope["app"] = self.cluster_app
+        return await super().tasks(request)
 
     async def _spread_batch(self, request: Request) -> api.Process | None:
         """Returns a local batch that has active cluster jobs, with their usage added."""
