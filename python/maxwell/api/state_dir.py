@@ -1,7 +1,8 @@
 """Locates and locks a node's state directory.
 
 The directory holds the Unix socket (`node.sock`), the web UI's URL and token (`node.json`), a lock
-held while the daemon runs, and process logs (`logs`).
+held while the daemon runs, and process logs (`logs`). The node of a run keeps its socket and its
+credentials in a separate *runtime directory*, because its state is part of the run directory.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from maxwell.api.auth_token import TOKEN_FILE
 from maxwell.errors import ConfigError, NodeError
 from maxwell.records.run_directory import RECORDS_DIR
 
@@ -92,13 +94,19 @@ def _can_create(home: Path) -> bool:
 class StateDirectory:
     """Creates a state directory with mode 0700 and locks it for one daemon.
 
+    Args:
+        path: the directory.
+        runtime: for the node of a run, an existing private directory for its socket and tokens.
+
     Raises:
         ConfigError: MX1000 if it cannot be created, belongs to another user or has unrelated files.
         NodeError: MX2003 if a daemon is already using it.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, runtime: Path | None = None) -> None:
         self.path: Final = path.absolute()
+        self.runtime: Final = (runtime or path).absolute()
+        self.is_of_run: Final = runtime is not None
         try:
             self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
             status = self.path.lstat()
@@ -142,12 +150,17 @@ class StateDirectory:
                 hint="stop it first, or use another state directory; `maxwell ps` lists its jobs",
             ) from error
         for name in (SOCKET_FILE, CONNECTION_FILE):
-            (self.path / name).unlink(missing_ok=True)
+            (self.runtime / name).unlink(missing_ok=True)
 
     @property
     def socket(self) -> Path:
         """Path of the API's Unix socket."""
-        return self.path / SOCKET_FILE
+        return self.runtime / SOCKET_FILE
+
+    @property
+    def token(self) -> Path:
+        """Path of the API's token."""
+        return self.runtime / TOKEN_FILE
 
     @property
     def database(self) -> Path:
@@ -175,12 +188,12 @@ class StateDirectory:
         Raises:
             ConfigError: MX1000 if the directory is unwritable, as on a full disk.
         """
-        temp_path = self.path / f"{CONNECTION_FILE}.new"
+        temp_path = self.runtime / f"{CONNECTION_FILE}.new"
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
         try:
             with open(os.open(temp_path, flags, 0o600), "wb") as file:
                 file.write(msgspec.json.encode(info))
-            temp_path.replace(self.path / CONNECTION_FILE)
+            temp_path.replace(self.runtime / CONNECTION_FILE)
         except OSError as error:
             raise ConfigError(
                 f"failed to write to the state directory {self.path}: {error.strerror}",
@@ -189,11 +202,12 @@ class StateDirectory:
 
     def close(self) -> None:
         """Removes the socket and the connection file, and releases the lock."""
+        credentials = (TOKEN_FILE, E2B_ENV_FILE) if self.is_of_run else ()
         with suppress(OSError):
             # The directory may have been deleted and recreated by another daemon.
             if os.path.samestat(os.fstat(self._lock), (self.path / LOCK_FILE).stat()):
-                for name in (SOCKET_FILE, CONNECTION_FILE):
-                    (self.path / name).unlink(missing_ok=True)
+                for name in (SOCKET_FILE, CONNECTION_FILE, *credentials):
+                    (self.runtime / name).unlink(missing_ok=True)
         os.close(self._lock)
 
 

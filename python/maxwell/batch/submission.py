@@ -231,6 +231,16 @@ def _is_secret(
         tasks = None
     if tasks is not None and tasks.is_in(value) and not SECRET_VALUE.search(value):
         return False
+    return _looks_secret(name, value, servers)
+
+
+def without_secrets(env: Mapping[str, str]) -> dict[str, str]:
+    """Returns the variables that a node may keep after their jobs have ended."""
+    servers = server_variables(env)
+    return {name: value for name, value in env.items() if not _looks_secret(name, value, servers)}
+
+
+def _looks_secret(name: str, value: str, servers: frozenset[str]) -> bool:
     return bool(
         name in servers
         or is_provider_variable(name)

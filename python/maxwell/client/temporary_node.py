@@ -63,6 +63,7 @@ class LocalNode:
         rescue_fds: descriptors that stay open until then.
         state: an existing state directory to use and keep, instead of a temporary one. The node
             then has no terminal, and shuts down gracefully if this process dies.
+        runtime: the runtime directory of a run's node; see `StateDirectory`.
 
     Attributes:
         records: a new directory that receives a copy of the node's audit log after it stops.
@@ -75,8 +76,10 @@ class LocalNode:
         rescue_fds: Sequence[int] = (),
         *,
         state: Path | None = None,
+        runtime: Path | None = None,
     ) -> None:
         self._state = state
+        self._runtime = runtime
         self._rescue = rescue
         self._rescue_fds = rescue_fds
         self._options = options
@@ -132,14 +135,15 @@ class LocalNode:
             threading.Thread(target=child.wait, daemon=True).start()
 
     def _address(self) -> Address:
-        return Address(socket=str(self._directory / SOCKET_FILE))
+        return Address(socket=str((self._runtime or self._directory) / SOCKET_FILE))
 
     def _start(self) -> Iterator[None]:
         """Starts the daemon and yields until it is ready; raises `NodeError` on failure."""
         moved = {} if _has_short_temp_dir() else {"TMPDIR": "/tmp"}  # noqa: S108 - uses mkdtemp
         parent = moved.get("TMPDIR")
         self._directory = self._state or Path(tempfile.mkdtemp(prefix=_PREFIX, dir=parent))
-        (self._directory / CONNECTION_FILE).unlink(missing_ok=True)
+        runtime = self._runtime or self._directory
+        (runtime / CONNECTION_FILE).unlink(missing_ok=True)
         script = ["/bin/sh", "-c", _REMOVE_SCRIPT, "sh", str(self._directory), *self._rescue]
         reader, writer = os.pipe()  # The watchdog keeps the only writer.
         with open(writer, "wb"):
@@ -149,7 +153,9 @@ class LocalNode:
         parent_pid = f"{os.getpid()}:TERM" if is_kept else str(os.getpid())
         owner = "-" if self._rescue else parent_pid
         options = ["--state", str(self._directory), "--no-web-ui", *self._options]
-        with open(reader, "rb") as pipe, (self._directory / LOG_FILE).open("wb") as log:
+        if self._runtime is not None:
+            options += ["--runtime", str(runtime)]
+        with open(reader, "rb") as pipe, (runtime / LOG_FILE).open("wb") as log:
             self._child = subprocess.Popen(  # noqa: S603 - runs our own module
                 [sys.executable, "-P", "-m", MAIN_MODULE, owner, *options],
                 stdin=pipe if self._rescue else subprocess.DEVNULL,
@@ -161,9 +167,9 @@ class LocalNode:
             )
         deadline = time.monotonic() + START_TIMEOUT_S
         try:
-            while read_connection_info(self._directory) is None:
+            while read_connection_info(runtime) is None:
                 if self._child.poll() is not None or time.monotonic() > deadline:
-                    output = (self._directory / LOG_FILE).read_text("utf-8", "replace").strip()
+                    output = (runtime / LOG_FILE).read_text("utf-8", "replace").strip()
                     raise NodeError(
                         f"failed to start the temporary node: {output or 'no output'}",
                         hint="run `maxwell up` in a terminal to diagnose the failure",

@@ -19,7 +19,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from maxwell.api.auth_token import TOKEN_FILE, load_or_create_token
+from maxwell.api.auth_token import load_or_create_token
 from maxwell.api.state_dir import CLUSTER_VARIABLE, E2B_ENV_FILE, TOKEN_VARIABLE, ConnectionInfo
 from maxwell.daemon.http.bind_address import BACKLOG
 from maxwell.daemon.http.key_port import KeyPort
@@ -76,7 +76,7 @@ class ApiProcess:
         self._state = state
         self._cluster = cluster
         self._listeners = listeners if isinstance(listeners, Listeners) else Listeners(listeners)
-        self._token = load_or_create_token(state.path / TOKEN_FILE)
+        self._token = load_or_create_token(state.token)
         self._listeners.open(state.path)
         self._write_e2b_variables()
         self._socket = socket.socket(socket.AF_UNIX)
@@ -93,7 +93,7 @@ class ApiProcess:
         self._start(child_end)
 
     def _write_e2b_variables(self) -> None:
-        path = self._state.path / E2B_ENV_FILE
+        path = self._state.runtime / E2B_ENV_FILE
         if not (url := self._listeners.e2b_url):
             path.unlink(missing_ok=True)
             return
@@ -131,7 +131,7 @@ class ApiProcess:
             "e2b": listeners.e2b_config,
             "keys": keys and keys.fileno(),
             "logs": str(self._state.logs),
-            "token": str(self._state.path / TOKEN_FILE),
+            "token": str(self._state.token),
         }
         # Pass secrets in the environment, because command lines are world-readable.
         environ = {**child_environment(), TOKEN_VARIABLE: self._token}

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.api.auth_token import TOKEN_FILE, ReloadingToken, load_or_create_token
+from maxwell.api.auth_token import ReloadingToken, load_or_create_token
 from maxwell.config import AccountConfig, FleetConfig
 from maxwell.daemon.event_loop import DaemonLoop
 from maxwell.daemon.host import DaemonHost
@@ -217,7 +217,7 @@ class Daemon:
         if not isinstance(self._listeners, int | None) and (url := self._listeners.e2b_job_url):
             from maxwell.daemon.e2b.job_variables import with_sandbox_access
 
-            path = self._state.path / TOKEN_FILE
+            path = self._state.token
             token = ReloadingToken(load_or_create_token(path), path)
             engine.extend_launch = partial(
                 with_sandbox_access, url, token, is_private=self._cancels_batches
@@ -257,7 +257,8 @@ class Daemon:
             cancellation = Cancellation("killed", "the run was interrupted", "node_lost")
             services.batches.control.cancel(template.config.name, cancellation)
         if self._cancels_batches:
-            services.leftovers.withhold(row.config for row in startup.recovered.waiting.values())
+            configs = (row.config for row in startup.recovered.waiting.values())
+            services.leftovers.withhold(configs, services.batches.queries.is_active)
         services.recovery.resume(startup.recovered.waiting, startup.recovered.previous_pids)
         startup.power_failures.begin()
         lifecycle = NodeLifecycle(engine, journal, api_process.channel, services)

@@ -80,7 +80,9 @@ def open_and_recover(
     if not reserve.is_full:  # A node that refuses its database must leave the directory unchanged.
         reserve.check()
     stack.callback(store.close)
-    persistent = PersistentState(store, RollbackFence(state.path, store))
+    persistent = PersistentState(
+        store, RollbackFence(state.path, store), keeps_secrets=not state.is_of_run
+    )
     stack.callback(persistent.redo.close)
     power_failures = PowerFailureDetector(state.path, host.clock.boot_id())
     stack.callback(power_failures.close)
@@ -105,7 +107,7 @@ def open_and_recover(
     store.after_commit(persistent.fence.sync)
     persistent.fence.sync()
     meters.clear()
-    if recovered.boot_record.boot > 1:
+    if recovered.boot_record.boot > 1 and not state.is_of_run:
         store.rebuild()
     remove_stale_checkpoints(
         state.path / CHECKPOINTS_DIR, (row.continuation for row in recovered.waiting.values())

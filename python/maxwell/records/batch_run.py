@@ -18,12 +18,12 @@ _BYTES_MAX: Final = 1 << 20
 
 
 class BatchRunFile(msgspec.Struct, frozen=True, tag_field="schema", tag="maxwell.batch/1"):
-    """Jobs can write to this file, so it holds no path and no arbitrary option."""
+    """It is not signed, so a resume compares it with `RunSettings`."""
 
     name: str
     node_flags: dict[NodeFlag, str] = {}
     node_id: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{0,16}\Z")] = ""
-    """Identifies the private node whose state has yet to be saved, if there is one."""
+    """Identifies the run's latest node, until its results have been exported."""
     is_single: bool = False
     """Whether the run is one job with sandboxes, and not a batch."""
     image_cache_max: str | None = None

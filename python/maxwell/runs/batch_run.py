@@ -1,17 +1,12 @@
-"""Runs, saves and reopens the private node of `maxwell run --tasks` and `--sandboxes`.
+"""Runs the private node of `maxwell run --tasks` and `--sandboxes`, and exports its results.
 
-A running node's state has keys and a socket, which a sandboxed job must not find in its working
-directory. It therefore lives beside the user's default node, where it also survives a reboot, and
-moves to the run directory once the batch has ended and the node has erased the keys.
-
-If the command dies, the node kills the batch, bills the replies in flight and stops. The next
-command that opens the run waits for that, and saves the state. If the node dies, that command waits
-in the same way for the gateway to read those replies.
+The node's state directory is `node/` in the run directory, so that directory is whole at every
+moment. If the command dies, the node kills the batch, bills the replies in flight and stops. If the
+node dies, the run's next node does that. Readers start no node, and only wait for one that stops.
 """
 
 from __future__ import annotations
 
-import hashlib
 import os
 import secrets
 import shlex
@@ -25,20 +20,25 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api import state_dir
-from maxwell.audit.signed_files import SCORE_FILE
-from maxwell.client.saved_state import restore_state, save_state
 from maxwell.client.sync import SyncNode
 from maxwell.client.temporary_node import LocalNode, sandbox_options
 from maxwell.errors import ConfigError, NodeError
 from maxwell.records.batch_run import read_batch_run
-from maxwell.records.run_directory import HISTORY_FILE, TYPES_FILE
+from maxwell.records.run_directory import TYPES_FILE
+from maxwell.runs.export import announce_score, export_run, withdraw_export
 from maxwell.runs.functions.store import release_functions
 from maxwell.runs.history import RecordingNode
+from maxwell.runs.node_files import prepare_node_files
 from maxwell.runs.node_state import RunNodeState
 from maxwell.runs.observer import RunObserver
-from maxwell.runs.result_writer import write_results
-from maxwell.runs.sandboxes import SANDBOXES_FILE, read_sandboxes, warn_of_kept_disks
-from maxwell.runs.signing import announce_score, signed_score
+from maxwell.runs.sandboxes import warn_of_kept_disks
+from maxwell.runs.signed_settings import (
+    SETTINGS_FILE,
+    RunSettings,
+    checked_settings,
+    function_digests,
+    sign_settings,
+)
 from maxwell.units import parse_bytes
 
 if TYPE_CHECKING:
@@ -71,29 +71,32 @@ class BatchRun:
         self._real_path = run_dir.path.resolve()
         self._is_new = file is not None
         self._file = file or read_batch_run(run_dir.batch)
+        self._settings = RunSettings(self._file)
         self._has_announced_wait = False
+        self._has_work = False
+        """Whether a node has been seen to have the batch."""
         self._job_names: set[str] = set()
         """The node's jobs, if it serves sandboxes."""
-        self._digests: dict[str, str] = {}
-        """The SHA-256 of each result file that this process has written, by its relative path."""
         self.name: Final = self._file.name
 
     def is_running(self) -> bool:
-        """Returns whether another command runs the batch. Awaits and saves an interrupted run."""
-        while self._file.node_id:
-            if self._try_lock():
-                self._recover()
-                self._dir.release()
-            elif self._state.is_attended and self._state.pid:
+        """Returns whether another command runs the batch, once a stopping node has stopped.
+
+        It changes nothing, and needs no key.
+        """
+        while self._file.node_id and (state := self._state).has_runtime:
+            is_serving = state.pid is not None and state.is_in_use
+            if is_serving and state.is_attended:
                 return True
-            else:
-                self._require_state()  # Another user's command may hold the lock for days.
-                self._wait_for_other_command()
+            if not is_serving and self._try_lock():
+                self._dir.release()
+                break
+            self._wait_for_other_command()
         return False
 
     def connect(self) -> SyncNode:
         """Returns a client of the node of a run that `is_running`."""
-        self._observer.opened(self._dir.path, self._state.path)
+        self._observer.opened(self._dir.path, self._state.runtime)
         return SyncNode(self._state.address)
 
     @contextmanager
@@ -103,49 +106,108 @@ class BatchRun:
         *,
         image_cache_max: str | None = None,
     ) -> Generator[RecordingNode]:
-        """Yields a node on which to submit and await the batch, and then saves the run.
+        """Yields a node on which to submit and await the batch, and then exports the results.
 
-        A run keeps its `sandboxes` and `image_cache_max` if they are omitted later.
+        A run keeps its `sandboxes`, and its `image_cache_max` if that is omitted later.
+
+        Raises:
+            ConfigError: MX1002 if the run is not as this user's key signed it. It is unchanged.
         """
-        while not (self._try_lock() or self._state.is_attended):
-            self._wait_for_other_command()
-        self._dir.lock()  # Fails if another command runs the batch.
-        if not self._is_new:
-            self._recover()
-            self._require_batch()
-        if image_cache_max is None:
-            image_cache_max = self._file.image_cache_max
         if image_cache_max is not None:
             parse_bytes(image_cache_max, what="--image-cache-max")
+        self._lock()
+        try:
+            if self._is_new:
+                self._settings = replace(self._settings, sandboxes=sandboxes)
+            else:
+                self._reopen()
+            was_interrupted = bool(self._file.node_id)
+            state = self._begin(image_cache_max or self._settings.batch.image_cache_max)
+            try:
+                with self._serving(state) as node:
+                    if was_interrupted:
+                        self._recover(node)
+                    yield node
+            finally:
+                state.leave()
+        finally:
+            self._dir.release()
+        self._observer.saved(f"results are in {self._dir.path}; see {self._why}")
+
+    def _lock(self) -> None:
+        """Waits for a command that is ending, but fails if another one runs the batch."""
+        while not self._try_lock():
+            is_elsewhere = bool(self._file.node_id) and not self._state.has_runtime
+            self._wait_for_other_command()
+            if self._state.is_attended or (is_elsewhere and self._state.is_in_use):
+                self._dir.lock()
+
+    def _reopen(self) -> None:
+        """Verifies an earlier run, and prepares it for another node."""
+        self._file = read_batch_run(self._dir.batch)
+        if not self._file.node_id:
+            self._require_batch()
+        self._wait_for_node()
+        with self._writing():
+            self._settings = self._trusted_settings()
+            prepare_node_files(self._dir.path, self._settings)
+        self._state.remove_runtime()
+
+    def _trusted_settings(self) -> RunSettings:
+        from maxwell.runs.old_runs import converted_settings, unsaved_state
+
+        path = self._dir.path
+        has_database = (self._dir.node / state_dir.DATABASE_FILE).exists()
+        if not (has_database or unsaved_state(self._dir, self._file)):
+            if self._file.node_id and self._dir.node.is_dir() and not self._dir.history.exists():
+                self._remove_unstarted()
+                raise self._never_started()
+            raise ConfigError(
+                f"{self._dir.node} has no database, so it cannot continue; a shared copy can only "
+                "be read",
+                code="MX1002",
+                hint="pass the directory of the original run, on the machine that has it",
+            )
+        if not os.path.lexists(path / SETTINGS_FILE):
+            return converted_settings(self._dir, self._file, _NODE_OPTIONS)
+        return checked_settings(path, self._file)
+
+    def _begin(self, image_cache_max: str | None) -> RunNodeState:
+        """Marks the run as active, and gives its next node a runtime directory."""
         self._file = replace(
             self._file, node_id=secrets.token_hex(6), image_cache_max=image_cache_max
         )
         state = self._state
-        state.path.mkdir(mode=0o700, parents=True)
-        if not self._is_new:
-            self._restore(state.path)
-        if sandboxes is not None:
-            self._write(state.path / SANDBOXES_FILE, msgspec.json.encode(sandboxes))
         state.attend()
         self._observer.attending(state.leave)
         self._write_file()
-        self._observer.opened(self._dir.path, state.path)
-        try:
-            with self._serving(state) as node:
-                yield node
-        finally:
-            state.leave()
-            self._dir.release()
-        self._observer.saved(f"results are in {self._dir.path}; see {self._why}")
+        with self._writing():
+            state.path.mkdir(mode=0o700, exist_ok=True)
+            (state.path / ".gitignore").write_text("*\n")
+            self._store_settings(self._settings.history)
+            withdraw_export(self._dir.path)
+        self._observer.opened(self._dir.path, state.runtime)
+        return state
+
+    def _recover(self, node: SyncNode) -> None:
+        """Waits until a new node has ended the work that the last one left."""
+        self._wait_for_late_usage()
+        if self._status(node) is None:
+            raise self._never_started()
+        node.process(self.name).wait()
+        self._require_batch()
 
     @contextmanager
     def _serving(self, state: RunNodeState) -> Generator[RecordingNode]:
-        """Runs the node. Afterwards, saves the run unless its batch is still active."""
+        """Runs the node. Afterwards, exports the results unless its batch is still active."""
         private = self._node()
         may_be_active = False
-        is_exported = False
+        has_crashed = False
         try:
-            with private, RecordingNode(state, self._write_history) as node:
+            with (
+                private,
+                RecordingNode(state, self._settings.history, self._store_settings) as node,
+            ):
                 may_be_active = True
                 try:
                     with nullcontext() if self._file.is_single else _importing_plots():
@@ -162,24 +224,24 @@ class BatchRun:
                     state.leave()
                     try:
                         may_be_active = self._is_active(node)
-                        if not may_be_active:
-                            is_exported = self._export(node)
-                    except NodeError:  # The node has crashed.
-                        may_be_active = False
+                        self._note_jobs(node)
+                    except NodeError:
+                        may_be_active, has_crashed = False, True
                     finally:
                         if may_be_active:
                             private.detach()
         finally:
             if may_be_active:
-                self._announce_detachment()
-            elif is_exported:
-                self._save(has_results=True)
-            else:
-                self._settle(awaits_replies=False)
+                self._observer.note(
+                    "the run's node bills any replies in flight and stops in the background; "
+                    f"{self._why} waits for it, and shows the results"
+                )
+            elif not has_crashed or self._settle():
+                self._save()
 
     @property
     def _state(self) -> RunNodeState:
-        return RunNodeState(self._file.node_id)
+        return RunNodeState(self._real_path, self._file.node_id)
 
     @property
     def _why(self) -> str:
@@ -193,17 +255,23 @@ class BatchRun:
                 hint="repeat the `maxwell run` command; with --tasks, it can be resumed",
             )
 
+    def _never_started(self) -> ConfigError:
+        return ConfigError(
+            f"the run in {self._dir.path} was interrupted before its batch started",
+            code="MX1002",
+            hint="repeat the `maxwell run` command; the directory is free again",
+        )
+
     def _node(self) -> LocalNode:
         flags = [f"{flag}={value}" for flag, value in self._file.node_flags.items()]
         if self._file.image_cache_max is not None:
             flags.append(f"--image-cache-max={self._file.image_cache_max}")
-        if (sandboxes := read_sandboxes(self._state.path)) is not None:
+        if (sandboxes := self._settings.sandboxes) is not None:
             flags += sandbox_options(sandboxes.hosts)
-        announce_score(self._state.path)
-        return LocalNode([*_NODE_OPTIONS, *flags], state=self._state.path)
-
-    def _restore(self, state: Path) -> None:
-        restore_state(self._dir.node, state)
+        state = self._state
+        with self._writing():
+            announce_score(state.path)
+        return LocalNode([*_NODE_OPTIONS, *flags], state=state.utf8_path(), runtime=state.runtime)
 
     def _try_lock(self) -> bool:
         """Returns False if another process holds the run."""
@@ -214,7 +282,7 @@ class BatchRun:
         return True
 
     def _wait_for_other_command(self) -> None:
-        """Waits briefly for the process that is starting, stopping or saving the run's node."""
+        """Waits briefly for the process that is starting or stopping the run's node."""
         if not self._state.is_attended:
             self._announce_wait()
         time.sleep(_POLL_INTERVAL_S)
@@ -244,125 +312,85 @@ class BatchRun:
             f"stop; `kill -INT {pid}` makes it bill the worst case instead"
         )
 
-    def _announce_detachment(self) -> None:
-        self._observer.note(
-            "the run's node bills any replies in flight and stops in the background; "
-            f"{self._why} waits for it, and saves the results"
-        )
-
-    def _require_state(self) -> None:
-        """Raises `ConfigError` if the run is unsaved, and this user does not have its state."""
-        if self._state.path.is_dir() or read_batch_run(self._dir.batch) != self._file:
-            return
-        raise ConfigError(
-            f"the run in {self._dir.path} was not saved, and {self._state.path} does not exist",
-            code="MX1002",
-            hint="open it once on the machine, and as the user, that ran it",
-        )
-
-    def _recover(self) -> None:
-        self._file = read_batch_run(self._dir.batch)
-        if not self._file.node_id:
-            return
-        self._require_state()
-        self._settle(awaits_replies=True)
-        if self._is_new:
-            raise ConfigError(
-                f"the run in {self._dir.path} was interrupted before its batch started",
-                code="MX1002",
-                hint="repeat the `maxwell run` command; the directory is free again",
-            )
-
-    def _settle(self, *, awaits_replies: bool) -> None:
-        """Saves an abandoned node. If it crashed, a boot bills its jobs and cancels the rest.
-
-        Unless it `awaits_replies`, it leaves the saving to a later command if any are in flight.
-        """
+    def _settle(self) -> bool:
+        """Boots a crashed node, which bills its jobs. Returns False if replies are in flight."""
         self._wait_for_node()
-        has_jobs = has_results = False
-        if (self._state.path / state_dir.DATABASE_FILE).exists():
-            with self._node() as node:
-                if awaits_replies or not self._state.reading_workers:
-                    self._wait_for_late_usage()
-                has_results = self._export(node)
-                has_jobs = has_results or bool(node.processes(ended=True))
-            if self._state.has_late_usage and not awaits_replies:
-                self._announce_detachment()
-                return
-        self._is_new = not (has_jobs or self._dir.node.exists())
-        self._save(has_results=has_results)
+        with self._node() as node:
+            if not self._state.reading_workers:
+                self._wait_for_late_usage()
+            if self._status(node) is not None:
+                node.process(self.name).wait()
+            self._note_jobs(node)
+        if self._state.has_late_usage:
+            self._observer.note(
+                "model replies are still in flight, and count with their whole reservation until "
+                f"`maxwell resume {shlex.quote(self.name)}` bills them"
+            )
+        return not self._state.has_late_usage
 
     def _status(self, node: SyncNode) -> Process | None:
         """Returns None if the node has not accepted the batch."""
         try:
-            return node.process(self.name).info()
+            status = node.process(self.name).info()
         except NodeError as error:
             if error.code != "MX2002":
                 raise
             return None
+        self._has_work = True
+        return status
 
     def _is_active(self, node: SyncNode) -> bool:
         status = self._status(node)
         return status is not None and status.outcome is None
 
-    def _export(self, node: SyncNode) -> bool:
-        """Writes the results; returns False if the node has no such batch."""
-        if self._status(node) is None:
-            return False
-        self._is_new, batch = False, node.process(self.name)
-        progress = batch.wait().batch
-        if read_sandboxes(self._state.path) is not None:
+    def _note_jobs(self, node: SyncNode) -> None:
+        if self._settings.sandboxes is not None:
             self._job_names = {job.name for job in node.processes(ended=True)}
-        if not progress:
-            return True
-        from maxwell.client.requests import tasks_path
-        from maxwell.observe.comparison_plot import comparison_svg
-        from maxwell.observe.plot_settings import default_plot_settings
-        from maxwell.observe.solved_plot import solved_svg
 
-        table = b"".join(node.chunks(f"{tasks_path(self.name)}?csv=1"))
-        self._write_result(self._dir.results, table)
-        with default_plot_settings():
-            self._write_result(self._dir.solved_plot, solved_svg(progress))
-            if progress.vary:
-                self._write_result(self._dir.comparison_plot, comparison_svg(batch.compare()))
-        return True
-
-    def _save(self, *, has_results: bool) -> None:
-        """Moves the stopped node's state to the run directory. Safe to interrupt and repeat."""
+    def _save(self) -> None:
+        """Exports the results of the stopped node. Safe to interrupt and repeat."""
         self._wait_for_node()
         if self._job_names:
             warn_of_kept_disks(self._job_names, self._observer.warning)
-        state = self._state.path
+        state = self._state
+        release_functions(state.path)
         with self._writing():
-            if self._is_new:  # The batch was never accepted.
-                self._dir.history.unlink(missing_ok=True)
-                (self._dir.path / TYPES_FILE).unlink(missing_ok=True)
-                self._dir.batch.unlink()
-                self._dir.remove_unused()
-            else:
-                if (state / HISTORY_FILE).exists():  # A job may have altered the copy.
-                    self._write_result(self._dir.history, (state / HISTORY_FILE).read_bytes())
-                save_state(state, self._dir.node)
-                if has_results:
-                    self._digests |= write_results(state, self.name, self._dir.path)
-                if (score := signed_score(state, self._dir.path, self._digests)) is not None:
-                    self._write(self._dir.path / SCORE_FILE, score)
-                else:  # That of an earlier save no longer holds.
-                    (self._dir.path / SCORE_FILE).unlink(missing_ok=True)
+            (state.path / state_dir.RESERVE_FILE).unlink(missing_ok=True)
+            self._write_history()
+            is_refused = self._is_new and not self._has_work
+            has_database = (state.path / state_dir.DATABASE_FILE).exists()
+            if has_database and not is_refused and export_run(self._dir.path):
                 self._file = replace(self._file, node_id="")
                 self._write_file()
-        release_functions(state)
-        shutil.rmtree(state, ignore_errors=True)
+            elif self._has_work:
+                raise ConfigError(
+                    f"{self._dir.node} was deleted while the run was active, with its results",
+                    code="MX1002",
+                    hint="keep jobs away from it with --confine, or with an --out elsewhere",
+                )
+            else:
+                self._remove_unstarted()
+        state.remove_runtime()
 
-    def _write_result(self, path: Path, data: bytes) -> None:
-        """Writes a file that the signed score covers."""
-        self._write(path, data)
-        self._digests[path.name] = hashlib.sha256(data).hexdigest()
+    def _remove_unstarted(self) -> None:
+        """Frees the directory of a run whose batch was never accepted."""
+        shutil.rmtree(self._dir.node, ignore_errors=True)
+        for path in (self._dir.history, self._dir.path / TYPES_FILE, self._dir.batch):
+            path.unlink(missing_ok=True)
+        self._dir.remove_unused()
 
-    def _write_history(self, data: bytes) -> None:
-        self._write(self._state.path / HISTORY_FILE, data)
-        self._write(self._dir.history, data)
+    def _store_settings(self, history: str) -> None:
+        """Signs the run's settings as they are before a submission."""
+        functions = function_digests(self._dir.node)
+        self._settings = replace(
+            self._settings, batch=self._file, history=history, functions=functions
+        )
+        self._write(self._dir.path / SETTINGS_FILE, sign_settings(self._settings))
+        self._write_history()
+
+    def _write_history(self) -> None:
+        if self._settings.history:
+            self._write(self._dir.history, self._settings.history.encode())
 
     def _write_file(self) -> None:
         self._write(self._dir.batch, msgspec.json.encode(self._file) + b"\n")
@@ -382,13 +410,12 @@ class BatchRun:
         try:
             if self._dir.path.resolve() != self._real_path:
                 raise OSError("a symbolic link has replaced it")
-            self._dir.path.mkdir(parents=True, exist_ok=True)  # A job may have run `git clean`.
             yield
         except OSError as error:
             raise ConfigError(
                 f"failed to save the run in {self._dir.path}: {error.strerror or error}",
-                hint=f"its state is kept in {self._state.path}; remove the cause, and run "
-                f"{self._why}",
+                hint=f"its results are in {self._dir.node}; remove the cause, and run "
+                f"`maxwell resume {shlex.quote(self.name)}`",
             ) from error
 
 

@@ -1,7 +1,6 @@
 """Records the settings of a batch's first run, and of each resume and retry, for people to read.
 
-The original is in the node's state, which is sealed. Maxwell never reads the copy in the run
-directory, because jobs can write to it.
+The original is part of the run's signed settings, and `history.json` is a copy.
 """
 
 from __future__ import annotations
@@ -16,7 +15,6 @@ from maxwell.batch.redaction import Redactor
 from maxwell.client.sync import SyncNode
 from maxwell.config.job_options import JOB_OPTIONS, LIMITS
 from maxwell.errors import MaxwellError
-from maxwell.records.run_directory import HISTORY_FILE
 from maxwell.runs.functions.store import RunFunctions, functions_of
 from maxwell.version import __version__
 
@@ -38,18 +36,16 @@ _OMITTED: Final = frozenset({"name", "count", "env", "env_only"})
 class RecordingNode(SyncNode):
     """A client of a run's private node that passes the history to `store` for each submission."""
 
-    def __init__(self, state: RunNodeState, store: Callable[[bytes], None]) -> None:
+    def __init__(self, state: RunNodeState, history: str, store: Callable[[str], None]) -> None:
         super().__init__(state.address)
-        self._original = state.path / HISTORY_FILE
+        self._runs: list[dict[str, Any]] = json.loads(history)["runs"] if history else []
         self._store = store
         self.functions = RunFunctions(state.path, self)
 
     def send(self, work: Submission) -> list[SyncProcess]:
         """Records a run before its first job can start, and takes that back if none will."""
         work = self.functions.attach(work)
-        earlier: list[object] = []
-        if self._original.exists():  # Release 0.4.0 kept no history.
-            earlier = json.loads(self._original.read_bytes())["runs"]
+        earlier = self._runs
         self._record([*earlier, describe_run(work) | {"tasks": self._tasks(work)}])
         try:
             processes = super().send(work)
@@ -66,15 +62,20 @@ class RecordingNode(SyncNode):
             return describe_tasks(work.tasks.columns, work.tasks.rows)
         if not (work.is_retry or work.is_resume):
             return None  # A single job.
+        if self._runs and self._runs[0]["action"] == "run":
+            first, *later = (run["tasks"] for run in self._runs)
+            if all(tasks == first for tasks in later):  # Then the list has never changed.
+                return first
         batch = self.process(str((work.process or {})["name"]))
         progress = batch.info().batch
         columns = progress.columns if progress else ()
         rows = ([task.values[column] for column in columns] for task in batch.tasks())
         return describe_tasks(columns, rows)
 
-    def _record(self, runs: list[object]) -> None:
+    def _record(self, runs: list[dict[str, Any]]) -> None:
         text = json.dumps({"schema": _SCHEMA, "runs": runs}, indent=2, ensure_ascii=False)
-        self._store(f"{text}\n".encode(errors="backslashreplace"))
+        self._store(f"{text}\n".encode(errors="backslashreplace").decode())
+        self._runs = runs
 
 
 def describe_run(work: Submission) -> dict[str, object]:

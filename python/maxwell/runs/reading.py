@@ -1,9 +1,9 @@
-"""Opens a run directory for reading, whether the run is saved, running or interrupted."""
+"""Opens a run directory for reading, whether the run is finished, running or interrupted."""
 
 from __future__ import annotations
 
 import shlex
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError, MaxwellError
@@ -15,8 +15,10 @@ from maxwell.runs.saved_run import SavedRun
 
 if TYPE_CHECKING:
     from collections.abc import Generator
+    from contextlib import AbstractContextManager
     from pathlib import Path
 
+    from maxwell.records.batch_run import BatchRunFile
     from maxwell.runs.views import NodeView
 
 _INCONSISTENCIES: Final = (
@@ -32,14 +34,14 @@ _INCONSISTENCIES: Final = (
 
 @contextmanager
 def read_run(path: Path, observer: RunObserver | None = None) -> Generator[NodeView]:
-    """Yields the node of a running run, or else its `SavedRun`. Saves an interrupted run first.
+    """Yields the node of a running run, or else its `SavedRun`.
 
     Raises:
         MaxwellError: see `SavedRun`.
     """
     observer = observer or RunObserver()
     run_dir = RunDirectory(path)
-    if read_batch_run(run_dir.batch).node_id:
+    if (file := read_batch_run(run_dir.batch)).node_id:
         from maxwell.runs.batch_run import BatchRun
 
         run = BatchRun(run_dir, observer=observer)
@@ -49,7 +51,7 @@ def read_run(path: Path, observer: RunObserver | None = None) -> Generator[NodeV
             return
     observer.opened(path, None)
     try:
-        with SavedRun(path) as saved:
+        with _readable(run_dir, file) as directory, SavedRun(directory) as saved:
             yield saved
     except _INCONSISTENCIES as error:
         if _is_as_signed(path):  # Then the fault is Maxwell's.
@@ -59,6 +61,14 @@ def read_run(path: Path, observer: RunObserver | None = None) -> Generator[NodeV
             code="MX1002",
             hint=f"run `maxwell audit {shlex.quote(str(path))}`; if they are intact, this is a bug",
         ) from error
+
+
+def _readable(run_dir: RunDirectory, file: BatchRunFile) -> AbstractContextManager[Path]:
+    if not file.node_id:
+        return nullcontext(run_dir.path)
+    from maxwell.runs.old_runs import with_unsaved_state
+
+    return with_unsaved_state(run_dir, file)
 
 
 def _is_as_signed(path: Path) -> bool:

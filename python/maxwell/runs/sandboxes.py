@@ -1,4 +1,4 @@
-"""Stores the settings of `maxwell run --sandboxes`, and reports the disks that a run keeps."""
+"""Describes the settings of `maxwell run --sandboxes`, and reports the disks that a run keeps."""
 
 from __future__ import annotations
 
@@ -11,10 +11,7 @@ from maxwell.config.job_rules import check_values, is_enabled
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
-    from pathlib import Path
 
-SANDBOXES_FILE: Final = "sandboxes.json"
-"""It is in the node's sealed state, because jobs can write to the run directory."""
 _LISTED_DISKS_MAX: Final = 10
 
 
@@ -47,14 +44,6 @@ class RunSandboxes(msgspec.Struct, frozen=True):
         checked_bubblewrap()
         select_backend(emulate=False, progress=progress)
         boot_files(progress)
-
-
-def read_sandboxes(state: Path) -> RunSandboxes | None:
-    """Returns the settings in a node's state, or None for a run without `--sandboxes`."""
-    try:
-        return msgspec.json.decode((state / SANDBOXES_FILE).read_bytes(), type=RunSandboxes)
-    except FileNotFoundError:
-        return None
 
 
 def warn_of_kept_disks(jobs: Collection[str], warn: Callable[[str], None]) -> None:

@@ -230,6 +230,12 @@ _STATE: Final = "State and records"
 @click.option(
     "--cancel-batches", is_flag=True, hidden=True, help="Cancel batches at boot and at shutdown."
 )
+@click.option(
+    "--runtime",
+    type=click.Path(path_type=Path),
+    hidden=True,
+    help="Keep the socket and tokens here, and store no secret variables.",
+)
 @common_options
 @click.pass_obj
 def command(
@@ -261,6 +267,7 @@ def command(
     keep: str,
     keep_days: int,
     cancel_batches: bool,
+    runtime: Path | None,
 ) -> int:
     """Start a node, the daemon that runs submitted jobs.
 
@@ -283,7 +290,7 @@ def command(
     start_logging(settings)
     if power is not None and budget is not None:
         raise click.UsageError("--power and --budget are mutually exclusive")
-    from maxwell.api.auth_token import TOKEN_FILE, load_or_create_token
+    from maxwell.api.auth_token import load_or_create_token
     from maxwell.api.state_dir import (
         CORE_POWER_FILE,
         E2B_ENV_FILE,
@@ -334,7 +341,7 @@ def command(
             e2b_address, fleet.node, allow_tenant_builds, settings, is_private=cancel_batches
         ),
     )
-    state_dir = StateDirectory(state or default_state_dir())
+    state_dir = StateDirectory(state or default_state_dir(), runtime)
     with closing(state_dir), ExitStack() as stack:
         if cluster:
             from maxwell.cluster.jobs.tree_pool import JOBS_DIR, enable_overlays
@@ -357,13 +364,13 @@ def command(
                 f"{state_dir.path}"
             )
             if listeners.e2b_url:
-                variables = state_dir.path / E2B_ENV_FILE
+                variables = state_dir.runtime / E2B_ENV_FILE
                 print_note(f"maxwell: E2B endpoint: {listeners.e2b_url}; variables: {variables}")
             if is_journal():
                 return  # Keep tokens out of the systemd journal.
             if url is not None:
                 print_note(f"maxwell: web UI: {url}")
-            remote = listeners.address(load_or_create_token(state_dir.path / TOKEN_FILE))
+            remote = listeners.address(load_or_create_token(state_dir.token))
             if remote is not None:
                 print_note("maxwell: to connect from another machine, run this there:")
                 # Do not wrap this line: users copy it.

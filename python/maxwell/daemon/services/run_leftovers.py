@@ -1,6 +1,6 @@
 """Ends the sandboxes and single commands that a run leaves on its private node.
 
-That node's state is copied, and booted just to be read, so nothing in it may run again. A sandbox
+Anyone may have changed a stopped node's state, so no job in it may run again. A sandbox
 that was meant to outlive its job keeps its disk for `maxwell recover`.
 """
 
@@ -43,10 +43,13 @@ class RunLeftovers:
         """Whether every job has ended, or only awaits model replies."""
         return not (self._recovered or self._active_jobs())
 
-    def withhold(self, recovered: Iterable[ProcessConfig]) -> None:
-        """Keeps the previous boot's jobs from starting, so that `poll` can end them."""
+    def withhold(self, recovered: Iterable[ProcessConfig], is_batch: Callable[[str], bool]) -> None:
+        """Keeps the previous boot's jobs from starting, so that `poll` can end them.
+
+        A cancelled batch ends its own.
+        """
         for config in recovered:
-            if not config.batch:
+            if not is_batch(config.batch):
                 self._submissions.withhold(config.name)
                 self._recovered.add(config.name)
 

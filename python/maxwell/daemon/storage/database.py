@@ -121,6 +121,8 @@ class Table(Generic[K, T]):
         self._deleted_prefixes: list[str] = []
         self.on_commit: Callable[[dict[K, T], set[K]], None] | None = None
         """Receives the rows that a commit wrote, and the keys that it deleted before that."""
+        self.stored_form: Callable[[T], T] | None = None
+        """Returns what to write in place of a staged row."""
 
     def load(self) -> dict[K, T]:
         """Returns all committed rows in key order; raises `NodeError` (MX2008) if corrupt."""
@@ -202,7 +204,9 @@ class Table(Generic[K, T]):
             deleted = ((key,) for key in self._dropped)
             connection.executemany(f"DELETE FROM {self._name} WHERE key = ?", deleted)  # noqa: S608 - trusted table name
         if self._changed:
-            values = map(self._encoder.encode, self._changed.values())
+            rows = self._changed.values()
+            stored = rows if self.stored_form is None else map(self.stored_form, rows)
+            values = map(self._encoder.encode, stored)
             if self._block_bytes > 1 or self._indent:
                 values = map(self._padded, values)
             connection.executemany(self._upsert, zip(self._changed, values, strict=True))

@@ -17,6 +17,7 @@ import msgspec
 from maxwell.api.models import Process
 from maxwell.batch.core.cursor import BatchCursor
 from maxwell.batch.core.template import BatchTemplate
+from maxwell.batch.submission import without_secrets
 from maxwell.config.schema import ProcessConfig, RewardConfig
 from maxwell.daemon.rpc.ledger_messages import Holding
 from maxwell.daemon.storage.checkpoints import (
@@ -256,6 +257,9 @@ class RewardRow(msgspec.Struct, frozen=True):
 class PersistentState:
     """Writes ledger and process changes to the state database.
 
+    Unless it `keeps_secrets`, it stores jobs and batches without the variables that they need to
+    run. That suits a node that never continues them after a restart.
+
     Attributes:
         clock: the time for all expiry and retention.
         boot_table: holds the current boot record.
@@ -267,7 +271,7 @@ class PersistentState:
         adopted: the rows of imported ledgers that no other table stores, by `HOME/KEY`.
     """
 
-    def __init__(self, store: Store, fence: RollbackFence) -> None:
+    def __init__(self, store: Store, fence: RollbackFence, *, keeps_secrets: bool = True) -> None:
         self.store: Final = store
         self.fence: Final = fence
         self._stored_clock = StoredClock(store, min(store.written_s, fence.written_s))
@@ -292,12 +296,15 @@ class PersistentState:
             "processes",
             ProcessRow,
             is_binding=True,
-            has_secrets=True,
+            has_secrets=keeps_secrets,
             block_bytes=_PROCESS_BLOCK_BYTES,
         )
         self.batches: Final = store.table(
-            "batches", BatchTemplate, is_binding=True, has_secrets=True
+            "batches", BatchTemplate, is_binding=True, has_secrets=keeps_secrets
         )
+        if not keeps_secrets:
+            self.processes.stored_form = _without_environment
+            self.batches.stored_form = _without_secrets
         self.batch_totals: Final = store.table("batch_totals", TotalSpend)
         self.tasks: Final = TaskStore(store)
         self.batch_cursors: Final = store.table("batch_cursors", BatchCursor, is_binding=True)
@@ -524,6 +531,20 @@ class PersistentState:
             gpu,
             entry.bill.gpu_owed_uj,
         )
+
+
+def _without_environment(row: ProcessRow) -> ProcessRow:
+    """Keeps only PATH, with which the next boot finds the program of a job that it has to end."""
+    env = tuple(pair for pair in row.config.env if pair[0] == "PATH")
+    config = msgspec.structs.replace(row.config, env=env, guest_env=())
+    return msgspec.structs.replace(row, config=config)
+
+
+def _without_secrets(template: BatchTemplate) -> BatchTemplate:
+    """Keeps the other variables, on which the search for the batch's code depends."""
+    env = tuple(without_secrets(dict(template.config.env)).items())
+    config = msgspec.structs.replace(template.config, env=env, guest_env=())
+    return msgspec.structs.replace(template, config=config)
 
 
 def balance_name(key: Key) -> str:

@@ -1,13 +1,14 @@
 """Keeps a run's functions, and provides them to its jobs.
 
-The originals are in the node's state, so the run's seal covers them. That directory has a new name
-whenever the run continues, and has the node's keys. Jobs therefore use copies in the user's
-*store*, where each package is named after its digest, and stays while any node has a mark on it.
+The originals are in the node's state, and the run's signed settings have their digests. No sandbox
+sees that directory, and it can move. Jobs therefore use copies in the user's *store*, where each
+package is named after its digest, and stays while any run has a mark on it.
 """
 
 from __future__ import annotations
 
 import fcntl
+import hashlib
 import os
 import shutil
 import sys
@@ -55,7 +56,7 @@ class RunFunctions:
     def __init__(self, state: Path, node: SyncNode) -> None:
         self._node = node
         self._directory = state / FUNCTIONS_DIR
-        self._holder = state.name
+        self._holder = _holder(state)
 
     def keep(self, job: PreparedJob) -> None:
         """Stores the functions of a new run."""
@@ -137,10 +138,14 @@ def release_functions(state: Path) -> None:
     if not (state / FUNCTIONS_DIR).is_dir():
         return
     with suppress(OSError), _locked(store := store_directory()):
-        for mark in list(store.glob(f"*.{state.name}")):
+        for mark in list(store.glob(f"*.{_holder(state)}")):
             mark.unlink()
             if not any(store.glob(f"{mark.stem}.*")):
                 shutil.rmtree(store / mark.stem)
+
+
+def _holder(state: Path) -> str:
+    return hashlib.sha256(os.fsencode(state)).hexdigest()
 
 
 def _separate_judge(process: dict[str, object], judge: FunctionId) -> None:

@@ -1,0 +1,65 @@
+"""Makes sure that a node that starts in a run directory writes nowhere else."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from maxwell.api.state_dir import DATABASE_FILE
+from maxwell.records.run_directory import NODE_DIR
+from maxwell.runs.functions.store import FUNCTIONS_DIR
+from maxwell.runs.signed_settings import changed_run
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from maxwell.runs.signed_settings import RunSettings
+
+_JOURNAL_MAGIC: Final = bytes.fromhex("d9d505f920a163d7")
+"""Ends an SQLite journal that names a further file, which a rollback deletes."""
+
+
+def prepare_node_files(run: Path, settings: RunSettings) -> None:
+    """Separates the files from those of a copy made with hard links, and drops unsigned functions.
+
+    Raises:
+        ConfigError: MX1002 for a file that no node writes. Nothing has been changed.
+        OSError: the directory cannot be read or written.
+    """
+    state = run / NODE_DIR
+    if state.is_symlink():
+        raise changed_run(run, NODE_DIR)
+    shared: list[Path] = []
+    for entry in _entries(state):
+        if not entry.is_file(follow_symlinks=False) or _is_foreign_journal(entry):
+            raise changed_run(run, os.path.relpath(entry.path, run))
+        if entry.stat().st_nlink > 1:
+            shared.append(Path(entry.path))
+    for path in shared:
+        Path(shutil.copy2(path, state / ".copy")).replace(path)
+    for path in list(state.glob(f"{FUNCTIONS_DIR}/**/*")):  # A killed command may have left them.
+        if path.is_file() and str(path.relative_to(state)) not in settings.functions:
+            path.unlink()
+
+
+def _entries(state: Path) -> Iterator[os.DirEntry[str]]:
+    """Yields everything in a tree except its directories."""
+    directories = [str(state)]
+    while directories:
+        with os.scandir(directories.pop()) as entries:
+            for entry in entries:
+                if entry.is_dir(follow_symlinks=False):
+                    directories.append(entry.path)
+                else:
+                    yield entry
+
+
+def _is_foreign_journal(entry: os.DirEntry[str]) -> bool:
+    """A journal of the state database would replace the rows that have been verified."""
+    if not entry.name.endswith("-journal") or entry.stat().st_size < len(_JOURNAL_MAGIC):
+        return False
+    with open(entry.path, "rb") as file:
+        file.seek(-len(_JOURNAL_MAGIC), os.SEEK_END)
+        return entry.name == f"{DATABASE_FILE}-journal" or file.read() == _JOURNAL_MAGIC
