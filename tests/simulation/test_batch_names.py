@@ -48,3 +48,12 @@ async def test_job_of_another_batch_does_not_erase_a_finished_batch(world):
     await submit_as(world.define(node, "y", SHORT, kind="command", **BATCH), "eval")
     await node.client.ask(requests.wait("eval"))
     await check_kept(node, first)
+
+
+@pytest.mark.parametrize("kind", ["command", "carried"])
+@simulated
+async def test_name_of_a_single_job_can_be_used_again_through_any_node(world, kind):
+    a, b = await funded_cluster(world, "ab")
+    for number, node in enumerate((a, a, b)):
+        await submit_as(world.define(node, f"job{number}", SHORT, kind=kind), "job")
+        assert (await node.client.ask(requests.wait("job"))).exit_code == 0

@@ -130,7 +130,7 @@ def _retry_submission(submission: api.Submission, parsed: Submit, row: JobRow) -
 
 
 def _is_finished_batch(process: api.Process | None) -> bool:
-    return process is not None and process.batch is not None and process.outcome is not None
+    return process is not None and bool(process.batch) and process.outcome is not None
 
 
 async def _exclusion_warnings(submission: api.Submission) -> list[str]:
