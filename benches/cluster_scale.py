@@ -24,11 +24,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from harness import emit, note, parse_options
+from maxwell.batch.quotas import PORTABLE_COUNT_MAX
 from maxwell.client.temporary_node import LocalNode
 from maxwell.cluster.core.state_schema import HEARTBEAT_MS
 from maxwell.cluster.node_api_models import nodes as list_nodes
 from maxwell.cluster.transport.local_nats_server import LocalServer
-from maxwell.config.batches import BATCH_COUNT_MAX
 from node import daemon_pids
 
 if TYPE_CHECKING:
@@ -149,10 +149,10 @@ def measure_queue_mib(nodes: list[SyncNode], plan: Plan) -> float:
             "samples:sleeper.wasm",
             args=["1000000"],
             funds="20 J",
-            count=BATCH_COUNT_MAX,
+            count=PORTABLE_COUNT_MAX,
             parallel=min(len(nodes), NODES_PER_BATCH),
         )
-        for _ in range(QUEUED_JOBS // BATCH_COUNT_MAX)
+        for _ in range(QUEUED_JOBS // PORTABLE_COUNT_MAX)
     ]
     for _ in range(10):
         time.sleep(plan.idle_s / 20)

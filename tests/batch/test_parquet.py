@@ -67,7 +67,7 @@ def test_a_missing_library_is_named(read, monkeypatch):
     "columns",
     [
         lambda: {"a": pa.nulls(BATCH_COUNT_MAX + 1, pa.int8())},
-        lambda: {"a": pa.repeat("x" * 100_000, 1_400)},
+        lambda: {"a": pa.repeat("x" * 100_000, 2_800)},
     ],
 )
 def test_the_footer_alone_refuses_a_large_file(read, columns):
@@ -79,7 +79,7 @@ def test_the_footer_alone_refuses_a_large_file(read, columns):
 
 def test_a_repeated_dictionary_value_stops_at_the_size_limit(read):
     values = pa.DictionaryArray.from_arrays([0] * 50_000, ["x" * 100_000])
-    with pytest.raises(ConfigError, match="row 672: a list is limited to"):
+    with pytest.raises(ConfigError, match="row 1343: a list is limited to"):
         read(encoded({"a": values}, store_schema=False))
 
 

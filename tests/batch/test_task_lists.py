@@ -127,12 +127,13 @@ def test_value_outside_the_working_directory_names_its_line():
         read("t.csv", "id\na\n\n../x\n", cwd="runs/{id}")
 
 
-def test_endless_lists_are_refused():
-    with pytest.raises(ConfigError, match=r"tasks\[100000\]: a list is limited to 100,000 tasks"):
+def test_endless_lists_are_refused(monkeypatch):
+    monkeypatch.setattr("maxwell.batch.task_lists.reader.BATCH_COUNT_MAX", 2_000)
+    with pytest.raises(ConfigError, match=r"tasks\[2000\]: a list is limited to 1,000,000 tasks"):
         read_task_list([], {"tasks": itertools.repeat("x")}, pytest.fail)
-    with pytest.raises(ConfigError, match=r"tasks\[671\]: a list is limited to .* 64 MiB"):
+    with pytest.raises(ConfigError, match=r"tasks\[1342\]: a list is limited to .* 128 MiB"):
         read_task_list([], {"tasks": itertools.repeat("x" * 100_000)}, pytest.fail)
-    with pytest.raises(ConfigError, match="larger than 64 MiB"):
+    with pytest.raises(ConfigError, match="larger than 128 MiB"):
         read_task_list([], {"tasks": "/dev/zero"}, pytest.fail)
 
 
@@ -421,9 +422,12 @@ def test_single_task_with_nested_values_still_runs(task):
 
 
 def test_limits_apply_after_decompression():
-    with pytest.raises(ConfigError, match="64 MiB"):
+    with pytest.raises(ConfigError, match="128 MiB"):
         read("t.gz", gzip.compress(bytes(1 << 20)) * 10_000)
-    for xml, limit in ((bytes(65 << 20), "64 MiB"), (b"<row><c></c></row>" * 100_002, "100,000")):
+    for xml, limit in (
+        (bytes(129 << 20), "128 MiB"),
+        (b"<row><c></c></row>" * 1_000_002, "1,000,000"),
+    ):
         with zipfile.ZipFile(out := io.BytesIO(), "w", zipfile.ZIP_DEFLATED) as archive:
             archive.writestr("xl/worksheets/sheet1.xml", xml)
         with pytest.raises(ConfigError, match=limit):

@@ -52,7 +52,7 @@ def test_batch_cannot_take_the_name_of_a_running_job(node):
     ("terms", "message"),
     [
         ({"count": 0}, "count: out of range"),
-        ({"count": 100_001}, "count: out of range"),
+        ({"count": 1_000_001}, "count: out of range"),
         ({"count": 2, "parallel": 0}, "parallel: out of range"),
         ({"parallel": 2}, "parallel: requires count"),
         ({"count": 2, "parallel": 1, "restart": "always"}, "would never start"),

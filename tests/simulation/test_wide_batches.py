@@ -11,7 +11,7 @@ from maxwell.cluster.http.batches.jobs import BatchJob
 from maxwell.cluster.jobs.remote_billing import RemoteBilling
 from maxwell.cluster.jobs.remote_top_up import RemoteTopUps
 from maxwell.cluster.jobs.reservation_client import ReservationClient
-from maxwell.config.batches import BATCH_COUNT_MAX
+from maxwell.config.batches import PARALLEL_MAX
 from simulation.machine.processes import CURRENT
 from simulation.machine.programs import Script, Sleep
 from simulation.scenario import simulated
@@ -20,7 +20,7 @@ from simulation.world import J, World
 
 pytestmark = pytest.mark.slow
 
-WIDE = {"count": 4, "parallel": BATCH_COUNT_MAX, "funds": "10 J", "restart": "lost"}
+WIDE = {"count": 4, "parallel": PARALLEL_MAX, "funds": "10 J", "restart": "lost"}
 NAP = Script((Sleep(6),))
 
 

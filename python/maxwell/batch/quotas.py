@@ -28,6 +28,9 @@ REPLICATED_BATCHES_MAX: Final = 100
 """Maximum number of finished portable batches whose lists and results survive a node."""
 REPLICATED_BYTES_MAX: Final = 32 << 20
 """Maximum size of those lists and results, unless the latest batch alone is larger."""
+PORTABLE_COUNT_MAX: Final = 100_000
+PORTABLE_LIST_BYTES_MAX: Final = 64 << 20
+"""A replica receives a portable batch's list and results as a whole, and holds them in memory."""
 _RESULT_BYTES: Final = 256
 
 
@@ -51,6 +54,17 @@ def check_grant_batches(grant: str, stored_bytes: Sequence[int], new_bytes: int)
         )
 
 
+def check_portable_size(count: int, list_bytes: int) -> None:
+    """Raises `ConfigError` (MX1006) if a batch is too large to run on any node of a cluster."""
+    if count > PORTABLE_COUNT_MAX or list_bytes > PORTABLE_LIST_BYTES_MAX:
+        raise ConfigError(
+            f"a batch that runs across a cluster is limited to {PORTABLE_COUNT_MAX:,} tasks and a "
+            f"list of {size_text(PORTABLE_LIST_BYTES_MAX)}",
+            code="MX1006",
+            hint="split it into batches, or run it on one machine with `maxwell run --tasks`",
+        )
+
+
 def evicted_batches(finished: Iterable[Process], count_max: int, bytes_max: int) -> list[str]:
     """Returns the finished batches, given oldest first, that exceed what a node retains.
 
@@ -68,6 +82,8 @@ def evicted_batches(finished: Iterable[Process], count_max: int, bytes_max: int)
             for status in pool
             if status.batch and not status.node and status.name not in names
         ]
+        # A batch that has just finished keeps its results, whatever their size.
+        sizes[-1:] = [(status, min(size, bytes_max)) for status, size in sizes[-1:]]
         evicted += [*sorted(names), *_excess(sizes, bytes_max)]
     return evicted
 

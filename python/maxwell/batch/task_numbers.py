@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from maxwell.config.task_rows import EncodedRows
 from maxwell.config.tasks import ID_COLUMN, TaskTemplate
 from maxwell.config.variants import original_task
 
@@ -17,10 +18,10 @@ if TYPE_CHECKING:
 def numbered(tasks: TaskList, position: int, vary: Vary) -> TaskList:
     """Inserts an `id` column with each task's number, for a list that `vary` has multiplied."""
     columns = [*tasks.columns[:position], ID_COLUMN, *tasks.columns[position:]]
-    rows = [
+    rows = EncodedRows(
         [*row[:position], str(original_task(vary, index)), *row[position:]]
         for index, row in enumerate(tasks.rows, start=1)
-    ]
+    )
     return replace(tasks, columns=columns, rows=rows)
 
 

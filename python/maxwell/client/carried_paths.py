@@ -30,7 +30,8 @@ def carried_paths(process: Mapping[str, object], tasks: TaskList | None) -> Carr
     active, venv = os.environ.get("VIRTUAL_ENV"), ""
     if active and not requests_vm(process) and Path(active).resolve().is_relative_to(real):
         venv = os.path.relpath(Path(active).resolve(), real)
-    texts = chain([str(process["command"]), str(process.get("env"))], *tasks.rows if tasks else ())
+    values = chain.from_iterable(tasks.rows if tasks else ())
+    texts = chain([str(process["command"]), str(process.get("env"))], values)
     is_named = "count" in process and any(root in text or real in text for text in texts)
     paths = CarriedPaths(root=root, workdir=os.path.relpath(base, real), venv=venv)
     return paths if below or judge or venv or is_named else None

@@ -36,6 +36,7 @@ from maxwell.api.models import (
     Upload,
     VmSupport,
 )
+from maxwell.config.task_rows import rows_as_json
 from maxwell.errors import MaxwellError, NodeError, error_of
 from maxwell.records.states import exit_code
 from maxwell.version import __version__
@@ -401,7 +402,7 @@ def connection_error(address: Address, detail: str) -> NodeError:
 
 
 def _json(record: object) -> bytes:
-    return msgspec.json.encode(record)
+    return msgspec.json.encode(record, enc_hook=rows_as_json)
 
 
 def _to_exception(error: Error) -> MaxwellError:

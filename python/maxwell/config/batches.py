@@ -18,8 +18,9 @@ if TYPE_CHECKING:
 INDEX_VARIABLE: Final = "MAXWELL_INDEX"
 COUNT_MAX: Final = 1_024
 """Maximum number of copies of a process outside a batch, and a batch's default `parallel`."""
-BATCH_COUNT_MAX: Final = 100_000
+BATCH_COUNT_MAX: Final = 1_000_000
 """Maximum size of a daemon's batch. Name generation may have to skip this many reserved names."""
+PARALLEL_MAX: Final = 100_000
 _LONG_INDEX_MIN: Final = 1_000_000
 
 

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from maxwell.config.batches import BATCH_COUNT_MAX
 from maxwell.config.escalation import ATTEMPT, parse_escalation
+from maxwell.config.task_rows import rows_as_json
 from maxwell.config.variants import (
     check_layout,
     check_separate_directories,
@@ -35,7 +36,7 @@ VALUE_BYTES_MAX: Final = 120 << 10
 ROW_BYTES_MAX: Final = 512 << 10
 FILLED_LENGTH_MAX: Final = 2 << 20
 """The number of characters that values may add to a job's arguments, or to its variables."""
-LIST_BYTES_MAX: Final = 64 << 20
+LIST_BYTES_MAX: Final = 128 << 20
 """The size limit of a list as JSON."""
 ID_COLUMN: Final = "id"
 OTHER_ID_COLUMNS: Final = ("task_id", "instance_id", "question_id")
@@ -335,7 +336,7 @@ def check_tasks(template: TaskTemplate, rows: Sequence[Sequence[str]]) -> TaskTe
         if template.folder:
             paths = (template.fill([template.folder], row)[0] for row in rows)
             check_separate_directories(template.vary, paths)
-    return replace(template, size_bytes=len(msgspec.json.encode(rows)))
+    return replace(template, size_bytes=len(msgspec.json.encode(rows, enc_hook=rows_as_json)))
 
 
 def _invalid(place: str, text: str, hint: str | None = None) -> ConfigError:

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 SEED_MAX: Final = 2**53 - 1
 """The largest integer that every JSON parser reads exactly."""
 _CACHED_ORDERS_MAX: Final = 64
-"""The order of the longest list takes 0.8 MB."""
+"""The order of the longest list takes 8 MB."""
 
 
 class Shuffle(msgspec.Struct, frozen=True):

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from collections.abc import Sequence
+from typing import Final, Literal, TypeAlias
 
 import msgspec
 
 from maxwell.records.judging import NO_JUDGE_COST, AttemptWork, JudgeCost, Verdict
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 TaskState: TypeAlias = Literal["queued", "active", "succeeded", "failed", "cancelled"]
 Score: TypeAlias = Literal["solved", "unsolved", "unscored"]
@@ -26,7 +24,7 @@ class TaskList(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_f
     """The tasks of a batch. A job's index is the number of its row, starting at 1."""
 
     columns: list[str]
-    rows: list[list[str]] = []
+    rows: Sequence[list[str]] = []
     variables: list[str] | None = None
     """The names in `env` whose values have placeholders; all of them if omitted."""
     vary: dict[str, list[str]] = {}

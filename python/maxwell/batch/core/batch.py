@@ -13,7 +13,7 @@ from maxwell.batch.core.crash_stops import CrashStops
 from maxwell.batch.core.follow_ups import after_verdict, followed_up, is_repeated
 from maxwell.batch.core.judge_limits import is_known_to_reach_limit, limit_judgement
 from maxwell.batch.core.pick_queue import PickQueue
-from maxwell.batch.core.results import NOT_RUN
+from maxwell.batch.core.results import NOT_RUN, taken_results
 from maxwell.batch.core.scores import changed, recounted
 from maxwell.batch.core.step_totals import rebuilt_curve
 from maxwell.batch.core.stop_rules import after_failure
@@ -77,8 +77,7 @@ class Batch:
         if cursor.scores is None and self.results.is_recorded():
             cursor.scores = recounted(self.results, cursor)
         if cursor.pick is not None or (cursor.requeued and not self.has_finished):
-            known = self.results.all()
-            tasks = ((n, known.get(n, NOT_RUN)) for n in cursor.taken_indexes())
+            tasks = taken_results(self.results, cursor)
         else:
             tasks = ((n, self.result(n)) for n in sorted(cursor.active, key=cursor.turn_of))
         vary = self.template.tasks.vary if self.template.tasks else {}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from itertools import chain
 from typing import TYPE_CHECKING, Final, Literal
 
 import msgspec
@@ -16,7 +17,7 @@ from maxwell.batch.core.judge_checks import NewJudgeCheck
 from maxwell.batch.core.judge_limits import was_judged
 from maxwell.batch.core.old_attempts import completed
 from maxwell.batch.core.pick_queue import PickQueue
-from maxwell.batch.core.results import NOT_RUN, Command, is_unstarted
+from maxwell.batch.core.results import NOT_RUN, Command, is_unstarted, taken_results
 from maxwell.batch.core.scores import scores_of
 from maxwell.batch.core.template import step_count
 from maxwell.batch.core.total import Spending, describe_shortfall
@@ -25,7 +26,7 @@ from maxwell.errors import ConfigError, NodeError
 from maxwell.records.pick import Goal, Pick
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
     from maxwell.batch.core.cursor import BatchCursor
     from maxwell.batch.core.results import TaskResults
@@ -95,20 +96,21 @@ def _has_only_discarded_tries(result: TaskResult) -> bool:
     return bool(tries) and all(attempt.is_discarded for attempt in tries)
 
 
-def _renewed_tasks(cursor: BatchCursor, vary: Vary, results: dict[int, TaskResult]) -> set[int]:
+def _renewed_tasks(vary: Vary, tasks: Iterable[tuple[int, TaskResult]]) -> set[int]:
     """Returns the rows whose next attempt a pick counts in place of their discarded tries.
 
     Those are the rows of a variant that has given no answer since its first such row, and so was
-    broken. One that declines only some answers would gain by new tries.
+    broken. One that declines only some answers would gain by new tries. The tasks come in the order
+    of their turns.
     """
     numbers = variant_numbers(vary)
     discarded = defaultdict[int, set[int]](set)
     declining: set[int] = set()
-    for index in sorted(results, key=cursor.turn_of):
+    for index, result in tasks:
         variant = variant_of(numbers, index)
-        if _has_only_discarded_tries(results[index]):
+        if _has_only_discarded_tries(result):
             discarded[variant].add(index)
-        elif variant in discarded and results[index].score != "unscored":
+        elif variant in discarded and result.score != "unscored":
             declining.add(variant)
     return {index for variant in discarded.keys() - declining for index in discarded[variant]}
 
@@ -168,7 +170,6 @@ class NextRun:
 
     Attributes:
         changes_pick: whether the goal or the margin differs from that of the last run.
-        earlier_results: the results with which the batch finished.
 
     Raises:
         MaxwellError: MX1009 or MX2031 if the batch's results do not allow the request.
@@ -204,20 +205,26 @@ class NextRun:
         self._provisional = dict(results.all_provisional()) if ended.provisional else {}
 
         # A retry by an earlier release began again at index 1, and may have stopped early.
-        known = results.all()
-        self.earlier_results: Final = known
-        self._renewed = () if config.escalate else _renewed_tasks(ended, self._vary, known)
-        self._cursor.last_index = max(map(ended.turn_of, (*known, *request.chosen)), default=0)
+        indexes = chain(results.all(), request.chosen)
+        self._cursor.last_index = max(map(ended.turn_of, indexes), default=0)
+        taken = () if config.escalate else taken_results(results, self._cursor)
+        self._renewed = _renewed_tasks(self._vary, taken)
         self._plan_extent(ended, self._vary)
-        for index in self._cursor.taken_indexes():
-            self._plan_task(index, known.get(index, NOT_RUN))
-        self._planned = known | self._changed
-        self._cursor.scores = scores_of(results, self._planned.items())
+        for index, result in taken_results(results, self._cursor):
+            self._plan_task(index, result)
+        self._cursor.scores = scores_of(results, self._planned())
         self._cursor.earlier_successes = self._cursor.succeeded
         self._cursor.earlier_failures = self._cursor.failed
         self._plan_checks(ended)
         has_same_rows = ended.tasks_max == self._cursor.tasks_max and not request.adds_rows
         self._repeats_pick = ended.has_picked and has_same_rows and not self.changes_pick
+
+    def _planned(self) -> Iterator[tuple[int, TaskResult]]:
+        """Yields each result as `start` will leave it."""
+        unseen = dict(self._changed)
+        for index, result in self._results.all().items():
+            yield index, unseen.pop(index, result)
+        yield from unseen.items()
 
     def _plan_pick(self, ended: BatchCursor) -> None:
         cursor = self._cursor
@@ -309,12 +316,11 @@ class NextRun:
             result = replace(result, first_extra=result.next_attempt)  # See `for_pick`.
         return continued(self._config, result, request.command)
 
-    @property
-    def kept_results(self) -> dict[int, TaskResult]:
-        """The `earlier_results`, without the answers that a repaired agent replaces."""
-        if self._has_new_judge or not self._request.has_changed_agent:
-            return self.earlier_results
-        return {index: _without_crashed_answer(one) for index, one in self.earlier_results.items()}
+    def kept_results(self) -> Iterator[tuple[int, TaskResult]]:
+        """Yields the results before `start`, without the answers that a repaired agent replaces."""
+        is_repaired = self._request.has_changed_agent and not self._has_new_judge
+        for index, result in self._results.all().items():
+            yield index, _without_crashed_answer(result) if is_repaired else result
 
     @property
     def task_count(self) -> int:
@@ -327,7 +333,7 @@ class NextRun:
         if self._config.escalate or self._gives_extra_tries:
             return True
         return any(
-            result.judged_next is None or _needs_attempt(self.earlier_results.get(index, NOT_RUN))
+            result.judged_next is None or _needs_attempt(self._results.get(index) or NOT_RUN)
             for index, result in self.queued()
         )
 
@@ -342,7 +348,7 @@ class NextRun:
         if self._cursor.pick is None:
             return Agenda(self._cursor, self._results, self._changed.items())
         picks = PickQueue(self._cursor, self._vary, self._config.count)
-        return Agenda(self._cursor, self._results, self._planned.items(), picks)
+        return Agenda(self._cursor, self._results, self._planned(), picks)
 
     def _has_job(self, agenda: Agenda) -> bool:
         return agenda.has_judge or agenda.has_attempt(self._config.count)

@@ -10,8 +10,9 @@ from maxwell.api.models import Process
 from maxwell.records.task_results import TaskResult
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator, Mapping
 
+    from maxwell.batch.core.cursor import BatchCursor
     from maxwell.records.call_approvals import CallUsage
 
 Command: TypeAlias = Literal["resume", "retry"]
@@ -39,8 +40,8 @@ class TaskResults(Protocol):
 
     def get(self, index: int) -> TaskResult | None: ...
 
-    def all(self) -> dict[int, TaskResult]:
-        """Reads every result at once, in index order."""
+    def all(self) -> Mapping[int, TaskResult]:
+        """Returns every result in index order. Each pass over them may read them again."""
         ...
 
     def set(self, index: int, result: TaskResult) -> None: ...
@@ -58,6 +59,22 @@ class TaskResults(Protocol):
     def charges(self, index: int) -> dict[str, CallUsage]:
         """Returns what the account has paid for the calls of each of a task's processes."""
         ...
+
+
+def taken_results(results: TaskResults, cursor: BatchCursor) -> Iterator[tuple[int, TaskResult]]:
+    """Yields the index and the result of each of the cursor's `taken_indexes`."""
+    known = results.all()
+    if cursor.shuffle is not None:
+        yield from ((index, known.get(index, NOT_RUN)) for index in cursor.taken_indexes())
+        return
+    stored = iter(known.items())  # One pass is several times faster than a lookup for each.
+    following = next(stored, None)
+    for index in cursor.taken_indexes():
+        if following is not None and following[0] == index:
+            yield following
+            following = next(stored, None)
+        else:
+            yield index, NOT_RUN
 
 
 def is_unstarted(result: TaskResult) -> bool:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from maxwell.batch.task_lists.placeholders import is_assigned
 from maxwell.batch.task_lists.rows import task_error
+from maxwell.config.task_rows import EncodedRows
 from maxwell.config.tasks import ITEM_PATH, PLACEHOLDER, check_columns, variable_name
 from maxwell.errors import ConfigError
 
@@ -57,7 +58,7 @@ def with_item_columns(tasks: TaskList, text: str, judge_only: Sequence[str]) -> 
             raise task_error("tasks", problem, f"pass {{{column}}}, which is all of its JSON")
         columns = [*tasks.columns, name]
         check_columns(columns)
-        rows = [[*row, value or ""] for row, value in zip(tasks.rows, values, strict=True)]
+        rows = EncodedRows([*row, one or ""] for row, one in zip(tasks.rows, values, strict=True))
         tasks = replace(tasks, columns=columns, rows=rows)
     return tasks
 

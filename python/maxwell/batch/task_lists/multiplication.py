@@ -7,11 +7,11 @@ from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import TYPE_CHECKING, Final, cast
 
-import msgspec
 from msgspec.structs import replace
 
 from maxwell.batch.task_lists.placeholders import is_used
 from maxwell.config.batches import BATCH_COUNT_MAX
+from maxwell.config.task_rows import EncodedRows
 from maxwell.config.tasks import LIST_BYTES_MAX, check_columns, variable_name
 from maxwell.config.variants import (
     REPETITION,
@@ -77,13 +77,11 @@ def multiplied(tasks: TaskList, vary: dict[str, list[str]]) -> TaskList:
     subject = f"{size:,} combinations of each task"
     if (count := len(tasks.rows) * size) > BATCH_COUNT_MAX:
         raise vary_error(f"{subject} make {count:,} rows (maximum {BATCH_COUNT_MAX:,})", _SIZE_HINT)
-    rows: list[list[str]] = []
-    size_bytes = 0
+    rows = EncodedRows()
     for row in multiplied_rows(vary, added, tasks.rows):
-        size_bytes += len(msgspec.json.encode(row)) + 1
-        if size_bytes > LIST_BYTES_MAX:
-            raise vary_error(f"{subject} exceed a list's {LIST_BYTES_MAX >> 20} MiB", _SIZE_HINT)
         rows.append(row)
+        if rows.size_bytes > LIST_BYTES_MAX:
+            raise vary_error(f"{subject} exceed a list's {LIST_BYTES_MAX >> 20} MiB", _SIZE_HINT)
     return replace(tasks, columns=columns, rows=rows, vary=vary)
 
 

@@ -10,7 +10,6 @@ from copy import copy
 from itertools import chain
 from typing import TYPE_CHECKING, Final, TypedDict, TypeVar, cast
 
-import msgspec
 from msgspec.structs import replace
 
 from maxwell.batch.task_lists.data_frames import frame_rows, is_frame
@@ -40,6 +39,7 @@ from maxwell.batch.task_numbers import numbered
 from maxwell.config.batches import BATCH_COUNT_MAX
 from maxwell.config.escalation import ATTEMPT
 from maxwell.config.task_images import task_images, varies_by_task
+from maxwell.config.task_rows import EncodedRows
 from maxwell.config.tasks import (
     ID_COLUMN,
     LIST_BYTES_MAX,
@@ -77,8 +77,6 @@ class TaskTerms(TypedDict, total=False):
 
 
 _TOTAL_LABEL: Final = re.compile(r"(?i)\s*((grand |sub)?totals?|sum|average)\s*:?\s*")
-_ROW_ENCODER: Final = msgspec.json.Encoder(enc_hook=str.__str__)
-"""Also accepts `JsonText`."""
 _Terms = TypeVar("_Terms", bound=TaskTerms)
 
 
@@ -319,30 +317,26 @@ def _collect(
         raise task_error(name, "no tasks", hint if header and header.place != name else None)
     check_columns(header.values, header.place)
     template = TaskTemplate([])
-    # As JSON, short values take a tenth of the memory.
-    encoded: list[bytes] = []
-    size_bytes = 0
+    tasks = EncodedRows()
+    padding_bytes = 0  # For the columns that earlier rows lack.
     for place, values in chain([first], rows):
         if added := len(header.values) - len(template.columns):
             check_columns(header.values, place)
             template = TaskTemplate(list(header.values))
             template = replace(template, folder=split_folder(template, directory)[1])
-            size_bytes += len(encoded) * added * len(',""')
+            padding_bytes += len(tasks) * added * len(',""')
         if problem := row_problem(template, values):
             raise task_error(place, problem)
         try:
-            encoded.append(_ROW_ENCODER.encode(values))
+            tasks.append(values)
         except UnicodeEncodeError as error:
             raise task_error(place, "a value is not valid Unicode") from error
-        size_bytes += len(encoded[-1]) + 1
-        if len(encoded) > BATCH_COUNT_MAX or size_bytes > LIST_BYTES_MAX:
+        if len(tasks) > BATCH_COUNT_MAX or tasks.size_bytes + padding_bytes > LIST_BYTES_MAX:
             raise size_error(place)
         if on_row is not None:
             on_row(values)
-    decoder = msgspec.json.Decoder(list[str])
-    tasks = [decoder.decode(row) for row in encoded]
-    for values in tasks:
-        values.extend([""] * (len(header.values) - len(values)))
+    if padding_bytes:
+        tasks = EncodedRows(row + [""] * (len(header.values) - len(row)) for row in tasks)
     return TaskList(header.values, tasks)
 
 

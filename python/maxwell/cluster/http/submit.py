@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from maxwell.api.models import CarriedPaths
 from maxwell.batch.core.total import has_pacing_limit
 from maxwell.batch.core.versions import FoundCode
+from maxwell.batch.quotas import check_portable_size
 from maxwell.batch.submission import retry_submission, without_run_options
 from maxwell.cluster.core.job_status import decode_error, failure_of, name_taken_error
 from maxwell.cluster.core.row_versions import required_schema
@@ -337,6 +338,7 @@ class SubmissionRouter:
             return None
         reconciler = self._member.reconciler
         sizes = [node.cells for node in reconciler.nodes.values() if node.state != "left"]
+        check_portable_size(config.count, parsed.task_rows.size_bytes)
         check_cores(config, max(1, reconciler.metrics.cells, *sizes), "the largest node")
         cards = [node.gpus for node in reconciler.nodes.values() if node.state != "left"]
         check_gpus(config, max([reconciler.metrics.gpus, *cards]), "the largest node")

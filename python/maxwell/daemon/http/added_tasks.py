@@ -63,7 +63,7 @@ def _changes(
     if numbers is not None:
         whole = numbered(whole, numbers, given.vary)
     is_corrected = whole.rows[: len(known.rows)] != known.rows
-    return len(whole.rows), whole.rows if is_corrected else whole.rows[len(known.rows) :]
+    return len(whole.rows), list(whole.rows if is_corrected else whole.rows[len(known.rows) :])
 
 
 async def _stored_list(engine: EngineClient, name: str) -> tuple[TaskList, bool]:

@@ -128,7 +128,7 @@ class Handlers:
             operation = restrict_tenant(await read_submission(submission, uploads))
             operation = as_sandbox(operation, submission)
             if operation.task_rows and REQUEST_GRANT.get():
-                self._check_task_space(len(msgspec.json.encode(operation.task_rows)))
+                self._check_task_space(operation.task_rows.size_bytes)
             if "funds" not in (submission.process or {}):
                 operation = replace(operation, is_funded=False)
             name = (submission.process or {}).get("name")

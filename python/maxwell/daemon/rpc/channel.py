@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 import msgspec
 
+from maxwell.config.task_rows import EncodedRows
 from maxwell.util.framing import FrameSplitter, append_frame
 
 if TYPE_CHECKING:
@@ -46,8 +47,8 @@ class RpcChannel(Generic[T]):
 
     def __init__(self, sock: socket.socket, kind: type[T], *, holds: bool = False) -> None:
         self._holds = holds
-        self._decoder = msgspec.msgpack.Decoder(kind, dec_hook=_decode_path)
-        self._encoder = msgspec.msgpack.Encoder(enc_hook=str)
+        self._decoder = msgspec.msgpack.Decoder(kind, dec_hook=_decode_field)
+        self._encoder = msgspec.msgpack.Encoder(enc_hook=_encode_field)
         self.reconnect(sock)
 
     def reconnect(self, sock: socket.socket) -> None:
@@ -161,7 +162,11 @@ class RpcChannel(Generic[T]):
         self._socket.close()
 
 
-def _decode_path(kind: type[Path], text: str) -> Path:
-    """Decodes `Path`, the only field type that MessagePack does not support."""
-    assert kind is Path
-    return Path(text)
+def _encode_field(value: object) -> str | bytearray:
+    """Encodes `Path` and `EncodedRows`, the only field types that MessagePack does not support."""
+    return value.lines if isinstance(value, EncodedRows) else str(value)
+
+
+def _decode_field(kind: type[Path | EncodedRows], value: str | bytes) -> Path | EncodedRows:
+    assert kind is (Path if isinstance(value, str) else EncodedRows)
+    return Path(value) if isinstance(value, str) else EncodedRows.of_lines(value)

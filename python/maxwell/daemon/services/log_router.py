@@ -50,6 +50,8 @@ if TYPE_CHECKING:
     from maxwell.records.transcript_format import Entry
 
 _LOG: Final = logging.getLogger("maxwell")
+_ALWAYS_STATED: Final = ("exit_code", "energy_uj", "paid_credits")
+"""The exit of a batch's job omits its other metrics if they are zero, which halves its size."""
 
 
 class DaemonJournal(Journal):
@@ -102,10 +104,16 @@ class DaemonJournal(Journal):
         """Writes an event to the audit log with a wall-clock timestamp."""
         if name not in OMITTED_EVENTS:
             self.flush()
+        if name == "died" and self._is_task(fields["process"]):
+            fields = {k: v for k, v in fields.items() if v != 0 or k in _ALWAYS_STATED}
         fields = with_short_name(fields)
         super().event(name, t_ns, **fields)
         if self._audit_log is not None:
             self._audit_log.event(name, fields)
+
+    def _is_task(self, name: object) -> bool:
+        entry = None if self._process_table is None else self._process_table.by_name.get(str(name))
+        return entry is not None and bool(entry.config.batch)
 
     def model_call(self, t_ns: int, event: CallEvent) -> None:
         """Keeps a billing step until the next event, commit or message to a client."""

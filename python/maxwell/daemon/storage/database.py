@@ -17,6 +17,8 @@ from __future__ import annotations
 import os
 import sqlite3
 from contextlib import closing, suppress
+from heapq import merge
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 import msgspec
@@ -26,7 +28,7 @@ from maxwell.errors import NodeError
 from maxwell.util.clock import SYSTEM_CLOCK
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
     from pathlib import Path
 
     from maxwell.daemon.storage.disk_reserve import DiskReserve
@@ -43,6 +45,7 @@ OPEN_BYTES_MIN: Final = 1 << 20
 """With less free space, a failure to open the database is attributed to a full disk."""
 PIECE_BYTES_MIN: Final = 4 << 10
 """The first piece of the reserve that a commit takes. Each further one is twice as large."""
+_PAGE_ROWS: Final = 256
 _LOCKED_HINT: Final = "close the program that has locked the database, such as a sqlite3 shell"
 _RETRY_HINTS: Final = {
     sqlite3.SQLITE_FULL: "free some disk space",
@@ -117,6 +120,8 @@ class Table(Generic[K, T]):
         self._encoder = msgspec.json.Encoder(enc_hook=encode_path)
         self._decoder = msgspec.json.Decoder(kind, dec_hook=decode_path)
         self._changed: dict[K, T] = {}
+        self._bulk: list[Mapping[K, T]] = []
+        """The arguments of `set_all`, oldest first."""
         self._dropped: set[K] = set()
         self._deleted_prefixes: list[str] = []
         self.on_commit: Callable[[dict[K, T], set[K]], None] | None = None
@@ -132,23 +137,35 @@ class Table(Generic[K, T]):
         """Returns a row as the next commit will leave it; raises `NodeError` like `load`."""
         if key in self._changed:
             return self._changed[key]
+        for rows in reversed(self._bulk):
+            if (row := rows.get(key)) is not None:
+                return row
         if key in self._dropped or str(key).startswith(tuple(self._deleted_prefixes)):
             return None
         return next((self._decode(*row) for row in self._store.rows(self._name, key)), None)
 
     def with_prefix(self, start: str) -> dict[str, T]:
-        """Returns what `get` would for each key that has the prefix `start`, in any order."""
-        deleted = tuple(self._deleted_prefixes)
-        rows = {
-            key: self._decode(key, value)
-            for key, value in self.encoded(start)
-            if not (key in self._changed or key in self._dropped or key.startswith(deleted))
-        }
-        staged = {str(key): row for key, row in self._changed.items() if str(key).startswith(start)}
-        return rows | staged
+        """Returns all rows that `scan` yields."""
+        return dict(self.scan(start))
 
-    def encoded(self, start: str) -> list[tuple[str, bytes]]:
-        """Returns the committed rows whose key has the prefix `start`, in order and as JSON."""
+    def scan(self, start: str) -> Iterator[tuple[str, T]]:
+        """Yields what `get` would for each key that has the prefix `start`, in order."""
+        staged = {str(key): row for key, row in self.staged() if str(key).startswith(start)}
+        deleted = tuple(self._deleted_prefixes)
+        committed = (
+            (key, self._decode(key, value))
+            for key, value in self._store.rows_with_prefix(self._name, start)
+            if not (key in staged or key in self._dropped or key.startswith(deleted))
+        )
+        return merge(committed, sorted(staged.items()), key=itemgetter(0))
+
+    def staged(self) -> Iterator[tuple[K, T]]:
+        """Yields the rows that the next commit writes, in that order."""
+        for rows in (*self._bulk, self._changed):
+            yield from rows.items()
+
+    def encoded(self, start: str) -> Iterator[tuple[str, bytes]]:
+        """Yields the committed rows whose key has the prefix `start`, in order and as JSON."""
         return self._store.rows_with_prefix(self._name, start)
 
     def _decode(self, key: K | str, value: bytes) -> T:
@@ -164,6 +181,15 @@ class Table(Generic[K, T]):
     def __setitem__(self, key: K, value: T) -> None:
         self._changed[key] = value
         self._store.mark_changed(self)
+
+    def set_all(self, rows: Mapping[K, T]) -> None:
+        """Stages rows without copying them. Only `delete_prefix` can take them back.
+
+        Their keys must have the same prefix, and must not be staged singly.
+        """
+        if rows:
+            self._bulk.append(rows)
+            self._store.mark_changed(self)
 
     def __delitem__(self, key: K) -> None:
         self._changed.pop(key, None)
@@ -186,6 +212,7 @@ class Table(Generic[K, T]):
         """Deletes all rows whose key has the prefix `start`."""
         for key in [key for key in self._changed if str(key).startswith(start)]:
             del self._changed[key]
+        self._bulk = [rows for rows in self._bulk if not str(next(iter(rows))).startswith(start)]
         self._deleted_prefixes.append(start)
         self._store.mark_changed(self)
 
@@ -203,14 +230,13 @@ class Table(Generic[K, T]):
         if self._dropped:
             deleted = ((key,) for key in self._dropped)
             connection.executemany(f"DELETE FROM {self._name} WHERE key = ?", deleted)  # noqa: S608 - trusted table name
-        if self._changed:
-            rows = self._changed.values()
-            stored = rows if self.stored_form is None else map(self.stored_form, rows)
+        for rows in filter(None, (*self._bulk, self._changed)):
+            stored = map(self.stored_form, rows.values()) if self.stored_form else rows.values()
             values = map(self._encoder.encode, stored)
             if self._block_bytes > 1 or self._indent:
                 values = map(self._padded, values)
-            connection.executemany(self._upsert, zip(self._changed, values, strict=True))
-        return len(self._changed) + len(self._dropped)
+            connection.executemany(self._upsert, zip(rows, values, strict=True))
+        return len(self._changed) + len(self._dropped) + sum(map(len, self._bulk))
 
     def _padded(self, value: bytes) -> bytes:
         return b"".join((self._indent, value, b" " * (-len(value) % self._block_bytes)))
@@ -220,6 +246,7 @@ class Table(Generic[K, T]):
         if self.on_commit is not None:
             self.on_commit(self._changed, self._dropped)
         self._changed.clear()
+        self._bulk.clear()
         self._dropped.clear()
         self._deleted_prefixes.clear()
 
@@ -391,13 +418,19 @@ class Store:
         except sqlite3.Error as error:
             raise self._fatal_error(str(error)) from error
 
-    def rows_with_prefix(self, name: str, start: str) -> list[tuple[str, bytes]]:
-        """Implements `Table.encoded`."""
-        query = f"SELECT key, value FROM {name} WHERE key >= ? AND key < ? ORDER BY key"  # noqa: S608 - trusted table name
-        try:
-            return self._connection.execute(query, _key_range(start)).fetchall()
-        except sqlite3.Error as error:
-            raise self._fatal_error(str(error)) from error
+    def rows_with_prefix(self, name: str, start: str) -> Iterator[tuple[str, bytes]]:
+        """Implements `Table.encoded`. It reads in pages, so that no query stays open."""
+        query = f"SELECT key, value FROM {name} WHERE key >= ? AND key < ? ORDER BY key LIMIT ?"  # noqa: S608 - trusted table name
+        first, end = _key_range(start)
+        while True:
+            try:
+                rows = self._connection.execute(query, (first, end, _PAGE_ROWS + 1)).fetchall()
+            except sqlite3.Error as error:
+                raise self._fatal_error(str(error)) from error
+            yield from rows[:_PAGE_ROWS]
+            if len(rows) <= _PAGE_ROWS:
+                return
+            first = rows[-1][0]
 
     def keep_smallest(self, name: str, count: int) -> None:
         """Implements `Table.keep_smallest`. If the disk is full, the rows stay."""

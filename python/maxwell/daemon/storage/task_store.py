@@ -6,24 +6,27 @@ Rows are keyed by the batch's name and read on demand, so a finished batch needs
 from __future__ import annotations
 
 import sys
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 import msgspec
+from msgspec.structs import asdict, replace
 
 from maxwell.batch.core.cursor import BatchCursor
 from maxwell.batch.core.results import ProvisionalResult
 from maxwell.batch.core.template import BatchTemplate
 from maxwell.batch.core.versions import TrackedCode
-from maxwell.config.batches import member_name
+from maxwell.config.batches import member_name, task_index, task_key
 from maxwell.config.job_names import split_grant_suffix
+from maxwell.config.task_rows import EncodedRows
 from maxwell.config.tasks import TaskTemplate
 from maxwell.records.call_approvals import CallUsage
-from maxwell.records.task_results import TaskResult
+from maxwell.records.task_results import TaskAttempt, TaskResult
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Iterator, Sequence
 
-    from maxwell.daemon.storage.database import Store
+    from maxwell.daemon.storage.database import Store, Table
 
 _SEPARATOR: Final = "/"
 """It cannot be part of a name."""
@@ -63,6 +66,14 @@ class BatchRecord(msgspec.Struct, frozen=True):
     code: TrackedCode | None = None
 
 
+class _StoredAttempt(TaskAttempt, frozen=True, kw_only=True, omit_defaults=True):
+    """An attempt whose JSON has half the size."""
+
+
+def _without_defaults(result: TaskResult) -> TaskResult:
+    return replace(result, history=tuple(_StoredAttempt(**asdict(one)) for one in result.history))
+
+
 class TaskChanges(msgspec.Struct):
     """The changes to replicated batches, by name."""
 
@@ -84,6 +95,7 @@ class TaskStore:
         self._records = store.table("batch_records", BatchRecord, has_secrets=True)
         self._rows = store.table("batch_tasks", list[str])
         self._results = store.table("task_results", TaskResult)
+        self._results.stored_form = _without_defaults
         self._provisional = store.table("provisional_results", ProvisionalResult, is_binding=True)
         self._charges = store.table("task_charges", dict[str, CallUsage])
         records = self._records.load()
@@ -119,49 +131,47 @@ class TaskStore:
                 self.changes.lists.add(batch)
 
     def add_rows(self, batch: str, rows: Sequence[list[str]], *, after: int = 0) -> None:
-        for index, row in enumerate(rows, start=after + 1):
-            self._rows[_key(batch, index)] = row
+        self._rows.set_all(_KeyedRows(batch, rows, after))
         if rows and self.changes is not None and batch in self.replicated:
             self.changes.lists.add(batch)
 
-    def rows(self, batch: str) -> list[list[str]]:
+    def rows(self, batch: str) -> EncodedRows:
         """Returns a committed task list."""
-        return msgspec.json.decode(self.encoded_rows(batch), type=list[list[str]])
+        return EncodedRows(row for _, row in self._rows.scan(batch + _SEPARATOR))
 
     def row(self, batch: str, index: int) -> list[str] | None:
-        return self._rows.get(_key(batch, index))
+        return self._rows.get(task_key(batch, index))
 
     def result(self, batch: str, index: int) -> TaskResult | None:
         if index > self._result_bounds.get(batch, 0):
             return None
-        return self._results.get(_key(batch, index))
+        return self._results.get(task_key(batch, index))
 
-    def results(self, batch: str) -> dict[int, TaskResult]:
+    def results(self, batch: str) -> Mapping[int, TaskResult]:
         """Returns all results of a batch, in index order."""
-        rows = self._results.with_prefix(batch + _SEPARATOR)
-        return {_index(key): rows[key] for key in sorted(rows)}
+        return _ResultsView(self._results, batch)
 
     def set_result(self, batch: str, index: int, result: TaskResult) -> None:
-        self._results[_key(batch, index)] = result
+        self._results[task_key(batch, index)] = result
         self._result_bounds[batch] = max(index, self._result_bounds.get(batch, 0))
         self._note_result(batch, index)
 
     def provisional(self, batch: str, index: int) -> ProvisionalResult | None:
-        return self._provisional.get(_key(batch, index))
+        return self._provisional.get(task_key(batch, index))
 
     def set_provisional(self, batch: str, index: int, result: ProvisionalResult | None) -> None:
         if result is None:
-            del self._provisional[_key(batch, index)]
+            del self._provisional[task_key(batch, index)]
         else:
-            self._provisional[_key(batch, index)] = result
+            self._provisional[task_key(batch, index)] = result
         self._note_result(batch, index)
 
     def charges(self, batch: str, index: int) -> dict[str, CallUsage]:
         """Returns what the account has paid for a task's calls, by share or local process ID."""
-        return self._charges.get(_key(batch, index)) or {}
+        return self._charges.get(task_key(batch, index)) or {}
 
     def set_charges(self, batch: str, index: int, charges: dict[str, CallUsage]) -> None:
-        self._charges[_key(batch, index)] = charges
+        self._charges[task_key(batch, index)] = charges
         self._note_result(batch, index)
 
     def _note_result(self, batch: str, index: int) -> None:
@@ -171,7 +181,7 @@ class TaskStore:
     def all_provisional(self) -> Iterator[tuple[str, int, ProvisionalResult]]:
         """Yields the committed provisional results, with their batches and indexes."""
         for key, result in self._provisional.load().items():
-            yield key.partition(_SEPARATOR)[0], _index(key), result
+            yield key.partition(_SEPARATOR)[0], task_index(key), result
 
     def encoded_rows(self, batch: str) -> bytes:
         """Returns a committed task list as JSON."""
@@ -180,7 +190,7 @@ class TaskStore:
     def encoded_results(self, batch: str) -> list[dict[int, bytes]]:
         """Returns the JSON of a batch's committed results, provisional results and charges."""
         return [
-            {_index(key): value for key, value in table.encoded(batch + _SEPARATOR)}
+            {task_index(key): value for key, value in table.encoded(batch + _SEPARATOR)}
             for table in (self._results, self._provisional, self._charges)
         ]
 
@@ -230,7 +240,7 @@ class StoredResults:
     def get(self, index: int) -> TaskResult | None:
         return self._store.result(self._batch, index)
 
-    def all(self) -> dict[int, TaskResult]:
+    def all(self) -> Mapping[int, TaskResult]:
         return self._store.results(self._batch)
 
     def set(self, index: int, result: TaskResult) -> None:
@@ -257,9 +267,47 @@ class StoredResults:
         return self._store.charges(self._batch, index)
 
 
-def _index(key: str) -> int:
-    return int(key.partition(_SEPARATOR)[2])
+class _ResultsView(Mapping[int, TaskResult]):
+    """A batch's results, which are read on demand so that they need no memory."""
+
+    def __init__(self, table: Table[str, TaskResult], batch: str) -> None:
+        self._table = table
+        self._batch = batch
+
+    def __getitem__(self, index: int) -> TaskResult:
+        if (result := self._table.get(task_key(self._batch, index))) is None:
+            raise KeyError(index)
+        return result
+
+    def __iter__(self) -> Iterator[int]:
+        return (index for index, _ in self.items())
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
+
+    def items(self) -> Iterator[tuple[int, TaskResult]]:  # pyright: ignore[reportIncompatibleMethodOverride] - one query serves many
+        rows = self._table.scan(self._batch + _SEPARATOR)
+        return ((task_index(key), result) for key, result in rows)
+
+    def values(self) -> Iterator[TaskResult]:  # pyright: ignore[reportIncompatibleMethodOverride] - likewise
+        return (result for _, result in self.items())
 
 
-def _key(batch: str, index: int) -> str:
-    return f"{batch}{_SEPARATOR}{index:06}"
+class _KeyedRows(Mapping[str, list[str]]):
+    """The rows of a batch that follow its first `after`, by their keys."""
+
+    def __init__(self, batch: str, rows: Sequence[list[str]], after: int) -> None:
+        self._batch = batch
+        self._rows = rows
+        self._indexes = range(after + 1, after + 1 + len(rows))
+
+    def __getitem__(self, key: str) -> list[str]:
+        if key.partition(_SEPARATOR)[0] != self._batch or task_index(key) not in self._indexes:
+            raise KeyError(key)
+        return self._rows[task_index(key) - self._indexes.start]
+
+    def __iter__(self) -> Iterator[str]:
+        return (task_key(self._batch, index) for index in self._indexes)
+
+    def __len__(self) -> int:
+        return len(self._rows)

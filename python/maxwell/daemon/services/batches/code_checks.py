@@ -11,7 +11,7 @@ from maxwell.config.variants import variant_numbers, variant_of
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Iterable, Iterator
 
     from maxwell.batch.core.versions import Code, FoundCode
     from maxwell.config import ProcessConfig
@@ -49,7 +49,7 @@ class CodeChange:
 
     def adopted(
         self,
-        results: Mapping[int, TaskResult],
+        results: Callable[[], Iterable[tuple[int, TaskResult]]],
         vary: Vary,
         *,
         runs_command: bool,
@@ -60,7 +60,7 @@ class CodeChange:
         Raises:
             ConfigError: MX1009 if a changed agent needs consent, MX1015 if the judge is gone.
         """
-        code, scored = self._tracked, sum(map(has_verdict, results.values()))
+        code, scored = self._tracked, sum(has_verdict(result) for _, result in results())
         if code is None:
             return self._found and TrackedCode.first(self._found, scored)
         if self._lost_judge:
@@ -74,7 +74,7 @@ class CodeChange:
         if self._agent is None or not runs_command:
             return code
         changed = self._agent.changed_files(code.agent)
-        affected = self._affected(results, vary, changed)
+        affected = self._affected(results(), vary, changed)
         if not allows_new_agent and any(map(has_verdict, affected)):
             raise ConfigError(
                 f"the agent has changed since its first verdict ({describe_files(changed)}), so "
@@ -83,19 +83,19 @@ class CodeChange:
                 hint="run a new batch, or restore the agent; or repeat the command with "
                 "--allow-new-agent, and the score shows both versions",
             )
-        has_answers = any(map(has_answer, affected))
+        has_answers = any(map(has_answer, self._affected(results(), vary, changed)))
         return code.with_agent(self._agent, scored_before=scored, has_answers=has_answers)
 
     def _affected(
-        self, results: Mapping[int, TaskResult], vary: Vary, changed: list[str]
-    ) -> list[TaskResult]:
+        self, results: Iterable[tuple[int, TaskResult]], vary: Vary, changed: list[str]
+    ) -> Iterator[TaskResult]:
         """Returns the results of the variants that use a changed file."""
         variant_files = self._found.variant_files if self._found else []
         if not changed or {*changed}.difference(*variant_files):
-            return list(results.values())
+            return (one for _, one in results)
         spared = {n for n, files in enumerate(variant_files) if {*files}.isdisjoint(changed)}
         numbers = variant_numbers(vary)
-        return [one for n, one in results.items() if variant_of(numbers, n) not in spared]
+        return (one for n, one in results if variant_of(numbers, n) not in spared)
 
 
 def _if_changed(found: Code, earlier: Code | None) -> Code | None:

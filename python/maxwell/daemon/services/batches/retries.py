@@ -17,6 +17,7 @@ from maxwell.batch.task_lists.task_values import check_values
 from maxwell.batch.task_matching import chosen_by_other_id, chosen_indexes, chosen_variants
 from maxwell.batch.withheld_variables import check_withheld
 from maxwell.config.job_names import unqualified_name
+from maxwell.config.task_rows import EncodedRows
 from maxwell.config.tasks import LIST_BYTES_MAX, OTHER_ID_COLUMNS, check_tasks
 from maxwell.daemon.services.batches.code_checks import CodeChange, code_of
 from maxwell.daemon.services.batches.pick_checks import check_next_pick
@@ -111,7 +112,7 @@ class RetryChecks:
             return _grown(replace(tasks, size_bytes=0), rows).with_other_id(rows)
         tasks = _grown(tasks, rows)
         if any(column.lower() in OTHER_ID_COLUMNS for column in tasks.columns):
-            return tasks.with_other_id([*self._tasks.rows(config.name), *rows])
+            return tasks.with_other_id(EncodedRows(chain(self._tasks.rows(config.name), rows)))
         return tasks
 
     def plan(self, config: ProcessConfig, request: Submit) -> NextRun | None:
@@ -190,7 +191,7 @@ class RetryChecks:
         if not (tasks.vary or tasks.other_id):
             ids = tasks.row_ids(self._tasks.rows(name))
             return chosen_indexes(batch, record.count, ids, wanted)
-        rows = list(self._tasks.rows(name))
+        rows = self._tasks.rows(name)
         results = StoredResults(self._tasks, name, record.submitted_s)
         choose = chosen_by_other_id if tasks.other_id else chosen_variants
         return choose(batch, tasks, rows, wanted, partial(has_succeeded, results))
