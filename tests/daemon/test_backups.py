@@ -13,8 +13,11 @@ from pathlib import Path
 
 import pytest
 
+from maxwell.api.models import NewGrant
 from maxwell.api.state_dir import read_connection_info
 from maxwell.client.sync import SyncNode, connect_sync
+from maxwell.errors import GrantError
+from maxwell.grants.token import Terms, narrow
 from support.program import await_true
 
 
@@ -96,3 +99,23 @@ def test_missing_or_invalid_database_is_reported(tmp_path: Path) -> None:
     wrong = call("restore", tmp_path / "text", "--node", tmp_path / "node")
     assert wrong.returncode == 1
     assert "[MX2008]" in wrong.stderr
+
+
+@pytest.mark.slow
+def test_restore_revives_no_revoked_grant_although_the_database_is_lost(tmp_path: Path) -> None:
+    state, copy = tmp_path / "node", tmp_path / "copy.db"
+    with running_daemon(state) as node:
+        revoked, kept = (node.make_grant(NewGrant(energy="100J")).token for _ in range(2))
+        sub_grant = narrow(kept, Terms(energy_uj=10_000_000))
+        assert call("backup", copy, "--node", state).returncode == 0
+        for token in (revoked, sub_grant):
+            assert call("grant", "revoke", token, "--node", state).returncode == 0
+    (state / "node.db").unlink()
+    assert call("restore", copy, "--node", state).returncode == 0
+    with running_daemon(state) as node:
+        for token in (revoked, sub_grant):
+            with connect_sync(state, grant=token) as holder, pytest.raises(GrantError):
+                holder.submit("samples:hello.wasm", funds="1J")
+        with connect_sync(state, grant=kept) as holder:
+            assert holder.submit("samples:hello.wasm", funds="1J").wait().exit_code == 0
+        await_true("its credits return", lambda: balances(node)["default"] == 900_000_000)

@@ -26,6 +26,7 @@ from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.batch_messages import GetRetrySubmission, GetTasks
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.daemon.services.tenants import check_tenant_capacity, paused_bytes, tenant_environment
+from maxwell.daemon.storage.revocation_log import RevocationLog
 from maxwell.daemon.storage.state import GrantRow
 from maxwell.errors import ConfigError, GrantError, NodeError
 from maxwell.grants.token import (
@@ -133,6 +134,17 @@ class GrantManager:
         self._clock = persistent.clock
         self._checked_s = 0.0
         self._terminating: set[int] = set()
+        self._log = RevocationLog(state, self._now_s)
+        self._repeat_revocations()
+
+    def _repeat_revocations(self) -> None:
+        """Gives the log and the database, which may be a backup, each other's revocations."""
+        grants = self._ledger.grants
+        for id_, (_, expires_s) in self._revocations.items():
+            self._log.add(PREFIX + id_, expires_s)
+        for name in list(self._log.expiries_s):
+            if name in grants and not grants[name].is_revoked:
+                self._revoke(name)
         """Processes that are in their termination grace period."""
 
     @property
@@ -249,13 +261,21 @@ class GrantManager:
                     hint="pass a token, or an ID from `maxwell grant ls`",
                 )
         record = self.add_unreached(self._record(name))
-        self._ledger.grants.revoke(name)
-        if name in self._active and not self._active[name].is_reservation:
-            expires_s = self._ledger.grants[name].expires_s or 0
-            home = split_account(record.account).home
-            self.put_revoked(join_account(record.id, home), expires_s)
+        self._revoke(name)
         self._expire()
         return record
+
+    def _revoke(self, name: str) -> None:
+        grants = self._ledger.grants
+        grants.revoke(name)
+        root = grants.root_account(name)
+        row, expires_s = self._active[root], grants[root].expires_s or 0
+        if row.is_reservation:
+            return
+        self._log.add(name, expires_s)
+        if name == root:
+            home = split_account(row.payer).home
+            self.put_revoked(join_account(name.removeprefix(PREFIX), home), expires_s)
 
     # Operations for `ReservationManager`.
 
@@ -317,6 +337,7 @@ class GrantManager:
         else:
             self._revocations[id_], self._revoked[key] = (key, expires_s), expires_s
             self._ending.add(PREFIX + id_)
+            self._log.add(PREFIX + id_, expires_s)
 
     # Operations for grant holders.
 
@@ -404,7 +425,7 @@ class GrantManager:
         """Validates a token and returns its grant, or raises `GrantError` (MX1620)."""
         token = self._verified_token(text)
         grant = token.grant
-        if grant.id in self._revocations:
+        if not self._log.expiries_s.keys().isdisjoint(grant.accounts):
             raise GrantError("grant was revoked", hint="ask the issuer for a new grant")
         if grant.expires_s < self._time_of(grant):
             raise GrantError(
