@@ -67,7 +67,7 @@ def test_top_and_metrics_name_the_payer_and_command(mode):
     (line,) = (line for line in screen.splitlines() if "viewers" in line)
     assert ("worker" in line) == (mode.worker is not mode.home)
     assert "ada (grant)" in screen
-    assert " ".join(SLEEP) in [label["command"] for label in labels]
+    assert SLEEP[0] in [label["command"] for label in labels]
 
 
 def test_node_status_and_metrics_report_the_temperature(tmp_path):

@@ -11,6 +11,7 @@ import shutil
 import subprocess
 
 import pytest
+from msgspec.structs import replace
 from prometheus_client import Metric
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -116,6 +117,14 @@ def test_label_values_are_escaped() -> None:
         "process": SPECIAL_CHARS,
         "account": SPECIAL_CHARS,
     }
+
+
+def test_no_argument_of_a_command_is_exported() -> None:
+    agent = replace(process("agent", 1), what="agent --api-key sk-0123456789 -p hunter2")
+    text = metrics_text(replace(sample_snapshot(), processes=[agent]))
+    assert 'command="agent"' in text
+    assert "sk-0123" not in text
+    assert "hunter2" not in text
 
 
 def test_commit_latency_histogram() -> None:

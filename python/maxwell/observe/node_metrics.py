@@ -328,12 +328,13 @@ def _process_metrics(snapshot: MetricsSnapshot) -> list[str]:
         *_table(
             "process",
             snapshot.processes,
-            {"info": ("gauge", "Command line and payer of a process", lambda _: "1")},
+            {"info": ("gauge", "Program and payer of a process", lambda _: "1")},
             lambda process: {
                 "process": unqualified_name(process.name),
                 "account": process.account,
                 "holder": process.holder,
-                "command": process.what[:LABEL_LENGTH_MAX],
+                # Any argument can be a secret, and a metrics store has other readers.
+                "command": process.what.partition(" ")[0][:LABEL_LENGTH_MAX],
             },
         ),
         *_table(
