@@ -265,3 +265,26 @@ async def test_clock_that_steps_back_does_not_lengthen_the_delay_of_a_batch(worl
     assert not batch.members
     await asyncio.sleep(15)
     assert len(batch.members) == 2
+
+
+@simulated
+async def test_finished_job_stays_finished_after_a_rollback_that_no_heartbeat_shows(world):
+    """The backup has the node's last heartbeat, and other writes soon pass the lost revisions."""
+    a, b = await funded_cluster(world, "ab")
+    await drain(b)
+    job = await world.submit(a, "job", Script((Compute(0.2),)), kind="carried")
+    await world.running(job)
+    await drain(a, on=False)  # Sends a heartbeat, so the next one is seconds away.
+    await asyncio.sleep(0.05)
+    backup = world.nats.snapshot()
+    await world.wait(job)
+    await asyncio.sleep(1)
+    world.nats.partition("a")
+    world.nats.rollback(backup)
+    await asyncio.sleep(1)
+    for _ in range(30):
+        await attempted(b.client.drain())
+        await asyncio.sleep(0.02)
+    world.nats.heal("a")
+    await asyncio.sleep(60)
+    assert stored_rows(world)["job"].state == "ended"

@@ -16,6 +16,7 @@ from nats.js.api import ConsumerConfig, DiscardPolicy, StreamConfig, StreamInfo
 from nats.js.errors import APIError, BadRequestError, KeyNotFoundError, NotFoundError
 
 from maxwell.cluster.core import row_versions
+from maxwell.cluster.core.job_cache import is_newer
 from maxwell.cluster.core.state_schema import ROW_BYTES_MAX, JobRow, NodeRow
 from maxwell.cluster.transport.payload_limit import fit_row
 from maxwell.cluster.transport.storage_errors import out_of_storage_error
@@ -103,6 +104,8 @@ class ClusterStore:
         self._has_lost_writes = False
         self._heartbeats: deque[tuple[float, int]] = deque(maxlen=64)
         """When recent heartbeats were sent, and their revisions."""
+        self._last_job_writes: dict[int, tuple[JobRow, int]] = {}
+        """The last job row written on each connection that is yet to be checked, by its number."""
         self._reads_leader = False
         self._on_expired = on_expired
         self._allows_ttl = False
@@ -192,7 +195,7 @@ class ClusterStore:
         if not self._client.is_connected:
             return None  # The client would buffer the write and send it when it is stale.
         data = row_versions.encode_row(fit_row(action.row, self._client))
-        sent_s = self._clock.boot_ns() / NS_PER_S
+        sent_s, connection = self._clock.boot_ns() / NS_PER_S, self._client.stats["reconnects"]
         try:
             revision: int = (await self._js.publish(subject, data, headers=headers)).seq
         except BadRequestError as error:
@@ -220,8 +223,10 @@ class ClusterStore:
             if full := out_of_storage_error(error):
                 raise full from error
             return None  # The outcome is unknown until the row is read.
-        if kind == "node":
+        if isinstance(action.row, NodeRow):
             self._heartbeats.append((sent_s, revision))
+        else:
+            self._last_job_writes[connection] = action.row, revision
         return revision
 
     def _on_node_conflict(self) -> None:
@@ -245,6 +250,21 @@ class ClusterStore:
         # A job's key also disappears when its delete marker expires, but not this soon.
         since_s = self._clock.boot_ns() / NS_PER_S - DELETE_MARKER_TTL_S
         return any(at_s > since_s and revision < expected for at_s, revision in self._heartbeats)
+
+    async def _check_last_job_writes(self) -> None:
+        """Detects that a server has come back without this node's last write to a job.
+
+        A heartbeat misses that if the restored state has its revision, and a finished job's row is
+        never written again.
+        """
+        for connection in sorted(self._last_job_writes.keys() - {self._client.stats["reconnects"]}):
+            written, revision = self._last_job_writes[connection]
+            if (found := await self.read_job(written.name)) is None:
+                return
+            self._last_job_writes.pop(connection, None)
+            row, stored = found
+            if self._is_lost("job", stored, revision) or (row and is_newer(written, row)):
+                self.on_lost_writes()
 
     async def announce(self, action: Announce) -> None:
         """Publishes a node's row and its revision under a key that every node watches.
@@ -362,6 +382,7 @@ class ClusterStore:
         """Returns once the subscription to row updates has stalled, is outdated or is closed."""
         is_behind = False
         while not self._is_closed:
+            await self._check_last_job_writes()
             messages = self._message_count
             with suppress(TimeoutError):
                 async with asyncio.timeout(STALL_CHECK_S):
@@ -385,6 +406,7 @@ class ClusterStore:
             raise NatsError  # A replica can lag behind, so `listen` asks again.
         if last < seen or self._has_lost_writes:
             self.last_revision, self._has_lost_writes, self._needs_load = 0, False, True
+            self._last_job_writes.clear()
             self._on_rollback()
             for key, value in list(self._immutable.items()):
                 await self.get_or_create(key, value)
