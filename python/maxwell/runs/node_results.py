@@ -1,11 +1,13 @@
 """Derives a run's results from the databases of its stopped node, without starting that node.
 
-Each save does so, and so does the reader for the runs of releases 0.4.0 and 0.5.0.
+They are the source of its export. Runs that were killed, and those of releases 0.4.0 and 0.5.0,
+have no other.
 """
 
 from __future__ import annotations
 
 from contextlib import ExitStack, closing
+from datetime import datetime
 from functools import cached_property
 from heapq import merge
 from itertools import groupby
@@ -25,7 +27,8 @@ from maxwell.config.tasks import TaskTemplate
 from maxwell.daemon.storage.exit_archive import ARCHIVE_FILE
 from maxwell.daemon.storage.exit_compression import expand_record
 from maxwell.records.task_results import Task, TaskResult
-from maxwell.runs.results import RunStatus, SavedJob, check_size, task_count
+from maxwell.runs.results import NoResults, RunStatus, SavedJob, check_size, task_count
+from maxwell.runs.unfinished_batch import unfinished_batch
 from maxwell.runs.untrusted_database import UntrustedDatabase
 
 if TYPE_CHECKING:
@@ -40,7 +43,7 @@ class _BatchRecord(msgspec.Struct):
     """The part of a node's `BatchRecord` that holds no environment."""
 
     tasks: TaskTemplate | None
-    cursor: BatchCursor
+    cursor: BatchCursor | None = None
 
 
 class _Identity(msgspec.Struct):
@@ -66,7 +69,8 @@ class NodeResults:
     """The `Results` of the batch or job `name`, in the untrusted state below `folder`.
 
     A node's latest exits are in its state database, which has the newer version of a record. All
-    others, and most of those too, are in its archive.
+    others, and most of those too, are in its archive. If the node was killed, the tasks that were
+    active or queued are cancelled.
     """
 
     def __init__(self, files: RunFiles, folder: str, name: str) -> None:
@@ -82,7 +86,8 @@ class NodeResults:
             check_database_version(files.path / self._state.name, version)
             self._archive = self._open(stack, ARCHIVE_FILE)
             self._load_recent()
-            self._process = self._stored_process()
+            self._unfinished = unfinished_batch(self._state, name, self._last_exit_s)
+            self._process = self._unfinished.status if self._unfinished else self._stored_process()
             self.status: Final = self._status()
             self._databases = stack.pop_all()
 
@@ -143,7 +148,11 @@ class NodeResults:
                     raise self._files.error(self._state.name, error) from error
                 return process
         if not (jobs := self.jobs_named(self._name)):
-            raise self._files.error(self._state.name, f"it has no results of {self._name!r}")
+            raise NoResults(
+                f"the run in {self._files.path} has no results of {self._name!r}",
+                code="MX1002",
+                hint="if it was interrupted before it had any, repeat the `maxwell run` command",
+            )
         return replace(jobs[-1].process, batch=msgspec.UNSET)
 
     @cached_property
@@ -152,6 +161,21 @@ class NodeResults:
         if row is None:
             raise self._files.error(self._state.name, f"it has no tasks of {self._name!r}")
         return self._decode(self._state, row[0], _BatchRecord)
+
+    def _last_exit_s(self) -> float:
+        """Returns the Unix time at which the newest of the exited jobs ended; 0 without any."""
+        newest = ((max(records), name) for name, records in self._recent.items())
+        if (found := max(newest, default=None)) is None:
+            return 0
+        job = self._decode(self._state, self._recent[found[1]][found[0]], SavedJob).process
+        return datetime.fromisoformat(job.submitted_at).timestamp() + job.age_ms / 1_000
+
+    def _current(self, index: int, stored: TaskResult) -> TaskResult:
+        if self._unfinished is not None:
+            return self._unfinished.current(index, stored)
+        if (cursor := self._record.cursor) is None:
+            raise self._files.error(self._state.name, f"it has no totals of {self._name!r}")
+        return cursor.current(index, stored)
 
     def _load_recent(self) -> None:
         for pid, record in self._numbered_rows("ended"):
@@ -164,7 +188,7 @@ class NodeResults:
         results = self._task_rows("task_results", indexes, TaskResult)
         for index, values, stored in zip(indexes, self._rows(indexes), results, strict=True):
             name = member_name(self._name, index)
-            result = self._record.cursor.current(index, stored or NOT_RUN)
+            result = self._current(index, stored or NOT_RUN)
             yield Task(index=index, name=name, values=values, result=result)
 
     def _rows(self, indexes: range) -> Iterator[dict[str, str]]:

@@ -31,7 +31,7 @@ def log_name(pid: int, directory: str = "") -> str:
 def read_frames(files: RunFiles, name: str, bytes_max: int) -> Iterator[tuple[int, bytes]]:
     """Yields the frames of both segments, with a note for each gap. A missing log is empty."""
     offset = 0
-    for segment_name, segment in _segments(files, name, bytes_max):
+    for segment_name, segment in log_segments(files, name, bytes_max):
         with segment:
             try:
                 if (position := LogPosition.read(segment)) is None:
@@ -43,7 +43,7 @@ def read_frames(files: RunFiles, name: str, bytes_max: int) -> Iterator[tuple[in
                 raise files.error(segment_name, error.strerror) from error
 
 
-def _segments(files: RunFiles, name: str, bytes_max: int) -> Iterator[tuple[str, BinaryIO]]:
+def log_segments(files: RunFiles, name: str, bytes_max: int) -> Iterator[tuple[str, BinaryIO]]:
     """Opens a log's segments, oldest first, and yields each with the name of its file."""
     has_file = False
     for segment_name in (f"{name}.1", name):

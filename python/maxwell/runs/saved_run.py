@@ -1,7 +1,7 @@
 """The reader of a saved run, which starts no node, runs nothing and writes nothing.
 
-The directory is untrusted input. Its results are in plain files, or for releases 0.4.0 and 0.5.0
-only in the databases of its node.
+The directory is untrusted input. Its results are in its export or, if it has none, in the databases
+of its node.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ if TYPE_CHECKING:
 
 
 class SavedRun:
-    """The `NodeView` of a run directory's latest save. `with` closes its files.
+    """The `NodeView` of a run directory. `with` closes its files.
 
     Attributes:
         name: that of its batch or single job.
-        is_derived: whether it has no plain results, so that they come from its node's databases.
+        is_derived: whether it has no export, so that they come from its node's databases.
 
     Raises:
         MaxwellError: MX1002, also from any method, if a file is missing or damaged; MX2009 if a

@@ -16,10 +16,12 @@ from maxwell.runs.results import RECORD_BYTES_MAX
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from maxwell.errors import ConfigError
     from maxwell.records.run_files import RunFiles
 
 _COPY_BYTES_MAX: Final = 4 << 30
 """Several times the database of the largest batch."""
+_LOG_SUFFIXES: Final = ("-wal", "-journal")
 _STEPS_PER_ROW_MAX: Final = 100_000
 """Instructions of SQLite. Every query follows an index, and needs a few dozen for each row."""
 
@@ -69,20 +71,28 @@ class UntrustedDatabase:
         """Returns the first row of a query, if it has one."""
         return next(self.rows(query, *values), None)
 
+    def error(self, problem: object) -> ConfigError:
+        """Returns the error for content that is invalid."""
+        return self._files.error(self.name, problem)
+
     def _connect(self, stack: ExitStack) -> sqlite3.Connection:
-        log_name = f"{self.name}-wal"
-        log_bytes = _size_of(self._files.open(log_name))
-        self._size_bytes = _size_of(self._files.require(self.name)) + log_bytes
-        if log_bytes:  # The node was killed while it stopped.
-            return self._connect_to_copy(stack, log_name)
+        logs = {suffix: _size_of(self._files.open(self.name + suffix)) for suffix in _LOG_SUFFIXES}
+        self._size_bytes = _size_of(self._files.require(self.name)) + sum(logs.values())
+        if suffixes := [suffix for suffix, size in logs.items() if size]:  # The node was killed.
+            return self._connect_to_copy(stack, suffixes)
         uri = (self._files.path / self.name).absolute().as_uri()
         return sqlite3.connect(f"{uri}?mode=ro&immutable=1", uri=True)
 
-    def _connect_to_copy(self, stack: ExitStack, log_name: str) -> sqlite3.Connection:
+    def _connect_to_copy(self, stack: ExitStack, suffixes: list[str]) -> sqlite3.Connection:
         folder = Path(stack.enter_context(TemporaryDirectory(prefix="maxwell-run-")))
-        for name, copy in ((self.name, folder / "db"), (log_name, folder / "db-wal")):
-            with self._files.require(name, _COPY_BYTES_MAX) as source, copy.open("xb") as target:
+        for suffix in ("", *suffixes):
+            with (
+                self._files.require(self.name + suffix, _COPY_BYTES_MAX) as source,
+                (folder / f"db{suffix}").open("xb") as target,
+            ):
                 shutil.copyfileobj(source, target)
+                if suffix == "-journal":  # SQLite would delete a file that its last bytes name.
+                    target.write(bytes(16))
         return sqlite3.connect(folder / "db")
 
     def _restrict(self) -> None:

@@ -1,0 +1,75 @@
+"""Concludes a batch whose node was killed, without changing that node's database."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.batch.core.cursor import BatchCursor, cancelled
+from maxwell.batch.core.template import BatchTemplate
+from maxwell.daemon.storage.database import decode_path
+from maxwell.records.exit_causes import Cancellation
+from maxwell.runs.results import check_size
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from maxwell.api.models import Process
+    from maxwell.records.task_results import TaskResult
+    from maxwell.runs.untrusted_database import UntrustedDatabase
+
+T = TypeVar("T")
+
+_INTERRUPTED: Final = Cancellation("killed", "the run was interrupted", "node_lost")
+
+
+class UnfinishedBatch(NamedTuple):
+    """A batch in which the tasks that were active or queued are cancelled."""
+
+    status: Process
+    cursor: BatchCursor
+
+    def current(self, index: int, stored: TaskResult) -> TaskResult:
+        """Returns a task's result, given that of its last job that has ended."""
+        result = self.cursor.current(index, stored)
+        return cancelled(stored, _INTERRUPTED) if result.outcome == "active" else result
+
+
+def unfinished_batch(
+    database: UntrustedDatabase, name: str, last_exit_s: Callable[[], float]
+) -> UnfinishedBatch | None:
+    """Returns the batch `name` if it had not finished, or raises `ConfigError` if it is damaged."""
+    try:
+        for number, value in database.rows("SELECT key, value FROM batches"):
+            if (template := _decode(value, BatchTemplate)).config.name == name:
+                cursor = _cursor(database, int(number))
+                return UnfinishedBatch(_status(number, template, cursor, last_exit_s()), cursor)
+    except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
+        raise database.error(error) from error
+    return None
+
+
+def _cursor(database: UntrustedDatabase, number: int) -> BatchCursor:
+    (value,) = database.row("SELECT value FROM batch_cursors WHERE key = ?", number) or (b"",)
+    cursor = _decode(value, BatchCursor)
+    for key, index in database.rows("SELECT key, value FROM batch_active"):
+        if str(key).startswith(f"{number}/"):
+            cursor.active.add(_decode(index, int))
+    cursor.cancel(_INTERRUPTED)
+    return cursor
+
+
+def _status(number: int, template: BatchTemplate, cursor: BatchCursor, ended_s: float) -> Process:
+    from maxwell.daemon.services.batches.status import batch_status
+
+    idle = replace(cursor, active=set(), requeued=cursor.requeued + len(cursor.active))
+    status = batch_status(number, template, idle, ended_s)
+    check_size(status)
+    assert status.batch, "BUG: a batch without progress"
+    return replace(status, batch=replace(status.batch, can_run_again=True))
+
+
+def _decode(value: bytes, kind: type[T]) -> T:
+    return msgspec.json.decode(value, type=kind, dec_hook=decode_path)
