@@ -27,7 +27,6 @@ from maxwell.errors import ConfigError
 from maxwell.records.batch_run import BatchRunFile
 from maxwell.records.run_directory import RunDirectory
 from maxwell.runs.batch_run import BatchRun
-from maxwell.runs.node_state import RunNodeState
 from support.program import (
     CODE,
     HANG_S,
@@ -217,9 +216,9 @@ def test_run_that_was_killed_before_its_batch_started_frees_its_directory(tmp_pa
     run_dir.path.mkdir()
     file = BatchRunFile("e", node_id=secrets.token_hex(6))
     run_dir.batch.write_bytes(msgspec.json.encode(file))
-    RunNodeState(file.node_id).path.mkdir(parents=True)
-    with pytest.raises(ConfigError, match="before its batch started"):
-        BatchRun(run_dir).is_running()
+    run_dir.node.mkdir()
+    with pytest.raises(ConfigError, match="before its batch started"), BatchRun(run_dir).running():
+        pass
     assert not list(run_dir.path.iterdir())
 
 
@@ -267,11 +266,10 @@ def test_hint_after_a_crash_of_the_node_finishes_the_run(user, total):
     os.kill(node, signal.SIGKILL)
     assert run.wait(HANG_S) != 0
     assert "`maxwell why e --run out`" in run.errors()
-    explanation = user.start_waiting("why e --run out", "waiting for the last model replies")
+    (hint,) = re.findall(r"`maxwell (resume [^`]*)`", output_of(user.start("why e --run out")))
+    resume = user.start_waiting(hint, "waiting for the last model replies")
     user.provider.release.set()
-    why = output_of(explanation)
-    (hint,) = re.findall(r"`maxwell (resume [^`]*)`", why)
-    output_of(user.start(hint))
+    output_of(resume)
     rows = user.report()
     assert [row["score"] for row in rows] == ["solved"] * 4
     user.assert_billed_as_invoiced(rows)

@@ -5,19 +5,14 @@ import os
 import re
 import shlex
 import signal
-import sqlite3
 import subprocess
 import sys
 import threading
-from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
 from maxwell.cli.commands.why import _newest_run
-from maxwell.cli.ui.run_notices import RunNotices
-from maxwell.records.run_directory import RunDirectory
-from maxwell.runs.launch import _warn_if_exposed
 from support.program import (
     HANG_S,
     REPOSITORY,
@@ -136,19 +131,6 @@ def test_latest_run_is_the_default_and_is_never_replaced(work):
     assert maxwell("audit", "runs/quiz-1", cwd=work).code == 0
 
 
-@pytest.mark.slow
-def test_altered_run_is_not_booted_until_it_is_trusted(work):
-    assert maxwell(*RUN, "--", "false", cwd=work).code == 1
-    with closing(sqlite3.connect(work / "runs/quiz-1/node/node.db")) as database:
-        database.execute("CREATE TABLE added (x)")
-    assert maxwell("why", "quiz", cwd=work).code == 0
-    for command in ("resume", "retry"):
-        done = maxwell(command, "quiz", "--run=runs/quiz-1", cwd=work)
-        assert (done.code, "has changed" in done.err) == (2, True), done.err
-    subprocess.run(shlex.split(re.findall(r"`(touch [^`]*)`", done.err)[0]), check=True)
-    assert maxwell("retry", "quiz", "--run=runs/quiz-1", cwd=work).code == 1
-
-
 def test_own_file_named_batch_json_is_not_a_run(work, monkeypatch):
     monkeypatch.chdir(work)
     (work / "batch.json").write_text("[]")
@@ -168,13 +150,6 @@ def test_node_options_are_checked_before_the_node_starts(work):
 @pytest.mark.parametrize("flag", ["--budget=5J", "--seed=1", "--node=x", "--restart=always"])
 def test_options_that_do_not_apply_are_rejected_by_name(work, flag):
     assert_refused(maxwell(*RUN, flag, "--", "true", cwd=work), 2, flag.partition("=")[0])
-
-
-@pytest.mark.parametrize(("folder", "warns"), [(".", True), ("runs/{id}", False)])
-def test_run_directory_that_a_sandbox_can_write_gets_a_warning(work, capsys, folder, warns):
-    job = {"confine": True, "folder": work / folder}
-    _warn_if_exposed(RunDirectory(work / "runs/x-1"), job, RunNotices())
-    assert ("can alter" in capsys.readouterr().err) == warns
 
 
 @pytest.mark.slow

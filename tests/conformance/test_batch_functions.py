@@ -243,7 +243,7 @@ def test_other_processes_resume_with_the_saved_code_and_judge_again(project):
 
     pickle = project.path / "out/node/functions" / first["command"]["sha256"] / "function.pickle"
     pickle.write_bytes(pickle.read_bytes() + b".")
-    assert "has changed since it was saved" in project.cli("retry", "ask", "--run", "out").stderr
+    assert "has changed since it was signed" in project.cli("retry", "ask", "--run", "out").stderr
 
 
 def test_module_that_was_loaded_from_its_path_is_found(project):

@@ -181,7 +181,8 @@ if not os.path.exists("ids"):
         await_true("the sandboxes", lambda: run.poll() or (tmp_path / "ids").exists())
         if victim == "node":
             monkeypatch.setenv("XDG_STATE_HOME", env["XDG_STATE_HOME"])
-            state = RunNodeState(read_batch_run(tmp_path / "run/batch.json").node_id)
+            file = read_batch_run(tmp_path / "run/batch.json")
+            state = RunNodeState(tmp_path / "run", file.node_id)
             os.kill(state.pid, signal.SIGKILL)
         run.kill()
     plain, paused = (tmp_path / "ids").read_text().split()

@@ -8,7 +8,6 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from conformance.deployment import cli, output_of
-from maxwell.client.saved_state import restore_state
 from maxwell.client.temporary_node import LocalNode
 from maxwell.errors import MaxwellError
 from maxwell.runs.saved_run import SavedRun
@@ -65,7 +64,7 @@ def test_reader_equals_a_node_after_restarts_a_retry_and_a_new_judge():
         scores = [task.result.score for task in run.tasks()]
     assert scores == ["unsolved", "solved"] * 3 + ["unscored"] * 2
     with TemporaryDirectory(prefix="mx-") as state:  # The path of a socket must be short.
-        restore_state(Path("out/node"), Path(state))
+        shutil.copytree("out/node", state, dirs_exist_ok=True)
         with LocalNode(["--cells=1"], state=Path(state)) as node:
             for name in names:
                 assert saved[name] == answers(node.process(name)), name

@@ -1,10 +1,15 @@
 """A judged, escalating batch that release db02973 stopped at its total still resumes."""
 
 import csv
+import json
 import os
+import secrets
 import shutil
+from pathlib import Path
 
 import pytest
+
+from maxwell.api.state_dir import fits_socket_address
 
 RELEASE = "db02973"
 AGENT = """#!/bin/sh
@@ -46,3 +51,29 @@ def test_score_is_unsigned_in_the_run_and_in_its_shared_copy(user):
         assert "results.csv" in audit["unchecked"]
         assert "the score is unsigned" in user.run("audit", name)
     assert "2 solved" in user.run("why", "eval", "--run=copy")
+
+
+@pytest.mark.slow
+def test_batch_that_a_kill_left_unsaved_opens_and_resumes(user, provider_url):
+    home, run = user.directory, user.directory / "batch"
+    (home / "python").write_text(AGENT)
+    (home / "python").chmod(0o700)
+    node_id = secrets.token_hex(6)
+    state = home / f".local/state/maxwell/maxwell-run-{node_id}"
+    if not fits_socket_address(state / "node.sock"):
+        state = Path("/var/tmp", state.name)
+    state.parent.mkdir(parents=True, exist_ok=True)
+    shutil.move(run / "node", state)
+    try:
+        state.chmod(0o700)
+        file = json.loads((run / "batch.json").read_text())
+        (run / "batch.json").write_text(json.dumps(file | {"node_id": node_id}))
+        assert "2 solved" in user.run("why", "eval", "--run=batch")
+        assert not (run / "node").exists()
+        flags = ("--total-spend-max=1USD", f"--env=RIG={home}", "--env=MAXWELL_TARIFF")
+        keys = {"OPENAI_API_KEY": "fake", "OPENAI_BASE_URL": provider_url}
+        user.run("resume", "eval", "--run=batch", *flags, code=1, **keys)
+    finally:
+        shutil.rmtree(state)
+    assert sorted((home / "ran").read_text().split()) == ["c:large", "d:large"]
+    assert user.json("audit", "batch")["score"]["total"]["solved"] == 3

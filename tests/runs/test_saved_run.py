@@ -272,12 +272,12 @@ def test_crafted_database_is_refused(old, ask, script):
     assert_refused(ask("report"), 2, "MX1002", "node.db")
 
 
-def test_unsaved_run_of_another_user_is_refused_without_waiting(new, ask):
+def test_unsaved_run_of_another_user_is_read_without_waiting(new, ask):
     file = json.loads((new / "batch.json").read_text()) | {"node_id": "0123456789ab"}
     (new / "batch.json").write_text(json.dumps(file))
     other_command = RunDirectory(new)
     other_command.lock()
-    assert_refused(ask("why"), 2, "was not saved")
+    assert ask("why").code == 0
     other_command.release()
 
 

@@ -1,6 +1,5 @@
 """Runs a scenario's commands as processes, with or without a node."""
 
-import re
 import shlex
 import signal
 from pathlib import Path
@@ -153,13 +152,6 @@ class StandaloneMachine(Machine):
             process.send_signal(signal.SIGSTOP)  # Neither may react to the other's death.
             kill(node)
         process.send_signal(SIGNALS.get(kind, signal.SIGKILL))
-
-    def delete(self, paths):
-        """Also follows the hint that makes Maxwell trust the changed run directory."""
-        super().delete(paths)
-        refusal = self._cli("resume", BATCH, *self.selector)[1]
-        (seal,) = shlex.split(re.search("`touch (.*)`", refusal)[1])
-        Path(seal).touch()
 
     def tasks(self):
         with read_run(Path("out")) as node:

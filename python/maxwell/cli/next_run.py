@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from maxwell.cli.commands.submit import send_work, start_work
 from maxwell.cli.options.help_layout import Option
 from maxwell.cli.options.job import read_variables
 from maxwell.cli.ui.console import print_note, print_warning
@@ -14,10 +13,13 @@ from maxwell.config.job_options import BATCHES
 from maxwell.config.job_rules import check_values, process_table
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from maxwell.api.models import Process
     from maxwell.batch.core.results import Command
     from maxwell.cli.options.output_flags import Settings
     from maxwell.client.sync import SyncNode
+    from maxwell.runs.views import NodeView
 
 wait_option: Final = click.option(
     "--wait", is_flag=True, help="Wait for the batch, and exit as `maxwell wait` does."
@@ -62,8 +64,26 @@ class RunStarter:
         self._terms["env"] = read_variables(options["env"], self._env_files)
         self.started: Final[list[str]] = []
 
+    def finish_if_idle(self, run: Path, name: str) -> tuple[Process, int] | None:
+        """Returns the status and the exit code of a run that has nothing to do, and says so."""
+        from maxwell.cli.daemon_connection import batch_name, reading_run
+        from maxwell.observe.batch_threshold import check_takes_threshold
+        from maxwell.runs.idle_run import is_idle
+        from maxwell.runs.work import describe_idle
+
+        if name != batch_name(run, None) or not is_idle(run, self._command, self._terms):
+            return None
+        with reading_run(run, None) as saved:
+            status = saved.process(name).info()
+            if self._terms.get("solved_min") is not None:
+                check_takes_threshold(status)
+            if not self._settings.quiet:
+                print_note(f"maxwell: {describe_idle(self._command, status)}")
+            return status, self._exit_code(saved, status)
+
     def start(self, client: SyncNode, status: Process) -> int:
         """Submits a finished batch's next run, if it has one. Returns the exit code."""
+        from maxwell.cli.commands.submit import send_work, start_work
         from maxwell.runs.work import describe_idle, next_submission
 
         work = next_submission(
@@ -86,14 +106,12 @@ class RunStarter:
         """Explains why no run was submitted. If it waits, returns the batch's own exit code."""
         from maxwell.cli.ui.batch_progress import show_batch_progress
         from maxwell.cli.ui.process_notices import print_bill
-        from maxwell.cli.ui.threshold_outcome import has_threshold, report_exit_code
         from maxwell.runs.pause_notices import warn_while_waiting
         from maxwell.util.signal_wakeup import wake_on_signals
 
         if not self._settings.quiet:
             print_note(f"maxwell: {note}")
-        solved_min: str | None = self._terms.get("solved_min")
-        if not (self._wait or solved_min):
+        if not (self._wait or self._terms.get("solved_min")):
             return 0
         if status.outcome is None:
             with (
@@ -103,7 +121,13 @@ class RunStarter:
             ):
                 status = client.process(status.name).wait()
             print_bill(client, status, self._settings, (), live.printed)
+        return self._exit_code(client, status)
+
+    def _exit_code(self, node: NodeView, status: Process) -> int:
+        from maxwell.cli.ui.threshold_outcome import has_threshold, report_exit_code
+
+        solved_min: str | None = self._terms.get("solved_min")
         has_solved_all = status.batch and status.batch.succeeded == status.batch.count
         if has_solved_all and not has_threshold(status, solved_min):
             return 0  # Even if it was killed as its last job ended.
-        return report_exit_code(client, status, self._settings, solved_min)
+        return report_exit_code(node, status, self._settings, solved_min)

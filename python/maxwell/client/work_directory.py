@@ -38,6 +38,7 @@ from maxwell.file_trees.write_back.archive_reader import (
 from maxwell.file_trees.write_back.policy import Policy
 from maxwell.file_trees.write_back.report import NOT_COPIED
 from maxwell.records.run_directory import file_name
+from maxwell.records.run_marks import is_batch_run_entry
 from maxwell.util.user_file_io import size_text
 
 if TYPE_CHECKING:
@@ -77,7 +78,7 @@ def pack_directory(work: Submission, out: IO[bytes]) -> tuple[Submission, Upload
     rules = IgnoreRules(patterns)
 
     def is_excluded(entry: TreeEntry) -> bool:
-        return rules.is_excluded(entry) or _check_entry(entry)
+        return rules.is_excluded(entry) or is_batch_run_entry(entry) or _check_entry(entry)
 
     try:
         if is_larger_than(directory, DIRECTORY_BYTES_MAX, is_excluded=is_excluded):

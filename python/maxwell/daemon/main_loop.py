@@ -197,6 +197,8 @@ class Daemon:
             records=audit_log,
             retention=self._log_retention,
         )
+        if self._state.is_of_run:
+            journal.hidden_directories = (str(self._state.path.resolve().parent),)
         recovered = RecoveredState(
             startup.recovered.ledger,
             startup.meters.path(boot_record.boot),

@@ -36,6 +36,7 @@ from maxwell.records.run_directory import (
     TRIALS_FILE,
     file_name,
 )
+from maxwell.records.run_marks import IGNORE_ALL, IGNORE_FILE
 from maxwell.records.segments import SEAL_FILE, list_segments, segment_name
 
 if TYPE_CHECKING:
@@ -242,6 +243,8 @@ def _transcripts(directory: Path) -> list[Path]:
         raise _UnrecognizedFile("not a directory created by a run")
     paths = sorted(directory.iterdir())
     for path in paths:
+        if path.name == IGNORE_FILE and _is_regular(path) and _head(path) == IGNORE_ALL:
+            continue
         is_log = _TRANSCRIPT_NAME.fullmatch(path.name) and _is_regular(path)
         if not (is_log and _TRANSCRIPT_START.match(_head(path))):
             raise _UnrecognizedFile(f"{path.name!r} is not a transcript")

@@ -25,6 +25,7 @@ from maxwell.client.temporary_node import LocalNode, sandbox_options
 from maxwell.errors import ConfigError, NodeError
 from maxwell.records.batch_run import read_batch_run
 from maxwell.records.run_directory import TYPES_FILE
+from maxwell.records.run_marks import hide_from_git
 from maxwell.runs.export import announce_score, export_run, withdraw_export
 from maxwell.runs.functions.store import release_functions
 from maxwell.runs.history import RecordingNode
@@ -183,7 +184,7 @@ class BatchRun:
         self._write_file()
         with self._writing():
             state.path.mkdir(mode=0o700, exist_ok=True)
-            (state.path / ".gitignore").write_text("*\n")
+            hide_from_git(state.path)
             self._store_settings(self._settings.history)
             withdraw_export(self._dir.path)
         self._observer.opened(self._dir.path, state.runtime)

@@ -38,35 +38,25 @@ def take_node_flags(options: dict[str, Any]) -> dict[NodeFlag, str]:
 def claim_new_run(
     out: Path | None, file: BatchRunFile, work: Submission, observer: RunObserver
 ) -> RunDirectory:
-    """Returns the run's empty and locked directory, and makes `work` hide it if it has to."""
+    """Returns the run's empty and locked directory."""
+    if out is not None:
+        _check_outside_sandbox(out, work.process or {})
     run_dir = select_run_directory(out, file.name)
     _claim(run_dir, observer)
-    _hide_results(run_dir, work.process or {})
-    if not file.is_single:  # As in a plain run, a single job has no saved tasks to lose.
-        _warn_if_exposed(run_dir, work.process or {}, observer)
     return run_dir
 
 
-def _hide_results(run_dir: RunDirectory, job: dict[str, Any]) -> None:
-    """The node searches only the job's own directories, but a sandbox also shows those in /opt."""
-    if job.get("judge_only") or job.get("judge_only_files"):
-        from maxwell.executor.judge_only import RUN_ENTRIES
-
-        paths = (str(run_dir.path.resolve() / name) for name in RUN_ENTRIES)
-        job["judge_only_files"] = [*job.get("judge_only_files", ()), *paths]
-
-
-def _warn_if_exposed(
-    run_dir: RunDirectory, job: Mapping[str, object], observer: RunObserver
-) -> None:
-    folder = Path(str(job.get("folder", ""))).resolve()
-    if job.get("judge_only_files") and run_dir.path.resolve() != folder:
-        return  # The sandbox hides it.
-    if is_enabled(job, "confine") and run_dir.path.resolve().is_relative_to(folder):
-        observer.warning(
-            f"sandboxed jobs can alter {run_dir.path} and lose the results; set --workdir or --out "
-            "to keep it out of their directory"
-        )
+def _check_outside_sandbox(out: Path, job: Mapping[str, Any]) -> None:
+    """A sandbox hides the run directory, so it cannot also work in it."""
+    if not is_enabled(job, "confine"):
+        return
+    for name in (job.get("folder", ""), *job.get("dirs", ())):
+        if Path(str(name).partition(":")[0]).resolve().is_relative_to(out.resolve()):
+            raise ConfigError(
+                f"--out: sandboxed jobs would have the run directory {out} among their own",
+                code="MX1060",
+                hint="choose another --out, which may be inside their working directory",
+            )
 
 
 def _claim(run_dir: RunDirectory, observer: RunObserver) -> None:

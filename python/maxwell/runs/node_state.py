@@ -6,6 +6,7 @@ import fcntl
 import hashlib
 import os
 import shutil
+import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
@@ -16,11 +17,14 @@ from maxwell.records.run_directory import NODE_DIR
 from maxwell.util.file_locks import is_locked
 
 ATTENDANCE_FILE: Final = "attended.lock"
+_PREFIX: Final = "maxwell-run-"
+_KEY_LENGTH: Final = 16
+_ABANDONED_S: Final = 86_400
 
 
 def runtime_directory(key: str) -> Path:
     """Returns a path beside the default state directory, unless that is too long for a socket."""
-    name = f"maxwell-run-{key}"
+    name = f"{_PREFIX}{key}"
     path = state_dir.default_state_dir().with_name(name)
     fits = state_dir.fits_socket_address(path / state_dir.SOCKET_FILE)
     return path if fits else Path("/var/tmp", name)  # noqa: S108 - its owner is checked
@@ -39,7 +43,7 @@ class RunNodeState:
 
     def __init__(self, run: Path, node_id: str) -> None:
         self.path: Final = run.resolve() / NODE_DIR
-        key = hashlib.sha256(os.fsencode(self.path / node_id)).hexdigest()[:16]
+        key = hashlib.sha256(os.fsencode(self.path / node_id)).hexdigest()[:_KEY_LENGTH]
         self.runtime: Final = runtime_directory(key)
         self._attendance = ExitStack()
 
@@ -84,15 +88,11 @@ class RunNodeState:
 
     @property
     def is_attended(self) -> bool:
-        try:
-            with (self.runtime / ATTENDANCE_FILE).open("rb") as file:
-                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-        except OSError as error:
-            return isinstance(error, BlockingIOError)
-        return False
+        return _is_attended(self.runtime)
 
     def attend(self) -> None:
         """Creates the runtime directory, and marks it until `leave` or this process's death."""
+        _remove_abandoned(self.runtime.parent)
         self.runtime.mkdir(mode=0o700, parents=True)
         file = self._attendance.enter_context((self.runtime / ATTENDANCE_FILE).open("wb"))
         fcntl.flock(file, fcntl.LOCK_EX)
@@ -113,3 +113,23 @@ class RunNodeState:
     def remove_runtime(self) -> None:
         if self.has_runtime:
             shutil.rmtree(self.runtime, ignore_errors=True)
+
+
+def _is_attended(runtime: Path) -> bool:
+    try:
+        with (runtime / ATTENDANCE_FILE).open("rb") as file:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+    return False
+
+
+def _remove_abandoned(parent: Path) -> None:
+    """Removes the runtime directories of killed runs. An older release's has results, and stays."""
+    for runtime in parent.glob(f"{_PREFIX}{'?' * _KEY_LENGTH}"):
+        with suppress(OSError):
+            status = runtime.lstat()
+            is_old = status.st_uid == os.getuid() and time.time() - status.st_mtime > _ABANDONED_S
+            has_results = (runtime / state_dir.DATABASE_FILE).exists()
+            if is_old and not (has_results or _is_attended(runtime)):
+                shutil.rmtree(runtime)

@@ -6,7 +6,6 @@ on what the user's own key has signed. The node signs its databases itself.
 
 from __future__ import annotations
 
-import hashlib
 import os
 import shlex
 from typing import TYPE_CHECKING, Final
@@ -14,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.api.state_dir import default_state_dir
-from maxwell.audit.signed_files import files_below
+from maxwell.audit.signed_files import describe_file, files_below
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.receipts.cose import check_sign1, key_id, read_sign1
 from maxwell.receipts.key import KEY_FILE, key_path, node_signer, run_signer
@@ -57,8 +56,7 @@ def function_digests(state: Path) -> dict[str, str]:
     digests: dict[str, str] = {}
     with RunFiles(state) as files:
         for path in files_below(state, [FUNCTIONS_DIR]):
-            with files.require(path) as file:
-                digests[path] = hashlib.file_digest(file, "sha256").hexdigest()
+            digests[path] = describe_file(files, path).digest.hex()
     return digests
 
 

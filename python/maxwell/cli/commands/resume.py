@@ -112,6 +112,12 @@ def command(
         codes.append(_resume_batch(client, status, starter, may_submit=not is_shared))
         return client.process(name).info() if json else status
 
+    may_be_idle = node is None and image_cache_max is None and len(names) == 1
+    if run is not None and may_be_idle and (idle := starter.finish_if_idle(run, names[0])):
+        status, code = idle
+        if json:
+            print_names([status], json=True)
+        return code
     saved = None if run is None else batch_run(run, node, settings)
     is_shared = saved is not None and saved.is_running()
     if saved is None or is_shared:

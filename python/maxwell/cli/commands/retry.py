@@ -82,6 +82,11 @@ def command(
         name = batch_name(run, node)
     waits = wait or run is not None
     starter = RunStarter("retry", options | {"task": task or None}, settings, wait=waits)
+    may_be_idle = node is None and image_cache_max is None
+    if run is not None and may_be_idle and (idle := starter.finish_if_idle(run, name)):
+        if json:
+            print_json({"processes": []})
+        return idle[1]
     if run is None:
         reject_image_cache_max(image_cache_max)
         connection = connect(node)

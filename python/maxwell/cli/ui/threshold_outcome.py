@@ -10,7 +10,7 @@ from maxwell.client.requests import returncode
 if TYPE_CHECKING:
     from maxwell.api.models import Process
     from maxwell.cli.options.output_flags import Settings
-    from maxwell.client.sync import SyncNode
+    from maxwell.runs.views import NodeView
 
 
 def has_threshold(process: Process, solved_min: str | None = None) -> bool:
@@ -18,7 +18,7 @@ def has_threshold(process: Process, solved_min: str | None = None) -> bool:
 
 
 def report_exit_code(
-    node: SyncNode, ended: Process, settings: Settings, solved_min: str | None = None
+    node: NodeView, ended: Process, settings: Settings, solved_min: str | None = None
 ) -> int:
     """Returns the exit code of a job or batch. If a threshold decides it, prints the outcome."""
     if not (ended.batch and has_threshold(ended, solved_min)):

@@ -50,6 +50,7 @@ from maxwell.file_trees.write_back.report import (
     Report,
 )
 from maxwell.records.run_directory import file_name
+from maxwell.records.run_marks import is_batch_run_entry
 from maxwell.util.user_file_io import size_text
 
 if TYPE_CHECKING:
@@ -177,7 +178,7 @@ class JobDirectories:
         def is_excluded(entry: TreeEntry) -> bool:
             if rules.is_excluded(entry) or (selection and selection.is_excluded(entry)):
                 return True
-            if earlier is not None and earlier.is_excluded(entry):
+            if is_batch_run_entry(entry) or (earlier is not None and earlier.is_excluded(entry)):
                 return True
             if stat.S_ISDIR(entry.status.st_mode) and has_credentials(directory / entry.path):
                 raise OSError(errno.EPERM, "a cluster's credentials")

@@ -10,6 +10,7 @@ import msgspec
 from maxwell.api.log_files import NOTE, STDOUT, LogWriter
 from maxwell.api.transcript_log import TRANSCRIPTS_STREAM
 from maxwell.errors import ConfigError
+from maxwell.records.run_marks import hide_from_git
 from maxwell.records.transcript import INCOMPLETE
 from maxwell.records.transcript_format import TRANSCRIPT_BYTES_MAX
 
@@ -38,7 +39,9 @@ def open_directory(run_directory: Path | None) -> int:
     path = run_directory / TRANSCRIPTS_STREAM
     try:
         path.mkdir(mode=0o700, exist_ok=True)
-        return os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
+        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
+        hide_from_git(path)
+        return descriptor
     except OSError as error:
         raise ConfigError(f"cannot create {path}: {error.strerror}", code="MX1020") from error
 

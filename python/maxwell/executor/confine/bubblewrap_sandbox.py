@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from maxwell.errors import ConfigError, ModuleError
+from maxwell.executor.confine.batch_runs import batch_runs
 from maxwell.executor.confine.env_secret_masking import mask_env_files
 from maxwell.executor.confine.git_repository import expose_repository
 from maxwell.executor.confine.gpu_access import expose_gpus
@@ -77,7 +78,7 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         env: names of additional environment variables to pass.
         kept: paths in the working directory to make read-only, such as the run's output.
         env_files: absolute paths of further files in which provider keys are masked, as in `.env`.
-        hidden: resolved files and directories that only a judge may read, outermost first.
+        hidden: resolved files and directories to hide, such as those that only a judge may read.
         view: what a judged job, or its judge, may read of its project.
     """
 
@@ -147,7 +148,8 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
                 defaults |= _expose_uv(mounts, environ)
             if uses_uv(view):
                 defaults |= show_uv_project(mounts, view.home, environ)
-            _hide_judge_files(mounts, sorted({*map(Path, self.hidden), *view.hidden}))
+            hidden = {*map(Path, self.hidden), *view.hidden, *batch_runs(mounts.directories)}
+            _hide_judge_files(mounts, sorted(hidden))
             for path in (sys.prefix, *self.kept):
                 mounts.protect(directory / path)
             _protect_own_data(mounts)

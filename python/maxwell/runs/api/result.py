@@ -20,6 +20,7 @@ from maxwell.runs.api.result_text import ShownComparison, preformatted, result_t
 from maxwell.runs.api.waiting import holding, run_to_end, showing_hints
 from maxwell.runs.batch_run import BatchRun
 from maxwell.runs.column_types import ColumnTypes
+from maxwell.runs.idle_run import is_idle
 from maxwell.runs.reading import read_run
 from maxwell.runs.work import describe_idle, next_submission
 from maxwell.units import format_cost
@@ -182,6 +183,10 @@ class BatchResult:
         image_cache_max = terms.pop("image_cache_max", None)
         run_dir = RunDirectory(self.path)
         with holding(run_dir, display), showing_hints(display):
+            if image_cache_max is None and is_idle(self.path, command, terms):
+                self._refresh()
+                display.note(describe_idle(command, self.status))
+                return self
             run = BatchRun(run_dir, observer=display)
             with run.running(image_cache_max=image_cache_max) as node:
                 status = node.process(self.name).info()

@@ -20,6 +20,8 @@ from maxwell.executor.confine.env_secret_masking import mask_env_files
 from maxwell.executor.confine.git_repository import find_repository
 from maxwell.executor.confine.mounts import check_directories, check_working_directory
 from maxwell.file_trees.archive.ignore_rules import IgnoreRules, patterns_below
+from maxwell.records.run_directory import NODE_DIR
+from maxwell.records.run_marks import is_batch_run, is_batch_run_entry
 from maxwell.util.cache_dir import cache_dir
 from maxwell.util.price_directory import price_directory
 from maxwell.vm.files.share_tree import ENVIRONMENT_MARKERS, SizeCounter, originals, walk_share
@@ -73,6 +75,8 @@ def plan_shares(
     for root in layout.directories:
         if os.path.lexists(root / ".git"):
             layout.exclude(filter(None, (root / ".git", find_repository(root))))
+        if is_batch_run(root):
+            layout.exclude([root / NODE_DIR])
     counter = SizeCounter()
     layout.exclude(map(Path, excluded or ()))
     for root in layout.directories if excluded is None else ():
@@ -167,7 +171,7 @@ class _Layout:
 
 
 def _find_trusted(share: Share, counter: SizeCounter) -> list[Path]:
-    """Returns the repositories and Python environments in a share, and counts all other entries."""
+    """Returns the repositories, Python environments and runs in a share, and counts the rest."""
     found: list[Path] = []
 
     def is_trusted(entry: TreeEntry) -> bool:
@@ -180,6 +184,7 @@ def _find_trusted(share: Share, counter: SizeCounter) -> list[Path]:
                 for marker in ENVIRONMENT_MARKERS
             )
         )
+        is_match = is_match or is_batch_run_entry(entry)
         if is_match:
             found.append(Path(share.host, entry.path))
         return is_match
