@@ -36,7 +36,14 @@ OPENING: Final = 1
 BATCH: Final = 2
 SUMMARY: Final = 3
 SCORE: Final = 5
-_KINDS: Final = {OPENING: "opening", BATCH: "batch", SUMMARY: "summary", SCORE: "score"}
+RESULTS: Final = 6
+_KINDS: Final = {
+    OPENING: "opening",
+    BATCH: "batch",
+    SUMMARY: "summary",
+    SCORE: "score",
+    RESULTS: "results",
+}
 
 CREDIT_KEYS: Final = LEDGER_TOTAL_KEYS
 """The CBOR keys of a summary's credit totals. `income` is basic income paid from the commons."""

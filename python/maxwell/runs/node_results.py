@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from maxwell.api.database_version import check_database_version
 from maxwell.api.models import Process
-from maxwell.api.state_dir import DATABASE_FILE
+from maxwell.api.state_dir import DATABASE_FILE, REDO_FILE
 from maxwell.batch.core.cursor import BatchCursor
 from maxwell.batch.core.results import NOT_RUN
 from maxwell.batch.core.scores import scores_of, with_scores
@@ -26,6 +26,7 @@ from maxwell.config.batches import member_name, task_key
 from maxwell.config.tasks import TaskTemplate
 from maxwell.daemon.storage.exit_archive import ARCHIVE_FILE
 from maxwell.daemon.storage.exit_compression import expand_record
+from maxwell.daemon.storage.redo_log import FILE_BYTES
 from maxwell.records.task_results import Task, TaskResult
 from maxwell.runs.results import NoResults, RunStatus, SavedJob, check_size, task_count
 from maxwell.runs.unfinished_batch import unfinished_batch
@@ -70,10 +71,13 @@ class NodeResults:
 
     A node's latest exits are in its state database, which has the newer version of a record. All
     others, and most of those too, are in its archive. If the node was killed, the tasks that were
-    active or queued are cancelled.
+    active or queued are cancelled. With `is_signed_only`, its bill omits the calls since the last
+    commit.
     """
 
-    def __init__(self, files: RunFiles, folder: str, name: str) -> None:
+    def __init__(
+        self, files: RunFiles, folder: str, name: str, *, is_signed_only: bool = False
+    ) -> None:
         self._files = files
         self._name = name
         self._prefix = f"{folder}/" if folder else ""
@@ -86,7 +90,8 @@ class NodeResults:
             check_database_version(files.path / self._state.name, version)
             self._archive = self._open(stack, ARCHIVE_FILE)
             self._load_recent()
-            self._unfinished = unfinished_batch(self._state, name, self._last_exit_s)
+            redo = None if is_signed_only else files.read(self._prefix + REDO_FILE, FILE_BYTES)
+            self._unfinished = unfinished_batch(self._state, name, redo or b"", self._last_exit_s)
             self._process = self._unfinished.status if self._unfinished else self._stored_process()
             self.status: Final = self._status()
             self._databases = stack.pop_all()
@@ -149,9 +154,9 @@ class NodeResults:
                 return process
         if not (jobs := self.jobs_named(self._name)):
             raise NoResults(
-                f"the run in {self._files.path} has no results of {self._name!r}",
+                f"{self._files.path / self._state.name} has no results of {self._name!r}",
                 code="MX1002",
-                hint="if it was interrupted before it had any, repeat the `maxwell run` command",
+                hint="if the run was interrupted that early, repeat the `maxwell run` command",
             )
         return replace(jobs[-1].process, batch=msgspec.UNSET)
 

@@ -10,11 +10,14 @@ from msgspec.structs import replace
 from maxwell.batch.core.cursor import BatchCursor, cancelled
 from maxwell.batch.core.template import BatchTemplate
 from maxwell.daemon.storage.database import decode_path
+from maxwell.daemon.storage.redo_log import decode_records
 from maxwell.records.exit_causes import Cancellation
+from maxwell.records.job_usage import NO_SANDBOXES, NO_USAGE, JobUsage, SandboxBill
+from maxwell.records.model_bill import Bill, ModelBill, worst_case
 from maxwell.runs.results import check_size
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from maxwell.api.models import Process
     from maxwell.records.task_results import TaskResult
@@ -23,6 +26,19 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _INTERRUPTED: Final = Cancellation("killed", "the run was interrupted", "node_lost")
+
+
+class _Config(msgspec.Struct):
+    batch: str = ""
+
+
+class _ActiveJob(msgspec.Struct):
+    """The part of a `ProcessRow` that has its model calls."""
+
+    config: _Config
+    prior: JobUsage = NO_USAGE
+    models: tuple[ModelBill, ...] = ()
+    sandboxes: SandboxBill = NO_SANDBOXES
 
 
 class UnfinishedBatch(NamedTuple):
@@ -38,13 +54,22 @@ class UnfinishedBatch(NamedTuple):
 
 
 def unfinished_batch(
-    database: UntrustedDatabase, name: str, last_exit_s: Callable[[], float]
+    database: UntrustedDatabase, name: str, redo: bytes, last_exit_s: Callable[[], float]
 ) -> UnfinishedBatch | None:
-    """Returns the batch `name` if it had not finished, or raises `ConfigError` if it is damaged."""
+    """Returns the batch `name` if it had not finished.
+
+    Its bill includes the model calls of the active jobs, also those that only the content of the
+    `redo` log has. Unfinished calls count with their whole reservation, as unconfirmed.
+
+    Raises:
+        ConfigError: MX1002 if it is damaged.
+    """
     try:
         for number, value in database.rows("SELECT key, value FROM batches"):
             if (template := _decode(value, BatchTemplate)).config.name == name:
                 cursor = _cursor(database, int(number))
+                bill = Bill((*_active_calls(database, name, redo), *cursor.models))
+                cursor.models = tuple(bill.models())
                 return UnfinishedBatch(_status(number, template, cursor, last_exit_s()), cursor)
     except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
         raise database.error(error) from error
@@ -59,6 +84,16 @@ def _cursor(database: UntrustedDatabase, number: int) -> BatchCursor:
             cursor.active.add(_decode(index, int))
     cursor.cancel(_INTERRUPTED)
     return cursor
+
+
+def _active_calls(database: UntrustedDatabase, name: str, redo: bytes) -> Iterator[ModelBill]:
+    later: dict[int, tuple[ModelBill, ...]] = {}
+    if redo and (row := database.row("SELECT value FROM redo_generation")):
+        for record in decode_records(redo, _decode(row[0], int)):
+            later |= {number: worst_case(*bill) for number, bill in record.bills.items()}
+    for number, value in database.rows("SELECT key, value FROM processes"):
+        if (job := _decode(value, _ActiveJob)).config.batch == name:
+            yield from (*job.prior.models, *later.get(number, job.models), *job.sandboxes.models)
 
 
 def _status(number: int, template: BatchTemplate, cursor: BatchCursor, ended_s: float) -> Process:

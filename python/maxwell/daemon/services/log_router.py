@@ -175,6 +175,8 @@ class DaemonJournal(Journal):
             holders = (one for one in log_holders[number] if self.calls.disk_bytes(one))
             if (holder := next(holders, None)) is not None:
                 self.calls.write_late(holder, STDOUT, contents)
+                if self._audit_log is not None:
+                    self._audit_log.on_log_extended(holder)
 
     def _log_progress(self, text: str) -> None:
         self.vm_progress = text

@@ -15,6 +15,7 @@ import msgspec
 from maxwell._native import ENGINE_VERSION, PRICE_TABLE_VERSION
 from maxwell.config.job_names import unqualified_name
 from maxwell.daemon.storage.recovery import lost_receipt_values
+from maxwell.daemon.storage.result_signer import ResultSigner
 from maxwell.engine.core.receipt_hooks import Accounting
 from maxwell.engine.subsystems.receipts import identity_of, receipt_values
 from maxwell.receipts.cbor import encode
@@ -96,7 +97,7 @@ class AuditLog(Accounting):
         backlog_bytes: maximum backlog while segment files are unwritable.
         files: overrides the files in `directory`, for tests.
         executor: runs blocking disk I/O.
-        has_score: whether the node belongs to a run that is saved with a signed score.
+        has_score: whether the node belongs to a run, whose results each commit then signs too.
 
     Raises:
         ConfigError: MX1601 if the signing key is unavailable.
@@ -154,6 +155,17 @@ class AuditLog(Accounting):
         """Number of batches dropped since the last successful write."""
         self._clock.advance_timestamps(position.t_ns)
         self._resume(signer.public_key)
+        self._results = ResultSigner(store, signer, self._record_ends) if has_score else None
+
+    def _record_ends(self) -> list[bytes]:
+        """Returns the hashes of the statements with which the files may end after a crash."""
+        chunks = self._outbox.chunks.values()
+        return [*(chunk.previous for chunk in chunks), self._book.position.last]
+
+    def on_log_extended(self, pid: int) -> None:
+        """See `ResultSigner`."""
+        if self._results is not None:
+            self._results.on_log_extended(pid)
 
     def set_warning_handler(self, warn: Callable[[str], None]) -> None:
         """Sets the warning callback and replays earlier warnings to it."""

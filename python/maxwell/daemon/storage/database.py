@@ -111,7 +111,7 @@ class Table(Generic[K, T]):
         self._indent = indent
         self._block_bytes = block_bytes
         self._store = store
-        self._name = name
+        self.name: Final = name
         # Unlike REPLACE, an update of a row whose size is unchanged writes only the changed pages.
         self._upsert = (
             f"INSERT INTO {name} VALUES (?, ?) "  # noqa: S608 - trusted table name
@@ -123,7 +123,7 @@ class Table(Generic[K, T]):
         self._bulk: list[Mapping[K, T]] = []
         """The arguments of `set_all`, oldest first."""
         self._dropped: set[K] = set()
-        self._deleted_prefixes: list[str] = []
+        self.deleted_prefixes: Final[list[str]] = []
         self.on_commit: Callable[[dict[K, T], set[K]], None] | None = None
         """Receives the rows that a commit wrote, and the keys that it deleted before that."""
         self.stored_form: Callable[[T], T] | None = None
@@ -131,7 +131,7 @@ class Table(Generic[K, T]):
 
     def load(self) -> dict[K, T]:
         """Returns all committed rows in key order; raises `NodeError` (MX2008) if corrupt."""
-        return {key: self._decode(key, value) for key, value in self._store.rows(self._name)}
+        return {key: self._decode(key, value) for key, value in self._store.rows(self.name)}
 
     def get(self, key: K) -> T | None:
         """Returns a row as the next commit will leave it; raises `NodeError` like `load`."""
@@ -140,9 +140,9 @@ class Table(Generic[K, T]):
         for rows in reversed(self._bulk):
             if (row := rows.get(key)) is not None:
                 return row
-        if key in self._dropped or str(key).startswith(tuple(self._deleted_prefixes)):
+        if key in self._dropped or str(key).startswith(tuple(self.deleted_prefixes)):
             return None
-        return next((self._decode(*row) for row in self._store.rows(self._name, key)), None)
+        return next((self._decode(*row) for row in self._store.rows(self.name, key)), None)
 
     def with_prefix(self, start: str) -> dict[str, T]:
         """Returns all rows that `scan` yields."""
@@ -151,10 +151,10 @@ class Table(Generic[K, T]):
     def scan(self, start: str) -> Iterator[tuple[str, T]]:
         """Yields what `get` would for each key that has the prefix `start`, in order."""
         staged = {str(key): row for key, row in self.staged() if str(key).startswith(start)}
-        deleted = tuple(self._deleted_prefixes)
+        deleted = tuple(self.deleted_prefixes)
         committed = (
             (key, self._decode(key, value))
-            for key, value in self._store.rows_with_prefix(self._name, start)
+            for key, value in self._store.rows_with_prefix(self.name, start)
             if not (key in staged or key in self._dropped or key.startswith(deleted))
         )
         return merge(committed, sorted(staged.items()), key=itemgetter(0))
@@ -164,16 +164,21 @@ class Table(Generic[K, T]):
         for rows in (*self._bulk, self._changed):
             yield from rows.items()
 
+    def staged_keys(self) -> Iterator[K]:
+        """Yields the keys that the next commit deletes singly or writes, some of them twice."""
+        for keys in (self._dropped, *self._bulk, self._changed):
+            yield from keys
+
     def encoded(self, start: str) -> Iterator[tuple[str, bytes]]:
         """Yields the committed rows whose key has the prefix `start`, in order and as JSON."""
-        return self._store.rows_with_prefix(self._name, start)
+        return self._store.rows_with_prefix(self.name, start)
 
     def _decode(self, key: K | str, value: bytes) -> T:
         try:
             return self._decoder.decode(value)
         except msgspec.MsgspecError as error:
             raise NodeError(
-                f"failed to read the state database: {self._name} {key!r}: {error}",
+                f"failed to read the state database: {self.name} {key!r}: {error}",
                 code="MX2008",
                 hint="restore a backup with `maxwell restore`",
             ) from error
@@ -206,30 +211,30 @@ class Table(Generic[K, T]):
 
     def keep_smallest(self, count: int) -> None:
         """Deletes all but the `count` rows with the smallest integer values, without staging."""
-        self._store.keep_smallest(self._name, count)
+        self._store.keep_smallest(self.name, count)
 
     def delete_prefix(self, start: str) -> None:
         """Deletes all rows whose key has the prefix `start`."""
         for key in [key for key in self._changed if str(key).startswith(start)]:
             del self._changed[key]
         self._bulk = [rows for rows in self._bulk if not str(next(iter(rows))).startswith(start)]
-        self._deleted_prefixes.append(start)
+        self.deleted_prefixes.append(start)
         self._store.mark_changed(self)
 
     @property
     def has_deletions(self) -> bool:
         """Whether the next commit deletes rows."""
-        return bool(self._dropped or self._deleted_prefixes)
+        return bool(self._dropped or self.deleted_prefixes)
 
     def write(self, connection: sqlite3.Connection) -> int:
         """Writes staged changes in the open transaction and returns the row count."""
-        for start in self._deleted_prefixes:
-            query = f"DELETE FROM {self._name} WHERE key >= ? AND key < ?"  # noqa: S608 - trusted table name
+        for start in self.deleted_prefixes:
+            query = f"DELETE FROM {self.name} WHERE key >= ? AND key < ?"  # noqa: S608 - trusted table name
             connection.execute(query, _key_range(start))
         # Delete first, because a deleted key may have been set again.
         if self._dropped:
             deleted = ((key,) for key in self._dropped)
-            connection.executemany(f"DELETE FROM {self._name} WHERE key = ?", deleted)  # noqa: S608 - trusted table name
+            connection.executemany(f"DELETE FROM {self.name} WHERE key = ?", deleted)  # noqa: S608 - trusted table name
         for rows in filter(None, (*self._bulk, self._changed)):
             stored = map(self.stored_form, rows.values()) if self.stored_form else rows.values()
             values = map(self._encoder.encode, stored)
@@ -248,7 +253,7 @@ class Table(Generic[K, T]):
         self._changed.clear()
         self._bulk.clear()
         self._dropped.clear()
-        self._deleted_prefixes.clear()
+        self.deleted_prefixes.clear()
 
 
 class Store:
@@ -289,6 +294,10 @@ class Store:
         self._changed: dict[Table[Any, Any], None] = {}
         self.is_binding = False
         self.reserve: DiskReserve | None = None
+        self.before_commit: (
+            Callable[[sqlite3.Connection, Mapping[str, Table[Any, Any]]], None] | None
+        ) = None
+        """Can add to each transaction, after the changed tables have been written to it."""
         self._commit_callbacks: list[Callable[[], None]] = []
         self._secret_tables: dict[str, Table[Any, Any]] = {}
         self._needs_scrub = False
@@ -489,6 +498,8 @@ class Store:
             try:
                 execute("BEGIN IMMEDIATE")
                 rows = sum(table.write(self._connection) for table in self._changed)
+                if self.before_commit is not None:
+                    self.before_commit(self._connection, {t.name: t for t in self._changed})
                 execute("COMMIT")
             except sqlite3.Error as error:
                 with suppress(sqlite3.Error):

@@ -26,6 +26,7 @@ from maxwell.records.model_bill import CallStep, ModelBill
 from maxwell.util.durability import sync_path
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from pathlib import Path
 
     from maxwell.daemon.storage.database import Store
@@ -74,15 +75,7 @@ class RedoLog:
             store.commit()
 
     def _decode(self, data: bytes) -> list[RedoRecord]:
-        """Stops at a torn record, which was never acted on."""
-        records, offset = self._embedded.get(0) or [], 0
-        while (start := offset + _HEADER.size) <= len(data):
-            generation, length, checksum = _HEADER.unpack_from(data, offset)
-            body, offset = data[start : start + length], start + length
-            if generation != self._generation or not body or crc32(body) != checksum:
-                break
-            records.append(msgspec.json.decode(body, type=RedoRecord))
-        return records
+        return [*(self._embedded.get(0) or []), *decode_records(data, self._generation)]
 
     def append(self, record: RedoRecord) -> bool:
         """Returns whether the record is on disk. If not, the caller must commit instead."""
@@ -122,6 +115,17 @@ class RedoLog:
             os.fsync(file.fileno())
         sync_path(self._path.parent)
         return os.open(self._path, os.O_WRONLY | os.O_DSYNC)
+
+
+def decode_records(data: bytes, generation: int) -> Iterator[RedoRecord]:
+    """Yields a file's records of a generation. Stops at a torn one, which was never acted on."""
+    offset = 0
+    while (start := offset + _HEADER.size) <= len(data):
+        found, length, checksum = _HEADER.unpack_from(data, offset)
+        body, offset = data[start : start + length], start + length
+        if found != generation or not body or crc32(body) != checksum:
+            break
+        yield msgspec.json.decode(body, type=RedoRecord)
 
 
 def read_redo_file(database: Path) -> bytes:

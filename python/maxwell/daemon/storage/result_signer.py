@@ -1,0 +1,191 @@
+"""Signs a run's tasks, settings, results and logs in the transaction that stores them.
+
+`maxwell.receipts.result_statement` has the format, and `maxwell.runs.signed_results` checks it.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from itertools import chain, islice
+from typing import TYPE_CHECKING, Any, BinaryIO, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.api.call_log import CALLS_STREAM
+from maxwell.api.log_files import log_path, open_segments
+from maxwell.api.state_dir import LOGS_DIR
+from maxwell.api.transcript_log import TRANSCRIPTS_STREAM
+from maxwell.errors import ConfigError
+from maxwell.receipts.result_statement import (
+    HISTORY_TABLE,
+    JOURNAL_TABLE,
+    LARGE_TABLES,
+    LOGS,
+    SMALL_TABLES,
+    STATEMENT_TABLE,
+    Changes,
+    ResultStatement,
+    extend_chain,
+    logs_digest,
+    read_result_statement,
+    row_digest,
+    set_digest,
+)
+from maxwell.records.run_directory import HISTORY_FILE
+from maxwell.records.run_files import RunFiles
+from maxwell.version import __version__
+
+if TYPE_CHECKING:
+    import sqlite3
+    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from pathlib import Path
+
+    from maxwell.daemon.storage.database import Store, Table
+    from maxwell.receipts.cose import Signer
+
+_ROWS_PER_ENTRY_MAX: Final = 1_000
+_HISTORY_BYTES_MAX: Final = 8 << 20
+
+
+class ResultSigner:
+    """Signs every commit of a run's node. Its command must have checked the database before.
+
+    Args:
+        store: the state database, whose directory is in the run's. Its other tables must exist.
+        signer: has the user's key.
+        record_ends: see `ResultStatement.record_ends`.
+
+    Raises:
+        BadReceipt: the database was signed with another key.
+    """
+
+    def __init__(
+        self, store: Store, signer: Signer, record_ends: Callable[[], Iterable[bytes]]
+    ) -> None:
+        self._store, self._signer, self._record_ends = store, signer, record_ends
+        logs = store.path.with_name(LOGS_DIR)
+        self._log_directories = (logs, logs / TRANSCRIPTS_STREAM, logs / CALLS_STREAM)
+        store.table(STATEMENT_TABLE, bytes)
+        store.table(JOURNAL_TABLE, bytes)
+        store.table(HISTORY_TABLE, bytes)
+        self._small = {
+            (name, key): row_digest(name, key, value)
+            for name in SMALL_TABLES
+            for key, value in store.rows(name)
+        }
+        self._committed: ResultStatement | None = None
+        for _, message in store.rows(STATEMENT_TABLE):
+            self._committed = read_result_statement(message, signer.public_key, what="the results")
+        self._next = ResultStatement(signed_unix_ns=0, maxwell=__version__)
+        self._new_history: bytes | None = None
+        self._extended: set[int] = set()
+        store.before_commit = self._sign
+        store.after_commit(self._on_commit)
+
+    def on_log_extended(self, pid: int) -> None:
+        """Has the next commit sign a log again, although its process may have exited long ago."""
+        self._extended.add(pid)
+
+    def _on_commit(self) -> None:
+        self._committed, self._new_history = self._next, None
+        self._extended.clear()
+
+    def _sign(self, database: sqlite3.Connection, staged: Mapping[str, Table[Any, Any]]) -> None:
+        """Can be repeated after a rollback, because the changes then stay staged."""
+        self._update_small_rows(database, staged)
+        changes = self._changes(database, staged)
+        if (statement := self._committed) is None:
+            statement = ResultStatement(signed_unix_ns=0, maxwell="")
+            changes = chain(self._earlier_changes(database), changes)
+        entries, digest = statement.entries, statement.chain
+        for entry in map(msgspec.msgpack.encode, changes):
+            entries, digest = entries + 1, extend_chain(digest, entry)
+            _put(database, JOURNAL_TABLE, entries, entry)
+        self._next = replace(
+            self._next,
+            signed_unix_ns=self._store.clock.wall_ns(),
+            entries=entries,
+            chain=digest,
+            small_rows=set_digest(self._small.values()),
+            record_ends=b"".join(self._record_ends()),
+        )
+        _put(database, STATEMENT_TABLE, 0, self._signer.sign(self._next.encoded()))
+
+    def _update_small_rows(
+        self, database: sqlite3.Connection, staged: Mapping[str, Table[Any, Any]]
+    ) -> None:
+        changed = filter(staged.__contains__, SMALL_TABLES)
+        keys = [(name, key) for name in changed for key in staged[name].staged_keys()]
+        is_submitted = any(
+            name == "batches" and (name, key) not in self._small for name, key in keys
+        )
+        if is_submitted or self._committed is None:
+            self._new_history = self._history()
+        if self._new_history:
+            _put(database, HISTORY_TABLE, 0, self._new_history)
+            keys.append((HISTORY_TABLE, 0))
+        for name, key in keys:
+            if digest := _stored_digest(database, name, key):
+                self._small[name, key] = digest
+            else:
+                self._small.pop((name, key), None)
+
+    def _history(self) -> bytes | None:
+        with suppress(ConfigError), RunFiles(self._store.path.resolve().parents[1]) as files:
+            return files.read(HISTORY_FILE, _HISTORY_BYTES_MAX)
+        return None
+
+    def _changes(
+        self, database: sqlite3.Connection, staged: Mapping[str, Table[Any, Any]]
+    ) -> Iterator[Changes]:
+        for name in filter(staged.__contains__, LARGE_TABLES):
+            if prefixes := staged[name].deleted_prefixes:
+                yield Changes(name, [], prefixes)
+            keys = staged[name].staged_keys()
+            digests = ((key, _stored_digest(database, name, key)) for key in keys)
+            yield from _entries(name, digests)
+        exits = staged["ended"].staged() if "ended" in staged else ()
+        # Until an exit has its time, the process's logs may be incomplete.
+        pids = {pid for pid, exited in exits if exited.exited_ns}
+        pids.update(pid for pid in self._extended if ("processes", pid) not in self._small)
+        yield from _entries(LOGS, map(self._logs_of, pids))
+
+    def _earlier_changes(self, database: sqlite3.Connection) -> Iterator[Changes]:
+        """Covers what a release that did not sign its commits has stored."""
+        for name in LARGE_TABLES:
+            rows = database.execute(f"SELECT key, value FROM {name}")  # noqa: S608 - trusted table name
+            yield from _entries(name, ((key, row_digest(name, key, value)) for key, value in rows))
+        for _, boot in self._store.rows("life"):
+            pids = range(1, msgspec.json.decode(boot).get("last_pid", 0) + 1)
+            exited = (pid for pid in pids if ("processes", pid) not in self._small)
+            yield from _entries(LOGS, map(self._logs_of, exited))
+
+    def _logs_of(self, pid: int) -> tuple[int, bytes]:
+        logs = [_readable_segments(log_path(folder, pid)) for folder in self._log_directories]
+        try:
+            return pid, logs_digest(*logs)
+        except OSError:  # The commit must go on. An audit will find that the log differs.
+            return pid, logs_digest((), (), ())
+
+
+def _readable_segments(path: Path) -> Iterator[BinaryIO]:
+    with suppress(OSError):
+        yield from open_segments(path)
+
+
+def _entries(table: str, digests: Iterable[tuple[Any, bytes]]) -> Iterator[Changes]:
+    remaining = iter(digests)
+    while part := list(islice(remaining, _ROWS_PER_ENTRY_MAX)):
+        yield Changes(table, part)
+
+
+def _stored_digest(database: sqlite3.Connection, table: str, key: int | str) -> bytes:
+    """Returns the digest of a row in the open transaction; empty if there is no such row."""
+    query = f"SELECT value FROM {table} WHERE key = ?"  # noqa: S608 - trusted table name
+    row = database.execute(query, (key,)).fetchone()
+    return b"" if row is None else row_digest(table, key, row[0])
+
+
+def _put(database: sqlite3.Connection, table: str, key: int, value: bytes) -> None:
+    database.execute(f"INSERT OR REPLACE INTO {table} VALUES (?, ?)", (key, value))  # noqa: S608 - trusted table name

@@ -1,0 +1,140 @@
+"""The statement with which a run's node signs its database in every commit, and its digests.
+
+Tasks, results and logs are many, so their changes form a hash chain, the *journal*. The rows of the
+`SMALL_TABLES` are few and change often, so the statement has a digest of them all.
+"""
+
+from __future__ import annotations
+
+from hashlib import sha256
+from typing import TYPE_CHECKING, BinaryIO, Final
+
+import msgspec
+
+from maxwell.receipts.cbor import encode
+from maxwell.receipts.cose import check_sign1, read_sign1
+from maxwell.receipts.receipt import HASH_BYTES, VERSION, byte_string, text, unsigned
+from maxwell.receipts.statements import RESULTS, statement_fields
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+STATEMENT_TABLE: Final = "result_statement"
+JOURNAL_TABLE: Final = "result_journal"
+HISTORY_TABLE: Final = "run_history"
+"""Its only row is the run's `history.json`, as of the latest submission."""
+LARGE_TABLES: Final = ("batch_tasks", "task_results")
+SMALL_TABLES: Final = (
+    "batch_active", "batch_cursors", "batch_records", "batch_results", "batch_totals", "batches",
+    "processes", "sponsors", HISTORY_TABLE,
+)  # fmt: skip
+LOGS: Final = "logs"
+"""The name under which the journal has the logs of each exited process."""
+DIGEST_BYTES: Final = 20
+_READ_BYTES: Final = 1 << 16
+
+
+class Changes(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
+    """An entry of the journal, as MessagePack. A row with an empty digest was deleted."""
+
+    table: str
+    digests: list[tuple[int | str, bytes]]
+    cleared: list[str] = []
+    """The prefixes of the keys that were deleted before that."""
+
+
+class ResultStatement(msgspec.Struct, frozen=True, kw_only=True):
+    """The state of a node's database after a commit."""
+
+    signed_unix_ns: int
+    maxwell: str
+    """Version of Maxwell."""
+    entries: int = 0
+    chain: bytes = bytes(HASH_BYTES)
+    """The result of `extend_chain` over all entries of the journal."""
+    small_rows: bytes = bytes(HASH_BYTES)
+    """See `set_digest`."""
+    record_ends: bytes = b""
+    """The hash of each statement with which the node's segments may end after a crash."""
+
+    def encoded(self) -> bytes:
+        """Returns the CBOR payload to sign."""
+        return encode(
+            {
+                0: VERSION,
+                1: RESULTS,
+                2: self.signed_unix_ns,
+                3: self.maxwell,
+                4: self.entries,
+                5: self.chain,
+                6: self.small_rows,
+                7: self.record_ends,
+            }
+        )
+
+    def may_end_with(self, statement_hash: bytes) -> bool:
+        starts = range(0, len(self.record_ends), HASH_BYTES)
+        return any(self.record_ends[at : at + HASH_BYTES] == statement_hash for at in starts)
+
+
+def read_result_statement(message: bytes, public_key: bytes, *, what: str) -> ResultStatement:
+    """Verifies and parses a statement, or raises `BadReceipt`."""
+    signed = read_sign1(message, what=what)
+    check_sign1(signed, public_key, what=what)
+    fields = statement_fields(signed.payload, RESULTS, what)
+    return ResultStatement(
+        signed_unix_ns=unsigned(fields, 2, what=what),
+        maxwell=text(fields, 3, what=what),
+        entries=unsigned(fields, 4, what=what),
+        chain=byte_string(fields, 5, what=what, size=HASH_BYTES),
+        small_rows=byte_string(fields, 6, what=what, size=HASH_BYTES),
+        record_ends=ends if isinstance(ends := fields.get(7), bytes) else b"",
+    )
+
+
+def extend_chain(chain: bytes, entry: bytes) -> bytes:
+    return sha256(chain + entry).digest()
+
+
+def row_digest(table: str, key: object, value: bytes) -> bytes:
+    """Ignores the whitespace with which a table pads its JSON."""
+    return sha256(msgspec.msgpack.encode((table, key, value.strip()))).digest()[:DIGEST_BYTES]
+
+
+def set_digest(row_digests: Iterable[bytes]) -> bytes:
+    return sha256(b"".join(sorted(row_digests))).digest()
+
+
+def logs_digest(
+    output: Iterable[BinaryIO],
+    transcript: Iterable[BinaryIO],
+    calls: Iterable[BinaryIO],
+    *,
+    calls_bytes_max: int | None = None,
+) -> bytes:
+    """Hashes the segments of a process's logs, and appends the size of its call log, if any."""
+    logs = [_hashed(output), _hashed(transcript), _hashed(calls, calls_bytes_max)]
+    size = sum(size for size, _ in logs[-1])
+    digest = sha256(msgspec.msgpack.encode(logs)).digest()[:DIGEST_BYTES]
+    return digest + size.to_bytes(-(-size.bit_length() // 8), "big")
+
+
+def signed_calls_bytes(digest: bytes) -> int:
+    """Returns the size in a result of `logs_digest`."""
+    return int.from_bytes(digest[DIGEST_BYTES:], "big")
+
+
+def _hashed(segments: Iterable[BinaryIO], bytes_max: int | None = None) -> list[tuple[int, bytes]]:
+    """Returns the size and the SHA-256 of each segment that is not empty."""
+    hashed: list[tuple[int, bytes]] = []
+    left = 1 << 62 if bytes_max is None else bytes_max
+    for segment in segments:
+        digest, size = sha256(), 0
+        with segment:
+            while data := segment.read(min(_READ_BYTES, left - size)):
+                digest.update(data)
+                size += len(data)
+        left -= size
+        if size:
+            hashed.append((size, digest.digest()))
+    return hashed

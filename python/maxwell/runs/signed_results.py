@@ -1,0 +1,181 @@
+"""Checks the database and the logs of a run's stopped node against what that node has signed."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import closing, suppress
+from itertools import zip_longest
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, NamedTuple
+
+import msgspec
+
+from maxwell.api.call_log import CALLS_STREAM
+from maxwell.api.log_files import ATTACHED_BYTES_MAX
+from maxwell.api.state_dir import DATABASE_FILE, LATE_USAGE_DIR, LOGS_DIR
+from maxwell.api.transcript_log import TRANSCRIPTS_STREAM
+from maxwell.audit.signed_files import ChangedFile
+from maxwell.errors import ConfigError
+from maxwell.receipts.key import run_signer
+from maxwell.receipts.receipt import HASH_BYTES
+from maxwell.receipts.result_statement import (
+    HISTORY_TABLE,
+    JOURNAL_TABLE,
+    LARGE_TABLES,
+    LOGS,
+    SMALL_TABLES,
+    STATEMENT_TABLE,
+    Changes,
+    ResultStatement,
+    extend_chain,
+    logs_digest,
+    read_result_statement,
+    row_digest,
+    set_digest,
+    signed_calls_bytes,
+)
+from maxwell.records.run_directory import NODE_DIR
+from maxwell.records.run_files import RunFiles
+from maxwell.runs.saved_logs import log_name, log_segments
+from maxwell.runs.untrusted_database import UntrustedDatabase
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+DATABASE_PATH: Final = f"{NODE_DIR}/{DATABASE_FILE}"
+_NOUNS: Final = {"batch_tasks": "task", "task_results": "result"}
+
+
+class SignedResults(NamedTuple):
+    """What a check has confirmed."""
+
+    statement: ResultStatement
+    history: bytes | None
+    """The run's `history.json` as of the latest submission that its node accepted."""
+    processes: int
+    """The number of processes whose logs match."""
+
+
+def require_signed_results(path: Path) -> None:
+    """Checks a run with the user's own key, unless the user has no lasting one.
+
+    Raises:
+        BadReceipt: see `check_results`.
+    """
+    signer, warning = run_signer()
+    if warning is None:
+        with RunFiles(path) as files:
+            check_results(files, signer.public_key)
+
+
+def has_signed_results(files: RunFiles) -> bool:
+    """Returns whether a run has the database of a node that signed its commits."""
+    with suppress(ConfigError), closing(UntrustedDatabase(files, DATABASE_PATH)) as database:
+        return _only_value(database, STATEMENT_TABLE) is not None
+    return False
+
+
+def check_results(files: RunFiles, public_key: bytes) -> SignedResults:
+    """Verifies the tasks, settings, results and logs, in constant memory.
+
+    Raises:
+        BadReceipt: for the first that was changed, added or removed.
+    """
+    try:
+        with (
+            closing(UntrustedDatabase(files, DATABASE_PATH)) as database,
+            closing(sqlite3.connect("")) as signed,  # It moves to a temporary file as it grows.
+        ):
+            if (message := _only_value(database, STATEMENT_TABLE)) is None:
+                raise _changed("has no signature")
+            statement = read_result_statement(message, public_key, what=DATABASE_PATH)
+            _check_small_tables(database, statement)
+            _replay_journal(database, statement, signed)
+            for table in LARGE_TABLES:
+                _check_table(database, table, signed)
+            processes = _check_logs(files, signed)
+            return SignedResults(statement, _only_value(database, HISTORY_TABLE), processes)
+    except (ConfigError, OSError, OverflowError, msgspec.MsgspecError, sqlite3.Error) as error:
+        raise _changed(f"cannot be checked: {error}") from error
+
+
+def _changed(problem: str) -> ChangedFile:
+    return ChangedFile.at(DATABASE_PATH, problem)
+
+
+def _rows(database: UntrustedDatabase, table: str) -> Iterator[tuple[Any, bytes]]:
+    for key, value in database.rows(f"SELECT key, value FROM {table} ORDER BY key"):  # noqa: S608 - trusted table name
+        yield key, value if isinstance(value, bytes) else str(value).encode()
+
+
+def _only_value(database: UntrustedDatabase, table: str) -> bytes | None:
+    return next((value for _, value in _rows(database, table)), None)
+
+
+def _check_small_tables(database: UntrustedDatabase, statement: ResultStatement) -> None:
+    digests = (row_digest(name, *row) for name in SMALL_TABLES for row in _rows(database, name))
+    if set_digest(digests) != statement.small_rows:
+        raise _changed("has other settings or totals than its node signed")
+
+
+def _replay_journal(
+    database: UntrustedDatabase, statement: ResultStatement, signed: sqlite3.Connection
+) -> None:
+    """Fills a table with the latest digest of each row."""
+    signed.execute(
+        "CREATE TABLE digests (name, key, digest, PRIMARY KEY (name, key)) WITHOUT ROWID"
+    )
+    decode = msgspec.msgpack.Decoder(Changes).decode
+    entries, chain = 0, bytes(HASH_BYTES)
+    for _, entry in _rows(database, JOURNAL_TABLE):
+        entries, chain, changes = entries + 1, extend_chain(chain, entry), decode(entry)
+        for prefix in changes.cleared:
+            query = "DELETE FROM digests WHERE name = ?1 AND substr(key, 1, length(?2)) = ?2"
+            signed.execute(query, (changes.table, prefix))
+        rows = ((changes.table, key, digest) for key, digest in changes.digests)
+        signed.executemany("INSERT OR REPLACE INTO digests VALUES (?, ?, ?)", rows)
+    if (entries, chain) != (statement.entries, statement.chain):
+        raise _changed("has another journal of results than its node signed")
+
+
+def _signed_digests(signed: sqlite3.Connection, table: str) -> Iterator[tuple[Any, bytes]]:
+    query = "SELECT key, digest FROM digests WHERE name = ? AND length(digest) ORDER BY key"
+    return signed.execute(query, (table,))
+
+
+def _check_table(database: UntrustedDatabase, table: str, signed: sqlite3.Connection) -> None:
+    stored = ((key, row_digest(table, key, value)) for key, value in _rows(database, table))
+    for found, expected in zip_longest(stored, _signed_digests(signed, table)):
+        if found == expected:
+            continue
+        key = min(str(row[0]) for row in (found, expected) if row is not None)
+        batch, _, index = key.partition("/")
+        job = f"{batch}-{index.lstrip('0')}"[:200]
+        raise _changed(f"does not have the signed {_NOUNS[table]} of {job!r}")
+
+
+def _check_logs(files: RunFiles, signed: sqlite3.Connection) -> int:
+    folders = [
+        name for name in (TRANSCRIPTS_STREAM, CALLS_STREAM) if files.names(_log_folder(name))
+    ]
+    # A node appends the last steps of such calls before the commit that signs them.
+    may_grow = bool(files.names(f"{NODE_DIR}/{LATE_USAGE_DIR}"))
+
+    def segments(pid: int, folder: str) -> Iterator[BinaryIO]:
+        if not folder or folder in folders:
+            for _, segment in log_segments(files, log_name(pid, folder), ATTACHED_BYTES_MAX):
+                yield segment
+
+    count = 0
+    for pid, digest in _signed_digests(signed, LOGS):
+        logs = (segments(pid, folder) for folder in ("", TRANSCRIPTS_STREAM, CALLS_STREAM))
+        calls_bytes_max = signed_calls_bytes(digest) if may_grow else None
+        if logs_digest(*logs, calls_bytes_max=calls_bytes_max) != digest:
+            problem = "has changed since it was signed, or that process's calls or transcript have"
+            raise ChangedFile.at(log_name(pid), problem)
+        count += 1
+    return count
+
+
+def _log_folder(name: str) -> str:
+    return f"{NODE_DIR}/{LOGS_DIR}/{name}"
