@@ -94,8 +94,8 @@ def run_batch(
 def open_run(path: str | os.PathLike[str]) -> BatchResult:
     """Opens the run directory of a batch, or a shared copy of one.
 
-    It runs nothing from the directory, so the run may come from anyone. If your own run was
-    interrupted, it first waits for that run's last model replies, and saves it.
+    It runs nothing from the directory and changes nothing, so the run may come from anyone. If
+    your own run has just been interrupted, it first waits for that run's last model replies.
 
     Raises:
         ConfigError: MX1002 if the directory holds no batch, or is damaged.
