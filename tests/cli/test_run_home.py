@@ -196,6 +196,8 @@ EDITS = {
     "environment": replace_in("batch_records", "from-the-shell", "from-elsewhere"),
     "row": replace_in("batch_tasks", '"d"', '"z"'),
     "trigger": lambda run: edit_database(run, TRIGGER),
+    "result": replace_in("task_results", "succeeded", "failed"),
+    "answer": lambda run: min((run / "node/logs").glob("*.log")).write_bytes(b"42"),
     "flags": edit_flags,
     "link": link_logs,
     "no settings": lambda run: (run / "node/settings.cbor").unlink(),
@@ -212,6 +214,14 @@ def test_changed_run_is_refused_before_anything_changes(user):
         assert "MX1002" in user.run(f"resume --run '{run}'", 2), name
         assert snapshot(run) == before, name
     assert user.ran == ["a", "b"]
+
+
+def test_run_that_has_lost_an_answer_still_continues(user):
+    user.pilot()
+    (user.work / "free").touch()
+    min((user.work / "out/node/logs").glob("*.log")).write_bytes(b"")
+    user.run("resume --run out")
+    assert user.ran == ["a", "b", "c", "d"]
 
 
 def test_resume_with_nothing_to_do_changes_nothing_but_notices_a_new_judge(user):

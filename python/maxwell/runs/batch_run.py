@@ -22,9 +22,10 @@ from msgspec.structs import replace
 from maxwell.api import state_dir
 from maxwell.client.sync import SyncNode
 from maxwell.client.temporary_node import LocalNode, sandbox_options
-from maxwell.errors import ConfigError, NodeError
+from maxwell.errors import BadReceipt, ConfigError, NodeError
 from maxwell.records.batch_run import read_batch_run
 from maxwell.records.run_directory import TYPES_FILE
+from maxwell.records.run_files import RunFiles
 from maxwell.records.run_marks import hide_from_git
 from maxwell.runs.export import announce_score, export_run, withdraw_export
 from maxwell.runs.functions.store import release_functions
@@ -33,6 +34,7 @@ from maxwell.runs.node_files import prepare_node_files
 from maxwell.runs.node_state import RunNodeState
 from maxwell.runs.observer import RunObserver
 from maxwell.runs.sandboxes import warn_of_kept_disks
+from maxwell.runs.signed_results import has_signed_results, require_signed_results
 from maxwell.runs.signed_settings import (
     SETTINGS_FILE,
     RunSettings,
@@ -155,7 +157,7 @@ class BatchRun:
         self._state.remove_runtime()
 
     def _trusted_settings(self) -> RunSettings:
-        from maxwell.runs.old_runs import converted_settings, unsaved_state
+        from maxwell.runs.old_runs import converted_settings, require_seal, unsaved_state
 
         path = self._dir.path
         has_database = (self._dir.node / state_dir.DATABASE_FILE).exists()
@@ -171,7 +173,17 @@ class BatchRun:
             )
         if not os.path.lexists(path / SETTINGS_FILE):
             return converted_settings(self._dir, self._file, _NODE_OPTIONS)
-        return checked_settings(path, self._file)
+        settings = checked_settings(path, self._file)
+        with RunFiles(path) as files:
+            is_signed = has_signed_results(files)
+        if settings.is_converted and not is_signed:  # Its conversion was interrupted.
+            require_seal(self._dir)
+        elif is_signed or settings.history:
+            _require_own_results(path)
+        else:
+            self._remove_unstarted()
+            raise self._never_started()
+        return settings
 
     def _begin(self, image_cache_max: str | None) -> RunNodeState:
         """Marks the run as active, and gives its next node a runtime directory."""
@@ -418,6 +430,18 @@ class BatchRun:
                 hint=f"its results are in {self._dir.node}; remove the cause, and run "
                 f"`maxwell resume {shlex.quote(self.name)}`",
             ) from error
+
+
+def _require_own_results(run: Path) -> None:
+    try:
+        require_signed_results(run)
+    except BadReceipt as error:
+        raise ConfigError(
+            f"cannot continue the run in {run}: {error.message}",
+            code="MX1002",
+            hint="restore the directory from a copy, or start a new run; if only a log is damaged, "
+            "delete it to continue without it",
+        ) from error
 
 
 @contextmanager

@@ -100,7 +100,7 @@ def converted_settings(
     if not is_temporary and public_key not in (b"", signer.public_key):
         raise foreign_run(run_dir.path)  # Records that two keys have signed fail their audit.
     if state is None:
-        _require_seal(run_dir)
+        require_seal(run_dir)
     else:
         _settle(state, node_options)
         shutil.rmtree(run_dir.node, ignore_errors=True)
@@ -113,6 +113,7 @@ def converted_settings(
         else None,
         history=history.read_text("utf-8") if history.exists() else "",
         functions=function_digests(run_dir.node),
+        is_converted=True,
     )
 
 
@@ -148,7 +149,8 @@ def _writer(state: Path) -> tuple[int, bytes]:
     return version, position.public_key
 
 
-def _require_seal(run_dir: RunDirectory) -> None:
+def require_seal(run_dir: RunDirectory) -> None:
+    """Raises `ConfigError` unless the user has a seal for the present contents of `node/`."""
     digest = hashlib.sha256()
     for path in sorted(run_dir.node.rglob("*")):
         name = os.fsencode(path.relative_to(run_dir.node))

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 DATABASE_PATH: Final = f"{NODE_DIR}/{DATABASE_FILE}"
+_NO_LOGS: Final = logs_digest((), (), ())
 _NOUNS: Final = {"batch_tasks": "task", "task_results": "result"}
 
 
@@ -59,13 +60,15 @@ class SignedResults(NamedTuple):
 def require_signed_results(path: Path) -> None:
     """Checks a run with the user's own key, unless the user has no lasting one.
 
+    A process's output may be gone, as after a power failure. Its task then has no answer to judge.
+
     Raises:
         BadReceipt: see `check_results`.
     """
     signer, warning = run_signer()
     if warning is None:
         with RunFiles(path) as files:
-            check_results(files, signer.public_key)
+            check_results(files, signer.public_key, may_lack_output=True)
 
 
 def has_signed_results(files: RunFiles) -> bool:
@@ -75,7 +78,9 @@ def has_signed_results(files: RunFiles) -> bool:
     return False
 
 
-def check_results(files: RunFiles, public_key: bytes) -> SignedResults:
+def check_results(
+    files: RunFiles, public_key: bytes, *, may_lack_output: bool = False
+) -> SignedResults:
     """Verifies the tasks, settings, results and logs, in constant memory.
 
     Raises:
@@ -93,7 +98,7 @@ def check_results(files: RunFiles, public_key: bytes) -> SignedResults:
             _replay_journal(database, statement, signed)
             for table in LARGE_TABLES:
                 _check_table(database, table, signed)
-            processes = _check_logs(files, signed)
+            processes = _check_logs(files, signed, may_lack_output=may_lack_output)
             return SignedResults(statement, _only_value(database, HISTORY_TABLE), processes)
     except (ConfigError, OSError, OverflowError, msgspec.MsgspecError, sqlite3.Error) as error:
         raise _changed(f"cannot be checked: {error}") from error
@@ -154,7 +159,7 @@ def _check_table(database: UntrustedDatabase, table: str, signed: sqlite3.Connec
         raise _changed(f"does not have the signed {_NOUNS[table]} of {job!r}")
 
 
-def _check_logs(files: RunFiles, signed: sqlite3.Connection) -> int:
+def _check_logs(files: RunFiles, signed: sqlite3.Connection, *, may_lack_output: bool) -> int:
     folders = [
         name for name in (TRANSCRIPTS_STREAM, CALLS_STREAM) if files.names(_log_folder(name))
     ]
@@ -171,6 +176,8 @@ def _check_logs(files: RunFiles, signed: sqlite3.Connection) -> int:
         logs = (segments(pid, folder) for folder in ("", TRANSCRIPTS_STREAM, CALLS_STREAM))
         calls_bytes_max = signed_calls_bytes(digest) if may_grow else None
         if logs_digest(*logs, calls_bytes_max=calls_bytes_max) != digest:
+            if may_lack_output and logs_digest(segments(pid, ""), (), ()) == _NO_LOGS:
+                continue
             problem = "has changed since it was signed, or that process's calls or transcript have"
             raise ChangedFile.at(log_name(pid), problem)
         count += 1

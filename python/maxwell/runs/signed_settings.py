@@ -38,12 +38,14 @@ class RunSettings(msgspec.Struct, frozen=True, tag_field="schema", tag="maxwell.
     Attributes:
         history: the text of `history.json`; empty before the first submission.
         functions: the SHA-256 of each file of the run's functions, by its path in `node/`.
+        is_converted: whether an earlier release began the run, without signing its databases.
     """
 
     batch: BatchRunFile
     sandboxes: RunSandboxes | None = None
     history: str = ""
     functions: dict[str, str] = {}
+    is_converted: bool = False
 
 
 def sign_settings(settings: RunSettings) -> bytes:
