@@ -76,8 +76,10 @@ def test_new_repository_has_no_hooks_or_settings(start):
     row = start({})
     refused = (
         "hooks/pre-commit", "commondir", "config.worktree", "objects/info/alternates", "CONFIG",
-        "info/attributes", "rebase-merge/git-rebase-todo", "sequencer/todo", "modules/m/config",
+        "info/attributes", "rebase-merge/git-rebase-todo", "sequencer/todo",
         "worktrees/w/config.worktree", "remotes/origin", "refs/.git/config",
+        "modules/m/commondir", "modules/m/hooks/update", "modules/a/b/config.worktree",
+        "modules/m/objects/info/alternates",
     )  # fmt: skip
     shell(row.work, f"git init -q; {COMMIT}; git config include.path ../f.cfg")
     shell(row.work, "git config core.fsmonitor 'touch ran'; ln -s ../../f .git/refs/link")
@@ -89,6 +91,28 @@ def test_new_repository_has_no_hooks_or_settings(start):
         assert not os.path.lexists(row.home / ".git" / path), path
     settings = shell(row.home, "git status -s; git config --local --list")
     assert settings == "core.repositoryformatversion=0\ncore.bare=false\n"
+
+
+@pytest.mark.parametrize("name", ["lib", "vendor/lib"])
+def test_new_submodule_keeps_its_history_but_not_its_settings(start, name):
+    row = start({})
+    shell(row.work, f"git init -q; git init -q {name}; cd {name}; {COMMIT}")
+    add = f"git submodule add -q ./{name} {name}"
+    settings = f"cd {name}; git config core.pager x; touch $(git rev-parse --git-dir)/hooks/update"
+    run(row, f"{add}; git submodule -q absorbgitdirs; {COMMIT}; {settings}")
+    assert not (row.home / ".git/modules" / name / "hooks/update").exists()
+    check = "git fsck --strict; ! git config --local core.pager; git log --format=%s"
+    assert shell(row.home, f"git submodule -q update --init; cd {name}; {check}").endswith(
+        "first\n"
+    )
+    assert (row.home / name / ".git").is_file()
+
+
+def test_repository_inside_the_refs_of_a_new_submodule_is_inactive(start):
+    row = start({})
+    inner = ".git/modules/m/refs/x"
+    run(row, f"git init -q; git init -q --bare {inner}")
+    shell(row.home, f"! git --git-dir {inner} rev-parse")
 
 
 def test_new_bare_repository_is_inactive_until_renamed(start):

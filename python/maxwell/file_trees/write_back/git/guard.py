@@ -1,7 +1,8 @@
 """Decides which of a job's changes may reach git on the host.
 
-In a git directory, only history is written. The job can create a repository only as `.git`, whose
-configuration Maxwell writes. No rule depends on the order in which the job sends its entries.
+In a git directory, only history is written. The job can create a repository only as `.git` or below
+its `modules`, and Maxwell writes the configuration. No rule depends on the order in which the job
+sends its entries.
 """
 
 from __future__ import annotations
@@ -109,11 +110,14 @@ class GitGuard:
         if name is None:
             return False
         parent = os.path.dirname(f"{self._root}/{host_path}")
-        return (
-            not parent.endswith("/.git")
-            and layout.has_signature(parent, name)
-            and not os.path.lexists(f"{self._root}/{host_path}")
-        )
+        if (
+            parent.endswith("/.git")
+            or not layout.has_signature(parent, name)
+            or os.path.lexists(f"{self._root}/{host_path}")
+        ):
+            return False
+        found = self._locate(host_path, stat.S_IFDIR)
+        return not (isinstance(found, _Location) and found.is_new and found.inner == name)
 
     def clean(self, path: str, file: StagedFile) -> bool:
         """Rewrites a file whose content git trusts, and returns whether it may be installed."""
@@ -178,6 +182,9 @@ class GitGuard:
         if not directory:
             return None
         inner = "/".join(names[start:]) if start else f"{self._root}/{path}"[len(directory) + 1 :]
+        submodule, inner = layout.split_submodule(inner)
+        if submodule:  # One that the host already has is found above.
+            return _Location(f"{directory}/{submodule}", inner, is_new=bool(inner))
         return _Location(directory, inner, is_new)
 
     def _is_writable(self, path: str, host: str) -> bool:

@@ -47,6 +47,26 @@ def is_template(path: str, kind: int) -> bool:
     return kind in _TEMPLATE and re.fullmatch(_TEMPLATE[kind], path) is not None
 
 
+def split_submodule(path: str) -> tuple[str, str]:
+    """Splits an entry of a git directory into a submodule's git directory and the path in that.
+
+    A submodule's name may have slashes, so it ends at the first name that a git directory has. The
+    first part is empty for an entry outside `modules`.
+
+    >>> split_submodule("modules/lib/a/modules/b/refs/modules/c"), split_submodule("refs/tags")
+    (('modules/lib/a/modules/b', 'refs/modules/c'), ('', 'refs/tags'))
+    """
+    names = path.split("/")
+    if names[0] != "modules":
+        return "", path
+    for end in range(2, len(names)):
+        kinds = (stat.S_IFDIR, stat.S_IFREG)
+        is_own = any(is_history(names[end], k) or is_template(names[end], k) for k in kinds)
+        if is_own and names[end - 1] != "modules":
+            return "/".join(names[:end]), "/".join(names[end:])
+    return path, ""
+
+
 def has_signature(directory: str, added: str = "") -> bool:
     """Returns whether git may take a directory for a repository, once it has the entry `added`."""
     return any(
