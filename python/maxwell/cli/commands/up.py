@@ -35,7 +35,8 @@ _STATE: Final = "State and records"
     cls=Option,
     heading=_SCHEDULING,
     metavar="POWER",
-    help="Power cap, such as 12W.  [default: enough for all cells, GPUs and memory]",
+    help="Power cap, such as 12W. The node keeps it or --budget for later starts, until you pass "
+    "`unlimited`.  [default: enough for all cells, GPUs and memory]",
 )
 @click.option(
     "--budget",
@@ -290,6 +291,8 @@ def command(
     start_logging(settings)
     if power is not None and budget is not None:
         raise click.UsageError("--power and --budget are mutually exclusive")
+    from msgspec.structs import replace
+
     from maxwell.api.auth_token import load_or_create_token
     from maxwell.api.state_dir import (
         CORE_POWER_FILE,
@@ -297,6 +300,7 @@ def command(
         StateDirectory,
         default_state_dir,
     )
+    from maxwell.cli.kept_limits import with_kept_limit
     from maxwell.daemon.http.bind_address import parse_bind_address
     from maxwell.daemon.http.listeners import Listeners
     from maxwell.daemon.main_loop import Daemon
@@ -319,7 +323,7 @@ def command(
         raise click.UsageError("--allow-tenant-builds requires --e2b")
     cluster = None if join is None else _cluster(join, name or "", state or default_state_dir())
     overrides = {
-        "power": power,
+        "power": None if power == "unlimited" else power,
         "budget": budget,
         "model_power": model_power,
         "cells": cells,
@@ -350,6 +354,10 @@ def command(
             cluster["may_mount"] = enable_overlays(
                 state_dir.path / JOBS_DIR, SYSTEM_CLOCK.boot_id()
             )
+        if not cancel_batches:  # The owner of a private node states its limits each time.
+            is_given = power is not None or budget is not None
+            node = with_kept_limit(fleet.node, state_dir.path, is_given=is_given)
+            fleet = replace(fleet, node=node)
         is_new = not state_dir.database.exists()
         core_power = load_core_power(state_dir.path / CORE_POWER_FILE, is_new_node=is_new)
         if fleet.node.core_power_mw is not None:

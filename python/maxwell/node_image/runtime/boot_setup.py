@@ -84,6 +84,8 @@ def _settings(layout: Layout, config: ImageConfig, name: str, copies: dict[str, 
     elif config.budget_uj is not None:
         options += ["--budget", f"{config.budget_uj}uJ"]
         limit = f"a budget of {format_energy(config.budget_uj)}"
+    else:
+        options += ["--power", "unlimited"]
     if config.cells is not None:
         # One file may be used for machines of different sizes.
         options += ["--cells", str(min(config.cells, len(os.sched_getaffinity(0))))]
