@@ -137,7 +137,8 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "command sees only the working directory and its interpreter. Run it from a project "
         "directory that contains the program. The same rules apply to `--dir`, whose guest path "
         "must not overlap another mount. `--allow-host` must not name a model provider, and "
-        "`--publish` must not name a port that the sandbox uses for the gateway or `--allow-host`."
+        "`--publish` must not name a port that the sandbox uses for the gateway or `--allow-host`. "
+        "A directory that is copied must not have secrets that git ignores; exclude them."
     ),
     "MX1061": (
         "The sandbox is unavailable on this system. It requires bubblewrap (`bwrap`) and "

@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api.models import DIRECTORY_BYTES_MAX
+from maxwell.batch.ignored_secrets import check_ignored_secrets
 from maxwell.client.upload_selection import UploadFile, digest_and_size
 from maxwell.config.exclusion_warnings import exclusion_warnings
 from maxwell.config.exclusions import directory_patterns, requested_patterns
@@ -80,6 +81,7 @@ def pack_directory(work: Submission, out: IO[bytes]) -> tuple[Submission, Upload
     def is_excluded(entry: TreeEntry) -> bool:
         return rules.is_excluded(entry) or is_batch_run_entry(entry) or _check_entry(entry)
 
+    check_ignored_secrets(directory, patterns, is_omitted=_check_entry)
     try:
         if is_larger_than(directory, DIRECTORY_BYTES_MAX, is_excluded=is_excluded):
             raise ConfigError(

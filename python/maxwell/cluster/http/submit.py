@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from maxwell.api.models import CarriedPaths
 from maxwell.batch.core.total import has_pacing_limit
 from maxwell.batch.core.versions import FoundCode
+from maxwell.batch.ignored_secrets import check_ignored_secrets
 from maxwell.batch.quotas import check_portable_size
 from maxwell.batch.submission import retry_submission, without_run_options
 from maxwell.cluster.core.job_status import decode_error, failure_of, name_taken_error
@@ -189,7 +190,15 @@ class SubmissionRouter:
                 hint="remove it from .maxwellignore and --exclude",
             )
         earlier = await earlier_attempts(submission, path, self._locator)
-        if requests_vm(submission.process or {}):
+        is_vm = requests_vm(submission.process or {})
+        await asyncio.to_thread(
+            check_ignored_secrets,
+            path,
+            patterns,
+            is_omitted=earlier.is_excluded if earlier else None,
+            masked_files=submission.masked_files if is_vm else None,
+        )
+        if is_vm:
             env = (submission.process or {}).get("env")
             variables = cast("dict[str, object]", env) if isinstance(env, dict) else {}
             servers = str(variables.get(SERVERS_VARIABLE, ""))

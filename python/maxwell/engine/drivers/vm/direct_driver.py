@@ -12,6 +12,7 @@ from maxwell.engine.drivers.vm.costs import shutdown_credits
 from maxwell.engine.drivers.vm.launch_setup import (
     add_vm_status,
     admitted_machine,
+    check_secrets,
     open_vm_services,
     prepare_machine,
     pulled_image,
@@ -48,6 +49,7 @@ class DirectVmDriver(DirectDriver):
         del base
         (spec,) = specs
         check_sandbox(spec, self._command.environ)
+        check_secrets(spec, self._cwd)
         progress = self._engine.journal.on_progress
         with ExitStack() as stack:
             pulled = stack.enter_context(pulled_image(spec, cwd=self._cwd, progress=progress))

@@ -29,6 +29,7 @@ from maxwell.engine.drivers.vm.launch_setup import (
     add_vm_status,
     admit_without_image,
     admitted_machine,
+    check_secrets,
     lacks_image,
     open_vm_services,
     prepare_machine,
@@ -165,6 +166,7 @@ class VmDriver(ProcessDriver):
 
     def _admit(self, spec: ProcessConfig) -> PreparedWorkload:
         cwd = os.path.realpath(self._directory_of(spec))
+        check_secrets(spec, cwd)
         progress = self._engine.journal.on_progress
         if self._defers_pulls and lacks_image(spec):
             return admit_without_image(spec, cwd=cwd, progress=progress)

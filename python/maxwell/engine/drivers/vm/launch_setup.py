@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import os
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -34,6 +35,22 @@ if TYPE_CHECKING:
 
 UNKNOWN_DIGEST: Final = "sha256:" + "0" * 64
 """The digest of a VM whose image is looked up or pulled when its turn comes."""
+
+
+def check_secrets(spec: ProcessConfig, cwd: str) -> None:
+    """Checks a VM's working directory with `check_ignored_secrets`, unless its sender has."""
+    from maxwell.batch.ignored_secrets import check_ignored_secrets
+
+    if spec.directory_id or spec.guest_folder or spec.is_tenant:
+        return
+    cwd = os.path.realpath(cwd)
+    named = {os.path.realpath(entry.host) for entry in spec.dirs}
+    check_ignored_secrets(
+        Path(cwd),
+        spec.exclude,
+        is_omitted=lambda entry: os.path.join(cwd, entry.path) in named,
+        masked_files=spec.env_files,
+    )
 
 
 def prepare_machine(

@@ -1,0 +1,72 @@
+"""A secret that git ignores is copied nowhere unless the user asks for it. Other files are."""
+
+import pytest
+
+from conformance.deployment import cli
+from maxwell.api.models import Submission
+from maxwell.batch.ignored_secrets import check_ignored_secrets
+from maxwell.client.work_directory import pack_directory
+from maxwell.errors import ConfigError
+from support.vm_files import write_tree
+
+PROVIDER_KEY = "OPENAI_API_KEY=sk-0123456789abcdef\nMODEL=gpt-4.1\n"
+SECRETS = {
+    ".env": "DB_PASSWORD=hunter2\n",
+    "app/.env.local": "DATABASE_URL=postgres://ada:hunter2@db/main\n",
+    "private/deploy.pem": "-----BEGIN PRIVATE KEY-----\nMIIE\n-----END PRIVATE KEY-----\n",
+    "credentials.json": "{}",
+    "secret.txt": "hunter2",
+}
+
+
+@pytest.mark.parametrize("name", SECRETS)
+def test_secret_is_refused_until_it_is_excluded_or_requested(tmp_path, name):
+    write_tree(tmp_path, {name: SECRETS[name], ".git/HEAD": ""})
+    check_ignored_secrets(tmp_path, ())
+    (tmp_path / ".gitignore").write_text(f"# Local\n[\n{name.partition('/')[0]}\n")
+    with pytest.raises(ConfigError, match=f"git ignores: '{name}'"):
+        check_ignored_secrets(tmp_path, ())
+    for pattern in (f"/{name}", f"!/{name}"):
+        check_ignored_secrets(tmp_path, (pattern,))
+
+
+def test_ignore_files_above_and_below_the_directory_apply(tmp_path):
+    tree = {".gitignore": ".env", "job/.env": SECRETS[".env"], "job/a/.gitignore": "*.txt"}
+    write_tree(tmp_path, tree | {"job/a/secret.txt": "hunter2"})
+    with pytest.raises(ConfigError, match=r"'\.env', 'a/secret\.txt'"):
+        check_ignored_secrets(tmp_path / "job", ())
+
+
+def test_ignored_data_settings_and_environments_are_accepted(tmp_path):
+    tree = {
+        ".env": "MODEL=gpt-4.1\nMAX_TOKENS=100\n",
+        "data/tasks.json": '{"password": "hunter2"}',
+        "data/ca.pem": "-----BEGIN CERTIFICATE-----",
+        "secrets.py": "import os",
+        ".venv/lib/site-packages/google/credentials.json": "{}",
+    }
+    write_tree(tmp_path, tree | {".gitignore": "*"})
+    check_ignored_secrets(tmp_path, ())
+
+
+def test_vm_may_have_masked_keys_and_the_variables_that_it_is_given(tmp_path):
+    write_tree(tmp_path, {".gitignore": "*env", ".env": PROVIDER_KEY, "db.env": SECRETS[".env"]})
+    check_ignored_secrets(tmp_path, (), masked_files=[str(tmp_path / "db.env")])
+    with pytest.raises(ConfigError, match=r"ignores: 'db\.env'"):
+        check_ignored_secrets(tmp_path, (), masked_files=[])
+    with pytest.raises(ConfigError, match=r"ignores: '\.env', 'db\.env'"):
+        check_ignored_secrets(tmp_path, ())
+
+
+def test_upload_is_refused(tmp_path):
+    write_tree(tmp_path / "job", SECRETS | {".gitignore": ".env*\nsecret.txt"})
+    work = Submission(process={"vm": True}, folder=str(tmp_path / "job"))
+    with (tmp_path / "tar").open("wb") as out, pytest.raises(ConfigError, match=": 'secret"):
+        pack_directory(work, out)
+
+
+@pytest.mark.slow
+def test_vm_is_refused_before_it_needs_an_image(tmp_path, monkeypatch):
+    monkeypatch.chdir(write_tree(tmp_path / "job", SECRETS | {".gitignore": ".env"}))
+    monkeypatch.setenv("MAXWELL_VM_DIR", str(tmp_path / "vm"))
+    assert "secrets that git ignores: '.env'" in cli("run", "--vm", "--", "cat", ".env").err
