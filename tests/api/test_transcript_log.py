@@ -11,11 +11,11 @@ import pytest
 from gateway.transcripts import frame_of
 from maxwell.api.transcript_log import DAMAGED, body_value, read_transcript
 from maxwell.engine.core.transcript_writer import TranscriptWriter
-from maxwell.gateway.worker.transcripts.encoder import TranscriptEncoder
 from maxwell.observe.transcript_turns import turns
 from maxwell.records import transcript_format
 from maxwell.records.call_list import CallGap
 from maxwell.records.transcript import Exchange
+from maxwell.records.transcript_encoder import TranscriptEncoder
 from maxwell.records.transcript_format import Copies, Entry, Facts, Record
 from maxwell.util.zstd import zstd
 

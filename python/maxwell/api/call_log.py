@@ -41,6 +41,8 @@ def encode_event(event: CallEvent, fields: Mapping[str, object]) -> dict[int, by
     call = call_of_event(fields, _StoredCall)
     if not call.started_unix_ns:
         call = msgspec.structs.replace(call, started_unix_ns=event.unix_ns)
+    if event.is_judge:
+        call = msgspec.structs.replace(call, is_judge=True)
     contents = {event.process_number: encode_step(event.process_number, call)}
     if event.owner:
         call = msgspec.structs.replace(call, sandbox=unqualified_name(event.process))

@@ -117,7 +117,7 @@ class LogSplitter:
         """Takes in the next frames, including empty ones."""
         for stream, data in frames:
             self._size_bytes += len(data)
-            self._has_judge_started |= self._was_judged and _is_judge_start(stream, data)
+            self._has_judge_started |= self._was_judged and is_judge_start(stream, data)
             if stream == NOTE and not self._has_judge_started:
                 self._answer.add_note(data)
             if stream != STDOUT:
@@ -149,7 +149,7 @@ class LogSplitter:
 
 def _separate(log: list[_Frame]) -> tuple[list[_Frame], list[_Frame]]:
     """Returns the frames of the command, and those of its latest judge."""
-    starts = [place for place, frame in enumerate(log) if _is_judge_start(*frame)]
+    starts = [place for place, frame in enumerate(log) if is_judge_start(*frame)]
     if starts:
         return log[: starts[0]], log[starts[-1] + 1 :]
     # The judge was silent, rotation has deleted its start, or an earlier release wrote the log.
@@ -161,7 +161,7 @@ def _separate(log: list[_Frame]) -> tuple[list[_Frame], list[_Frame]]:
     return command, rest
 
 
-def _is_judge_start(stream: int, data: bytes) -> bool:
+def is_judge_start(stream: int, data: bytes) -> bool:
     return stream == STDERR and (data == JUDGE_START or _NOTICE.fullmatch(data) is not None)
 
 

@@ -9,6 +9,7 @@ import msgspec
 from maxwell.audit.score_tally import Tally
 from maxwell.records.code_versions import BatchCode
 from maxwell.records.pick import Pick
+from maxwell.records.withheld import Withheld
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -78,6 +79,8 @@ class Audit(msgspec.Struct, kw_only=True):
     """Set if a batch has a signed score, and passed the audit."""
     unchecked: list[str] = []
     """The paths in a batch's run directory that no signature covers."""
+    withheld: Withheld | None = None
+    """What a shared copy leaves out; None for any other directory."""
     notes: list[str] = []
     """Prose on what the audit does not show."""
     receipt_credits: dict[str, int] = {}

@@ -32,6 +32,7 @@ from maxwell.records.run_directory import BATCH_FILE, HISTORY_FILE, STATUS_FILE,
 from maxwell.records.run_files import RunFiles
 from maxwell.records.segments import list_segments
 from maxwell.records.task_results import Task
+from maxwell.records.withheld import Withheld
 from maxwell.units import NS_PER_S
 from maxwell.version import __version__
 
@@ -89,6 +90,12 @@ class _Status(msgspec.Struct, frozen=True):
     process: _Batch
 
 
+class _Copy(msgspec.Struct, frozen=True):
+    """The part of a status that only a shared copy has."""
+
+    withheld: Withheld | None = None
+
+
 def is_batch_directory(path: Path) -> bool:
     """Returns whether a directory has the saved state of a batch, or its signed score."""
     return bool(list_segments(path / RECORDS_PATH)) or (path / SCORE_FILE).exists()
@@ -108,11 +115,13 @@ def audit_batch(
         BadReceipt: on the first violation.
         ConfigError: if `tasks` cannot be read, or the run has no signed tasks to compare it with.
     """
-    if not list(files_below(path, [RECORDS_PATH])):  # This also refuses links and special files.
-        raise ChangedFile.at(RECORDS_PATH, "is missing")
-    has_score = audit_records(path / RECORDS_PATH, audit, key=key, since=since)
     with RunFiles(path) as files:
-        if (statement := read_score_file(files)) is not None:
+        if list(files_below(path, [RECORDS_PATH])):  # This also refuses links and special files.
+            has_score = audit_records(path / RECORDS_PATH, audit, key=key, since=since)
+            statement = read_score_file(files)
+        else:
+            has_score, statement = True, _statement_of_copy(files, audit, key=key, since=since)
+        if statement is not None:
             _audit_score(files, statement, audit)
         elif has_score:
             raise missing_score()
@@ -121,6 +130,26 @@ def audit_batch(
             audit.notes.append(UNSIGNED_NOTE)
         if tasks is not None:
             _audit_task_list(files, tasks, audit)
+
+
+def _statement_of_copy(
+    files: RunFiles, audit: Audit, *, key: bytes | None, since: Checkpoint | None
+) -> ScoreStatement:
+    """Only a shared copy has no records, and then its statement lists none."""
+    statement = read_score_file(files)
+    if statement is None or any(one.path.startswith(f"{RECORDS_PATH}/") for one in statement.files):
+        raise ChangedFile.at(RECORDS_PATH, "is missing")
+    if since is not None:
+        raise ConfigError(
+            f"checkpoints require a node's records, but {files.path} is a shared copy",
+            code="MX1002",
+        )
+    audit.key = format_public_key(statement.public_key)
+    if key not in (None, statement.public_key):
+        expected = format_public_key(key or b"")
+        raise BadReceipt(f"{SCORE_FILE} was signed with {audit.key}, not {expected}", code="MX1605")
+    audit.checks.append(audit.key_check())
+    return statement
 
 
 def no_signed_tasks(path: Path) -> ConfigError:
@@ -138,7 +167,8 @@ def _audit_task_list(files: RunFiles, tasks: Path, audit: Audit) -> None:
     if score is None:
         raise no_signed_tasks(files.path)
     is_exact = _decoded(files, STATUS_FILE, _Status).process.batch.has_exact_values
-    audit.checks.append(check_task_list(tasks, score, partial(_tasks, files), is_exact=is_exact))
+    withheld, signed = audit.withheld or Withheld(), partial(_tasks, files)
+    audit.checks.append(check_task_list(tasks, score, signed, withheld, is_exact=is_exact))
     audit.score = score
 
 
@@ -146,13 +176,22 @@ def _audit_score(files: RunFiles, statement: ScoreStatement, audit: Audit) -> No
     if (signer := format_public_key(statement.public_key)) != audit.key:
         raise BadReceipt(f"{SCORE_FILE} was signed with {signer}, not {audit.key}", code="MX1605")
     check_signed_run(files, statement)
-    audit.checks.append(
-        Check("files", f"{len(statement.files):,} results, logs and records match {SCORE_FILE}")
+    audit.withheld = (
+        _decoded(files, STATUS_FILE, _Copy).withheld if _has_status(statement) else None
     )
+    kinds = "results and logs" if audit.withheld else "results, logs and records"
+    audit.checks.append(Check("files", f"{len(statement.files):,} {kinds} match {SCORE_FILE}"))
     if statement.totals is not None:
         audit.score = _recomputed(files, statement, statement.totals, audit)
     audit.unchecked = other_paths(files.path, [SCORE_FILE, *COVERED_PATHS])
+    if audit.withheld is not None:
+        parts = filter(None, (audit.withheld.text, "the node's receipts"))
+        audit.notes.append(f"this shared copy withholds {', and '.join(parts)}")
     audit.notes.append(LIMIT_NOTE)
+
+
+def _has_status(statement: ScoreStatement) -> bool:
+    return any(file.path == STATUS_FILE for file in statement.files)
 
 
 def missing_score() -> BadReceipt:

@@ -18,7 +18,7 @@ SECRET_VALUE: Final = re.compile(
 """Matches a URL or a connection string with credentials, and most providers' and private keys."""
 
 REDACTED: Final = "***"
-_SECRET_LENGTH_MIN: Final = 7
+SECRET_LENGTH_MIN: Final = 7
 """Shorter keys are placeholders such as `ollama`, which are also ordinary words."""
 SECRET_FORMS: Final = re.compile(
     r"""
@@ -59,7 +59,7 @@ def secret_variables(variables: Iterable[tuple[str, str]]) -> list[tuple[str, st
     return [
         (name, value)
         for name, value in variables
-        if len(value) >= _SECRET_LENGTH_MIN and not _REFERENCE.fullmatch(value)
+        if len(value) >= SECRET_LENGTH_MIN and not _REFERENCE.fullmatch(value)
         if SECRET_NAME.search(name) or SECRET_VALUE.search(value)
     ]
 

@@ -8,16 +8,12 @@ from typing import TYPE_CHECKING
 
 import click
 
-from maxwell.batch.redaction import secret_variables
 from maxwell.cli.options.output_flags import Settings
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.errors import ConfigError
-from maxwell.observe.pages.assembly import script_json
-from maxwell.records.run_directory import HISTORY_FILE
-from maxwell.records.run_files import RunFiles
+from maxwell.observe.call_table import escaped
 from maxwell.runs.page.document import report_page
-from maxwell.runs.page.excerpts import encodable
-from maxwell.runs.results import RECORD_BYTES_MAX
+from maxwell.runs.publishing.sources import publication_of
 from maxwell.units import format_bytes
 from maxwell.util.user_file_io import write_file
 
@@ -37,9 +33,11 @@ def write_page(
     *,
     run: Path | None,
     by: Sequence[str],
+    with_judge: bool,
 ) -> None:
-    """Writes a batch's report, and warns of what it reveals or leaves out."""
-    page = report_page(batch, status, tasks, history=_history(run), run=_shown_path(run), by=by)
+    """Writes a batch's report, and says what it leaves out."""
+    publication = publication_of(batch, status, run, with_judge=with_judge)
+    page = report_page(batch, publication, tasks, run=_shown_path(run), by=by)
     try:
         write_file(path, page.html)
     except OSError as error:
@@ -50,11 +48,11 @@ def write_page(
         ) from error
     if not click.get_current_context().ensure_object(Settings).quiet:
         print_note(f"maxwell: wrote {path} ({format_bytes(len(page.html))})")
-    for notice in page.notices:
+        if withheld := publication.withheld.text:
+            advice = "" if with_judge else "; --with-judge includes them"
+            print_note(f"maxwell: the page withholds {escaped(withheld)}{advice}")
+    for notice in page.omissions:
         print_warning(notice)
-    for name, value in secret_variables(os.environ.items()):
-        if script_json(encodable(value))[1:-1].encode() in page.html:
-            print_warning(f"the page contains the value of {name}; do not publish it")
 
 
 def _shown_path(run: Path | None) -> str:
@@ -63,10 +61,3 @@ def _shown_path(run: Path | None) -> str:
         return ""
     path = Path(os.path.relpath(run))
     return "DIR" if os.pardir in path.parts else str(path)
-
-
-def _history(run: Path | None) -> bytes | None:
-    if run is None:
-        return None
-    with RunFiles(run) as files:
-        return files.read(HISTORY_FILE, RECORD_BYTES_MAX)

@@ -5,24 +5,50 @@ from __future__ import annotations
 import shlex
 from typing import TYPE_CHECKING
 
-from maxwell.cli.daemon_connection import reading_run
+import click
+
+from maxwell.audit.signed_files import SCORE_FILE
+from maxwell.cli.daemon_connection import connect, reading_run
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.errors import ConfigError
+from maxwell.observe.call_table import escaped
 from maxwell.runs.saved_run import SavedRun
-from maxwell.runs.share import share_run
+from maxwell.runs.share import share_batch, share_run
 
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from maxwell.audit.result import Audit
 
-def write_shared_copy(run: Path | None, node: str | None, name: str | None, target: Path) -> None:
-    """Copies a saved run, and says what the copy reveals and how to verify it."""
-    if run is None:
-        raise ConfigError(
-            "--share requires --run DIR: a batch on a long-running node has no signed score",
-            code="MX1009",
-            hint="run the batch with `maxwell run --tasks`, or export it with --csv",
-        )
+
+def write_shared_copy(
+    run: Path | None, node: str | None, name: str | None, target: Path, *, with_judge: bool
+) -> None:
+    """Copies a saved run or a finished batch, and says what the copy lacks and how to verify it."""
+    if run is not None:
+        audit = _share_run(run, node, name, target, with_judge=with_judge)
+    elif name is not None:
+        with connect(node) as client:
+            audit = share_batch(client, name, target, with_judge=with_judge)
+    else:
+        raise click.UsageError("--share requires BATCH or --run")
+    if audit.withheld is not None and audit.withheld.text:
+        advice = "" if with_judge else "; --with-judge includes them"
+        print_note(f"maxwell: the copy withholds {escaped(audit.withheld.text)}{advice}")
+    if audit.score is not None and audit.score.is_partial:
+        print_note("maxwell: its table is partial, because of --pick; reports and audits say so")
+    if (target / SCORE_FILE).exists():
+        command = shlex.join(["maxwell", "audit", str(target), "--key", str(audit.key)])
+        print_note(f"maxwell: wrote {target}; others can verify its score with `{command}`")
+    else:
+        resume = shlex.join(["maxwell", "resume", "--run", str(run)])
+        print_warning(f"the score is unsigned; `{resume}` signs it, but also runs unfinished tasks")
+        print_note(f"maxwell: wrote {target}")
+
+
+def _share_run(
+    run: Path, node: str | None, name: str | None, target: Path, *, with_judge: bool
+) -> Audit:
     with reading_run(run, node) as saved:
         if not isinstance(saved, SavedRun):
             raise ConfigError(
@@ -32,17 +58,4 @@ def write_shared_copy(run: Path | None, node: str | None, name: str | None, targ
             )
         if name not in (None, saved.name):
             raise ConfigError(f"--share copies all of {saved.name!r}, not {name!r}", code="MX1009")
-        copy = share_run(saved, target)
-    if copy.disclosure:
-        print_warning(f"the copy contains {copy.disclosure}")
-    for secret, path in copy.leaks.items():
-        print_warning(f"{target / path} contains {secret}; do not publish the copy")
-    if copy.audit.score is not None and copy.audit.score.is_partial:
-        print_note("maxwell: its table is partial, because of --pick; reports and audits say so")
-    if copy.is_signed:
-        audit = shlex.join(["maxwell", "audit", str(target), "--key", str(copy.audit.key)])
-        print_note(f"maxwell: wrote {target}; others can verify its score with `{audit}`")
-    else:
-        resume = shlex.join(["maxwell", "resume", "--run", str(run)])
-        print_warning(f"the score is unsigned; `{resume}` signs it, but also runs unfinished tasks")
-        print_note(f"maxwell: wrote {target}")
+        return share_run(saved, run, target, with_judge=with_judge)

@@ -34,6 +34,7 @@ class CallEvent(msgspec.Struct, frozen=True, array_like=True):
     owner: str = ""
     """The job whose bill includes the call, if the process is one of its sandboxes."""
     owner_number: int = 0
+    is_judge: bool = False
 
     def fields(self) -> dict[str, object]:
         """Returns the fields of the event."""

@@ -100,6 +100,8 @@ class ModelCall(msgspec.Struct, frozen=True, kw_only=True, tag="call", tag_field
     """The estimated saving or loss that `--discount cache` would have made, if it is not set."""
     reached_own_max: bool = False
     """Whether the response hit the output maximum that the program itself had requested."""
+    is_judge: bool = False
+    """Whether the job's judge made the call. Releases up to 0.6.0 did not record it."""
 
     def __hash__(self) -> int:
         return hash((self.job, self.start_id, self.number, self.started_unix_ns, self.unfinished))

@@ -36,6 +36,7 @@ from maxwell.records.export_files import (
     SOLVED_PLOT_FILE,
     STAGING_DIR,
 )
+from maxwell.records.list_digest import describe_tasks
 from maxwell.records.run_directory import (
     HISTORY_FILE,
     JOBS_FILE,
@@ -46,7 +47,6 @@ from maxwell.records.run_directory import (
 )
 from maxwell.records.run_files import RunFiles
 from maxwell.runs.command_redaction import CommandRedaction
-from maxwell.runs.history import describe_tasks
 from maxwell.runs.job_lines import write_jobs
 from maxwell.runs.results import RECORD_BYTES_MAX, NoResults
 from maxwell.runs.saved_outputs import with_outputs
@@ -193,6 +193,7 @@ def _write_batch(source: ExportSource, progress: BatchProgress, staged: StagedFi
                 yield [task.values[column] for column in progress.columns]
 
     task_list = describe_tasks(progress.columns, written_rows())
+    whole_sha256 = status.withheld and status.withheld.list_sha256
     with default_plot_settings():
         staged.write(SOLVED_PLOT_FILE, solved_svg(progress))
         if variants is not None:
@@ -200,7 +201,7 @@ def _write_batch(source: ExportSource, progress: BatchProgress, staged: StagedFi
             staged.write(COMPARISON_PLOT_FILE, comparison_svg(comparison))
     return BatchTotals(
         tasks=progress.count,
-        tasks_digest=bytes.fromhex(str(task_list["sha256"])),
+        tasks_digest=bytes.fromhex(whole_sha256 or str(task_list["sha256"])),
         varied=tuple(varied_names(progress.vary)),
         solved=progress.score_counts["solved"],
         unsolved=progress.score_counts["unsolved"],

@@ -5,7 +5,6 @@ The original is part of the run's signed settings, and `history.json` is a copy.
 
 from __future__ import annotations
 
-import hashlib
 import json
 import os
 from datetime import UTC, datetime
@@ -15,11 +14,13 @@ from maxwell.batch.redaction import Redactor
 from maxwell.client.sync import SyncNode
 from maxwell.config.job_options import JOB_OPTIONS, LIMITS
 from maxwell.errors import MaxwellError
+from maxwell.records.list_digest import describe_tasks
 from maxwell.runs.functions.store import RunFunctions, functions_of
+from maxwell.runs.publishing.terms import record_terms
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from maxwell.api.models import Submission
     from maxwell.client.sync import SyncProcess
@@ -40,11 +41,13 @@ class RecordingNode(SyncNode):
         super().__init__(state.address)
         self._runs: list[dict[str, Any]] = json.loads(history)["runs"] if history else []
         self._store = store
+        self._run = state.path.parent
         self.functions = RunFunctions(state.path, self)
 
     def send(self, work: Submission) -> list[SyncProcess]:
         """Records a run before its first job can start, and takes that back if none will."""
         work = self.functions.attach(work)
+        record_terms(self._run, work)
         earlier = self._runs
         self._record([*earlier, describe_run(work) | {"tasks": self._tasks(work)}])
         try:
@@ -73,9 +76,14 @@ class RecordingNode(SyncNode):
         return describe_tasks(columns, rows)
 
     def _record(self, runs: list[dict[str, Any]]) -> None:
-        text = json.dumps({"schema": _SCHEMA, "runs": runs}, indent=2, ensure_ascii=False)
-        self._store(f"{text}\n".encode(errors="backslashreplace").decode())
+        self._store(history_text(runs))
         self._runs = runs
+
+
+def history_text(runs: list[dict[str, Any]]) -> str:
+    """Returns the content of `history.json`."""
+    text = json.dumps({"schema": _SCHEMA, "runs": runs}, indent=2, ensure_ascii=False)
+    return f"{text}\n".encode(errors="backslashreplace").decode()
 
 
 def describe_run(work: Submission) -> dict[str, object]:
@@ -102,20 +110,6 @@ def describe_run(work: Submission) -> dict[str, object]:
             for role, function in functions.items()
         }
     return entry
-
-
-def describe_tasks(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> dict[str, object]:
-    """Identifies a task list without its values, whatever the format of its file."""
-    digest = hashlib.sha256(_json_line(columns))
-    count = 0
-    for row in rows:
-        digest.update(_json_line(row))
-        count += 1
-    return {"count": count, "sha256": digest.hexdigest()}
-
-
-def _json_line(values: Sequence[str]) -> bytes:
-    return f"{json.dumps(values)}\n".encode()
 
 
 def _action(work: Submission) -> str:

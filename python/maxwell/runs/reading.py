@@ -52,6 +52,8 @@ def read_run(path: Path, observer: RunObserver | None = None) -> Generator[NodeV
     observer.opened(path, None)
     try:
         with _readable(run_dir, file) as directory, SavedRun(directory) as saved:
+            if (withheld := saved.status.withheld) and withheld.text:
+                observer.note(f"this shared copy withholds {withheld.text}")
             yield saved
     except _INCONSISTENCIES as error:
         if _is_as_signed(path):  # Then the fault is Maxwell's.

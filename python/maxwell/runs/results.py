@@ -9,6 +9,7 @@ import msgspec
 from maxwell.api.models import Process
 from maxwell.errors import ConfigError
 from maxwell.records.judging import KeptAttempt
+from maxwell.records.withheld import Withheld
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -32,6 +33,7 @@ class RunStatus(msgspec.Struct, frozen=True, kw_only=True, tag_field="schema", t
         saved_at: the time in UTC, ISO 8601.
         version: that of the Maxwell that saved it.
         sizes: the bytes of each other file, which reveal a truncated or mixed copy.
+        withheld: what a shared copy lacks; None in a run's own directory.
     """
 
     process: Process
@@ -39,6 +41,7 @@ class RunStatus(msgspec.Struct, frozen=True, kw_only=True, tag_field="schema", t
     saved_at: str = ""
     version: str = ""
     sizes: dict[str, int] = {}
+    withheld: Withheld | None = None
 
 
 class _OutputSize(msgspec.Struct):

@@ -215,8 +215,16 @@ class SavedProcess:
             except (ValueError, RecursionError, msgspec.MsgspecError) as error:
                 raise self.node.files.error("", f"the record of {self.name!r}: {error}") from error
 
+        if bytes(self._latest.record) == b"null":  # A node's copy has only the status.
+            return _outcome_text(self._latest.process)
         text = explain_process(decoded(self._latest))
         if (kept := self._latest.kept) is None:
             return text
         attempts = (decoded(job) for job in self._jobs if job.process.pid == kept.pid)
         return text + explain_kept_attempt(kept, next(attempts, None))
+
+
+def _outcome_text(job: Process) -> str:
+    from maxwell.observe.call_table import escaped
+
+    return f"{job.name} {job.outcome}: {escaped(job.reason or job.cause or '')}\n"

@@ -1,8 +1,6 @@
-"""Writes the copy of a saved run that `maxwell report --share` gives to others.
+"""Makes the copy of a run, or of a batch on a node, that `maxwell report --share` gives to others.
 
-The copy has only the files that the signed score covers, unchanged, so it passes the same audit.
-They were written without secrets in commands, and none of them is a database, an environment or a
-pickle.
+The copy is signed anew, so only the holder of the key that signed its source can make it.
 """
 
 from __future__ import annotations
@@ -11,140 +9,170 @@ import os
 import secrets
 import shlex
 import shutil
-from typing import TYPE_CHECKING, Final, NamedTuple
+import tarfile
+from contextlib import closing, contextmanager
+from http.client import HTTPException
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from maxwell.audit.run import audit_folder
-from maxwell.audit.signed_files import COVERED_PATHS, SCORE_FILE, files_below
-from maxwell.batch.redaction import secret_variables
-from maxwell.errors import BadReceipt, ConfigError
-from maxwell.records.batch_run import BatchRunFile
-from maxwell.records.run_directory import BATCH_FILE, HISTORY_FILE, NODE_DIR, SAVED_DIR, TYPES_FILE
-from maxwell.runs.disclosure import disclosure_text
-from maxwell.runs.page.settings import BatchSettings
-from maxwell.runs.result_writer import write_results
-from maxwell.runs.results import RECORD_BYTES_MAX
+from maxwell.audit.signed_files import RECORDS_PATH, files_below
+from maxwell.audit.verify_score import UNSIGNED_NOTE
+from maxwell.client.requests import process_path
+from maxwell.errors import BadReceipt, ConfigError, NodeError
+from maxwell.receipts.key import format_public_key, key_path, node_signer
+from maxwell.records.run_directory import NODE_DIR, SAVED_DIR, TYPES_FILE
+from maxwell.runs.functions.columns import Column
+from maxwell.runs.publishing.copy import require_clean_copy, write_copy
+from maxwell.runs.publishing.node_batch import NodeBatch
+from maxwell.runs.publishing.publication import Publication
+from maxwell.runs.publishing.sources import publication_of
+from maxwell.runs.publishing.terms import node_terms
+from maxwell.runs.saved_run import SavedRun
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Generator
     from pathlib import Path
 
-    from maxwell.api.models import Process
     from maxwell.audit.result import Audit
-    from maxwell.runs.saved_run import SavedRun
+    from maxwell.client.sync import SyncNode
+    from maxwell.receipts.cose import Signer
 
-_GIT_FILES: Final = {".gitattributes": b"* -text -filter\n", ".gitignore": b"!*\n"}
-"""Keep git from converting line ends, and from leaving out files such as `*.log`."""
-_CHUNK_BYTES: Final = 1 << 20
-
-
-class SharedCopy(NamedTuple):
-    """What the user should know before passing a copy on."""
-
-    audit: Audit
-    is_signed: bool
-    disclosure: str
-    """See `disclosure_text`."""
-    leaks: dict[str, str]
-    """For each known secret that the copy has, its description and the first such file."""
+_FILE_BYTES_MAX: Final = 128 << 20
+"""Above the limits of a run's column types, and of a segment of its records."""
 
 
-def share_run(run: SavedRun, target: Path) -> SharedCopy:
-    """Writes a copy to a new or empty directory, unless it would fail its audit.
+def share_run(run: SavedRun, path: Path, target: Path, *, with_judge: bool) -> Audit:
+    """Writes a copy of the run in `path` to a new or empty directory, and returns its audit.
 
     Raises:
-        ConfigError: the directory is in use or cannot be written.
+        ConfigError: the directory is in use, another key has signed the run, or the copy would
+            have a secret.
         BadReceipt: the run has been changed since it was signed.
     """
-    _require_unused(run.files.path, target)
-    history = run.files.read(HISTORY_FILE, RECORD_BYTES_MAX)
+    own_directories = (path.resolve() / name for name in (NODE_DIR, SAVED_DIR))
+    if any(map(target.resolve().is_relative_to, own_directories)):
+        raise _in_use(target)
+    with _new_directory(target) as directory:
+        signer = _signer(path, _passed_audit(path, str(path)))
+        publication = _publication(run, path, with_judge=with_judge)
+        _copy_types(run, publication, directory)
+        if signer is None:
+            _copy_records(run, publication, directory)
+        write_copy(run, publication, directory, signer)
+        return _passed_audit(directory, "the copy")
+
+
+def share_batch(node: SyncNode, name: str, target: Path, *, with_judge: bool) -> Audit:
+    """Like `share_run`, for the copy that the node of a finished batch makes and signs."""
+    with _new_directory(target) as directory:
+        route = process_path(name, "/copy?with_judge=1" if with_judge else "/copy")
+        try:
+            with node.opened("GET", route) as body, tarfile.open(fileobj=body, mode="r|") as tar:
+                _unpack(tar, directory)
+        except (tarfile.TarError, HTTPException) as error:
+            raise NodeError(f"the copy of {name!r} broke off: {error}", code="MX2001") from error
+        audit = _passed_audit(directory, "the copy")
+        with SavedRun(directory) as copy:  # The node has not seen this shell's secrets.
+            require_clean_copy(copy, _publication(copy, directory, with_judge=True))
+        return audit
+
+
+def write_batch_copy(node: SyncNode, name: str, directory: Path, *, with_judge: bool) -> None:
+    """Writes what `share_batch` receives to an empty directory. It needs the key of `node`."""
+    with closing(NodeBatch(node, name)) as batch:
+        publication = Publication(
+            batch.status.process,
+            batch.tasks(),
+            node_terms(node, name),
+            batch.history(),
+            with_judge=with_judge,
+        )
+        write_copy(batch, publication, directory, node_signer())
+        batch.require_unchanged()
+
+
+def _unpack(archive: tarfile.TarFile, directory: Path) -> None:
+    """Creates only regular files, and only below `directory`."""
+    for member in archive:
+        source = archive.extractfile(member) if member.isreg() else None
+        if source is None or not {"", ".", ".."}.isdisjoint(member.name.split("/")):
+            raise tarfile.ReadError(f"unexpected entry {member.name!r}")
+        (directory / member.name).parent.mkdir(parents=True, exist_ok=True)
+        with (directory / member.name).open("xb") as file:
+            shutil.copyfileobj(source, file)
+
+
+def _publication(run: SavedRun, path: Path, *, with_judge: bool) -> Publication:
+    return publication_of(run.process(run.name), run.status.process, path, with_judge=with_judge)
+
+
+@contextmanager
+def _new_directory(target: Path) -> Generator[Path]:
+    """Yields a directory that becomes `target` unless an error occurs."""
     real_target = target.resolve()
     partial = real_target.with_name(f".maxwell-{secrets.token_hex(8)}")
     try:
+        if real_target.exists() and os.listdir(real_target):
+            raise _in_use(target)
         partial.mkdir(parents=True)
-        _copy_files(run, partial)
-        audit = audit_folder(partial)
-        if audit.violation is not None:
-            raise BadReceipt(
-                f"{run.files.path} fails its audit: {audit.violation.message}",
-                code=audit.violation.code,
-                hint=f"run `maxwell explain {audit.violation.code}` for possible causes",
-            )
-        copy = SharedCopy(
-            audit=audit,
-            is_signed=(partial / SCORE_FILE).exists(),
-            disclosure=_disclosure(history, run.status.process),
-            leaks=_find_leaks(partial, _known_secrets(history, run.status.process)),
-        )
+        yield partial
         partial.replace(real_target)
     except OSError as error:
         raise ConfigError(f"failed to write {target}: {error.strerror}") from error
     finally:
         shutil.rmtree(partial, ignore_errors=True)
-    return copy
 
 
-def _require_unused(source: Path, target: Path) -> None:
-    try:
-        is_used = bool(os.listdir(target))
-    except FileNotFoundError:
-        is_used = False
-    except OSError as error:
-        raise ConfigError(f"failed to write {target}: {error.strerror}") from error
-    own_directories = (source.resolve() / name for name in (NODE_DIR, SAVED_DIR))
-    if is_used or any(map(target.resolve().is_relative_to, own_directories)):
-        raise ConfigError(
-            f"--share needs a new or empty directory, but {shlex.quote(str(target))} is in use",
-            code="MX1020",
-            hint="choose another one",
+def _in_use(target: Path) -> ConfigError:
+    return ConfigError(
+        f"--share needs a new or empty directory, but {shlex.quote(str(target))} is in use",
+        code="MX1020",
+        hint="choose another one",
+    )
+
+
+def _passed_audit(path: Path, what: str) -> Audit:
+    audit = audit_folder(path)
+    if audit.violation is not None:
+        raise BadReceipt(
+            f"{what} fails its audit: {audit.violation.message}",
+            code=audit.violation.code,
+            hint=f"run `maxwell explain {audit.violation.code}` for possible causes",
         )
+    return audit
 
 
-def _copy_files(run: SavedRun, target: Path) -> None:
-    for path in files_below(run.files.path, [SCORE_FILE, TYPES_FILE, *COVERED_PATHS]):
-        (target / path).parent.mkdir(parents=True, exist_ok=True)
-        with run.files.require(path) as source, (target / path).open("xb") as copy:
-            shutil.copyfileobj(source, copy)
-    if run.is_derived:
-        write_results(run.files.path / NODE_DIR, run.name, target)
-    marker = BatchRunFile(run.name, is_single=not run.status.process.batch)
-    (target / BATCH_FILE).write_bytes(msgspec.json.encode(marker) + b"\n")
-    for name, content in _GIT_FILES.items():
-        (target / name).write_bytes(content)
+def _signer(path: Path, audit: Audit) -> Signer | None:
+    """Returns None for a run whose results are unsigned. A copy must not make them look signed."""
+    if UNSIGNED_NOTE in audit.notes:
+        return None
+    if key_path().exists() and format_public_key((signer := node_signer()).public_key) == audit.key:
+        return signer
+    raise ConfigError(
+        f"--share signs the copy, so it needs the key that signed {path}, {audit.key}",
+        code="MX1601",
+        hint="ask the run's owner for a copy; one that you have received can be passed on as it is",
+    )
 
 
-def _disclosure(history: bytes | None, status: Process) -> str:
-    text = disclosure_text(history, status.batch or None)
-    if history is None and not text:  # Release 0.4.0 did not record whether it had a judge.
-        return "the output of its judge, if it had one"
-    return text
+def _copy_types(run: SavedRun, publication: Publication, directory: Path) -> None:
+    progress = publication.status.batch
+    if not (progress and (data := run.files.read(TYPES_FILE, _FILE_BYTES_MAX))):
+        return
+    try:
+        columns = msgspec.json.decode(data, type=list[Column])
+    except (ValueError, RecursionError) as error:
+        raise run.files.error(TYPES_FILE, error) from error
+    kept = msgspec.to_builtins([column for column in columns if column.name in progress.columns])
+    (directory / TYPES_FILE).write_bytes(msgspec.json.encode(publication.masker.record(kept)))
 
 
-def _known_secrets(history: bytes | None, status: Process) -> dict[bytes, str]:
-    """Describes this process's secret variables, and the batch's values that its history hides."""
-    known = {value: f"the value of {name}" for name, value in secret_variables(os.environ.items())}
-    if progress := status.batch:
-        settings = BatchSettings(status, history)
-        options = {
-            "--vary": [value for values in progress.vary.values() for value in values],
-            "--escalate": [step.value for step in progress.steps],
-        }
-        for option, values in options.items():
-            for value in values:
-                if settings.value(value) != value:
-                    known.setdefault(value, f"a value of {option} that looks like a secret")
-    return {os.fsencode(value): description for value, description in known.items()}
-
-
-def _find_leaks(directory: Path, values: Mapping[bytes, str]) -> dict[str, str]:
-    """Looks for secrets in results and output, which cannot be redacted once they are signed."""
-    overlap = max(map(len, values), default=0)
-    leaks: dict[str, str] = {}
-    for path in sorted(files_below(directory, COVERED_PATHS)) if values else ():
-        with (directory / path).open("rb") as file:
-            text = b""
-            while chunk := file.read(_CHUNK_BYTES):
-                text = text[-overlap:] + chunk
-                leaks = {name: path for value, name in values.items() if value in text} | leaks
-    return leaks
+def _copy_records(run: SavedRun, publication: Publication, directory: Path) -> None:
+    """Copies the receipts, which are all that an audit of an unsigned score can check."""
+    for path in files_below(run.files.path, [RECORDS_PATH]):
+        data = run.files.read(path, _FILE_BYTES_MAX) or b""
+        publication.masker.require_clean(data, path)
+        (directory / path).parent.mkdir(parents=True, exist_ok=True)
+        (directory / path).write_bytes(data)

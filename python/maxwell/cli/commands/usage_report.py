@@ -67,7 +67,12 @@ if TYPE_CHECKING:
     "--share",
     type=click.Path(path_type=Path),
     metavar="DIR",
-    help="Write a copy of a saved run that others can read and audit, without its environment.",
+    help="Write a copy of a run or a batch that others can read and audit, without its secrets.",
+)
+@click.option(
+    "--with-judge",
+    is_flag=True,
+    help="With --html or --share, include judge-only columns, and the judge's output and calls.",
 )
 @click.option(
     "--local",
@@ -87,6 +92,7 @@ def command(
     csv: bool,
     html: Path | None,
     share: Path | None,
+    with_judge: bool,
     local: bool,
     json: bool,
     run: Path | None,
@@ -116,6 +122,8 @@ def command(
         raise click.UsageError("--html cannot be used with --csv or --json")
     if (target := html or share) is not None:
         check_outside_runs(target)
+    elif with_judge:
+        raise click.UsageError("--with-judge requires --html or --share")
     if share is not None:
         from maxwell.cli.shared_copy import write_shared_copy
 
@@ -123,7 +131,7 @@ def command(
         for option in ("since", "until", "by", "csv", "html", "local", "json"):
             if source(option) is not ParameterSource.DEFAULT:
                 raise click.UsageError(f"--share and --{option} cannot be used together")
-        write_shared_copy(run, node, batch, share)
+        write_shared_copy(run, node, batch, share, with_judge=with_judge)
         return 0
     if run is not None:
         batch = batch or batch_name(run, node)
@@ -134,7 +142,7 @@ def command(
                 raise click.UsageError(f"--{option} does not apply to a batch")
         with connect(node) if run is None else reading_run(run, node) as client:
             if html is not None:
-                _write_page(client.process(batch), html, run=run, by=by)
+                _write_page(client.process(batch), html, run=run, by=by, with_judge=with_judge)
             elif by:
                 _print_comparison(client.process(batch).compare(*by), csv=csv, json=json)
             else:
@@ -228,13 +236,18 @@ def _print_pick(comparison: Comparison | None) -> None:
             print_note(f"maxwell: {line}")
 
 
-def _write_page(batch: ProcessView, path: Path, *, run: Path | None, by: tuple[str, ...]) -> None:
+def _write_page(
+    batch: ProcessView, path: Path, *, run: Path | None, by: tuple[str, ...], with_judge: bool
+) -> None:
     from maxwell.cli.report_page import write_page
     from maxwell.runs.exported_tasks import exported_tasks
+    from maxwell.runs.page.task_list import RUNS_MAX
 
     status, progress = _batch_status(batch)
-    tasks = _all_tasks(exported_tasks(batch), batch.name, progress.count)
-    write_page(path, batch, status, tasks, run=run, by=by)
+    # The page of a larger batch reads the outputs of only the tasks that it lists.
+    rows = exported_tasks(batch) if progress.count <= RUNS_MAX else batch.tasks()
+    tasks = _all_tasks(rows, batch.name, progress.count)
+    write_page(path, batch, status, tasks, run=run, by=by, with_judge=with_judge)
 
 
 def _batch_status(batch: ProcessView) -> tuple[Process, BatchProgress]:

@@ -76,6 +76,8 @@ class HomeForwarder:
             Route(_SUBMIT_PATH, self._submit, methods=["POST"]),
             Route(f"{_SUBMIT_PATH}/{{name}}/stdin", self._stdin, methods=["POST"]),
             Route(f"{_SUBMIT_PATH}/{{name}}/tasks", partial(self._read, handlers.tasks)),
+            Route(f"{_SUBMIT_PATH}/{{name}}/copy", partial(self._read, handlers.batch_copy)),
+            Route(f"{_SUBMIT_PATH}/{{name}}/private", partial(self._read, handlers.private_terms)),
             Route(f"{_SUBMIT_PATH}/{{name}}/retry", partial(self._read, handlers.retry_submission)),
         ]
         self.home_routes: Final = [Route(_SUBMIT_PATH, self._accept, methods=["POST"])]

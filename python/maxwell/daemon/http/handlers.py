@@ -17,11 +17,12 @@ from maxwell.api.log_files import has_log, log_path
 from maxwell.api.metrics_snapshot import MetricsSnapshot
 from maxwell.api.state_dir import DATABASE_FILE
 from maxwell.batch.submission import with_total
-from maxwell.config.batches import member_name
-from maxwell.config.job_names import unqualified_name
+from maxwell.config.batches import member_name, split_member_name
+from maxwell.config.job_names import qualified_name, unqualified_name
 from maxwell.config.umask import umask_hint
 from maxwell.daemon.http import price_list
 from maxwell.daemon.http.added_tasks import with_only_added_tasks
+from maxwell.daemon.http.batch_copy import COPIES_AT_ONCE_MAX, copy_response
 from maxwell.daemon.http.engine_client import EventQueue, ProcessWatch
 from maxwell.daemon.http.grant_auth import (
     OPERATOR_FILES,
@@ -71,6 +72,7 @@ from maxwell.daemon.storage.uploads import InsufficientStorage, UploadError
 from maxwell.errors import ConfigError, MaxwellError, NodeError
 from maxwell.file_trees.tenant_space import tenant_space
 from maxwell.grants.token import grant_of
+from maxwell.records.private_terms import PrivateTerms
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -107,6 +109,7 @@ class Handlers:
         self._commands, self._archives = ExecService(access), ArchiveService(access)
         self._access, self._files = access, FileService(access)
         self._probing = asyncio.Lock()
+        self._copying = asyncio.Semaphore(COPIES_AT_ONCE_MAX)
 
     async def submit(self, request: Request) -> Response:
         names = await self.take(await read_submit_body(request))
@@ -258,6 +261,20 @@ class Handlers:
         builder = ThresholdBuilder(batch, request.query_params.get("solved_min"))
         await read_rows(request, batch, builder.add)
         return json_response(builder.threshold())
+
+    async def batch_copy(self, request: Request) -> Response:
+        with_judge = _query(request, "batch_copy").flag("with_judge")
+        page = await self._engine.request(GetTasks(_name(request), count_max=1), TaskPage)
+        name, _ = split_member_name(page.tasks[0].name)
+        if grant_id := request_grant_id():
+            name = qualified_name(unqualified_name(name), grant_id)
+        return await copy_response(self._logs.parent, name, self._copying, with_judge=with_judge)
+
+    async def private_terms(self, request: Request) -> Response:
+        _query(request, "private_terms")  # Rejects unknown parameters.
+        wanted = GetTasks(_name(request), count_max=0, with_private_terms=True)
+        page = await self._engine.request(wanted, TaskPage)
+        return json_response(page.private_terms or PrivateTerms())
 
     async def _kept_submission(self, wanted: GetRetrySubmission) -> api.Submission:
         kept = await self._engine.request(wanted, RetrySubmission)

@@ -11,6 +11,7 @@ from maxwell.api.file_models import FileAction, FileEntry, FileEvent
 from maxwell.gateway.shared.price_list.status import PriceListStatus
 from maxwell.records.call_list import CallGap, ModelCall
 from maxwell.records.comparison import Comparison
+from maxwell.records.private_terms import PrivateTerms
 from maxwell.records.task_results import Task
 from maxwell.records.threshold import Threshold
 from maxwell.records.transcript import Exchange
@@ -403,6 +404,25 @@ ROUTES: Final[Sequence[Route]] = (
         parameters=(
             Parameter("solved_min", "A percentage such as 80%; the batch's by default", "string"),
         ),
+        error_statuses=(400, 404),
+    ),
+    Route(
+        "batch_copy",
+        "GET",
+        f"{_PROCESS_PATH}/copy",
+        "Download a tar archive of a finished batch's shared copy, which its node signs",
+        ContentTypes((api.TAR_TYPE,)),
+        parameters=(
+            Parameter("with_judge", "Include judge-only columns, and the judge's output and calls"),
+        ),
+        error_statuses=(400, 404, 409),
+    ),
+    Route(
+        "private_terms",
+        "GET",
+        f"{_PROCESS_PATH}/private",
+        "Get a batch's judge-only columns, its paths and the salted digests of its secrets",
+        PrivateTerms,
         error_statuses=(400, 404),
     ),
     Route(

@@ -16,6 +16,7 @@ from maxwell.config.tasks import TaskTemplate
 from maxwell.records.batch_holds import Hold
 from maxwell.records.call_approvals import Answer, Report
 from maxwell.records.exit_causes import Cancellation
+from maxwell.records.private_terms import PrivateTerms
 from maxwell.records.task_results import Task
 
 
@@ -226,6 +227,7 @@ class GetTasks(msgspec.Struct, frozen=True, tag="get_tasks"):
     count_max: int = 500
     with_logs: bool = False
     """Whether to fill `TaskPage.logged_bytes`."""
+    with_private_terms: bool = False
 
 
 class TaskPage(msgspec.Struct, frozen=True, tag="task_page"):
@@ -243,6 +245,7 @@ class TaskPage(msgspec.Struct, frozen=True, tag="task_page"):
     """See `TaskTable`."""
     has_exact_values: bool = False
     """See `TaskTemplate`."""
+    private_terms: PrivateTerms | None = None
 
 
 class GetRetrySubmission(msgspec.Struct, frozen=True, tag="get_retry_submission"):

@@ -194,6 +194,7 @@ class JobQueries:
             logged_bytes,
             row_states(progress),
             progress.has_exact_values,
+            self._batches.queries.private_terms(status) if request.with_private_terms else None,
         )
 
     def _logged_bytes(self, tasks: list[Task]) -> dict[int, int]:

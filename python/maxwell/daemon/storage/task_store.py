@@ -21,6 +21,7 @@ from maxwell.config.job_names import split_grant_suffix
 from maxwell.config.task_rows import EncodedRows
 from maxwell.config.tasks import TaskTemplate
 from maxwell.records.call_approvals import CallUsage
+from maxwell.records.private_terms import PrivateTerms
 from maxwell.records.task_results import TaskAttempt, TaskResult
 
 if TYPE_CHECKING:
@@ -50,6 +51,7 @@ class BatchRecord(msgspec.Struct, frozen=True):
         is_held: whether the node's owner has paused a grant's batch. Unlike the cursor's
             `paused_by`, it outlasts a kill by the holder.
         code: that of its template.
+        private_terms: None if a release up to 0.6.0 wrote the record.
     """
 
     submitted_s: float
@@ -64,6 +66,7 @@ class BatchRecord(msgspec.Struct, frozen=True):
     judge_digest: str | None = None
     is_held: bool = False
     code: TrackedCode | None = None
+    private_terms: PrivateTerms | None = None
 
 
 class _StoredAttempt(TaskAttempt, frozen=True, kw_only=True, omit_defaults=True):

@@ -89,7 +89,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     score: str
     failures: list[str]
     score_counts: dict[Score, int]
-    """The number of listed runs with each score."""
+    """The number of runs with each score, also of those that the page has no room for."""
     notices: list[str]
     command: str
     settings: list[Settings]

@@ -3,25 +3,26 @@
 from __future__ import annotations
 
 import base64
-from collections import Counter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
 from maxwell.config.variants import has_repetitions
+from maxwell.errors import ConfigError
+from maxwell.observe.batch_comparison import ComparisonBuilder
 from maxwell.observe.batch_failures import failure_lines
 from maxwell.observe.batch_scores import judge_error_text, loss_text, progress_of, score_text
 from maxwell.observe.batch_threshold import threshold_text
 from maxwell.observe.pages.assembly import assembled_page, content_policy, script_json
 from maxwell.observe.pick_text import table_size_text
 from maxwell.runs.advice import completed_advice
-from maxwell.runs.disclosure import disclosure_text
 from maxwell.runs.page.contents import Summary
-from maxwell.runs.page.excerpts import Excerpt, Excerpts
+from maxwell.runs.page.excerpts import Excerpt, Excerpts, encodable
 from maxwell.runs.page.settings import BatchSettings
-from maxwell.runs.page.task_list import TaskListBuilder
+from maxwell.runs.page.task_list import RUNS_MAX, TaskListBuilder
 from maxwell.runs.page.transcripts import TranscriptBudget
+from maxwell.runs.publishing.sources import has_energy_meter
 from maxwell.units import format_count
 
 if TYPE_CHECKING:
@@ -31,6 +32,8 @@ if TYPE_CHECKING:
     from maxwell.records.comparison import Comparison
     from maxwell.records.task_results import Task
     from maxwell.runs.page.contents import ListedTask
+    from maxwell.runs.publishing.masking import Masker
+    from maxwell.runs.publishing.publication import Publication
     from maxwell.runs.views import ProcessView
 
 TEXT_BYTES_MAX: Final = 50_000_000
@@ -44,73 +47,85 @@ _BILL_FIELDS: Final = (
 
 
 class ReportPage(NamedTuple):
-    """A page, and the notices in it that whoever shares it should know."""
+    """A page, and what it leaves out to limit its size."""
 
     html: bytes
-    notices: list[str]
+    omissions: list[str]
 
 
 def report_page(
     batch: ProcessView,
-    status: Process,
+    publication: Publication,
     rows: Iterable[Task],
     *,
-    history: bytes | None = None,
     run: str = "",
     by: Sequence[str] = (),
     text_bytes_max: int = TEXT_BYTES_MAX,
+    runs_max: int = RUNS_MAX,
 ) -> ReportPage:
     """Builds the report of a batch.
 
     Args:
         batch: the batch, on a node or in a saved run.
-        status: its status.
-        rows: all of its rows, with their `outputs`.
-        history: its run's `history.json`, if it has one.
+        publication: what may be shown of it.
+        rows: all of its rows. Any `outputs` that they lack are read from the batch.
         run: the value of `--run` in the commands that it advises; empty for a batch on a node.
         by: the columns to compare, instead of the varied names.
         text_bytes_max: the room for inputs, outputs and transcripts.
-    """
-    progress, settings = progress_of(status), BatchSettings(status, history)
-    run_options = ["--run", run] if run else []
-    comparison = None
-    if by or progress.vary or progress.is_graded:
-        comparison = settings.comparison(_with_options(batch.compare(*by), run_options))
+        runs_max: the number of rows after which no further task is listed.
 
+    Raises:
+        ConfigError: a column of `by` is withheld, or the page would have a secret.
+    """
+    status = publication.status
+    progress, settings = progress_of(status), BatchSettings(status, publication.history)
+    if withheld := set(by).intersection(publication.withheld.columns):
+        raise ConfigError(
+            f"--by {min(withheld)!r} would publish a judge-only column",
+            code="MX1009",
+            hint="add --with-judge to include it",
+        )
+    groups = ComparisonBuilder(status, by) if by or progress.vary or progress.is_graded else None
     excerpts = Excerpts(int(text_bytes_max * (_OUTPUTS_SHARE if status.has_transcripts else 1)))
-    listed = TaskListBuilder(batch.node, status, settings, excerpts)
+    listed = TaskListBuilder(batch.node, publication, settings, excerpts, runs_max)
     for row in rows:
         listed.add(row)
-    transcripts = TranscriptBudget(batch, listed.histories, text_bytes_max - excerpts.size_bytes)
+        if groups is not None:
+            groups.add(replace(row, values=publication.values(row)))
+    bytes_left = text_bytes_max - excerpts.size_bytes
+    transcripts = TranscriptBudget(batch, publication, listed.histories, bytes_left)
     if status.has_transcripts:
         transcripts.add_to(listed.tasks.values())
 
+    comparison = None
+    if groups is not None:
+        comparison = groups.comparison(has_energy_meter=has_energy_meter(batch.node, status))
+        comparison = _with_options(comparison, ["--run", run] if run else [])
     tasks = list(listed.tasks.values())
     shortened_count = excerpts.shortened_count + transcripts.shortened_count
-    notices = list(_omissions(shortened_count, transcripts.left_out_count))
-    # The status of release 0.4.0 does not say whether there was a judge.
-    has_judge = progress.has_judge or listed.has_judge_output
-    if revealed := disclosure_text(history, replace(progress, has_judge=has_judge)):
-        notices.insert(0, f"the page contains {revealed}")
+    omissions = list(_omissions(listed, shortened_count, transcripts.left_out_count))
+    notices = [publication.masker.text(settings.redacted(n)) for n in _score_notices(batch, status)]
+    if publication.withheld.text:
+        notices.append(f"the page withholds {encodable(publication.withheld.text)}")
     summary = Summary(
         name=status.name,
         about=_about(status, listed),
         score=score_text(progress),
         failures=failure_lines(status, settings.redacted),
-        score_counts=dict(Counter(run.score for task in tasks for run in task.runs)),
-        notices=[*map(settings.redacted, _score_notices(batch, status)), *notices],
+        score_counts=dict(listed.score_counts),
+        notices=[*notices, *omissions],
         command=settings.command,
         settings=settings.listed(),
-        status=_shared_status(status, settings),
+        status=_shared_status(status),
         comparison=comparison,
         plot=_plot_url(comparison),
         columns=listed.columns,
-        judge_only=settings.judge_only,
+        judge_only=list(publication.judge_only),
         input_column=listed.input_column,
         variants=listed.variants,
         has_repetitions=has_repetitions(progress.vary),
     )
-    return ReportPage(_document(summary, tasks), notices)
+    return ReportPage(_document(summary, tasks, publication.masker), omissions)
 
 
 def _with_options(comparison: Comparison, run_options: Sequence[str]) -> Comparison:
@@ -121,13 +136,17 @@ def _with_options(comparison: Comparison, run_options: Sequence[str]) -> Compari
     return replace(comparison, pick=replace(pick, statements=statements))
 
 
-def _document(summary: Summary, tasks: list[ListedTask]) -> bytes:
+def _document(summary: Summary, tasks: list[ListedTask], masker: Masker) -> bytes:
     """Inserts the data last, so that none of it is taken for a placeholder or a script."""
+    records = msgspec.to_builtins(tasks, enc_hook=Excerpt.encoded)
+    masker.require_clean_record(msgspec.to_builtins(summary), "the page's summary")
+    for number, record in enumerate(records, 1):
+        masker.require_clean_record(record, f"row {number} of the page's tasks")
     page = assembled_page("maxwell.runs.page", "report.html")
     start, _, rest = page.replace("__POLICY__", content_policy(page)).partition("__SUMMARY__")
     middle, _, end = rest.partition("__TASKS__")
     summary_block = _data_block("summary-data", summary)
-    task_block = _data_block("task-data", msgspec.to_builtins(tasks, enc_hook=Excerpt.encoded))
+    task_block = _data_block("task-data", records)
     return f"{start}{summary_block}{middle}{task_block}{end}".encode()
 
 
@@ -136,7 +155,7 @@ def _data_block(name: str, value: object) -> str:
 
 
 def _about(status: Process, listed: TaskListBuilder) -> str:
-    sizes = [format_count(len(listed.tasks), "task")]
+    sizes = [format_count(listed.task_count, "task")]
     if len(listed.variants) > 1:
         sizes.append(format_count(len(listed.variants), "variant"))
     if listed.repetitions > 1:
@@ -166,7 +185,13 @@ def _score_notices(batch: ProcessView, status: Process) -> Iterator[str]:
     yield from filter(None, (loss_text(progress), judge_error_text(progress)))
 
 
-def _omissions(shortened_count: int, left_out_count: int) -> Iterator[str]:
+def _omissions(listed: TaskListBuilder, shortened_count: int, left_out_count: int) -> Iterator[str]:
+    if len(listed.tasks) < listed.task_count:
+        yield (
+            f"to limit its size, the page lists only {len(listed.tasks):,} of "
+            f"{listed.task_count:,} tasks, preferring those that were not solved; the score and "
+            "the comparison cover all, and so does `maxwell report --csv`"
+        )
     parts: list[str] = []
     if shortened_count:
         parts.append(f"the middle of {format_count(shortened_count, 'long text')}")
@@ -176,7 +201,7 @@ def _omissions(shortened_count: int, left_out_count: int) -> Iterator[str]:
         yield f"to limit its size, the page leaves out {' and '.join(parts)}, and marks where"
 
 
-def _shared_status(status: Process, settings: BatchSettings) -> dict[str, object]:
+def _shared_status(status: Process) -> dict[str, object]:
     progress = progress_of(status)
     return {
         "used_uj": status.used_uj,
@@ -191,7 +216,7 @@ def _shared_status(status: Process, settings: BatchSettings) -> dict[str, object
             "delays_ns": progress.delays_ns,
             "total_spend_max_microusd": progress.total_spend_max_microusd,
             "escalate": progress.escalate,
-            "steps": [replace(step, value=settings.value(step.value)) for step in progress.steps],
+            "steps": progress.steps,
             "curve": progress.curve,
         },
     }

@@ -10,6 +10,8 @@ CHARS_MAX: Final = 200_000
 """A browser lays out a text of this length in a fraction of a second."""
 CHARS_MIN: Final = 80
 """Shortening a text any further would save little more than its mark takes."""
+_FULL_BYTES_MIN: Final = 1 << 20
+"""A smaller excess is not worth leaving out whole texts."""
 
 
 class Excerpt:
@@ -54,6 +56,11 @@ class Excerpts:
     @property
     def shortened_count(self) -> int:
         return sum(1 for excerpt in self._long if excerpt.omitted_chars)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether even the shortest excerpts no longer fit."""
+        return self.size_bytes > max(self._bytes_max, _FULL_BYTES_MIN)
 
     def keep(self, text: str) -> Text:
         """Returns the text as the page has it. Later calls can still shorten it."""

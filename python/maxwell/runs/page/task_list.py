@@ -18,18 +18,23 @@ from maxwell.observe.batch_failures import failure_label
 from maxwell.observe.batch_scores import progress_of
 from maxwell.observe.comparison_format import group_labels
 from maxwell.records.grades import task_grade
-from maxwell.records.task_results import TaskOutputs
+from maxwell.records.task_results import Score, TaskOutputs
 from maxwell.runs.page.contents import Attempt, ListedTask, Run, Usage
+from maxwell.runs.publishing.withholding import without_judge_frames
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from maxwell.api.models import Process
     from maxwell.records.task_results import Task, TaskAttempt, TaskResult
     from maxwell.runs.page.excerpts import Excerpts
     from maxwell.runs.page.settings import BatchSettings
+    from maxwell.runs.publishing.publication import Publication
     from maxwell.runs.views import NodeView
 
+RUNS_MAX: Final = 20_000
+"""Keeps the page's data without its texts below 10 MB, which a browser filters at once."""
+_ATTEMPTS_PER_RUN: Final = 2
+"""A run with more attempts counts as several."""
 _GONE_CODES: Final = ("MX1006", "MX2002")
 """The errors of a node that no longer has an attempt or a job."""
 _ID_CHARS_MAX: Final = 200
@@ -42,13 +47,24 @@ class _Place(NamedTuple):
 
 
 class TaskListBuilder:
-    """Takes a batch's rows in order, each with its `outputs`."""
+    """Takes a batch's rows in order, and lists as many of their tasks as there is room for.
+
+    Attributes:
+        task_count: the number of tasks that a complete list would have.
+        score_counts: the scores of their runs.
+    """
 
     def __init__(
-        self, node: NodeView, status: Process, settings: BatchSettings, excerpts: Excerpts
+        self,
+        node: NodeView,
+        publication: Publication,
+        settings: BatchSettings,
+        excerpts: Excerpts,
+        runs_max: int,
     ) -> None:
         self._node = node
-        self._progress = progress = progress_of(status)
+        self._publication = publication
+        self._progress = progress = progress_of(publication.status)
         self._settings = settings
         self._excerpts = excerpts
         self._id_column = progress.id_column or "id"  # Releases up to 0.5.0 knew only `id`.
@@ -60,41 +76,58 @@ class TaskListBuilder:
         for row in combinations(progress.vary):
             variant = variants.setdefault(tuple(row[name] for name in names), len(variants))
             self._places.append(_Place(variant, int(row[REPETITION])))
-        self.variants: Final = _labels(names, [[*map(settings.value, one)] for one in variants])
+        self.variants: Final = _labels(names, list(variants))
         self.repetitions: Final = max(place.repetition for place in self._places)
         self.tasks: Final[dict[int, ListedTask]] = {}
         """By their number in the original list."""
         self.histories: Final[dict[str, tuple[TaskAttempt, ...]]] = {}
         """The attempts of each run, by its name."""
         self._column_chars: Counter[str] = Counter()
+        self.task_count = 0
+        self.score_counts: Final = Counter[Score]()
+        self._waiting: list[Task] = []
+        """The rows so far of the present task."""
+        self._room = runs_max
+        not_solved = progress.count - progress.outside_pilot - progress.skipped - progress.succeeded
+        self._room_for_solved = max(runs_max // 4, runs_max - not_solved)
 
     @property
     def input_column(self) -> str:
         """The column with the most text, preferring one that the jobs got and is not their ID."""
 
         def rank(column: str) -> tuple[bool, bool, int]:
-            is_given = column not in self._settings.judge_only
+            is_given = column not in self._publication.judge_only
             return column != self._id_column, is_given, self._column_chars[column]
 
         return max(self.columns, key=rank, default="")
 
-    @property
-    def has_judge_output(self) -> bool:
-        runs = (run for task in self.tasks.values() for run in task.runs)
-        return any(attempt.judge_output for run in runs for attempt in run.attempts)
-
     def add(self, row: Task) -> None:
-        if row.result.is_skipped or not self._progress.is_listed(row):
-            return
-        number = original_task(self._progress.vary, row.index)
-        if number not in self.tasks:
-            values = {column: row.values.get(column, "") for column in self.columns}
-            self._column_chars.update({column: len(value) for column, value in values.items()})
-            name = values.get(self._id_column) or str(number)
-            texts = list(map(self._excerpts.keep, values.values()))
-            self.tasks[number] = ListedTask(name[:_ID_CHARS_MAX], texts, [])
-        self.tasks[number].runs.append(self._run(row))
-        self.histories[row.name] = row.result.history
+        if not row.result.is_skipped and self._progress.is_listed(row):
+            self.score_counts[row.result.score] += 1
+            self._waiting.append(row)
+        if row.index % len(self._places) == 0 and self._waiting:
+            rows, self._waiting = self._waiting, []
+            self.task_count += 1
+            if self._take_room(rows):
+                self._list(list(map(self._publication.task, rows)))
+
+    def _take_room(self, rows: Sequence[Task]) -> bool:
+        is_solved = all(row.result.score == "solved" for row in rows)
+        if self._room <= 0 or self._excerpts.is_full or (is_solved and self._room_for_solved <= 0):
+            return False
+        size = sum(max(1, len(row.result.history) // _ATTEMPTS_PER_RUN) for row in rows)
+        self._room -= size
+        self._room_for_solved -= size if is_solved else 0
+        return True
+
+    def _list(self, rows: Sequence[Task]) -> None:
+        number = original_task(self._progress.vary, rows[0].index)
+        values = {column: rows[0].values.get(column, "") for column in self.columns}
+        self._column_chars.update({column: len(value) for column, value in values.items()})
+        name = values.get(self._id_column) or str(number)
+        texts = list(map(self._excerpts.keep, values.values()))
+        self.tasks[number] = ListedTask(name[:_ID_CHARS_MAX], texts, list(map(self._run, rows)))
+        self.histories.update((row.name, row.result.history) for row in rows)
 
     def _run(self, row: Task) -> Run:
         result, floor = row.result, self._progress.grade_floor
@@ -115,7 +148,10 @@ class TaskListBuilder:
 
     def _attempt(self, row: Task, attempt: TaskAttempt) -> Attempt:
         is_deciding = attempt is row.result.deciding_attempt
-        outputs = row.outputs if is_deciding and row.outputs else self._outputs(row, attempt)
+        # Without `work`, a judge's output would pass for the command's.
+        is_split = attempt.work is not None or not self._publication.withheld.has_judge
+        known = row.outputs if is_deciding and is_split else None
+        outputs = self._publication.outputs(known or self._outputs(row, attempt))
         reasons = ["" if attempt.verdict == "solved" else attempt.reason]
         if attempt.work is not None and attempt.work.loss:
             reasons.append(f"not judged again: {attempt.work.loss}")
@@ -142,6 +178,8 @@ class TaskListBuilder:
         has_judge = self._progress.has_judge
         try:
             frames = self._node.process(row.name).output(follow=False, attempt=attempt.number)
+            if self._publication.withheld.has_judge:
+                frames = without_judge_frames(list(frames), may_lack_mark=False)
             return split_log(frames, attempt, has_judge=has_judge)
         except MaxwellError as error:
             if error.code not in _GONE_CODES:

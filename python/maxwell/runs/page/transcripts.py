@@ -11,6 +11,7 @@ from maxwell.observe.transcript_turns import turns
 from maxwell.records.call_list import CallGap
 from maxwell.runs.page.contents import TranscriptPart
 from maxwell.runs.page.excerpts import Excerpts, encodable
+from maxwell.runs.publishing.withholding import CALLS_WITHHELD
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
     from maxwell.records.task_results import TaskAttempt
     from maxwell.records.transcript import Exchange, Turn
     from maxwell.runs.page.contents import ListedTask, Run
+    from maxwell.runs.publishing.publication import Publication
     from maxwell.runs.views import ProcessView
 
 _RUN_BYTES_MIN: Final = 250_000
@@ -33,9 +35,14 @@ class TranscriptBudget:
     """Shares `bytes_max` among the transcripts of the runs in `histories`."""
 
     def __init__(
-        self, batch: ProcessView, histories: Mapping[str, Sequence[TaskAttempt]], bytes_max: int
+        self,
+        batch: ProcessView,
+        publication: Publication,
+        histories: Mapping[str, Sequence[TaskAttempt]],
+        bytes_max: int,
     ) -> None:
         self._batch = batch
+        self._publication = publication
         self._histories = histories
         self._bytes_left = bytes_max
         share = bytes_max // max(1, len(histories))
@@ -88,7 +95,7 @@ class TranscriptBudget:
         """Returns False, and adds nothing, if there is no room."""
         excerpts = Excerpts(self._run_bytes_max)
         transcripts: list[list[TranscriptPart]] = [[] for _ in run.attempts]
-        placed = _placed_items(items, self._histories[run.name])
+        placed = _placed_items(self._published(items), self._histories[run.name])
         for place, group in groupby(placed, key=lambda pair: pair[0]):
             _extend(transcripts[place], turns(item for _, item in group), excerpts)
         titles = [script_json(part.title).encode() for parts in transcripts for part in parts]
@@ -100,6 +107,18 @@ class TranscriptBudget:
         for attempt, parts in zip(run.attempts, transcripts, strict=True):
             attempt.transcript = tuple(parts)
         return True
+
+    def _published(self, items: Iterable[Exchange | CallGap]) -> Iterator[Exchange | CallGap]:
+        has_withheld = False
+        for item in items:
+            if isinstance(item, CallGap):
+                yield CallGap(self._publication.masker.text(item.reason))
+            elif (exchange := self._publication.exchange(item)) is not None:
+                has_withheld = False
+                yield exchange
+            elif not has_withheld:
+                has_withheld = True
+                yield CallGap(CALLS_WITHHELD)
 
     def _mark_missing(self, run: Run) -> None:
         for attempt in run.attempts:

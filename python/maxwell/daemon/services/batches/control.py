@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -10,6 +11,7 @@ from msgspec.structs import replace
 from maxwell.batch.core.template import BatchTemplate
 from maxwell.batch.core.versions import TrackedCode
 from maxwell.batch.directories.layout import identified
+from maxwell.batch.private_terms import OPTIONS, with_process, with_variables
 from maxwell.batch.submission import has_job_limit
 from maxwell.config.account_names import split_account
 from maxwell.daemon.services.batches.code_checks import code_of
@@ -20,6 +22,7 @@ from maxwell.daemon.storage.task_store import BatchRecord
 from maxwell.errors import ConfigError
 from maxwell.grants.token import grant_of
 from maxwell.records.exit_status import ExitStatus
+from maxwell.records.private_terms import PrivateTerms
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -86,6 +89,7 @@ class BatchControl:
             carried=request.carried,
             judge_digest=judge_digest(config),
             code=template.code,
+            private_terms=_private_terms(ended, config, request),
         )
         store.save(config.name, record)
         if (limit := config.total_spend_max_microusd) is not None:
@@ -209,3 +213,15 @@ class BatchControl:
     def _processes(self, name: str) -> list[ProcessEntry]:
         current = self._engine.processes.current.values()
         return [entry for entry in current if entry.config.batch == name]
+
+
+def _private_terms(
+    ended: BatchRecord | None, config: ProcessConfig, request: Submit
+) -> PrivateTerms:
+    """Adds a submission to the terms of the batch's earlier ones."""
+    terms = (ended and ended.private_terms) or PrivateTerms()
+    if not request.grant:  # The operator's jobs may inherit the node's variables.
+        terms = with_variables(terms, os.environ)
+    options = {key: getattr(config, key) for key in OPTIONS}
+    options["env"] = dict((*config.guest_env, *config.env))
+    return with_process(terms, options, request.tasks.vary if request.tasks else {})

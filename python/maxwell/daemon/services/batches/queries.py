@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from maxwell.batch.core.template import BatchTemplate
     from maxwell.daemon.services.batches.active_batch import ActiveBatch
     from maxwell.daemon.storage.task_store import TaskStore
+    from maxwell.records.private_terms import PrivateTerms
 
 _PAGE_BYTES: Final = 4 << 20
 """A page ends early once its values are this large, so that the engine stays responsive."""
@@ -123,6 +124,10 @@ class BatchQueries:
             if size_bytes > _PAGE_BYTES:
                 break
         return page
+
+    def private_terms(self, batch: Process) -> PrivateTerms | None:
+        record = self._tasks.record(batch.name)
+        return record and record.private_terms
 
     def check_is_process(self, name: str) -> None:
         """Raises a `MaxwellError` if `name` refers to a batch or a queued job."""

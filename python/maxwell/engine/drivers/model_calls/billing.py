@@ -596,6 +596,8 @@ class ModelCalls(PurseOwner):
         )
         if (owner := entry.owner) is not None:
             event = msgspec.structs.replace(event, owner=owner.name, owner_number=owner.number)
+        if (owner or entry).job.judged_exit is not None:
+            event = msgspec.structs.replace(event, is_judge=True)
         self._context.journal.model_call(self._context.now_ns, event)
         if step.step not in {"reserved", "refused"}:
             self._context.billed += step.amount

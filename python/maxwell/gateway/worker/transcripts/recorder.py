@@ -11,10 +11,10 @@ from msgspec.structs import replace
 from maxwell.gateway.shared.billing_ipc import TranscriptPart
 from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.parsing.large_requests import requested_model
-from maxwell.gateway.worker.transcripts.encoder import TranscriptEncoder
 from maxwell.gateway.worker.transcripts.key_mask import SECRET_BYTES_MAX, KeyMask
 from maxwell.gateway.worker.transcripts.streamed_reply import StreamedReply
 from maxwell.records.model_bill import CallRecord
+from maxwell.records.transcript_encoder import TranscriptEncoder
 from maxwell.records.transcript_format import BODY_BYTES_MAX, Facts
 
 if TYPE_CHECKING:

@@ -56,11 +56,15 @@ class Difference(NamedTuple):
 
 
 class TranscriptEncoder:
-    """Encodes one sequence of records, each of which may need the earlier ones."""
+    """Encodes one sequence of records, each of which may need the earlier ones.
 
-    def __init__(self) -> None:
-        self._writer = secrets.randbits(64)
-        self._sequence = 0
+    Attributes:
+        sequence: the number of the latest record. It may be raised.
+    """
+
+    def __init__(self, writer: int | None = None) -> None:
+        self._writer = secrets.randbits(64) if writer is None else writer
+        self.sequence = 0
         self._layouts: dict[int, _Layout] = {}
         self.bases: Final = Bases()
 
@@ -96,10 +100,10 @@ class TranscriptEncoder:
         content = _encode(Content(head, middle, reply, facts))
         dictionary = base.dictionary(copies)
         prefix = zstd.ZstdDict(dictionary, is_raw=True).as_prefix if dictionary else None
-        self._sequence += 1
+        self.sequence += 1
         record = Record(
             writer=self._writer,
-            sequence=self._sequence,
+            sequence=self.sequence,
             base=difference.base,
             replaces_base=bool(difference.base) and self._continues(difference),
             copies=copies,

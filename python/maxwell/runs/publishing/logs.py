@@ -1,0 +1,149 @@
+"""Rewrites the output, the calls and the transcript of a process for a shared copy."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from maxwell.api.log_files import NOTE, STDERR, STDOUT, frame
+from maxwell.api.task_outputs import is_judge_start
+from maxwell.api.transcript_log import read_transcript
+from maxwell.batch.redaction import REDACTED
+from maxwell.records.call_list import CallGap
+from maxwell.records.model_bill import total
+from maxwell.records.transcript_encoder import TranscriptEncoder
+from maxwell.records.transcript_format import Entry, Facts
+from maxwell.runs.publishing.withholding import (
+    CALLS_WITHHELD,
+    OUTPUT_WITHHELD,
+    without_judge_frames,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from maxwell.api.models import Process
+    from maxwell.records.transcript import Exchange
+    from maxwell.runs.publishing.masking import Masker
+    from maxwell.runs.publishing.publication import Publication
+
+Frame = tuple[int, bytes]
+_CALLS_WITHHELD: Final = NOTE, f"{CALLS_WITHHELD}\n".encode()
+_UNSEPARATED: Final = NOTE, b"the calls are withheld, because the judge's cannot be told apart\n"
+_HISTORY_KEYS: Final = ("messages", "contents", "input")
+_ENCODERS_MAX: Final = 64
+"""A job's command and its sandboxes each have their own. The oldest then starts afresh."""
+_decode_step: Final = msgspec.json.Decoder(tuple[int, dict[str, Any]]).decode
+
+
+def published_output(
+    publication: Publication, frames: Iterable[Frame], job: Process
+) -> list[Frame]:
+    """Masks each stream as one text, and then the text that a terminal would show."""
+    log, masker = list(frames), publication.masker
+    if publication.withheld.has_judge:
+        log = without_judge_frames(log, may_lack_mark=_may_be_judged(job))
+    for places in _texts(log):
+        pieces = masker.pieces([log[place][1] for place in places])
+        for place, piece in zip(places, pieces, strict=True):
+            log[place] = (log[place][0], piece) if piece else (STDOUT, b"")
+    # An empty frame of stderr would mark the start of a judge.
+    return _without_cut_words([one for one in log if one != (STDOUT, b"")], masker.length_max)
+
+
+def require_clean_output(masker: Masker, frames: Iterable[Frame], place: str) -> None:
+    """Raises `SecretFound` if a log has a secret."""
+    log = list(frames)
+    for places in _texts(log):
+        masker.require_clean(b"".join(log[one][1] for one in places), place)
+
+
+def published_calls(publication: Publication, frames: Iterable[Frame], job: Process) -> list[Frame]:
+    """Returns a call log. Up to release 0.6.0, it does not say which calls are the judge's."""
+    log: list[Frame] = []
+    is_withholding = publication.withheld.has_judge
+    for stream, content in frames:
+        if stream == NOTE:
+            log.append((NOTE, publication.masker.pieces([content])[0]))
+            continue
+        try:
+            pid, call = _decode_step(content)
+        except (ValueError, RecursionError):
+            log.append((NOTE, b"the call log is damaged\n"))
+            continue
+        if not (is_withholding and call.get("is_judge")):
+            log.append((stream, msgspec.json.encode((pid, publication.record(call))) + b"\n"))
+        elif log[-1:] != [_CALLS_WITHHELD]:
+            log.append(_CALLS_WITHHELD)
+    if log and is_withholding and _CALLS_WITHHELD not in log and _has_judge_called(job):
+        return [_UNSEPARATED]
+    return log
+
+
+def published_transcript(publication: Publication, frames: Iterable[Frame]) -> Iterator[Frame]:
+    """Decodes a transcript, and encodes what is published of it, with the same IDs."""
+    encoders: dict[int, TranscriptEncoder] = {}
+    has_withheld = False
+    for item in read_transcript(frame(*part) for part in frames):
+        if isinstance(item, CallGap):
+            yield NOTE, f"{publication.masker.text(item.reason)}\n".encode()
+        elif (exchange := publication.exchange(item)) is not None:
+            yield STDOUT, _encoded(exchange, encoders)
+        elif not has_withheld:
+            has_withheld = True
+            yield _CALLS_WITHHELD
+
+
+def _may_be_judged(job: Process) -> bool:
+    """Releases up to 0.5.0 did not record whether a job was in a batch, and 0.4.0 no judging."""
+    return bool(job.judging or "judge" in (job.reason or "") or not job.is_in_batch)
+
+
+def _has_judge_called(job: Process) -> bool:
+    if not job.judging:
+        return "judge" in (job.reason or "")
+    return total(job.models).calls > total(job.judging.command_models).calls
+
+
+def _encoded(exchange: Exchange, encoders: dict[int, TranscriptEncoder]) -> bytes:
+    name, _, sequence = exchange.id.partition(".")
+    writer = int(name, 16)
+    encoder = encoders[writer] = encoders.pop(writer, None) or TranscriptEncoder(writer)
+    if len(encoders) > _ENCODERS_MAX:
+        del encoders[next(iter(encoders))]
+    encoder.sequence = max(encoder.sequence, int(sequence) - 1)
+    request = _body(exchange.request)
+    key = next((key for key in _HISTORY_KEYS if f'"{key}"'.encode() in request), "")
+    facts = Facts(**{field: getattr(exchange, field) for field in Facts.__struct_fields__})
+    record = encoder.encode(encoder.compare(request, key), _body(exchange.reply), facts)
+    return msgspec.msgpack.encode(Entry(exchange.pid, exchange.is_judge, exchange.sandbox, record))
+
+
+def _body(value: object) -> bytes:
+    return b"" if value is None else msgspec.json.encode(value)
+
+
+def _texts(log: list[Frame]) -> Iterator[list[int]]:
+    """Yields the positions of the frames that form each text of a log."""
+    content = [place for place, one in enumerate(log) if not is_judge_start(*one)]
+    streams = [[place for place in content if log[place][0] == one] for one in (STDOUT, STDERR)]
+    notes = [place for place in content if log[place][0] == NOTE]
+    yield from filter(None, [*streams, notes])
+    if all(streams):
+        yield sorted(streams[0] + streams[1])
+
+
+def _without_cut_words(log: list[Frame], length_max: int) -> list[Frame]:
+    """Masks the words beside each gap, which may be the ends of a secret."""
+    withheld = f"{OUTPUT_WITHHELD}\n".encode()
+    gaps = [place for place, one in enumerate(log) if one[0] == NOTE and one[1] != withheld]
+    word, mask = re.compile(rb"\A\S{1,%d}" % max(1, length_max)), REDACTED.encode()
+    for gap in gaps if length_max else ():
+        for stream in (STDOUT, STDERR):
+            for step, end in ((1, len(log)), (-1, -1)):
+                places = (place for place in range(gap, end, step) if log[place][0] == stream)
+                if (place := next(places, None)) is not None and not is_judge_start(*log[place]):
+                    log[place] = stream, word.sub(mask, log[place][1][::step])[::step]
+    return log

@@ -1,0 +1,275 @@
+"""Turns each record of a batch into the form that a shared copy or a page has."""
+
+from __future__ import annotations
+
+import json
+import os
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.api.models import Process
+from maxwell.api.output_text import mark
+from maxwell.api.task_outputs import was_judged
+from maxwell.batch.private_terms import with_hidden_parts, with_process, with_variables
+from maxwell.batch.redaction import REDACTED
+from maxwell.config.variants import added_columns
+from maxwell.errors import ConfigError
+from maxwell.records.private_terms import text_bytes
+from maxwell.records.task_results import TaskOutputs, TaskResult
+from maxwell.records.withheld import Withheld
+from maxwell.runs.publishing.masking import Masker
+from maxwell.runs.publishing.withholding import OUTPUT_WITHHELD, without_judge_quotes
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+
+    from maxwell.api.models import BatchProgress
+    from maxwell.records.private_terms import PrivateTerms
+    from maxwell.records.task_results import Task, TaskGroup
+    from maxwell.records.transcript import Exchange
+
+_TASKS_AT_ONCE: Final = 64
+_T = TypeVar("_T")
+
+
+class _Options(msgspec.Struct, frozen=True):
+    judge_only: tuple[str, ...] = ()
+    vary: dict[str, list[str]] = {}
+    folder: str = ""
+    judge_folder: str = ""
+    project_folder: str = ""
+
+
+class _Entry(msgspec.Struct, frozen=True):
+    judge: str | None = None
+    steps: str | None = None
+    options: _Options = _Options()
+
+
+class _History(msgspec.Struct, frozen=True):
+    runs: list[_Entry] = []
+
+
+class Publication:
+    """The masks and omissions for one batch or job. Creating it reads all of `tasks` once.
+
+    Args:
+        status: that of the batch or job.
+        terms: what its submissions have recorded. This process's own secrets are added.
+        history: its `history.json`, if it has one.
+        with_judge: whether to keep the judge-only columns, and the judge's output and calls.
+        earlier: what the source lacks already, if it is a shared copy.
+
+    Attributes:
+        status: the status to publish.
+        withheld: what the result lacks.
+        history: the history to publish.
+        judge_only: the judge-only columns, whether or not they are withheld.
+
+    Raises:
+        ConfigError: MX1002 if the history is damaged.
+    """
+
+    def __init__(
+        self,
+        status: Process,
+        tasks: Iterable[Task],
+        terms: PrivateTerms,
+        history: bytes | None,
+        *,
+        with_judge: bool,
+        earlier: Withheld | None = None,
+    ) -> None:
+        progress, entries = status.batch or None, _entries(history)
+        is_recorded = bool(terms.salt or entries)
+        terms = _with_history(with_variables(terms, os.environ), entries, progress)
+        self.judge_only: Final = terms.judge_only
+        self._has_judge = bool(progress and progress.has_judge) or any(e.judge for e in entries)
+        hidden = self.judge_only if is_recorded or not self._has_judge else _unsure(progress)
+        self._columns = [
+            column
+            for column in (progress.columns if progress else ())
+            if with_judge or column not in hidden
+        ]
+        self._own_errors: set[str] = set()
+        self.masker: Final = Masker(self._survey(tasks, terms, progress))
+        self._varied = {
+            name: self._distinct(values)
+            for name, values in (progress.vary if progress else {}).items()
+        }
+        earlier = earlier or Withheld()
+        columns = [
+            name for name in (progress.columns if progress else ()) if name not in self._columns
+        ]
+        self.withheld: Final = Withheld(
+            columns=(*earlier.columns, *columns),
+            has_judge=earlier.has_judge or (self._has_judge and not with_judge),
+        )
+        self.status: Final = self._status(status)
+        self.history: Final = None if history is None else self._history(history)
+
+    def record(self, record: Any) -> Any:  # noqa: ANN401 - JSON
+        """Publishes one of Maxwell's records, as decoded JSON."""
+        if self.withheld.has_judge:
+            record = without_judge_quotes(record)
+        return self.masker.record(record)
+
+    def process(self, process: Process) -> Process:
+        if process.judging:  # With it, a guess would confirm an answer's masked secret.
+            process = replace(process, judging=replace(process.judging, answer_digest=""))
+        return self.converted(process, Process)
+
+    def values(self, task: Task) -> dict[str, str]:
+        """Returns a task's values, of which only those of `--vary` can have secrets."""
+        values = {name: task.values[name] for name in self._columns if name in task.values}
+        for name in self._varied.keys() & values.keys():
+            values[name] = self._varied[name].get(values[name], values[name])
+        return values
+
+    def task(self, task: Task) -> Task:
+        """Leaves the task's `outputs` as they are."""
+        result = self.converted(task.result, TaskResult)
+        return replace(task, values=self.values(task), result=result)
+
+    def outputs(self, outputs: TaskOutputs) -> TaskOutputs:
+        judge = outputs.judge
+        if judge and self.withheld.has_judge:
+            judge = mark(OUTPUT_WITHHELD)
+        mask = self.masker.text
+        return TaskOutputs(
+            job=mask(outputs.job), job_errors=mask(outputs.job_errors), judge=mask(judge)
+        )
+
+    def exchange(self, exchange: Exchange) -> Exchange | None:
+        """Returns None for a call that is withheld."""
+        if exchange.is_judge and self.withheld.has_judge:
+            return None
+        texts = {name: getattr(exchange, name) for name in ("model", "path", "error", "sandbox")}
+        request, reply = self.masker.body(exchange.request), self.masker.body(exchange.reply)
+        return replace(exchange, request=request, reply=reply, **self.masker.record(texts))
+
+    def converted(self, value: _T, kind: type[_T]) -> _T:
+        """Publishes one of Maxwell's records."""
+        record = msgspec.json.decode(msgspec.json.encode(value))
+        published = self.record(record)
+        return value if published == record else msgspec.convert(published, kind, str_keys=True)
+
+    def _survey(
+        self, tasks: Iterable[Task], terms: PrivateTerms, progress: BatchProgress | None
+    ) -> PrivateTerms:
+        """Returns the terms without the secrets that are part of a task's published values."""
+        if progress is None:
+            return terms
+        added = added_columns(progress.vary, progress.columns)
+        columns = [name for name in self._columns if name not in added]
+        grouped = {one.error for group in _groups(progress).values() for one in group.failures}
+        masker, secrets = Masker(replace(terms, paths={})), set(terms.secrets)
+        tasks = iter(tasks)
+        while some := list(islice(tasks, _TASKS_AT_ONCE)):
+            values = "\0".join(task.values.get(name, "") for task in some for name in columns)
+            secrets.difference_update(masker.secrets_in(text_bytes(values)))
+            for attempt in (attempt for task in some for attempt in task.result.history):
+                # The status of release 0.4.0 does not say whether there was a judge.
+                self._has_judge |= was_judged(attempt, has_judge=False)
+                error = attempt.error if attempt.work is None else attempt.work.command.error or ""
+                self._own_errors.update(filter(error.endswith, grouped))
+        return replace(terms, secrets=tuple(one for one in terms.secrets if one in secrets))
+
+    def _distinct(self, values: Sequence[str]) -> dict[str, str]:
+        """Masks the values of an option, and numbers those that would otherwise become equal."""
+        masked = list(map(self.masker.text, values))
+        return {
+            value: shown if masked.count(shown) == 1 else f"{shown} ({number})"
+            for number, (value, shown) in enumerate(zip(values, masked, strict=True), 1)
+        }
+
+    def _status(self, status: Process) -> Process:
+        if not (progress := status.batch):
+            return self.process(status)
+        if self.withheld.has_judge and progress.scores is not None:
+            groups = {
+                key: self._group(group, has_ids=progress.id_column in ("", *self._columns))
+                for key, group in _groups(progress).items()
+            }
+            progress = replace(progress, scores=replace(progress.scores, **groups))
+        status = self.process(replace(status, batch=progress))
+        assert status.batch, "BUG: the batch was masked"
+        progress = replace(
+            status.batch,
+            columns=tuple(self._columns),
+            id_column=progress.id_column if progress.id_column in self._columns else "",
+            vary={name: list(shown.values()) for name, shown in self._varied.items()},
+        )
+        return replace(status, batch=progress)
+
+    def _group(self, group: TaskGroup, *, has_ids: bool) -> TaskGroup:
+        """Keeps only the errors of commands, and only IDs that are not withheld."""
+        failures = (
+            replace(
+                one,
+                error=one.error if one.error in self._own_errors else "",
+                names=one.names if has_ids else {},
+            )
+            for one in group.failures
+        )
+        return replace(group, failures=tuple(failures), names=group.names if has_ids else {})
+
+    def _history(self, history: bytes) -> bytes:
+        """Drops the digests of the task lists, which would confirm a guess at what is left out."""
+        record = json.loads(history)
+        varied = (item for shown in self._varied.values() for item in shown.items())
+        if self.withheld.columns or any(value != shown for value, shown in varied):
+            for entry in record["runs"]:
+                if isinstance(entry.get("tasks"), dict):
+                    entry["tasks"].pop("sha256", None)
+        text = json.dumps(self.masker.record(record), indent=2, ensure_ascii=False)
+        return f"{text}\n".encode(errors="backslashreplace")
+
+
+def _entries(history: bytes | None) -> list[_Entry]:
+    try:
+        return [] if history is None else msgspec.convert(json.loads(history), _History).runs
+    except (ValueError, RecursionError) as error:
+        raise damaged_history(error) from error
+
+
+def damaged_history(error: Exception) -> ConfigError:
+    return ConfigError(
+        f"the run's history.json is damaged: {error}",
+        code="MX1002",
+        hint="restore the file, or delete it to leave the settings out",
+    )
+
+
+def _with_history(
+    terms: PrivateTerms, entries: Sequence[_Entry], progress: BatchProgress | None
+) -> PrivateTerms:
+    """Adds what a history shows, which is all that is known of a run of an earlier release."""
+    vary: Mapping[str, Sequence[str]] = progress.vary if progress else {}
+    steps = [step.value for step in progress.steps] if progress else []
+    terms = with_process(terms, {"args": steps}, vary)
+    for entry in entries:
+        terms = with_process(terms, msgspec.structs.asdict(entry.options), {})
+        for name, shown in entry.options.vary.items():
+            if len(shown) == len(vary.get(name, ())):
+                terms = with_hidden_parts(terms, vary.get(name, ()), shown)
+        if entry.steps and REDACTED in entry.steps:
+            hidden = [value for value in steps if value not in entry.steps]
+            terms = with_hidden_parts(terms, hidden, [REDACTED] * len(hidden))
+    return terms
+
+
+def _unsure(progress: BatchProgress | None) -> list[str]:
+    """Returns the columns that may be judge-only, if nothing says which are."""
+    if progress is None:
+        return []
+    public = {progress.id_column or "id", *added_columns(progress.vary, progress.columns)}
+    return [column for column in progress.columns if column not in public]
+
+
+def _groups(progress: BatchProgress) -> dict[str, TaskGroup]:
+    keys = ("unsolved", "unscored", "not_judged_again") if progress.scores else ()
+    return {key: getattr(progress.scores, key) for key in keys}
