@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 TIMEOUT_S: Final = 1_200
 _STOP_TIMEOUT_S: Final = 30
+_SAMPLE_INTERVAL_S_MAX: Final = 1.0
 _PR_SET_CHILD_SUBREAPER: Final = 36
 
 
@@ -70,8 +71,21 @@ class MeasuredTree:
             with suppress(FileNotFoundError, ProcessLookupError):
                 pending += _children(pid)
                 text = Path(f"/proc/{pid}/smaps_rollup").read_text()
-                sizes.append(int(text.partition("\nPss:")[2].split()[0]) / 1_024)
+                if fields := text.partition("\nPss:")[2].split():  # An exited process has none.
+                    sizes.append(int(fields[0]) / 1_024)
         return sizes
+
+    def peak_mib(self, timeout_s: float) -> float:
+        """Waits for the command to exit, and returns the largest sum of `sizes_mib` meanwhile."""
+        peak_mib = 0.0
+        while self._process.poll() is None:
+            elapsed_s = time.monotonic() - self._start_s
+            if elapsed_s > timeout_s:
+                raise self._failure("timed out")
+            peak_mib = max(peak_mib, sum(self.sizes_mib()))
+            # Sampling takes CPU time from the command, so a long one is sampled less often.
+            time.sleep(min(_SAMPLE_INTERVAL_S_MAX, elapsed_s / 50))
+        return peak_mib
 
     def wait(self) -> Times:
         """Waits for all processes; raises `RuntimeError` if the command fails."""

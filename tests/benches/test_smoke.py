@@ -31,6 +31,7 @@ def test_expected_benchmarks_exist() -> None:
     names += ["evaluation", "node_loss", "rate_limits", "sandboxes", "scientist_vs_leech", "pick"]
     names += ["secret_vectors", "startup", "streams", "transformer_accuracy", "daily_dollars"]
     names += ["transformer_proofs", "verifier_page", "wakeup", "escalation", "remote_agents"]
+    names += ["large_batch"]
     assert [path.stem for path in BENCHES] == sorted(names)
 
 

@@ -382,9 +382,11 @@ def open_segments(path: Path) -> Iterator[BinaryIO]:
         OSError: a segment exists, but cannot be read.
     """
     has_file = False
-    for segment_path in (rotated_path(path), path):
+    for name in (f"{path}{_ROTATED_SUFFIX}", str(path)):
+        if not os.access(name, os.F_OK):  # Most do not exist, and an exception takes longer.
+            continue
         try:
-            segment = segment_path.open("rb")
+            segment = open(name, "rb")  # noqa: SIM115 - closed below
         except FileNotFoundError:
             continue
         has_file = True
@@ -396,8 +398,9 @@ def open_segments(path: Path) -> Iterator[BinaryIO]:
 
 def packed_log(path: Path) -> bytes:
     """Returns a log whose file is missing from its pack; empty if it is not there either."""
-    is_of_process = path.suffix == _SUFFIX and path.stem.isdecimal()
-    return LogPacks(path.parent).read(int(path.stem)) if is_of_process else b""
+    directory, name = os.path.split(path)
+    number = name.removesuffix(_SUFFIX)
+    return LogPacks(directory).read(int(number)) if number != name and number.isdecimal() else b""
 
 
 def has_log(path: Path) -> bool:

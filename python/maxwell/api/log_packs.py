@@ -15,13 +15,13 @@ import os
 import struct
 from contextlib import suppress
 from itertools import groupby
+from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 from maxwell.util.durability import sync_path
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
-    from pathlib import Path
 
 PIDS_PER_PACK: Final = 4_096
 PACKED_BYTES_MAX: Final = 128 << 10
@@ -57,8 +57,8 @@ def read_packed(descriptor: int, pid: int) -> bytes:
 class LogPacks:
     """The packs in one directory of logs. Every method can raise `OSError`."""
 
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
+    def __init__(self, directory: Path | str) -> None:
+        self._directory = directory or "."
 
     def read(self, pid: int) -> bytes:
         """Returns a process's log; empty if it is not packed."""
@@ -74,7 +74,7 @@ class LogPacks:
 
     def pids(self) -> Iterator[tuple[int, Path]]:
         """Yields the PID and the pack of each log, except those of unreadable packs."""
-        for path in self._directory.glob(f"*{SUFFIX}"):
+        for path in Path(self._directory).glob(f"*{SUFFIX}"):
             with suppress(OSError, ValueError):
                 first = int(path.stem) * PIDS_PER_PACK
                 with self._open(first) as pack:
@@ -90,7 +90,7 @@ class LogPacks:
                 if is_durable:
                     os.fsync(pack.fileno())
         if is_durable:
-            sync_path(self._directory)
+            sync_path(Path(self._directory))
 
     def remove(self, pid: int) -> None:
         """Removes a log, if it is packed. A pack shrinks when half of it has been removed."""
@@ -106,7 +106,7 @@ class LogPacks:
 
     def _rewrite(self, pack: BinaryIO, first: int) -> None:
         """Replaces a pack with a copy that has no gaps."""
-        partial = self._directory / f".new{SUFFIX}"
+        partial = Path(self._directory, f".new{SUFFIX}")
         pids = (pid for pid, size in enumerate(_sizes(pack), first) if size)
         try:
             with _open(str(partial), os.O_RDWR | os.O_CREAT | os.O_TRUNC) as copy:

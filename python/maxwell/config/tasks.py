@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -158,7 +159,7 @@ class TaskTemplate(msgspec.Struct, frozen=True):
                 raise _invalid("task", f"its placeholders expand to more than {limit}")
             return values.get(found[1], found[0])
 
-        return [PLACEHOLDER.sub(value_of, text) for text in texts]
+        return [PLACEHOLDER.sub(value_of, text) if "{" in text else text for text in texts]
 
     def is_in(self, text: str) -> bool:
         """Returns whether a text has a placeholder."""
@@ -172,7 +173,7 @@ class TaskTemplate(msgspec.Struct, frozen=True):
         names = list(result if self.variables is None else result.keys() & self.variables)
         result.update(zip(names, self.fill((result[name] for name in names), row), strict=True))
         result |= {variable_name(name): value for name, value in self.provided.items()}
-        return result | {name: row[index] for name, index in column_variables(self.columns).items()}
+        return result | {name: row[index] for name, index in _variables_of(*self.columns).items()}
 
     def task_variables(self, env: Mapping[str, str]) -> tuple[str, ...]:
         """Returns `ProcessConfig.task_variables`, given the variables of the batch's template.
@@ -231,6 +232,12 @@ def column_variables(columns: Sequence[str]) -> dict[str, int]:
     spellings = [*map(shell_variable_name, columns)]
     result = {name: index for index, name in enumerate(spellings) if spellings.count(name) == 1}
     return result | {variable_name(column): index for index, column in enumerate(columns)}
+
+
+@lru_cache(maxsize=64)
+def _variables_of(*columns: str) -> Mapping[str, int]:
+    """Caches `column_variables`, which every task of a batch needs."""
+    return column_variables(columns)
 
 
 def task_template(columns: list[str], escalate: object) -> TaskTemplate:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 from contextlib import ExitStack, closing, contextmanager
@@ -50,6 +51,9 @@ PROCESSES_MAX: Final = 10_000
 """Maximum number of concurrent processes."""
 OPENING_S: Final = 60
 """A new node's initial balance, in seconds of income, so that it can run jobs immediately."""
+
+_COLLECTION_THRESHOLD: Final = 10_000
+"""With Python's default of 700 new objects, collections take 4 % of the time of short jobs."""
 
 
 class Daemon:
@@ -146,6 +150,7 @@ class Daemon:
         with _orphan_marker(self._state.path), ExitStack() as stack:
             wakeup = self._wakeup = stack.enter_context(closing(ResultQueue[None]()))
             loop = self.boot(stack, base)
+            gc.set_threshold(_COLLECTION_THRESHOLD)
             stack.push(partial(_leave_replies_to_workers, loop))
             loop.engine.cell_pool.watch(wakeup.fileno())
             drain = loop.drain_without_batches if self._cancels_batches else loop.drain

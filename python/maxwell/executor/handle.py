@@ -344,6 +344,8 @@ def channel_pair() -> tuple[int, int]:
 
 
 def _c_strings(strings: Collection[str]) -> tuple[int, bytes]:
+    if (text := "\0".join((*strings, ""))).isascii():  # Every locale encodes this alike.
+        return len(strings), text.encode()
     return len(strings), b"\0".join((*map(encode_text, strings), b""))
 
 

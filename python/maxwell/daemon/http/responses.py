@@ -10,6 +10,7 @@ import msgspec
 from starlette.responses import Response, StreamingResponse
 
 from maxwell.api.models import Error, UnreachedNode
+from maxwell.config.task_rows import rows_as_json
 from maxwell.errors import InternalError, MaxwellError
 
 if TYPE_CHECKING:
@@ -31,7 +32,7 @@ _STATUS: Final = {
 _CLIENT_ERROR_PREFIXES: Final = ("MX10", "MX11", "MX12", "MX15")
 """Code prefixes of client errors: an invalid configuration, module, workload or bid."""
 
-encode: Final = msgspec.json.Encoder().encode
+encode: Final = msgspec.json.Encoder(enc_hook=rows_as_json).encode
 
 
 def json_response(record: object, status: int = 200) -> Response:

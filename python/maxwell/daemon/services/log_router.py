@@ -50,6 +50,8 @@ if TYPE_CHECKING:
     from maxwell.records.transcript_format import Entry
 
 _LOG: Final = logging.getLogger("maxwell")
+_START_EVENTS: Final = ("spawned", "started")
+"""A batch's job has none, because its receipt has its account and its start."""
 _ALWAYS_STATED: Final = ("exit_code", "energy_uj", "paid_credits")
 """The exit of a batch's job omits its other metrics if they are zero, which halves its size."""
 
@@ -104,6 +106,8 @@ class DaemonJournal(Journal):
         """Writes an event to the audit log with a wall-clock timestamp."""
         if name not in OMITTED_EVENTS:
             self.flush()
+        if name in _START_EVENTS and self._is_task(fields["process"]):
+            return
         if name == "died" and self._is_task(fields["process"]):
             fields = {k: v for k, v in fields.items() if v != 0 or k in _ALWAYS_STATED}
         fields = with_short_name(fields)

@@ -26,7 +26,8 @@ def has_answer(entry: ProcessEntry) -> bool:
     config = entry.config
     if config.judge or not entry.is_batch_job:
         return bool(config.judge)
-    return bool(config.escalate) or any(name.startswith(VARIABLE_PREFIX) for name, _ in config.env)
+    names = (name for name, _ in reversed(config.env))  # A task's variables come last.
+    return bool(config.escalate) or any(name.startswith(VARIABLE_PREFIX) for name in names)
 
 
 def answer_lost(why: str) -> ExitStatus:
