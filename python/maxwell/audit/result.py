@@ -58,6 +58,8 @@ class SignedScore(msgspec.Struct, frozen=True, kw_only=True):
     """How often the tallies count each task of the list: once for each variant and repetition."""
     code: BatchCode | None = None
     """The versions of the agent and the judge. Releases up to 0.6.0 did not record them."""
+    is_finished: bool = True
+    """False if the run was interrupted before it exported its results."""
 
 
 class Audit(msgspec.Struct, kw_only=True):

@@ -31,7 +31,8 @@ from maxwell.receipts.key import format_public_key
 from maxwell.receipts.statements import Summary, read_summary
 from maxwell.receipts.store import SUMMARY_BYTES_MAX, read_file
 from maxwell.receipts.verify import VerifiedState, Verifier
-from maxwell.records.run_directory import RunDirectory
+from maxwell.records.run_directory import BATCH_FILE, STATUS_FILE, RunDirectory
+from maxwell.records.run_files import RunFiles
 from maxwell.records.segments import find_records
 from maxwell.units import NS_PER_S
 from maxwell.util import user_file_io
@@ -60,17 +61,18 @@ def audit_folder(
         tasks: a task list whose rows the batch must have.
 
     Raises:
-        ConfigError: MX1002 if there are no receipts, `since` is given for a run directory, or
-            `tasks` for a directory without a signed score. MX1006 if that list is invalid.
+        ConfigError: MX1002 if there are no receipts, a batch is in progress, `since` is given for a
+            run directory, or `tasks` for a directory without a signed score. MX1006 if that list is
+            invalid.
     """
     directory = RunDirectory(path)
     audit = Audit(folder=str(path), pinned=key is not None)
     records = find_records(path)
     if is_batch_directory(path):
         try:
-            audit_batch(path, audit, key=key, since=since, tasks=tasks)
+            _audit_batch(path, audit, key=key, since=since, tasks=tasks)
         except BadReceipt as error:
-            audit.violation = Violation(error.code, error.message)
+            audit.violation, audit.score = Violation(error.code, error.message), None
         return audit
     if tasks is not None:
         raise no_signed_tasks(path)
@@ -85,9 +87,9 @@ def audit_folder(
         return audit
     if directory.batch.exists():
         raise ConfigError(
-            f"no receipts found: the run in {path} has not been saved",
+            f"no receipts found: the run in {path} has no records",
             code="MX1002",
-            hint="wait for it to end; if it was killed, `maxwell why --run` saves it",
+            hint="if it has just begun, wait for it to end; if it was killed, run `maxwell resume`",
         )
     if since is not None:
         raise ConfigError(
@@ -105,6 +107,18 @@ def audit_folder(
     except BadReceipt as error:
         audit.violation = Violation(error.code, error.message)
     return audit
+
+
+def _audit_batch(
+    path: Path, audit: Audit, *, key: bytes | None, since: Checkpoint | None, tasks: Path | None
+) -> None:
+    if (path / BATCH_FILE).is_file() and not (path / STATUS_FILE).exists():
+        from maxwell.runs.unfinished_audit import audit_unfinished, is_unfinished
+
+        if is_unfinished(path):
+            with RunFiles(path) as files:
+                return audit_unfinished(files, audit, key=key, since=since, tasks=tasks)
+    return audit_batch(path, audit, key=key, since=since, tasks=tasks)
 
 
 def _note_unchecked_score(directory: RunDirectory, audit: Audit) -> None:

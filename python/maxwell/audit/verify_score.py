@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
 from functools import partial
-from itertools import groupby
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
 
 from maxwell.api.models import BatchProgress
 from maxwell.audit.node import audit_records
-from maxwell.audit.result import Check, SignedScore
-from maxwell.audit.score_tally import tally_tasks
+from maxwell.audit.recomputed_score import History, ScoreEvidence, audit_score
+from maxwell.audit.result import Check
 from maxwell.audit.signed_files import (
     COVERED_PATHS,
     RECORDS_PATH,
@@ -23,8 +21,6 @@ from maxwell.audit.signed_files import (
     other_paths,
     read_score_file,
 )
-from maxwell.audit.verify_pick import has_same_conclusion, recomputed_pick
-from maxwell.config.variants import rows_per_task
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.receipts.key import format_public_key
 from maxwell.records.batch_run import BatchRunFile
@@ -33,17 +29,14 @@ from maxwell.records.run_files import RunFiles
 from maxwell.records.segments import list_segments
 from maxwell.records.task_results import Task
 from maxwell.records.withheld import Withheld
-from maxwell.units import NS_PER_S
-from maxwell.version import __version__
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Iterator
     from pathlib import Path
 
     from maxwell.audit.result import Audit
     from maxwell.receipts.checkpoint import Checkpoint
     from maxwell.receipts.score_statement import BatchTotals, ScoreStatement
-    from maxwell.records.pick import Pick
 
 LIMIT_NOTE: Final = (
     "this shows what the key's owner signed; it proves neither an honest operator nor a right judge"
@@ -52,32 +45,10 @@ UNSIGNED_NOTE: Final = (
     "the score is unsigned, as in any run of a release up to 0.5.0, so results, answers and judges "
     "were not checked"
 )
-OTHER_PICK_NOTE: Final = (
-    "the saved status has another pick, which reports show and this audit does not confirm; the "
-    "one above follows from the attempts"
-)
 _RECORD_BYTES_MAX: Final = 16 << 20
 """The limit of a saved run's reader, for a file's only record and for each line."""
 _READ_ERRORS: Final = (ConfigError, OSError, ValueError, RecursionError, msgspec.MsgspecError)
 _T = TypeVar("_T")
-
-
-class _Options(msgspec.Struct, frozen=True):
-    has_new_judge: bool = False
-
-
-class _Run(msgspec.Struct, frozen=True):
-    """The part of an entry of `history.json` that an audit shows."""
-
-    action: str
-    started_at: str
-    command: tuple[str, ...] = ()
-    judge: str | None = None
-    options: _Options = _Options()
-
-
-class _History(msgspec.Struct, frozen=True):
-    runs: list[_Run] = []
 
 
 class _Batch(msgspec.Struct, frozen=True):
@@ -122,14 +93,14 @@ def audit_batch(
         else:
             has_score, statement = True, _statement_of_copy(files, audit, key=key, since=since)
         if statement is not None:
-            _audit_score(files, statement, audit)
+            _audit_score(files, statement, audit, tasks)
         elif has_score:
             raise missing_score()
         else:
             audit.unchecked = other_paths(path, [RECORDS_PATH])
             audit.notes.append(UNSIGNED_NOTE)
-        if tasks is not None:
-            _audit_task_list(files, tasks, audit)
+    if tasks is not None and audit.score is None:
+        raise no_signed_tasks(path)
 
 
 def _statement_of_copy(
@@ -160,19 +131,9 @@ def no_signed_tasks(path: Path) -> ConfigError:
     )
 
 
-def _audit_task_list(files: RunFiles, tasks: Path, audit: Audit) -> None:
-    from maxwell.audit.verify_task_list import check_task_list
-
-    score, audit.score = audit.score, None  # A failed audit shows no score.
-    if score is None:
-        raise no_signed_tasks(files.path)
-    is_exact = _decoded(files, STATUS_FILE, _Status).process.batch.has_exact_values
-    withheld, signed = audit.withheld or Withheld(), partial(_tasks, files)
-    audit.checks.append(check_task_list(tasks, score, signed, withheld, is_exact=is_exact))
-    audit.score = score
-
-
-def _audit_score(files: RunFiles, statement: ScoreStatement, audit: Audit) -> None:
+def _audit_score(
+    files: RunFiles, statement: ScoreStatement, audit: Audit, tasks: Path | None
+) -> None:
     if (signer := format_public_key(statement.public_key)) != audit.key:
         raise BadReceipt(f"{SCORE_FILE} was signed with {signer}, not {audit.key}", code="MX1605")
     check_signed_run(files, statement)
@@ -182,7 +143,7 @@ def _audit_score(files: RunFiles, statement: ScoreStatement, audit: Audit) -> No
     kinds = "results and logs" if audit.withheld else "results, logs and records"
     audit.checks.append(Check("files", f"{len(statement.files):,} {kinds} match {SCORE_FILE}"))
     if statement.totals is not None:
-        audit.score = _recomputed(files, statement, statement.totals, audit)
+        audit_score(_evidence(files, statement, statement.totals), audit, tasks)
     audit.unchecked = other_paths(files.path, [SCORE_FILE, *COVERED_PATHS])
     if audit.withheld is not None:
         parts = filter(None, (audit.withheld.text, "the node's receipts"))
@@ -240,88 +201,19 @@ def _owner_text(files: RunFiles, path: str) -> str:
     return ""
 
 
-def _recomputed(
-    files: RunFiles, statement: ScoreStatement, totals: BatchTotals, audit: Audit
-) -> SignedScore:
-    progress = _decoded(files, STATUS_FILE, _Status).process.batch
-    is_in_pilot = _pilot_filter(files, progress)
-    whole, variants = tally_tasks(_tasks(files), totals.varied, is_in_pilot)
-    for name, signed, counted in (
-        ("tasks", totals.tasks, whole.tasks),
-        ("solved tasks", totals.solved, whole.solved),
-        ("unsolved tasks", totals.unsolved, whole.unsolved),
-    ):
-        if signed != counted:
-            raise BadReceipt(
-                f"{SCORE_FILE} counts {signed:,} {name}, but {TASKS_FILE} has {counted:,}",
-                code="MX1612",
-            )
-    runs: list[_Run] = []
+def _evidence(files: RunFiles, statement: ScoreStatement, totals: BatchTotals) -> ScoreEvidence:
+    history = History()
     if any(file.path == HISTORY_FILE for file in statement.files):  # Release 0.4.0 kept none.
-        runs = _decoded(files, HISTORY_FILE, _History).runs
-    judges = _judges(runs)
-    pick = _checked_pick(files, statement, totals, progress, audit)
-    signed_at = datetime.fromtimestamp(statement.signed_unix_ns // NS_PER_S, UTC)
-    return SignedScore(
+        history = _decoded(files, HISTORY_FILE, History)
+    return ScoreEvidence(
         name=statement.name,
-        started_at=runs[0].started_at if runs and runs[0].action == "run" else None,
-        signed_at=signed_at.isoformat(timespec="seconds"),
-        version=statement.maxwell,
-        tasks_sha256=totals.tasks_digest.hex(),
-        commands=[command for command, _ in groupby(run.command for run in runs)],
-        judges=judges,
-        replaced_judges=max(1, len(judges), len(progress.code.judges if progress.code else ())) - 1,
-        resumes=sum(run.action == "resume" for run in runs),
-        retries=sum(run.action == "retry" for run in runs),
-        billed_microusd=totals.billed_microusd,
-        total=whole,
-        variants=variants,
-        pick=pick,
-        is_partial=bool(whole.skipped) or (pick is not None and whole.unscored_in_pilot > 0),
-        rows_per_task=rows_per_task(progress.vary),
-        code=progress.code,
+        signed_unix_ns=statement.signed_unix_ns,
+        maxwell=statement.maxwell,
+        totals=totals,
+        progress=_decoded(files, STATUS_FILE, _Status).process.batch,
+        tasks=partial(_tasks, files),
+        history=history,
     )
-
-
-def _pilot_filter(files: RunFiles, progress: BatchProgress) -> Callable[[int], bool]:
-    """Returns the test for a pilot's rows. An order that does not fit the tasks excuses none."""
-    if progress.tasks_max is not None and (shuffle := progress.shuffle) is not None:
-        shuffled_rows = shuffle.tasks * shuffle.rows_per_task
-        if shuffle.tasks < 1 or not 0 < shuffled_rows <= sum(1 for _ in _tasks(files)):
-            return lambda _index: True
-    return progress.is_in_pilot
-
-
-def _checked_pick(
-    files: RunFiles,
-    statement: ScoreStatement,
-    totals: BatchTotals,
-    progress: BatchProgress,
-    audit: Audit,
-) -> Pick | None:
-    """Returns the pick that follows from the attempts, and compares the status's with it."""
-    if progress.pick is None:
-        return None
-    pick = recomputed_pick(progress, totals, partial(_tasks, files))
-    if has_same_conclusion(pick, progress.pick):
-        audit.checks.append(Check("pick", f"follows from the attempts in {TASKS_FILE}"))
-    elif pick.has_ended and statement.maxwell == __version__:
-        raise BadReceipt(
-            f"the pick in {STATUS_FILE} does not follow from the attempts in {TASKS_FILE}",
-            code="MX1612",
-        )
-    else:  # A crash can leave the status behind its tasks, and a release may change the rule.
-        audit.notes.append(OTHER_PICK_NOTE)
-    return pick
-
-
-def _judges(runs: Iterable[_Run]) -> list[str]:
-    """Lists a repeated `--judge` again, because the program that it names may have changed."""
-    judges: list[str] = []
-    for run in runs:
-        if run.judge is not None and (run.options.has_new_judge or judges[-1:] != [run.judge]):
-            judges.append(run.judge)
-    return judges
 
 
 def _tasks(files: RunFiles) -> Iterator[Task]:

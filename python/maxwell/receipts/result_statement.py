@@ -7,7 +7,7 @@ Tasks, results and logs are many, so their changes form a hash chain, the *journ
 from __future__ import annotations
 
 from hashlib import sha256
-from typing import TYPE_CHECKING, BinaryIO, Final
+from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
 
 import msgspec
 
@@ -31,6 +31,7 @@ SMALL_TABLES: Final = (
 LOGS: Final = "logs"
 """The name under which the journal has the logs of each exited process."""
 DIGEST_BYTES: Final = 20
+EMPTY_LOG: Final = sha256().digest()[:DIGEST_BYTES]
 _READ_BYTES: Final = 1 << 16
 
 
@@ -54,8 +55,10 @@ class ResultStatement(msgspec.Struct, frozen=True, kw_only=True):
     """The result of `extend_chain` over all entries of the journal."""
     small_rows: bytes = bytes(HASH_BYTES)
     """See `set_digest`."""
-    record_ends: bytes = b""
-    """The hash of each statement with which the node's segments may end after a crash."""
+    records_end: bytes = bytes(HASH_BYTES)
+    """The hash of the last statement of the node's records."""
+    has_late_calls: bool = False
+    """Whether the node may extend the call logs of exited processes before its next commit."""
 
     def encoded(self) -> bytes:
         """Returns the CBOR payload to sign."""
@@ -68,13 +71,10 @@ class ResultStatement(msgspec.Struct, frozen=True, kw_only=True):
                 4: self.entries,
                 5: self.chain,
                 6: self.small_rows,
-                7: self.record_ends,
+                7: self.records_end,
+                8: self.has_late_calls,
             }
         )
-
-    def may_end_with(self, statement_hash: bytes) -> bool:
-        starts = range(0, len(self.record_ends), HASH_BYTES)
-        return any(self.record_ends[at : at + HASH_BYTES] == statement_hash for at in starts)
 
 
 def read_result_statement(message: bytes, public_key: bytes, *, what: str) -> ResultStatement:
@@ -88,7 +88,8 @@ def read_result_statement(message: bytes, public_key: bytes, *, what: str) -> Re
         entries=unsigned(fields, 4, what=what),
         chain=byte_string(fields, 5, what=what, size=HASH_BYTES),
         small_rows=byte_string(fields, 6, what=what, size=HASH_BYTES),
-        record_ends=ends if isinstance(ends := fields.get(7), bytes) else b"",
+        records_end=byte_string(fields, 7, what=what, size=HASH_BYTES),
+        has_late_calls=fields.get(8) is True,
     )
 
 
@@ -105,29 +106,31 @@ def set_digest(row_digests: Iterable[bytes]) -> bytes:
     return sha256(b"".join(sorted(row_digests))).digest()
 
 
-def logs_digest(
-    output: Iterable[BinaryIO],
-    transcript: Iterable[BinaryIO],
-    calls: Iterable[BinaryIO],
-    *,
-    calls_bytes_max: int | None = None,
-) -> bytes:
-    """Hashes the segments of a process's logs, and appends the size of its call log, if any."""
-    logs = [_hashed(output), _hashed(transcript), _hashed(calls, calls_bytes_max)]
-    size = sum(size for size, _ in logs[-1])
-    digest = sha256(msgspec.msgpack.encode(logs)).digest()[:DIGEST_BYTES]
-    return digest + size.to_bytes(-(-size.bit_length() // 8), "big")
+class LogDigests(NamedTuple):
+    """The `log_digest` of each log of a process."""
+
+    output: bytes
+    transcript: bytes
+    calls: bytes
+    calls_bytes: int
+
+    def encoded(self) -> bytes:
+        """Returns the digest for the journal."""
+        if self.transcript == self.calls == EMPTY_LOG:
+            return self.output
+        return self.output + self.transcript + self.calls + self.calls_bytes.to_bytes(4, "big")
+
+    @classmethod
+    def decode(cls, data: bytes) -> LogDigests:
+        output, transcript, calls, size = (
+            data[start : start + DIGEST_BYTES] for start in range(0, 4 * DIGEST_BYTES, DIGEST_BYTES)
+        )
+        return cls(output, transcript or EMPTY_LOG, calls or EMPTY_LOG, int.from_bytes(size, "big"))
 
 
-def signed_calls_bytes(digest: bytes) -> int:
-    """Returns the size in a result of `logs_digest`."""
-    return int.from_bytes(digest[DIGEST_BYTES:], "big")
-
-
-def _hashed(segments: Iterable[BinaryIO], bytes_max: int | None = None) -> list[tuple[int, bytes]]:
-    """Returns the size and the SHA-256 of each segment that is not empty."""
-    hashed: list[tuple[int, bytes]] = []
-    left = 1 << 62 if bytes_max is None else bytes_max
+def log_digest(segments: Iterable[BinaryIO], bytes_max: int = 1 << 31) -> tuple[bytes, int]:
+    """Hashes the beginning of a log, and closes its segments. Returns the digest and the size."""
+    hashes, left = sha256(), bytes_max
     for segment in segments:
         digest, size = sha256(), 0
         with segment:
@@ -136,5 +139,5 @@ def _hashed(segments: Iterable[BinaryIO], bytes_max: int | None = None) -> list[
                 size += len(data)
         left -= size
         if size:
-            hashed.append((size, digest.digest()))
-    return hashed
+            hashes.update(digest.digest())
+    return hashes.digest()[:DIGEST_BYTES], bytes_max - left

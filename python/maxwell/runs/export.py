@@ -24,6 +24,7 @@ from maxwell.audit.signed_files import (
     files_below,
 )
 from maxwell.config.variants import varied_names
+from maxwell.errors import BadReceipt
 from maxwell.observe.output_text import CELL_LENGTH_MAX
 from maxwell.receipts.key import node_signer, run_signer
 from maxwell.receipts.score_statement import BatchTotals, ScoreStatement, SignedFile, sign_score
@@ -51,6 +52,7 @@ from maxwell.runs.job_lines import write_jobs
 from maxwell.runs.results import RECORD_BYTES_MAX, NoResults
 from maxwell.runs.saved_outputs import with_outputs
 from maxwell.runs.saved_run import SavedRun
+from maxwell.runs.signed_results import check_results
 from maxwell.runs.staged_files import StagedFiles
 from maxwell.util.durability import sync_path
 from maxwell.version import __version__
@@ -59,7 +61,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
     from pathlib import Path
 
-    from maxwell.api.models import BatchProgress
+    from maxwell.api.models import BatchProgress, Process
     from maxwell.receipts.cose import Signer
     from maxwell.runs.results import ExportSource
 
@@ -80,7 +82,7 @@ def export_run(directory: Path) -> bool:
     """Exports the results of a run's stopped node; returns False if it accepted no work.
 
     Raises:
-        MaxwellError: the node's state is damaged, or the key cannot be read.
+        MaxwellError: the node's state is damaged or changed, or the key cannot be read.
         OSError: the files cannot be written.
     """
     withdraw_export(directory)
@@ -90,8 +92,23 @@ def export_run(directory: Path) -> bool:
         return False
     with run:
         is_signed = (directory / NODE_DIR / SCORE_MARK_FILE).exists()
-        write_export(run, directory, node_signer() if is_signed else None)
+        signer = node_signer() if is_signed else None
+        if signer is not None:  # Jobs may be able to write to the directory.
+            _require_unchanged(run.files, signer)
+        write_export(run, directory, signer)
     return True
+
+
+def _require_unchanged(files: RunFiles, signer: Signer) -> None:
+    try:
+        check_results(files, signer.public_key, may_lack_logs=True)
+    except BadReceipt as error:
+        raise BadReceipt(
+            f"cannot sign the score in {files.path}: {error.message}",
+            code=error.code,
+            hint="keep jobs away from the directory with --confine, or with an --out elsewhere; "
+            "`maxwell report` still reads its results",
+        ) from error
 
 
 def withdraw_export(directory: Path) -> None:
@@ -199,13 +216,20 @@ def _write_batch(source: ExportSource, progress: BatchProgress, staged: StagedFi
         if variants is not None:
             comparison = variants.comparison(has_energy_meter=status.has_energy_meter)
             staged.write(COMPARISON_PLOT_FILE, comparison_svg(comparison))
+    return batch_totals(status.process, whole_sha256 or str(task_list["sha256"]))
+
+
+def batch_totals(status: Process, list_sha256: str) -> BatchTotals:
+    """Returns what a score signs of a batch's status."""
+    progress = status.batch
+    assert progress, "BUG: a single job has no totals"
     return BatchTotals(
         tasks=progress.count,
-        tasks_digest=bytes.fromhex(whole_sha256 or str(task_list["sha256"])),
+        tasks_digest=bytes.fromhex(list_sha256),
         varied=tuple(varied_names(progress.vary)),
         solved=progress.score_counts["solved"],
         unsolved=progress.score_counts["unsolved"],
-        billed_microusd=sum(model.cost_microusd for model in status.process.models),
+        billed_microusd=sum(model.cost_microusd for model in status.models),
     )
 
 

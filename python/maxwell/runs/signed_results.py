@@ -5,19 +5,20 @@ from __future__ import annotations
 import sqlite3
 from contextlib import closing, suppress
 from itertools import zip_longest
-from typing import TYPE_CHECKING, Any, BinaryIO, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
 from maxwell.api.call_log import CALLS_STREAM
 from maxwell.api.log_files import ATTACHED_BYTES_MAX
-from maxwell.api.state_dir import DATABASE_FILE, LATE_USAGE_DIR, LOGS_DIR
+from maxwell.api.state_dir import DATABASE_FILE, LOGS_DIR
 from maxwell.api.transcript_log import TRANSCRIPTS_STREAM
 from maxwell.audit.signed_files import ChangedFile
 from maxwell.errors import ConfigError
 from maxwell.receipts.key import run_signer
 from maxwell.receipts.receipt import HASH_BYTES
 from maxwell.receipts.result_statement import (
+    EMPTY_LOG,
     HISTORY_TABLE,
     JOURNAL_TABLE,
     LARGE_TABLES,
@@ -25,13 +26,13 @@ from maxwell.receipts.result_statement import (
     SMALL_TABLES,
     STATEMENT_TABLE,
     Changes,
+    LogDigests,
     ResultStatement,
     extend_chain,
-    logs_digest,
+    log_digest,
     read_result_statement,
     row_digest,
     set_digest,
-    signed_calls_bytes,
 )
 from maxwell.records.run_directory import NODE_DIR
 from maxwell.records.run_files import RunFiles
@@ -43,7 +44,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 DATABASE_PATH: Final = f"{NODE_DIR}/{DATABASE_FILE}"
-_NO_LOGS: Final = logs_digest((), (), ())
 _NOUNS: Final = {"batch_tasks": "task", "task_results": "result"}
 
 
@@ -60,7 +60,7 @@ class SignedResults(NamedTuple):
 def require_signed_results(path: Path) -> None:
     """Checks a run with the user's own key, unless the user has no lasting one.
 
-    A process's output may be gone, as after a power failure. Its task then has no answer to judge.
+    A whole log may be gone, as after a power failure. Its task then has no answer to judge.
 
     Raises:
         BadReceipt: see `check_results`.
@@ -68,7 +68,7 @@ def require_signed_results(path: Path) -> None:
     signer, warning = run_signer()
     if warning is None:
         with RunFiles(path) as files:
-            check_results(files, signer.public_key, may_lack_output=True)
+            check_results(files, signer.public_key, may_lack_logs=True)
 
 
 def has_signed_results(files: RunFiles) -> bool:
@@ -79,7 +79,7 @@ def has_signed_results(files: RunFiles) -> bool:
 
 
 def check_results(
-    files: RunFiles, public_key: bytes, *, may_lack_output: bool = False
+    files: RunFiles, public_key: bytes, *, may_lack_logs: bool = False
 ) -> SignedResults:
     """Verifies the tasks, settings, results and logs, in constant memory.
 
@@ -98,7 +98,7 @@ def check_results(
             _replay_journal(database, statement, signed)
             for table in LARGE_TABLES:
                 _check_table(database, table, signed)
-            processes = _check_logs(files, signed, may_lack_output=may_lack_output)
+            processes = _check_logs(files, statement, signed, may_lack_logs=may_lack_logs)
             return SignedResults(statement, _only_value(database, HISTORY_TABLE), processes)
     except (ConfigError, OSError, OverflowError, msgspec.MsgspecError, sqlite3.Error) as error:
         raise _changed(f"cannot be checked: {error}") from error
@@ -159,30 +159,29 @@ def _check_table(database: UntrustedDatabase, table: str, signed: sqlite3.Connec
         raise _changed(f"does not have the signed {_NOUNS[table]} of {job!r}")
 
 
-def _check_logs(files: RunFiles, signed: sqlite3.Connection, *, may_lack_output: bool) -> int:
-    folders = [
-        name for name in (TRANSCRIPTS_STREAM, CALLS_STREAM) if files.names(_log_folder(name))
-    ]
-    # A node appends the last steps of such calls before the commit that signs them.
-    may_grow = bool(files.names(f"{NODE_DIR}/{LATE_USAGE_DIR}"))
-
-    def segments(pid: int, folder: str) -> Iterator[BinaryIO]:
-        if not folder or folder in folders:
-            for _, segment in log_segments(files, log_name(pid, folder), ATTACHED_BYTES_MAX):
-                yield segment
-
+def _check_logs(
+    files: RunFiles, statement: ResultStatement, signed: sqlite3.Connection, *, may_lack_logs: bool
+) -> int:
+    folders = ("", TRANSCRIPTS_STREAM, CALLS_STREAM)
+    used = {folder for folder in folders if files.names(_log_folder(folder))}
     count = 0
-    for pid, digest in _signed_digests(signed, LOGS):
-        logs = (segments(pid, folder) for folder in ("", TRANSCRIPTS_STREAM, CALLS_STREAM))
-        calls_bytes_max = signed_calls_bytes(digest) if may_grow else None
-        if logs_digest(*logs, calls_bytes_max=calls_bytes_max) != digest:
-            if may_lack_output and logs_digest(segments(pid, ""), (), ()) == _NO_LOGS:
-                continue
-            problem = "has changed since it was signed, or that process's calls or transcript have"
-            raise ChangedFile.at(log_name(pid), problem)
+    for pid, encoded in _signed_digests(signed, LOGS):
+        digests = LogDigests.decode(encoded)
+        for folder, expected in zip(folders, digests, strict=False):
+            name, found = log_name(pid, folder), EMPTY_LOG
+            if folder in used:
+                segments = (file for _, file in log_segments(files, name, ATTACHED_BYTES_MAX))
+                if statement.has_late_calls and folder == CALLS_STREAM:
+                    found, _ = log_digest(segments, digests.calls_bytes)
+                else:
+                    found, _ = log_digest(segments)
+            if found not in (expected, EMPTY_LOG):
+                raise ChangedFile.at(name, "has changed since it was signed")
+            if found != expected and not may_lack_logs:
+                raise ChangedFile.at(name, "is missing")
         count += 1
     return count
 
 
 def _log_folder(name: str) -> str:
-    return f"{NODE_DIR}/{LOGS_DIR}/{name}"
+    return f"{NODE_DIR}/{LOGS_DIR}/{name}".rstrip("/")

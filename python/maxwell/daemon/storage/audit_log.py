@@ -155,12 +155,7 @@ class AuditLog(Accounting):
         """Number of batches dropped since the last successful write."""
         self._clock.advance_timestamps(position.t_ns)
         self._resume(signer.public_key)
-        self._results = ResultSigner(store, signer, self._record_ends) if has_score else None
-
-    def _record_ends(self) -> list[bytes]:
-        """Returns the hashes of the statements with which the files may end after a crash."""
-        chunks = self._outbox.chunks.values()
-        return [*(chunk.previous for chunk in chunks), self._book.position.last]
+        self._results = ResultSigner(store, signer, position) if has_score else None
 
     def on_log_extended(self, pid: int) -> None:
         """See `ResultSigner`."""

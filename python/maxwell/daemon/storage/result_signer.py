@@ -7,17 +7,19 @@ from __future__ import annotations
 
 from contextlib import suppress
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Any, BinaryIO, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
 from maxwell.api.call_log import CALLS_STREAM
 from maxwell.api.log_files import log_path, open_segments
-from maxwell.api.state_dir import LOGS_DIR
+from maxwell.api.state_dir import LATE_USAGE_DIR, LOGS_DIR
 from maxwell.api.transcript_log import TRANSCRIPTS_STREAM
 from maxwell.errors import ConfigError
+from maxwell.gateway.shared.usage_files import usage_files
 from maxwell.receipts.result_statement import (
+    EMPTY_LOG,
     HISTORY_TABLE,
     JOURNAL_TABLE,
     LARGE_TABLES,
@@ -25,9 +27,10 @@ from maxwell.receipts.result_statement import (
     SMALL_TABLES,
     STATEMENT_TABLE,
     Changes,
+    LogDigests,
     ResultStatement,
     extend_chain,
-    logs_digest,
+    log_digest,
     read_result_statement,
     row_digest,
     set_digest,
@@ -38,11 +41,12 @@ from maxwell.version import __version__
 
 if TYPE_CHECKING:
     import sqlite3
-    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
     from pathlib import Path
 
     from maxwell.daemon.storage.database import Store, Table
     from maxwell.receipts.cose import Signer
+    from maxwell.receipts.node_writer import LogPosition
 
 _ROWS_PER_ENTRY_MAX: Final = 1_000
 _HISTORY_BYTES_MAX: Final = 8 << 20
@@ -54,16 +58,14 @@ class ResultSigner:
     Args:
         store: the state database, whose directory is in the run's. Its other tables must exist.
         signer: has the user's key.
-        record_ends: see `ResultStatement.record_ends`.
+        position: the end of the node's records, which changes in place.
 
     Raises:
         BadReceipt: the database was signed with another key.
     """
 
-    def __init__(
-        self, store: Store, signer: Signer, record_ends: Callable[[], Iterable[bytes]]
-    ) -> None:
-        self._store, self._signer, self._record_ends = store, signer, record_ends
+    def __init__(self, store: Store, signer: Signer, position: LogPosition) -> None:
+        self._store, self._signer, self._position = store, signer, position
         logs = store.path.with_name(LOGS_DIR)
         self._log_directories = (logs, logs / TRANSCRIPTS_STREAM, logs / CALLS_STREAM)
         store.table(STATEMENT_TABLE, bytes)
@@ -79,6 +81,7 @@ class ResultSigner:
             self._committed = read_result_statement(message, signer.public_key, what="the results")
         self._next = ResultStatement(signed_unix_ns=0, maxwell=__version__)
         self._new_history: bytes | None = None
+        self._late_usage = usage_files(store.path.with_name(LATE_USAGE_DIR))
         self._extended: set[int] = set()
         store.before_commit = self._sign
         store.after_commit(self._on_commit)
@@ -108,7 +111,8 @@ class ResultSigner:
             entries=entries,
             chain=digest,
             small_rows=set_digest(self._small.values()),
-            record_ends=b"".join(self._record_ends()),
+            records_end=self._position.last,
+            has_late_calls=any(path.exists() for path in self._late_usage),
         )
         _put(database, STATEMENT_TABLE, 0, self._signer.sign(self._next.encoded()))
 
@@ -162,16 +166,15 @@ class ResultSigner:
             yield from _entries(LOGS, map(self._logs_of, exited))
 
     def _logs_of(self, pid: int) -> tuple[int, bytes]:
-        logs = [_readable_segments(log_path(folder, pid)) for folder in self._log_directories]
-        try:
-            return pid, logs_digest(*logs)
-        except OSError:  # The commit must go on. An audit will find that the log differs.
-            return pid, logs_digest((), (), ())
+        output, transcript, calls = (_digest(log_path(one, pid)) for one in self._log_directories)
+        return pid, LogDigests(output[0], transcript[0], *calls).encoded()
 
 
-def _readable_segments(path: Path) -> Iterator[BinaryIO]:
-    with suppress(OSError):
-        yield from open_segments(path)
+def _digest(log: Path) -> tuple[bytes, int]:
+    try:
+        return log_digest(open_segments(log))
+    except OSError:  # The commit must go on, and no reader can see this log either.
+        return EMPTY_LOG, 0
 
 
 def _entries(table: str, digests: Iterable[tuple[Any, bytes]]) -> Iterator[Changes]:

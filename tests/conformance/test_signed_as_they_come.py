@@ -1,0 +1,245 @@
+"""A run that is killed at any moment passes its audit with its true score, unless it is changed."""
+
+import json
+import os
+import random
+import shutil
+import sqlite3
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from maxwell.audit.run import audit_folder
+from maxwell.errors import BadReceipt
+from maxwell.runs.export import export_run, withdraw_export
+from maxwell.runs.saved_run import SavedRun
+from support.program import await_true, children_of, is_running, kill, maxwell, started
+from support.provider import serving
+from support.sizes import sized
+
+pytestmark = pytest.mark.slow
+
+COUNT = 60
+PARALLEL = 4
+CALL = """
+import json, os, urllib.request
+
+body = {"model": "gpt-4.1", "messages": [{"role": "user", "content": "hello"}]}
+headers = {"Authorization": "Bearer " + os.environ["OPENAI_API_KEY"]}
+headers["Content-Type"] = "application/json"
+url = os.environ["OPENAI_BASE_URL"] + "/chat/completions"
+urllib.request.urlopen(urllib.request.Request(url, json.dumps(body).encode(), headers)).read()
+"""
+AGENT = f"""
+case $1 in 2|*0) {sys.executable} -S call.py || exit 75;; esac
+test $1 = 5 || echo answer $1
+touch started/$1
+while test $1 = {COUNT} -a ! -e release; do sleep 0.1; done
+"""
+RUN = (
+    *("run", "--name=eval", "--out=run", "--tasks=tasks.txt", f"--parallel={PARALLEL}"),
+    *("--transcripts", "--judge=expr {task} % 3", "--", "sh", "agent.sh", "{task}"),
+)
+VICTIMS = {"api": b"api_server_main", "gateway": b"maxwell.gateway.main"}
+
+
+def run_and_kill(directory, victim, after):
+    """Kills a process once a task has answered, and then the command. Returns the true cost."""
+    (directory / "started").mkdir()
+    (directory / "call.py").write_text(CALL)
+    (directory / "agent.sh").write_text(AGENT)
+    (directory / "tasks.txt").write_text("".join(f"{n}\n" for n in range(1, COUNT + 1)))
+    with serving() as provider, started(*RUN, cwd=directory, env=provider.environ("openai")) as run:
+        await_true("the task", (directory / f"started/{after}").exists, while_runs=run)
+        (node,) = children_of(run.pid, b"--cancel-batches")
+        if victim in VICTIMS:
+            kill(children_of(node, VICTIMS[victim])[0])
+        elif victim != "command":
+            kill(node)
+        if victim == "node":
+            run.wait()
+        else:
+            run.kill()
+        await_true("the node's end", lambda: not is_running(node))
+        return provider.invoice.total_microusd
+
+
+def snapshot(directory):
+    return {path: path.stat().st_mtime_ns for path in [directory, *directory.rglob("*")]}
+
+
+def counts(audit):
+    assert audit.violation is None
+    return audit.score.total.solved, audit.score.total.unsolved, audit.score.total.unscored
+
+
+@pytest.mark.parametrize("seed", range(sized(small=1, large=10)))
+@pytest.mark.parametrize("victim", ["both", "command", "node", *VICTIMS])
+def test_directory_alone_gives_the_true_score_after_a_kill(tmp_path, victim, seed):
+    after = random.Random(f"{victim}{seed}").randrange(PARALLEL, COUNT)
+    run_and_kill(tmp_path, victim, after)
+    copy = shutil.copytree(tmp_path / "run", tmp_path / "copy")
+    before, keyless = snapshot(copy), {"MAXWELL_DATA_DIR": str(tmp_path / "no-key")}
+
+    done = maxwell("audit", "copy", "--json", "--tasks=tasks.txt", cwd=tmp_path, env=keyless)
+    assert done.code == 0, done.out
+    score = json.loads(done.out)["score"]
+    with SavedRun(copy) as run:
+        tasks = list(run.process("eval").tasks(outputs=True))
+        assert "the run was interrupted" in run.process("eval").why()
+    scored = [task for task in tasks if task.result.score != "unscored"]
+    for task in scored:
+        assert task.result.score == ("solved" if task.index % 3 else "unsolved")
+        assert task.outputs.job == ("" if task.index == 5 else f"answer {task.index}\n")
+    assert sum(bool(task.result.history) for task in tasks) >= after - PARALLEL
+    assert score["total"]["solved"] == sum(task.result.score == "solved" for task in tasks)
+    assert score["total"]["unscored"] == COUNT - len(scored) > 0
+    assert score["judges"] == ["expr {task} % 3"]
+    assert score["is_finished"] == (victim == "node")  # Its command exports the results.
+    assert snapshot(copy) == before
+    assert not (tmp_path / "no-key").exists()
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory):
+    """Has a run that was killed in `killed`, and in `run` after a resume has finished it."""
+    directory = tmp_path_factory.mktemp("killed")
+    paid_microusd = run_and_kill(directory, "both", COUNT)
+    shutil.copytree(directory / "run", directory / "killed")
+    with SavedRun(directory / "killed") as run:
+        assert sum(model.cost_microusd for model in run.status.process.models) >= paid_microusd
+    (directory / "release").touch()
+    with serving() as provider:
+        maxwell("resume", "--run=run", cwd=directory, env=provider.environ("openai"))
+    assert counts(audit_folder(directory / "run")) == (40, 20, 0)
+    return directory
+
+
+@pytest.fixture(params=["killed", "run"])
+def unexported(request, original, tmp_path):
+    """The killed run, or the finished one in the guise of a killed one."""
+    copy = Path(shutil.copytree(original / request.param, tmp_path / "copy"))
+    withdraw_export(copy)
+    return copy
+
+
+def sql(statement):
+    def edit(run):
+        with closing(sqlite3.connect(run / "node/node.db")) as database, database:
+            assert database.execute(statement).rowcount > 0
+
+    return edit
+
+
+def replaced(table, old, new):
+    value = f"CAST(replace(value, '{old}', '{new}') AS BLOB)"
+    return sql(f"UPDATE {table} SET value = {value} WHERE instr(CAST(value AS TEXT), '{old}')")
+
+
+def log_of(index, folder="", *, content=None):
+    def edit(run):
+        with SavedRun(run) as saved:
+            pid = saved.results.task(index).result.pids[0]
+        path = run / "node/logs" / folder / f"{pid}.log"
+        if content is None:
+            path.unlink()
+        else:
+            path.write_bytes(content(path.read_bytes() if path.exists() else b""))
+
+    return edit
+
+
+def text_of(name, old, new):
+    return lambda run: (run / name).write_text((run / name).read_text().replace(old, new))
+
+
+def cut_records(run):
+    """Leaves the segments as after a kill before their last writes."""
+    last = max((run / "node/records").iterdir())
+    (last / "seal.cbor").unlink(missing_ok=True)
+    os.truncate(last / "receipts.cbor", (last / "receipts.cbor").stat().st_size - 300)
+
+
+def drop_records(run):
+    cut_records(run)
+    sql("DELETE FROM outbox")(run)
+
+
+EDITS = {
+    "verdict": replaced("task_results", '"unsolved"', '"solved"'),
+    "task value": replaced("batch_tasks", '"7"', '"8"'),
+    "command": replaced("batch_records", "agent.sh", "other.sh"),
+    "removed result": sql("DELETE FROM task_results WHERE key = 'eval/000003'"),
+    "added result": sql(
+        "INSERT INTO task_results SELECT 'eval/000099', value FROM task_results LIMIT 1"
+    ),
+    "shorter journal": sql(
+        "DELETE FROM result_journal WHERE key = (SELECT max(key) FROM result_journal)"
+    ),
+    "no signature": sql("DELETE FROM result_statement"),
+    "answer": log_of(1, content=lambda log: log.replace(b"answer 1", b"answer 2")),
+    "longer answer": log_of(1, content=lambda log: log + b"\1\0\0\0\1!"),
+    "answer of a silent job": log_of(5, content=lambda log: b"\1\0\0\0\1!" + log),
+    "added call": log_of(2, "calls", content=lambda log: log + log),
+    "transcript": log_of(2, "transcripts", content=lambda log: log[:-1] + b"!"),
+}
+OTHER_EDITS = {
+    "removed log": log_of(1),
+    "removed calls": log_of(2, "calls"),
+    "history": text_of("history.json", "% 3", "% 4"),
+    "name": text_of("batch.json", '"eval"', '"eval-1"'),
+    "records": drop_records,
+    "event": text_of("node/records/000001/events.jsonl", "eval-1", "eval-2"),
+    "table": lambda run: (run / "results.csv").write_text("All solved."),
+}
+
+
+@pytest.mark.parametrize("name", EDITS)
+def test_changed_result_fails_the_audit_and_is_never_signed(unexported, name):
+    EDITS[name](unexported)
+    audit = audit_folder(unexported)
+    assert audit.violation
+    assert audit.score is None
+    with pytest.raises(BadReceipt, match="cannot sign the score"):
+        export_run(unexported)
+
+
+@pytest.mark.parametrize("name", OTHER_EDITS)
+def test_other_changes_fail_the_audit(unexported, name):
+    OTHER_EDITS[name](unexported)
+    assert audit_folder(unexported).violation
+
+
+def test_records_that_only_the_database_has_are_audited(unexported):
+    whole = audit_folder(unexported)
+    cut_records(unexported)
+    assert audit_folder(unexported) == whole
+
+
+def test_audit_says_that_a_run_is_unfinished(original):
+    text = " ".join(maxwell("audit", "killed", cwd=original).out.decode().split())
+    assert "the run is unfinished" in text
+    assert "The audit passed." in text
+
+
+@pytest.mark.parametrize("placed", [0, 1, 3, 6])
+def test_run_that_is_killed_while_it_exports_keeps_its_score(original, tmp_path, placed):
+    copy = Path(shutil.copytree(original / "run", tmp_path / "copy"))
+    names = ["score.cbor", "results.csv", "solved.svg", "saved/tasks.jsonl", "saved/jobs.jsonl"]
+    for name in [*names, "saved/details.jsonl.gz", "saved/status.json"][placed:]:
+        (copy / name).unlink()
+    (copy / ".export").mkdir()
+    assert counts(audit_folder(copy)) == (40, 20, 0)
+    (copy / "results.csv").write_text("All solved.")
+    assert audit_folder(copy).violation
+
+
+def test_resume_refuses_a_changed_result(original, tmp_path):
+    copy = Path(shutil.copytree(original / "killed", tmp_path / "copy"))
+    EDITS["verdict"](copy)
+    done = maxwell("resume", f"--run={copy}", cwd=original)
+    assert done.code == 2
+    assert "node/node.db" in done.err
+    assert audit_folder(copy).violation
