@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import asdict
 
 from maxwell.api.log_files import NOTE, FrameDecoder
+from maxwell.api.request_parser import RequestParser
 from maxwell.records.call_list import CallGap
 from maxwell.records.transcript import Exchange
 from maxwell.records.transcript_format import (
@@ -65,6 +66,7 @@ class TranscriptDecoder:
         self._frames = FrameDecoder()
         self._writers: dict[int, Bases] = {}
         """The most recently used is last."""
+        self._requests = RequestParser(body_value)
         self._bytes_left = expanded_bytes_max
         self._is_stopped = False
 
@@ -109,12 +111,13 @@ class TranscriptDecoder:
         if max(len(request), len(content.reply)) > BODY_BYTES_MAX:
             return DAMAGED
         bases.add(record, Base.of(request, encoded, content.reply))
+        history_start = record.copies.head_bytes + len(content.head)
         return Exchange(
             id=f"{record.writer:x}.{record.sequence}",
             pid=entry.pid,
             is_judge=entry.is_judge,
             sandbox=entry.sandbox,
-            request=body_value(request),
+            request=self._requests.value(record, base.request, request, history_start),
             reply=body_value(content.reply),
             **asdict(content.facts),
         )

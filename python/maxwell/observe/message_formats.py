@@ -34,20 +34,18 @@ _MARKERS: Final = frozenset({"cachePoint", "thoughtSignature", "redactedContent"
 _FORM_LENGTH_MAX: Final = 2_000
 
 
-def request_turns(request: object) -> list[Turn]:
-    """Returns the system prompt and the messages of a request."""
+def request_parts(request: object) -> tuple[list[Turn], list[Any]]:
+    """Returns a request's system prompt or other leading turns, and its unread messages."""
     if isinstance(request, str):  # A form, or invalid JSON.
-        return [Turn("user", request[:_FORM_LENGTH_MAX])] if request else []
+        return [Turn("user", request[:_FORM_LENGTH_MAX])] if request else [], []
     body = _object(request)
     # Each block is a turn, so that one that changes does not repeat the others.
     prompts = (_text(block) for key in _SYSTEM_KEYS for block in _items(body.get(key)))
     found = [Turn("system", text) for text in prompts if text]
     key = next((key for key in _INPUT_KEYS if body.get(key)), "")
-    for message in _items(body.get(key)):
-        found += _message_turns(message, "user")
     if body and not key:
         found.append(Turn("user", _json(body)[:_FORM_LENGTH_MAX]))
-    return found
+    return found, _items(body.get(key))
 
 
 def reply_turns(reply: object) -> list[Turn]:
@@ -61,7 +59,7 @@ def reply_turns(reply: object) -> list[Turn]:
         messages = _items(_object(body[key]).get("message", body[key]))
     else:
         messages = [body] if any(key in body for key in ("content", *_TEXT_KEYS)) else []
-    found = [turn for message in messages for turn in _message_turns(message, "assistant")]
+    found = [turn for message in messages for turn in message_turns(message, "assistant")]
     return found if "choices" in body or "candidates" in body else _joined(found)
 
 
@@ -114,7 +112,8 @@ class _Message:
         return found or ([Turn(role)] if role == "tool" else [])
 
 
-def _message_turns(message: object, default_role: Role) -> list[Turn]:
+def message_turns(message: object, default_role: Role) -> list[Turn]:
+    """Returns the turns in one message, which has `default_role` unless it states another."""
     body, collected = _object(message), _Message()
     role = _ROLES.get(_string(body.get("role") or body.get("type")))
     if role is None and "parts" not in body:

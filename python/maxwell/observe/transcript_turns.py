@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 from collections import Counter, deque
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.observe.message_formats import reply_turns, request_turns
+from maxwell.observe.message_formats import message_turns, reply_turns, request_parts
 from maxwell.records.call_list import CallGap
 from maxwell.records.transcript import Turn
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable, Iterator, Sequence
 
     from maxwell.records.transcript import Exchange
 
 _CONVERSATIONS_MAX: Final = 1_024
+_READERS_MAX: Final = 32
 _EDITED: Final = "the program has changed or removed earlier messages"
 
 
@@ -43,6 +45,31 @@ def turns(items: Iterable[Exchange | CallGap]) -> Iterator[Turn]:
             )
 
 
+class _RequestReader:
+    """Finds the turns of successive requests, and skips the messages that it has just read."""
+
+    def __init__(self) -> None:
+        self._messages: list[object] = []
+        self._turn_counts = [0]
+        """The number of turns in each beginning of the messages."""
+        self._turns: list[Turn] = []
+        self._prints: list[int] = []
+
+    def read(self, request: object) -> tuple[list[Turn], list[int]]:
+        """Returns the turns, and their fingerprints."""
+        leading, messages = request_parts(request)
+        count = _shared_length(self._messages, messages)
+        del self._turn_counts[count + 1 :]
+        del self._turns[self._turn_counts[-1] :], self._prints[self._turn_counts[-1] :]
+        for message in messages[count:]:
+            added = message_turns(message, "user")
+            self._turns += added
+            self._prints += map(_fingerprint, added)
+            self._turn_counts.append(len(self._turns))
+        self._messages = messages
+        return leading + self._turns, list(map(_fingerprint, leading)) + self._prints
+
+
 class _Conversation:
     """The fingerprints of a conversation's messages."""
 
@@ -61,11 +88,12 @@ class _Conversations:
         self._recent: deque[_Conversation] = deque(maxlen=_CONVERSATIONS_MAX)
         self._by_gateway: dict[tuple[str, int], _Conversation] = {}
         self._count = 0
+        self._reader_of = lru_cache(_READERS_MAX)(_new_reader)
 
     def add(self, exchange: Exchange) -> tuple[int, list[Turn]]:
         """Returns the number of an exchange's conversation, and its new turns."""
-        asked, answered = request_turns(exchange.request), reply_turns(exchange.reply)
-        prints = [hash((turn.role, turn.text, turn.tool_calls)) for turn in asked]
+        reader = self._reader_of(exchange.sandbox, exchange.conversation)
+        (asked, prints), answered = reader.read(exchange.request), reply_turns(exchange.reply)
         conversation = self._find(exchange, prints)
         shared = _shared_length(conversation.request, prints)
         if shared == len(conversation.request):
@@ -102,9 +130,23 @@ def _continues(earlier: list[int], prints: list[int]) -> bool:
     return bool(earlier) and prints[: len(earlier)] == earlier
 
 
-def _shared_length(earlier: list[int], prints: list[int]) -> int:
-    pairs = enumerate(zip(earlier, prints, strict=False))
-    return next((index for index, (a, b) in pairs if a != b), min(len(earlier), len(prints)))
+def _new_reader(_sandbox: str, _conversation: int) -> _RequestReader:
+    return _RequestReader()
+
+
+def _fingerprint(turn: Turn) -> int:
+    return hash((turn.role, turn.text, turn.tool_calls))
+
+
+def _shared_length(earlier: Sequence[object], later: Sequence[object]) -> int:
+    """Returns the length of the common beginning. Usually, at most the last few items differ."""
+    if later[: len(earlier)] == earlier:
+        return len(earlier)
+    length, step = min(len(earlier), len(later)), 1
+    while earlier[:length] != later[:length]:
+        length, step = max(0, length - step), 2 * step
+    pairs = enumerate(zip(earlier[length:], later[length:], strict=False), length)
+    return next((index for index, (a, b) in pairs if a != b), min(len(earlier), len(later)))
 
 
 def _unseen(asked: list[Turn], prints: list[int], earlier: list[int]) -> list[Turn]:

@@ -51,7 +51,8 @@ class Exchange(msgspec.Struct, frozen=True, kw_only=True, tag="exchange", tag_fi
     request: Any = None
     """The body that the provider got, or the program's if the gateway answered it.
 
-    A body that is not JSON is a string, or `{"base64": ...}` if it is not text.
+    A body that is not JSON is a string, or `{"base64": ...}` if it is not text. Requests may
+    share the messages that they repeat, so copy a message before you change it.
     """
     reply: Any = None
     """The reply in the provider's unstreamed format; None if there is none."""
