@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api.call_log import CALLS_STREAM, CallLogDecoder
+from maxwell.api.log_files import has_log, log_path
 from maxwell.api.models import API, Process
 from maxwell.api.transcript_log import TRANSCRIPTS_STREAM, TranscriptDecoder
 from maxwell.client.task_decoder import TaskDecoder
@@ -26,6 +27,7 @@ from maxwell.records.call_list import CallGap, ModelCall
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterator, Sequence
+    from pathlib import Path
 
     from starlette.requests import Request
 
@@ -38,10 +40,11 @@ _encoder: Final = msgspec.json.Encoder()
 
 
 class BatchCalls:
-    """Reads the calls of the batch that a request names."""
+    """Reads the calls of the batch that a request names. `logs` has this node's logs."""
 
-    def __init__(self, request: Request) -> None:
+    def __init__(self, request: Request, logs: Path) -> None:
         self._request = request
+        self._own_logs = logs
         self._name: str = request.path_params["name"]
 
     async def status(self, name: str) -> Process | None:
@@ -67,6 +70,8 @@ class BatchCalls:
                 is_running |= is_open
                 if task.index in listed or (is_open and task.result.outcome == "queued"):
                     continue
+                if not is_open and self._has_no_log(batch, task, CALLS_STREAM):
+                    continue
                 items = [item async for item in self._calls(task, has_refusals=has_refusals)]
                 if follow:
                     items = _unsent(items, sent.setdefault(task.index, set()), is_open=is_open)
@@ -89,11 +94,21 @@ class BatchCalls:
         received = 0
         async for task in self._tasks(must_read=False):
             received += 1
+            if self._has_no_log(batch, task, TRANSCRIPTS_STREAM):
+                continue
             async for item in self._exchanges(task, has_refusals=has_refusals):
                 yield _encoder.encode_lines([item])
                 await asyncio.sleep(0)
         if received < batch.batch.count:
             yield _encoder.encode_lines([_unread_tasks(received, batch.batch.count)])
+
+    def _has_no_log(self, batch: Process, task: Task, stream: str) -> bool:
+        """Returns whether an ended task has certainly made no call, which saves two requests."""
+        result = task.result
+        if batch.node or result.calls or result.outcome == "active":
+            return False
+        paths = (log_path(self._own_logs / stream, pid) for pid in result.pids)
+        return len(result.pids) >= result.attempts and not any(map(has_log, paths))
 
     async def _exchanges(
         self, task: Task, *, has_refusals: bool

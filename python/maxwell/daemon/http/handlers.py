@@ -231,11 +231,11 @@ class Handlers:
         return ClosingStreamingResponse(chunks, query.media_type, source.close)
 
     async def calls(self, request: Request) -> Response:
-        return await calls_response(request, self.logs)
+        return await calls_response(request, self.logs, self._logs)
 
     async def transcript(self, request: Request) -> Response:
         _query(request, "transcript")  # Rejects unknown parameters.
-        return await transcript_response(request, self.logs)
+        return await transcript_response(request, self.logs, self._logs)
 
     async def tasks(self, request: Request) -> Response:
         """Streams a batch's table."""

@@ -17,17 +17,18 @@ from maxwell.daemon.http.routes import LINES_TYPE, ROUTES
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable
+    from pathlib import Path
 
 _ROUTE: Final = next(route for route in ROUTES if route.name == "calls")
 _encoder: Final = msgspec.json.Encoder()
 
 
 async def calls_response(
-    request: Request, logs: Callable[[Request], Awaitable[Response]]
+    request: Request, logs: Callable[[Request], Awaitable[Response]], directory: Path
 ) -> Response:
     """Responds with JSON lines. `logs` is the handler that authorises and routes log requests."""
     follow = Query(_ROUTE, request.query_params).flag("follow")
-    batch = BatchCalls(request)
+    batch = BatchCalls(request, directory)
     if (status := await batch.status(request.path_params["name"])) and status.batch:
         return StreamingResponse(batch.lines(status, follow=follow), media_type=LINES_TYPE)
     response = await _log_response(request, logs, f"stream={CALLS_STREAM}&follow={follow:d}")
@@ -36,10 +37,10 @@ async def calls_response(
 
 
 async def transcript_response(
-    request: Request, logs: Callable[[Request], Awaitable[Response]]
+    request: Request, logs: Callable[[Request], Awaitable[Response]], directory: Path
 ) -> Response:
     """Responds with a JSON line for each request and its reply, like `calls_response`."""
-    batch = BatchCalls(request)
+    batch = BatchCalls(request, directory)
     if (status := await batch.status(request.path_params["name"])) and status.batch:
         return StreamingResponse(batch.transcript_lines(status), media_type=LINES_TYPE)
     response = await _log_response(request, logs, f"stream={TRANSCRIPTS_STREAM}")
