@@ -302,3 +302,23 @@ def test_classes_of_the_script_keep_their_fields(run):
     """
     in_job, direct = printed(run(script))
     assert in_job == direct
+
+
+def test_job_maps_a_large_array_and_changes_only_its_own_copy(tmp_path):
+    script = """
+        import numpy, tracemalloc
+        table, view = numpy.arange(2_000_000), numpy.arange(60_000.0).reshape(3, -1).T
+        def solve(row):
+            table[7] += 1
+            _, peak_bytes = tracemalloc.get_traced_memory()
+            return [int(table[7]), view[5, 1], view.flags.aligned, peak_bytes]
+        print(json.dumps(jobs(solve, 2, PYTHONTRACEMALLOC="1")))
+        table = numpy.arange(8)
+        print(jobs(solve, PYTHONTRACEMALLOC="1")[0][3])
+    """
+    (tmp_path / "script.py").write_text(HARNESS + dedent(script))
+    argv = [sys.executable, "script.py"]
+    output = subprocess.check_output(argv, cwd=tmp_path, env=environment(), timeout=HANG_S)
+    answers, small_bytes = map(json.loads, output.splitlines())
+    assert [answer[:3] for answer in answers] == [[8, 20_005, True]] * 2
+    assert answers[0][3] < small_bytes + 1_000_000

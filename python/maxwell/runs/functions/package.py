@@ -59,7 +59,7 @@ def package_of(function: Callable[..., object], role: Role, environ: Mapping[str
     if role.is_judge and _returns_only_none(function):
         hint = "return True for a right answer, and False for a wrong one"
         raise ConfigError(f"{subject} returns nothing", code="MX1006", hint=hint)
-    data, modules = _pickled(function, subject, environ)
+    data, pickler, modules = _pickled(function, subject, environ)
     path = [os.path.abspath(entry) for entry in map(str, sys.path)]
     # A confined job could plant a module in the user's directory for its judge to import.
     reads_own_files = not (role.is_judge and role.is_confined)
@@ -69,6 +69,7 @@ def package_of(function: Callable[..., object], role: Role, environ: Mapping[str
         "judges_function": role.judges_function,
         "hides_columns": role.is_confined and not _mentions_variables(data, modules),
         "columns": msgspec.to_builtins(role.columns),
+        "buffers": pickler.spans,
         "path": [entry for entry in path if reads_own_files or is_library_path(entry)],
         "reads_own_files": reads_own_files,
         "modules": {name: msgspec.structs.asdict(module) for name, module in modules.items()},
@@ -78,6 +79,8 @@ def package_of(function: Callable[..., object], role: Role, environ: Mapping[str
         runner.SETTINGS_FILE: json.dumps(settings).encode(),
         runner.PICKLE_FILE: data,
     }
+    if pickler.spans:
+        files[runner.BUFFERS_FILE] = bytes(pickler.buffers)
     digests = b"".join(hashlib.sha256(content).digest() for content in files.values())
     return Package(name, hashlib.sha256(digests).hexdigest(), files)
 
@@ -89,8 +92,8 @@ def _mentions_variables(data: bytes, modules: Mapping[str, SavedModule]) -> bool
 
 def _pickled(
     function: Callable[..., object], subject: str, environ: Mapping[str, str]
-) -> tuple[bytes, dict[str, SavedModule]]:
-    """Returns `runner.PICKLE_FILE`, and the user's modules that loading or calling may import."""
+) -> tuple[bytes, FunctionPickler, dict[str, SavedModule]]:
+    """Returns `runner.PICKLE_FILE`, its pickler, and the user's modules that a job may import."""
     trial = FunctionPickler(subject, environ, {})
     trial.add(function)
     names = trial.module_names
@@ -107,7 +110,7 @@ def _pickled(
     state = changes.imports, [*map(tuple, changes.changes)], setting_calls(libraries)
     data = pickler.add(state)
     advance(pickler.generators)
-    return data, modules
+    return data, pickler, modules
 
 
 def function_name(function: object) -> str:

@@ -28,6 +28,7 @@ from maxwell.runs.functions.own_modules import imported_names
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
+    from pickle import PickleBuffer
 
 _CLIENT_CLASS: Final = re.compile(
     r"""
@@ -43,6 +44,9 @@ _CLIENT_CLASS: Final = re.compile(
 )
 _KEY_LENGTH_MIN: Final = 7
 """Shorter keys are placeholders such as `ollama`, which are also ordinary words."""
+_MAPPED_BYTES_MIN: Final = 64 << 10
+_ALIGNMENT_BYTES: Final = 64
+"""Enough for every type of element."""
 _MARSHAL_VERSION: Final = 2
 """The output of later versions depends on reference counts, and so would the digest."""
 _CACHED_FUNCTION: Final[type] = type(functools.cache(len))
@@ -77,7 +81,10 @@ class FunctionPickler(cloudpickle.Pickler):
         self, subject: str, environ: Mapping[str, str], replaced: Mapping[str, str]
     ) -> None:
         self._file = io.BytesIO()
-        super().__init__(self._file)  # pyright: ignore[reportUnknownMemberType]
+        self.buffers = bytearray()
+        """The contents of large arrays, which a job maps instead of reading them."""
+        self.spans: list[tuple[int, int]] = []
+        super().__init__(self._file, buffer_callback=self._stays_in_pickle)  # pyright: ignore[reportUnknownMemberType]
         self._subject = subject
         self._environ = environ
         self._replaced = replaced
@@ -105,9 +112,19 @@ class FunctionPickler(cloudpickle.Pickler):
             raise self._refusal(f"cannot be pickled{self._culprit()}: {error}", hint) from error
         data = self._file.getvalue()
         self.check_keys(data)
+        self.check_keys(self.buffers)
         return data
 
-    def check_keys(self, data: bytes, place: str = "") -> None:
+    def _stays_in_pickle(self, buffer: PickleBuffer) -> bool:
+        """Moves a large buffer to `buffers`."""
+        if (contents := buffer.raw()).nbytes < _MAPPED_BYTES_MIN:
+            return True
+        self.buffers += bytes(-len(self.buffers) % _ALIGNMENT_BYTES)
+        self.spans.append((len(self.buffers), len(self.buffers) + contents.nbytes))
+        self.buffers += contents
+        return False
+
+    def check_keys(self, data: bytes | bytearray, place: str = "") -> None:
         """Refuses data that has a provider's key."""
         for name, key in provider_keys(self._environ).items():
             if key.encode(errors="surrogatepass") in data:

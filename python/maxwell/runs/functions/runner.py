@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 
 PICKLE_FILE: Final = "function.pickle"
 """Has two pickles that share objects: the function, and the state that `_restore` takes."""
+BUFFERS_FILE: Final = "buffers.bin"
+"""Has the contents of the pickles' large arrays, at the offsets in the setting `buffers`."""
 SETTINGS_FILE: Final = "settings.json"
 _REJECTED: Final = 1
 _NOT_SCORED: Final = 75
@@ -178,10 +180,26 @@ def _load(home: str, settings: dict[str, Any]) -> Any:
     numbers = [os.environ.get(f"MAXWELL_{name}") for name in ("INDEX", "TASK_ATTEMPT")]
     _GENERATORS.attempt = f"{numbers} {settings['is_judge']}"
     with open(os.path.join(home, PICKLE_FILE), "rb") as file, _GENERATORS.separating():
-        unpickler = pickle.Unpickler(file)  # noqa: S301 - the user's own function, from a sealed run
-        function = unpickler.load()
+        buffers = _mapped_buffers(home, settings["buffers"])
+        unpickler = pickle.Unpickler(file, buffers=buffers)  # noqa: S301 - the user's own function
+        gc.disable()  # It would examine the captured data again and again.
+        try:
+            function = unpickler.load()
+        finally:
+            gc.enable()
         _restore(*unpickler.load())
     return function
+
+
+def _mapped_buffers(home: str, spans: list[list[int]]) -> list[memoryview]:
+    """Maps the arrays, so that a job pays only for the pages that it uses. Writes stay its own."""
+    if not spans:
+        return []
+    import mmap
+
+    with open(os.path.join(home, BUFFERS_FILE), "rb") as file:
+        contents = memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY))
+    return [contents[start:end] for start, end in spans]
 
 
 def _restore(modules: list[str], changes: list[Any], calls: list[Any]) -> None:
