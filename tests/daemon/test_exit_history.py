@@ -31,6 +31,7 @@ from maxwell.errors import NodeError
 from maxwell.records.judging import AttemptWork
 from maxwell.records.segments import RetentionPolicy
 from maxwell.records.task_results import TaskAttempt
+from support.program import await_true
 
 HELLO = "samples:hello.wasm"
 
@@ -62,6 +63,27 @@ def test_job_is_readable_after_many_others_and_a_crash(tmp_path, count):
             for name in ("nightly", "hers", node.client.process("hers").info().qualified_name):
                 with pytest.raises(NodeError, match="not found"):
                     list(holder.process(name).logs())
+
+
+@pytest.mark.slow
+def test_packed_answers_are_listed_and_judged_again_after_a_crash(tmp_path):
+    state, answers = tmp_path / "node", [f"answer {n}" for n in range(GROUP_SIZE + 20)]
+    with DaemonProcess(state) as node:
+        terms = {"name": "b", "tasks": answers, "judge": "grep -q 7", "cwd": tmp_path}
+        node.client.submit(["echo", "{task}"], **terms).wait()
+        await_true("the logs are packed", lambda: len(list(state.glob("logs/*.log"))) <= 20)
+        os.kill(node.pid, signal.SIGKILL)
+    with DaemonProcess(state) as node:
+        batch = node.client.process("b")
+        assert [task.outputs.job.strip() for task in batch.tasks(outputs=True)] == answers
+        assert list(node.client.process("b-1").logs(follow=False)) == answers[:1]
+        batch.resume(judge="grep -q 1")
+        assert batch.wait().batch.succeeded == sum("1" in answer for answer in answers)
+        assert all(len(task.result.history) == 1 for task in batch.tasks())
+    lines = (state / "records/000001/events.jsonl").read_bytes().splitlines()
+    events = [msgspec.json.decode(line) for line in lines if b'"b-1"' in line]
+    assert [event["event"] for event in events] == ["died", "died"]  # The command and its judge.
+    assert "tax_credits" not in events[0]
 
 
 @pytest.fixture(scope="module")

@@ -177,3 +177,5 @@ def test_finished_batches_of_a_grant_displace_only_its_own():
     many = [finished(f"a{n}", f"grant:aa.{n}", 40) for n in range(4)]
     assert evicted_batches(older + many, count_max=3, bytes_max=1_000) == ["a0", "a1"]
     assert evicted_batches(older + many, count_max=9, bytes_max=100) == ["a0", "a1"]
+    largest = [finished("old", "default", 1), finished("new", "default", 101)]
+    assert evicted_batches(largest, count_max=9, bytes_max=100) == ["old"]

@@ -7,6 +7,7 @@ import pytest
 
 from maxwell.client import requests
 from maxwell.cluster.http.batches.window import WINDOW_MIN
+from maxwell.errors import ConfigError
 from simulation.machine.programs import Script, Sleep, Write
 from simulation.scenario import simulated
 from simulation.steps import (
@@ -41,6 +42,14 @@ async def test_large_batch_has_few_rows_and_lets_a_small_one_pass(world):
     assert (await world.wait(large)).batch.cancelled > 99_000
     await asyncio.sleep(3)
     assert await reserved(a) == 0
+
+
+@pytest.mark.slow
+@simulated
+async def test_batch_that_no_replica_can_hold_is_refused(world):
+    a, _ = await funded_cluster(world, "ab")
+    with pytest.raises(ConfigError, match="across a cluster is limited to 100,000 tasks"):
+        await world.submit(a, "large", SHORT, count=100_001, parallel=1, funds="1 J")
 
 
 @pytest.mark.slow
