@@ -272,11 +272,13 @@ def test_sandbox_sees_no_run_directory(user, request, flags):
     user.run("audit runs/s-1")
 
 
-def test_sandbox_cannot_work_in_its_run_directory(user):
+def test_sandbox_that_works_in_its_run_directory_finds_none_of_its_files(user):
     (user.work / "out").mkdir()
-    line = "run --tasks tasks.txt --confine --out out --workdir out -- echo {task}"
-    assert "MX1060" in user.run(line, 2)
-    assert not list((user.work / "out").iterdir())
+    script = "cat *.json node/*; rm -rf ./*; true"
+    flags = "--name s --tasks tasks.txt --confine --out out --workdir out"
+    user.run(f"run {flags} -- sh -c '{script}' {{task}}")
+    assert "schema" not in user.run("logs s-1 --run out")
+    user.run("audit out")
 
 
 def test_run_directory_may_have_any_name(user):

@@ -1,5 +1,6 @@
 """The reader of a saved run answers as a node does on the same state, from plain files."""
 
+import gzip
 import json
 import shutil
 from pathlib import Path
@@ -75,8 +76,9 @@ def test_copy_without_a_database_is_read_and_has_no_secret_but_cannot_continue()
     cli("run", "--name=e", *options, "--out=out", "--", "sh", "-c", AGENT, "{id}", "x", SECRET)
     copy = shutil.copytree("out", "copy", ignore=shutil.ignore_patterns("*.db"))
     for path in Path(copy, "saved").iterdir():
-        assert SECRET not in path.read_text()
-        assert "from-the-environment" not in path.read_text()
+        data = gzip.decompress(path.read_bytes()) if path.suffix == ".gz" else path.read_bytes()
+        assert SECRET.encode() not in data
+        assert b"from-the-environment" not in data
 
     assert output_of("logs", "bad", "--run=copy") == "bad x\n"
     status = json.loads(output_of("why", "e-1", "--json", "--run=copy"))["process"]

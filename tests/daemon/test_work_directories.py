@@ -12,12 +12,13 @@ import pytest
 
 from maxwell.api.models import Submission
 from maxwell.client.work_directory import pack_directory, write_results
+from maxwell.cluster.jobs.workdir_transfer import JobDirectories
 from maxwell.config import ProcessConfig
 from maxwell.daemon.http.work_directories import WorkDirectoryService
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.storage import work_directories
 from maxwell.daemon.storage.power_failures import PowerFailureDetector
-from maxwell.daemon.storage.uploads import UploadError
+from maxwell.daemon.storage.uploads import UploadError, UploadStore
 from maxwell.daemon.storage.work_directories import RETENTION_S, WorkDirectories
 from maxwell.errors import ConfigError, NodeError
 from maxwell.util.clock import SYSTEM_CLOCK
@@ -55,6 +56,20 @@ def download(store, directory_id, target, tmp_path):
     with store.archive_changes(directory_id) as file:
         (tmp_path / "results.tar").write_bytes(file.read())
     return write_results(tmp_path / "results.tar", store.manifest(directory_id), target, "job")
+
+
+def test_run_directory_is_neither_uploaded_nor_carried(tmp_path):
+    (local := tmp_path / "local").mkdir()
+    (local / "runs/e-1/node").mkdir(parents=True)
+    for name in ("batch.json", "runs/e-1/batch.json", "runs/e-1/node/node.db"):
+        (local / name).write_text("{}")
+    (tmp_path / "state").mkdir()
+    pack(local, tmp_path / "upload.tar")
+    with tarfile.open(tmp_path / "upload.tar") as archive:
+        assert [one.name for one in archive if one.isfile()] == ["./batch.json"]
+    directories = JobDirectories(tmp_path / "state/jobs", UploadStore(tmp_path / "state/uploads"))
+    carried = directories.unpack(directories.pack(local).digest, "job.1")
+    assert [path.name for path in carried.rglob("*") if path.is_file()] == ["batch.json"]
 
 
 def test_only_changes_are_downloaded_and_local_edits_survive(store, tmp_path):

@@ -107,7 +107,7 @@ def _run(
             sandboxes.prepare(progress)
     file = BatchRunFile(name, flags, is_single=is_single, image_cache_max=image_cache_max)
     notices = RunNotices(settings)
-    run_dir = claim_new_run(out, file, work, notices)
+    run_dir = claim_new_run(out, file, notices)
     with BatchRun(run_dir, file, observer=notices).running(sandboxes) as node:
         if not settings.quiet:
             print_note(f"maxwell: running {name} in {run_dir.path}")

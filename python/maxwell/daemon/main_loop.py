@@ -203,7 +203,7 @@ class Daemon:
             retention=self._log_retention,
         )
         if self._state.is_of_run:
-            journal.hidden_directories = (str(self._state.path.resolve().parent),)
+            journal.batch_run = self._state.path.resolve().parent
         recovered = RecoveredState(
             startup.recovered.ledger,
             startup.meters.path(boot_record.boot),

@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 import shlex
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from maxwell.config import parse_node
-from maxwell.config.job_rules import is_enabled
 from maxwell.config.table_reader import Source
 from maxwell.errors import ConfigError
 from maxwell.records.batch_run import read_batch_run
 from maxwell.runs.directories import claim_run_directory, select_run_directory
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from pathlib import Path
 
-    from maxwell.api.models import Submission
     from maxwell.records.batch_run import BatchRunFile, NodeFlag
     from maxwell.records.run_directory import RunDirectory
     from maxwell.runs.observer import RunObserver
@@ -35,28 +32,11 @@ def take_node_flags(options: dict[str, Any]) -> dict[NodeFlag, str]:
     return {NODE_FLAGS[key]: str(value) for key, value in given.items()}
 
 
-def claim_new_run(
-    out: Path | None, file: BatchRunFile, work: Submission, observer: RunObserver
-) -> RunDirectory:
+def claim_new_run(out: Path | None, file: BatchRunFile, observer: RunObserver) -> RunDirectory:
     """Returns the run's empty and locked directory."""
-    if out is not None:
-        _check_outside_sandbox(out, work.process or {})
     run_dir = select_run_directory(out, file.name)
     _claim(run_dir, observer)
     return run_dir
-
-
-def _check_outside_sandbox(out: Path, job: Mapping[str, Any]) -> None:
-    """A sandbox hides the run directory, so it cannot also work in it."""
-    if not is_enabled(job, "confine"):
-        return
-    for name in (job.get("folder", ""), *job.get("dirs", ())):
-        if Path(str(name).partition(":")[0]).resolve().is_relative_to(out.resolve()):
-            raise ConfigError(
-                f"--out: sandboxed jobs would have the run directory {out} among their own",
-                code="MX1060",
-                hint="choose another --out, which may be inside their working directory",
-            )
 
 
 def _claim(run_dir: RunDirectory, observer: RunObserver) -> None:

@@ -49,7 +49,7 @@ class Journal:
     Attributes:
         receipts: the receipt writer, if the journal's owner has set one.
         transcripts: writes the transcripts, once a process needs one.
-        hidden_directories: the resolved directories that no sandbox may show.
+        batch_run: for a private node, its resolved run directory, which no sandbox may show.
         warnings: warnings for the run report.
         on_progress: called, on any thread, with each step of a VM's slow preparation.
         on_notice: called with a line that the user needs, such as a published port's address.
@@ -66,7 +66,7 @@ class Journal:
         on_start: Callable[[], None] | None = None,
     ) -> None:
         self.run_directory = out
-        self.hidden_directories: tuple[str, ...] = ()
+        self.batch_run: Path | None = None
         self._log: EventLog | None = None
         self.receipts: Accounting | None = None
         self.transcripts: TranscriptWriter | None = None

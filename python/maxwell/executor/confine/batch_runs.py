@@ -14,7 +14,7 @@ from maxwell.executor.confine.env_secret_masking import (
     ENTRIES_MAX,
     SKIPPED_DIRECTORIES,
 )
-from maxwell.records.run_directory import NODE_DIR
+from maxwell.records.run_directory import BATCH_FILE, HISTORY_FILE, NODE_DIR
 from maxwell.records.run_marks import is_batch_run
 
 if TYPE_CHECKING:
@@ -28,6 +28,13 @@ def batch_runs(roots: Iterable[Path]) -> Iterator[Path]:
     """
     for root in roots:
         yield from [root / NODE_DIR] if is_batch_run(root) else _below(root)
+
+
+def own_run_paths(run: Path, roots: Iterable[str | Path]) -> tuple[str, ...]:
+    """Returns what hides an active run from its jobs: only its files, if they work in it."""
+    if str(run) not in map(os.path.realpath, roots):
+        return (str(run),)
+    return tuple(str(run / name) for name in (BATCH_FILE, HISTORY_FILE, NODE_DIR))
 
 
 def _below(root: Path) -> Iterator[Path]:

@@ -80,7 +80,7 @@ def run_batch(
             sandboxes.prepare(display.progress)
         name = str((work.process or {})["name"])
         file = BatchRunFile(name, flags, image_cache_max=image_cache_max)
-        run_dir = claim_new_run(directory, file, work, display)
+        run_dir = claim_new_run(directory, file, display)
     run_dir.path = run_dir.path.absolute()  # Another thread may change the working directory.
     run = BatchRun(run_dir, file, observer=display)
     with holding(run_dir, display), showing_hints(display), run.running(sandboxes) as node:
