@@ -73,7 +73,8 @@ def test_audit_confirms_the_list_in_any_format_and_names_added_columns(directory
     [
         ([*ROWS, ROWS[0]], "has 4 tasks, but the batch has 3"),
         (ROWS[::-1], "'gsm-1' has another 'question' than task 1"),
-        ([*ROWS[:2], ROWS[2] | {"answer": "7"}], "'gsm-5' has another 'answer' than task 3"),
+        ([*ROWS[:2], ROWS[2] | {"answer": "7"}], "in the withheld 'answer'"),
+        ([*ROWS[:2], ROWS[2] | {"level": 7}], "'gsm-5' has another 'level' than task 3"),
         ([row | {"unit": "m"} for row in ROWS], "the batch lacks the column 'unit'"),
     ],
 )

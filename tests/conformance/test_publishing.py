@@ -4,12 +4,12 @@ import json
 import shlex
 import shutil
 import sys
-from pathlib import Path
 from urllib.parse import quote
 
 import pytest
 
 import maxwell as api
+from cluster.mixed_nodes import prefix
 from cluster.nodes import cluster
 from maxwell.api.state_dir import read_connection_info
 from support.program import assert_no_traceback, assert_refused, await_true, maxwell, started
@@ -219,32 +219,38 @@ def test_crashes_of_the_judge_are_not_quoted(tmp_path):
     assert KEY not in everything_in(project, "copy") + (project / "page.html").read_text()
 
 
+@pytest.fixture
+def provider():
+    with serving() as provider:
+        yield provider
+
+
 @pytest.fixture(params=["node", "cluster"])
-def states(request, tmp_path):
+def states(request, tmp_path, provider):
     """Yields the state directories of the node that gets a batch, and of the one that shares it."""
+    variables = provider.environ("openai")
     if request.param == "cluster":
-        with cluster(tmp_path, "a", "b") as (a, b):
+        with cluster(tmp_path, "a", "b", inside=dict.fromkeys("ab", prefix(variables))) as (a, b):
             yield a.state, b.state
         return
     state = tmp_path / "node"
-    with started("up", "--state", str(state), "--cells", "1", cwd=tmp_path) as process:
+    words = ("up", f"--state={state}", "--cells=1", "--no-web-ui")
+    with started(*words, cwd=tmp_path, env=variables) as process:
         await_true("the node serves", lambda: read_connection_info(state), while_runs=process)
         yield state, state
 
 
-def test_batch_on_a_node_is_shared_without_other_jobs(states, tmp_path):
+def test_batch_on_a_node_is_shared_without_other_jobs(states, provider, tmp_path):
     project, (home, other) = project_in(tmp_path), states
     carry = "--carry" if home != other else ""
     text(project, f"submit --node={home} --name=bystander -- echo bystander")
-    with serving() as provider:
-        variables = provider.environ("openai") | {"DB_PASSWORD": SECRET}
-        text(project, f"submit --node={home} {carry} {BATCH}", **variables)
-        cli(project, f"wait quiz --node={home}")
+    variables = provider.environ("openai") | {"DB_PASSWORD": SECRET}
+    text(project, f"submit --node={home} {carry} {BATCH}", **variables)
+    cli(project, f"wait quiz --node={home}")
     text(project, f"report quiz --node={other} --share=copy")
     audit = assert_is_public_copy(project, "copy")
-    assert audit["score"]["judges"] == [
-        f"{sys.executable} -S judge.py {{answer}}".replace(str(Path.home()), "~")
-    ]
+    (judge,) = audit["score"]["judges"]
+    assert judge.endswith(" judge.py {answer}")
     assert "bystander" not in everything_in(project, "copy")
     text(project, f"report quiz --node={other} --html=page.html")
     assert_is_public(project, (project / "page.html").read_text())
@@ -253,3 +259,24 @@ def test_batch_on_a_node_is_shared_without_other_jobs(states, tmp_path):
     text(project, f"submit --node={home} --name=slow --tasks=tasks.csv -- sh -c 'sleep 600' {{id}}")
     assert_refused(cli(project, f"report slow --node={other} --share=no"), 1, "still running")
     assert not (project / "no").exists()
+
+
+def test_holder_of_a_grant_shares_only_its_own_batch(tmp_path):
+    project, state = project_in(tmp_path), tmp_path / "node"
+    with started("up", f"--state={state}", "--cells=1", "--no-web-ui", cwd=tmp_path) as process:
+        await_true("the node serves", lambda: read_connection_info(state), while_runs=process)
+        grants = [
+            text(project, f"grant new --node={state} --for={name} --spend-max=1USD").strip()
+            for name in "ab"
+        ]
+        own = {"MAXWELL_GRANT": grants[0], "MAXWELL_NODE": str(state)}
+        text(project, "submit --name=quiz --tasks=tasks.csv -- echo {id}", **own)
+        text(project, "wait quiz", **own)
+        text(project, "report quiz --share=copy", **own)
+        done = cli(project, "report quiz --share=no", **own | {"MAXWELL_GRANT": grants[1]})
+        assert_refused(done, 1, "not found")
+    rows = json.loads(text(project, "report --run=copy --json"))
+    assert [(row["name"], row["job_output"]) for row in rows] == [
+        ("quiz-1", "a\n"),
+        ("quiz-2", "b\n"),
+    ]

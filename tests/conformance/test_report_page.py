@@ -18,6 +18,7 @@ from maxwell.api.state_dir import read_connection_info
 from maxwell.client.sync import connect_sync
 from maxwell.records.task_results import BY_CAUSE, TaskOutputs
 from maxwell.runs.page.document import report_page
+from maxwell.runs.publishing.sources import publication_of
 from maxwell.runs.saved_run import SavedRun
 from support.program import (
     CODE,
@@ -58,7 +59,8 @@ def run_batch(folder, rows, *arguments, env=None):
 
 
 def write_page(folder, *arguments, run="run"):
-    result = maxwell("report", "--run", str(run), "--html", "page.html", *arguments, cwd=folder)
+    options = ("--run", str(run), "--html", "page.html", "--with-judge")
+    result = maxwell("report", *options, *arguments, cwd=folder)
     assert (result.code, result.out) == (0, b""), result.err
     return result.err
 
@@ -98,12 +100,11 @@ def sums(tmp_path_factory):
 
 
 def test_variants_are_compared_filtered_and_shown_side_by_side(sums, tmp_path):
-    disclosure = "page contains the judge-only column answer and the judge's output"
-    assert disclosure in write_page(tmp_path, run=sums)
+    assert "withholds" not in write_page(tmp_path, run=sums)
 
     async def check(page):
         assert await page.texts("#score") == ["19 solved, 5 unsolved, 0 unscored"]
-        assert await page.texts("#notices li") == [f"The {disclosure}."]
+        assert await page.texts("#notices li") == []
         _, best, other = await page.texts("#groups tr")
         assert best.startswith("gpt-4.1-mini91.7 % (64.6 to 98.5)")
         assert other.startswith("gpt-4.1-nano66.7 % (39.1 to 86.2)")
@@ -199,12 +200,11 @@ def test_each_repetition_of_a_variant_has_the_name_that_other_commands_take(tmp_
     browse(tmp_path, check)
 
 
-def test_shared_copy_gives_the_same_page(sums, tmp_path):
-    write_page(tmp_path, run=sums)
-    original = (tmp_path / "page.html").read_bytes()
-    assert maxwell("report", "--run", str(sums), "--share", "copy", cwd=tmp_path).code == 0
-    write_page(tmp_path, run="copy")
-    assert (tmp_path / "page.html").read_bytes() == original
+@pytest.mark.parametrize("options", [(), ("--with-judge",)])
+def test_shared_copy_gives_the_same_page(sums, tmp_path, options):
+    for run, output in ((sums, "--html=a.html"), (sums, "--share=copy"), ("copy", "--html=b.html")):
+        assert maxwell("report", f"--run={run}", output, *options, cwd=tmp_path).code == 0
+    assert (tmp_path / "a.html").read_bytes() == (tmp_path / "b.html").read_bytes()
 
 
 @pytest.mark.parametrize("width", [1_200, 1_400, 1_900])
@@ -224,7 +224,8 @@ def test_plot_is_not_shrunk_to_fit_beside_the_table(sums, tmp_path, width):
 def test_transcripts_beyond_the_limit_are_marked_and_unsolved_tasks_come_first(sums, tmp_path):
     with SavedRun(sums) as run:
         batch = run.process("sums")
-        report = report_page(batch, batch.info(), batch.tasks(outputs=True), text_bytes_max=2_000)
+        publication = publication_of(batch, batch.info(), sums, with_judge=True)
+        report = report_page(batch, publication, batch.tasks(outputs=True), text_bytes_max=2_000)
     (tmp_path / "page.html").write_bytes(report.html)
 
     async def check(page):
@@ -285,7 +286,7 @@ def test_escalation_shows_each_attempt_with_its_grade(tmp_path):
         tmp_path, rows, "--escalate", "size=2,6", "--grade", r"got (\d+)",
         "--judge", 'read size; echo got $size; [ "$size" -ge {needs} ]', "--", "echo", "{size}",
     )  # fmt: skip
-    assert "the judge's output" in write_page(tmp_path)
+    write_page(tmp_path)
 
     async def check(page):
         assert await page.texts("td.result") == [
@@ -354,11 +355,23 @@ def test_secrets_in_commands_and_values_are_redacted(tmp_path):
     browse(tmp_path, check)
 
 
-def test_secret_in_an_answer_is_reported(tmp_path):
-    variables = {"MY_TOKEN": "printed-<secret>"}
-    run_batch(tmp_path, [{"id": "a"}], "--", "printenv", "MY_TOKEN", env=variables)
-    result = maxwell("report", "--run", "run", "--html", "page.html", cwd=tmp_path, env=variables)
-    assert "the page contains the value of MY_TOKEN" in result.err
+def test_large_batch_lists_some_tasks_and_prefers_unsolved_ones(tmp_path):
+    rows = [{"id": f"t{number}"} for number in range(1, 13)]
+    run_batch(tmp_path, rows, "--judge", "grep -qvx -e t9 -e t12", "--", "echo", "{id}")
+    with SavedRun(tmp_path / "run") as run:
+        batch = run.process("quiz")
+        publication = publication_of(batch, batch.info(), tmp_path / "run")
+        report = report_page(batch, publication, batch.tasks(), runs_max=4)
+    (tmp_path / "page.html").write_bytes(report.html)
+
+    async def check(page):
+        await page.await_text("#notices", "lists only 4 of 12 tasks")
+        await page.await_text("#score", "10 solved, 2 unsolved")
+        assert await listed(page) == ["t1", "t2", "t9", "t12"]
+        await open_task(page, 3)
+        await page.await_text(".card pre", "t12")
+
+    browse(tmp_path, check)
 
 
 def test_long_answers_keep_their_start_and_end(tmp_path):
@@ -385,7 +398,7 @@ def test_ten_thousand_long_answers_fit_and_are_searched(tmp_path):
             replace(row, index=index, outputs=TaskOutputs(job=f"{row.outputs.job}end {index}."))
             for index in range(1, 10_001)
         )
-        report = report_page(batch, batch.info(), rows)
+        report = report_page(batch, publication_of(batch, batch.info(), None), rows)
     assert len(report.html) < 50_000_000 + 10_000 * 200
     (tmp_path / "page.html").write_bytes(report.html)
 
@@ -434,7 +447,8 @@ def test_batch_on_a_node_has_a_page(node, tmp_path):
     assert_refused(report("quiz", "--html", "page.html", "--by", "typo"), 2, "no column 'typo'")
     assert_refused(report("quiz", "--html", "page.html", "--csv"), 2, "--html")
     assert not (tmp_path / "page.html").exists()
-    assert "the judge's output" in report("quiz", "--html", "page.html").err
+    assert "withholds the judge's output" in report("quiz", "--html", "page.html").err
+    assert report("quiz", "--html", "page.html", "--with-judge").code == 0
     assert "flag-secret" not in (tmp_path / "page.html").read_text()
 
     async def check(page):

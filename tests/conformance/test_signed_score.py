@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -83,6 +84,7 @@ def owner(tmp_path_factory):
         user.paid_microusd = provider.invoice.total_microusd
     user.shared = user.cli("report --run=run --share=shared")
     assert user.shared.code == 0, user.shared.err
+    user.text("report --run=run --share=whole --with-judge")
     return user
 
 
@@ -94,6 +96,12 @@ def reader(owner):
 @pytest.fixture
 def copy(owner, tmp_path):
     return Path(shutil.copytree(owner.directory / "shared", tmp_path / "copy"))
+
+
+@pytest.fixture
+def original(owner, tmp_path):
+    """A copy of the run itself, which has its node's records."""
+    return Path(shutil.copytree(owner.directory / "run", tmp_path / "original"))
 
 
 def counts(tally):
@@ -188,12 +196,10 @@ def rename(copy):
     [
         (swap, "has changed since the score was signed (a log of 'quiz-"),
         (link, "results.csv is not a regular file"),
-        (disguise_as_node, "score.cbor is missing"),
         (rename, "batch.json names 'quiz-1'"),
         (lambda copy: (copy / "node/logs/999.log").touch(), "node/logs/999.log was added"),
         (lambda copy: os.mkfifo(copy / "saved/pipe"), "saved/pipe is not a regular file"),
         (lambda copy: os.truncate(copy / "solved.svg", 1 << 40), "solved.svg has changed"),
-        (lambda copy: shutil.rmtree(copy / "node/records/000003"), "score.cbor belongs to another"),
     ],
 )
 def test_other_edits_fail(owner, copy, edit, message):
@@ -201,15 +207,29 @@ def test_other_edits_fail(owner, copy, edit, message):
     assert message in audit_folder(copy, key=owner.key).violation.message
 
 
-def test_score_of_another_save_or_key_fails(owner, reader, copy):
+@pytest.mark.parametrize(
+    ("edit", "message"),
+    [
+        (disguise_as_node, "score.cbor is missing"),
+        (lambda run: shutil.rmtree(run / "node/records/000003"), "score.cbor belongs to another"),
+    ],
+)
+def test_edits_of_the_records_fail(owner, original, edit, message):
+    edit(original)
+    assert message in audit_folder(original, key=owner.key).violation.message
+
+
+def test_score_of_another_save_or_key_fails(owner, reader, copy, original):
     statement = read_score((copy / "score.cbor").read_bytes(), what="")
     forged = msgspec.structs.replace(statement, public_key=reader.key)
-    (copy / "score.cbor").write_bytes(sign_score(forged, node_signer(reader.key_file)))
-    assert audit_folder(copy).violation.code == "MX1605"
+    for directory in (copy, original):
+        (directory / "score.cbor").write_bytes(sign_score(forged, node_signer(reader.key_file)))
+    assert audit_folder(copy, key=owner.key).violation.code == "MX1605"
+    assert audit_folder(original).violation.code == "MX1605"
 
     assert audit_folder(owner.directory / "pilot").score.total.solved == 1
-    shutil.copy(owner.directory / "pilot/score.cbor", copy)
-    assert audit_folder(copy).violation.code == "MX1609"
+    shutil.copy(owner.directory / "pilot/score.cbor", original)
+    assert audit_folder(original).violation.code == "MX1609"
 
 
 @pytest.mark.parametrize(
@@ -289,10 +309,9 @@ def test_unknown_files_are_named(owner, copy):
     assert "notes\\udcff" in audit_folder(copy, key=owner.key).unchecked
 
 
-def test_copy_has_no_secret_and_says_what_it_reveals(owner, copy):
-    assert "the judge-only column answer and the judge's output" in owner.shared.err
-    assert "do not publish" not in owner.shared.err
-    assert sorted(os.listdir(copy / "node")) == ["logs", "records"]
+def test_copy_has_no_secret_and_says_what_it_withholds(owner, copy):
+    assert "withholds the judge-only column 'answer', and the judge's output" in owner.shared.err
+    assert os.listdir(copy / "node") == ["logs"]
     for path in filter(Path.is_file, copy.rglob("*")):
         assert not any(secret.encode() in path.read_bytes() for secret in SECRETS), path
 
@@ -318,7 +337,7 @@ def test_copy_survives_transport(owner, copy, tmp_path, transport):
 def test_copy_reads_like_the_original(owner, reader, line):
     expected = owner.text(f"{line} --run=run")
     assert expected
-    assert reader.text(f"{line} --run=shared") == expected.replace("--run run", "--run shared")
+    assert reader.text(f"{line} --run=whole") == expected.replace("--run run", "--run whole")
 
 
 def test_copy_cannot_continue_and_stays_valid(owner, copy):
@@ -332,11 +351,6 @@ def test_share_refuses_a_used_directory_and_an_edited_run(owner, copy, tmp_path)
     (copy / "results.csv").write_text("all solved")
     assert_refused(owner.cli(f"report --run={copy} --share={tmp_path}/new"), 1, "results.csv")
     assert os.listdir(tmp_path) == ["copy"]
-
-
-def test_batch_on_a_node_is_rejected_by_name(tmp_path):
-    done = User(tmp_path, "owner").cli("report quiz --node=state --share=copy")
-    assert_refused(done, 2, "--share requires --run")
 
 
 def test_grades_and_a_repeated_judge_are_shown(tmp_path):
@@ -361,7 +375,7 @@ def test_signed_run_that_resumes_with_a_temporary_key_is_saved_unsigned(tmp_path
     assert not (tmp_path / "run/score.cbor").exists()
 
 
-def test_killed_run_is_signed_by_the_command_that_recovers_it(tmp_path):
+def test_killed_run_can_be_shared(tmp_path):
     user = User(tmp_path, "owner", {"PRINTED_TOKEN": "printed-by-the-job"})
     (tmp_path / "tasks.txt").write_text("0\n600\n")
     script = 'echo "$PRINTED_TOKEN"; touch "started-$0"; sleep "$0" # {key}'
@@ -381,19 +395,12 @@ def test_killed_run_is_signed_by_the_command_that_recovers_it(tmp_path):
         await_true("the second task", (tmp_path / "started-600").exists, while_runs=run)
         assert_refused(user.cli("report --run=run --share=copy"), 2, "still running")
     done = user.cli("report --run=run --share=copy")
-    assert "contains the value of PRINTED_TOKEN" in done.err
-    assert "contains a value of --escalate that looks like a secret" in done.err
+    assert done.code == 0, done.err
+    for path in filter(Path.is_file, (tmp_path / "copy").rglob("*")):
+        assert not re.search(b"printed-by-the-job|sk-0123456789", path.read_bytes()), path
     assert "judge" not in done.err
     key = read_public_key(user.text("key").strip())
-    total = audit_folder(tmp_path / "copy", key=key).score.total
+    score = audit_folder(tmp_path / "copy", key=key).score
+    assert score.is_finished == audit_folder(tmp_path / "run", key=key).score.is_finished
+    total = score.total
     assert (total.solved, total.unsolved, total.unscored) == (1, 0, 1)
-
-
-def test_share_warns_of_a_varied_secret_that_only_the_submission_knew(tmp_path):
-    (tmp_path / "tasks.txt").write_text("a\n")
-    submitter = User(tmp_path, "owner", {"MY_TOKEN": SECRETS[1]})
-    submitter.text(
-        f"run --tasks=tasks.txt --out=run --vary=k={SECRETS[1]},x -- true {{task}} {{k}}"
-    )
-    done = User(tmp_path, "owner").cli("report --run=run --share=copy")
-    assert "contains a value of --vary that looks like a secret" in done.err

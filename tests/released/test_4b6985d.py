@@ -11,7 +11,7 @@ RELEASE = "4b6985d"
 @pytest.mark.parametrize("name", ["pilot", pytest.param("copy", marks=pytest.mark.slow)])
 def test_pilot_has_the_results_that_its_release_exported(user, name):
     if name == "copy":
-        user.run("report", "--run=pilot", "--share=copy")
+        user.run("report", "--run=pilot", "--share=copy", "--with-judge")
     with (user.directory / "pilot/results.csv").open(encoding="utf-8-sig", newline="") as file:
         exported = list(csv.DictReader(file))
     text = user.run("report", f"--run={name}", "--csv").removeprefix("\ufeff")

@@ -65,11 +65,13 @@ class _Copy(msgspec.Struct, frozen=True):
     """The part of a status that only a shared copy has."""
 
     withheld: Withheld | None = None
+    is_finished: bool = True
 
 
 def is_batch_directory(path: Path) -> bool:
-    """Returns whether a directory has the saved state of a batch, or its signed score."""
-    return bool(list_segments(path / RECORDS_PATH)) or (path / SCORE_FILE).exists()
+    """Returns whether a directory has the saved state of a batch, or a part of its export."""
+    is_exported = (path / SCORE_FILE).exists() or (path / STATUS_FILE).exists()
+    return is_exported or bool(list_segments(path / RECORDS_PATH))
 
 
 def audit_batch(
@@ -107,8 +109,9 @@ def _statement_of_copy(
     files: RunFiles, audit: Audit, *, key: bytes | None, since: Checkpoint | None
 ) -> ScoreStatement:
     """Only a shared copy has no records, and then its statement lists none."""
-    statement = read_score_file(files)
-    if statement is None or any(one.path.startswith(f"{RECORDS_PATH}/") for one in statement.files):
+    if (statement := read_score_file(files)) is None:
+        raise ChangedFile.at(SCORE_FILE, f"is missing, and so is {RECORDS_PATH}")
+    if any(one.path.startswith(f"{RECORDS_PATH}/") for one in statement.files):
         raise ChangedFile.at(RECORDS_PATH, "is missing")
     if since is not None:
         raise ConfigError(
@@ -137,13 +140,15 @@ def _audit_score(
     if (signer := format_public_key(statement.public_key)) != audit.key:
         raise BadReceipt(f"{SCORE_FILE} was signed with {signer}, not {audit.key}", code="MX1605")
     check_signed_run(files, statement)
-    audit.withheld = (
-        _decoded(files, STATUS_FILE, _Copy).withheld if _has_status(statement) else None
-    )
+    copy = _decoded(files, STATUS_FILE, _Copy) if _has_status(statement) else _Copy()
+    audit.withheld = copy.withheld
     kinds = "results and logs" if audit.withheld else "results, logs and records"
     audit.checks.append(Check("files", f"{len(statement.files):,} {kinds} match {SCORE_FILE}"))
     if statement.totals is not None:
         audit_score(_evidence(files, statement, statement.totals), audit, tasks)
+    if audit.score is not None and not copy.is_finished:
+        audit.score = msgspec.structs.replace(audit.score, is_finished=False)
+        audit.notes.append("the run was killed, so its active and queued tasks are unscored")
     audit.unchecked = other_paths(files.path, [SCORE_FILE, *COVERED_PATHS])
     if audit.withheld is not None:
         parts = filter(None, (audit.withheld.text, "the node's receipts"))

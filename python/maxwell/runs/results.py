@@ -34,6 +34,7 @@ class RunStatus(msgspec.Struct, frozen=True, kw_only=True, tag_field="schema", t
         version: that of the Maxwell that saved it.
         sizes: the bytes of each other file, which reveal a truncated or mixed copy.
         withheld: what a shared copy lacks; None in a run's own directory.
+        is_finished: False in a shared copy of a killed run.
     """
 
     process: Process
@@ -42,6 +43,7 @@ class RunStatus(msgspec.Struct, frozen=True, kw_only=True, tag_field="schema", t
     version: str = ""
     sizes: dict[str, int] = {}
     withheld: Withheld | None = None
+    is_finished: bool = True
 
 
 class _OutputSize(msgspec.Struct):

@@ -55,12 +55,13 @@ def share_run(run: SavedRun, path: Path, target: Path, *, with_judge: bool) -> A
     if any(map(target.resolve().is_relative_to, own_directories)):
         raise _in_use(target)
     with _new_directory(target) as directory:
-        signer = _signer(path, _passed_audit(path, str(path)))
+        audit = _passed_audit(path, str(path))
+        signer, is_finished = _signer(path, audit), audit.score is None or audit.score.is_finished
         publication = _publication(run, path, with_judge=with_judge)
         _copy_types(run, publication, directory)
         if signer is None:
             _copy_records(run, publication, directory)
-        write_copy(run, publication, directory, signer)
+        write_copy(run, publication, directory, signer, is_finished=is_finished)
         return _passed_audit(directory, "the copy")
 
 

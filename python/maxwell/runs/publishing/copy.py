@@ -45,7 +45,12 @@ _INCOMPLETE: Final = NOTE, b"the rest of the log is missing\n"
 
 
 def write_copy(
-    source: ExportSource, publication: Publication, directory: Path, signer: Signer | None
+    source: ExportSource,
+    publication: Publication,
+    directory: Path,
+    signer: Signer | None,
+    *,
+    is_finished: bool = True,
 ) -> None:
     """Writes a copy to an existing directory, and checks that no secret can be read from it.
 
@@ -62,7 +67,8 @@ def write_copy(
         (directory / name).write_bytes(content)
     _write_logs(source, publication, directory)
     with RunFiles(directory) as written:
-        write_export(_Published(source, publication, written), directory, signer)
+        published = _Published(source, publication, written, is_finished=is_finished)
+        write_export(published, directory, signer)
     with SavedRun(directory) as copy:
         require_clean_copy(copy, publication)
 
@@ -70,11 +76,15 @@ def write_copy(
 class _Published:
     """The `ExportSource` of a copy whose logs are among `files` already."""
 
-    def __init__(self, source: ExportSource, publication: Publication, files: RunFiles) -> None:
+    def __init__(
+        self, source: ExportSource, publication: Publication, files: RunFiles, *, is_finished: bool
+    ) -> None:
         self._source, self._publication, self._files = source, publication, files
         self._redaction = CommandRedaction(publication.status.name, publication.history)
         withheld = self._withheld()
-        self.status: Final = replace(source.status, process=publication.status, withheld=withheld)
+        self.status: Final = replace(
+            source.status, process=publication.status, withheld=withheld, is_finished=is_finished
+        )
 
     def tasks(self) -> Iterator[Task]:
         return map(self._publication.task, self._source.tasks())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from itertools import product
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -35,6 +36,7 @@ _UNSEPARATED: Final = NOTE, b"the calls are withheld, because the judge's cannot
 _HISTORY_KEYS: Final = ("messages", "contents", "input")
 _ENCODERS_MAX: Final = 64
 """A job's command and its sandboxes each have their own. The oldest then starts afresh."""
+_WORD: Final = re.compile(rb"\S+")
 _decode_step: Final = msgspec.json.Decoder(tuple[int, dict[str, Any]]).decode
 
 
@@ -139,11 +141,21 @@ def _without_cut_words(log: list[Frame], length_max: int) -> list[Frame]:
     """Masks the words beside each gap, which may be the ends of a secret."""
     withheld = f"{OUTPUT_WITHHELD}\n".encode()
     gaps = [place for place, one in enumerate(log) if one[0] == NOTE and one[1] != withheld]
-    word, mask = re.compile(rb"\A\S{1,%d}" % max(1, length_max)), REDACTED.encode()
     for gap in gaps if length_max else ():
-        for stream in (STDOUT, STDERR):
-            for step, end in ((1, len(log)), (-1, -1)):
-                places = (place for place in range(gap, end, step) if log[place][0] == stream)
-                if (place := next(places, None)) is not None and not is_judge_start(*log[place]):
-                    log[place] = stream, word.sub(mask, log[place][1][::step])[::step]
-    return log
+        for stream, step in product((STDOUT, STDERR), (1, -1)):
+            _mask_word(log, range(gap, len(log) if step > 0 else -1, step), stream, length_max)
+    return [one for one in log if one != (STDOUT, b"")]
+
+
+def _mask_word(log: list[Frame], places: range, stream: int, length_max: int) -> None:
+    """Masks the first word of a stream, reading in the direction of `places`."""
+    mask = REDACTED.encode()
+    for place in (place for place in places if log[place][0] == stream):
+        data = log[place][1][:: places.step]
+        if is_judge_start(*log[place]) or not (word := _WORD.match(data, 0, length_max)):
+            return
+        rest = (mask + data[word.end() :])[:: places.step]
+        log[place] = (stream, rest) if rest else (STDOUT, b"")
+        mask, length_max = b"", length_max - word.end()
+        if word.end() < len(data):
+            return

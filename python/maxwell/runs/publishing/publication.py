@@ -21,6 +21,7 @@ from maxwell.records.private_terms import text_bytes
 from maxwell.records.task_results import TaskOutputs, TaskResult
 from maxwell.records.withheld import Withheld
 from maxwell.runs.publishing.masking import Masker
+from maxwell.runs.publishing.terms import RecordedOptions
 from maxwell.runs.publishing.withholding import OUTPUT_WITHHELD, without_judge_quotes
 
 if TYPE_CHECKING:
@@ -35,18 +36,10 @@ _TASKS_AT_ONCE: Final = 64
 _T = TypeVar("_T")
 
 
-class _Options(msgspec.Struct, frozen=True):
-    judge_only: tuple[str, ...] = ()
-    vary: dict[str, list[str]] = {}
-    folder: str = ""
-    judge_folder: str = ""
-    project_folder: str = ""
-
-
 class _Entry(msgspec.Struct, frozen=True):
     judge: str | None = None
     steps: str | None = None
-    options: _Options = _Options()
+    options: RecordedOptions = RecordedOptions()
 
 
 class _History(msgspec.Struct, frozen=True):
@@ -84,7 +77,7 @@ class Publication:
         earlier: Withheld | None = None,
     ) -> None:
         progress, entries = status.batch or None, _entries(history)
-        is_recorded = bool(terms.salt or entries)
+        is_recorded = bool(terms.salt or entries or (earlier and earlier.has_judge))
         terms = _with_history(with_variables(terms, os.environ), entries, progress)
         self.judge_only: Final = terms.judge_only
         self._has_judge = bool(progress and progress.has_judge) or any(e.judge for e in entries)
@@ -180,6 +173,7 @@ class Publication:
 
     def _distinct(self, values: Sequence[str]) -> dict[str, str]:
         """Masks the values of an option, and numbers those that would otherwise become equal."""
+        values = list(dict.fromkeys(values))
         masked = list(map(self.masker.text, values))
         return {
             value: shown if masked.count(shown) == 1 else f"{shown} ({number})"
@@ -201,7 +195,10 @@ class Publication:
             status.batch,
             columns=tuple(self._columns),
             id_column=progress.id_column if progress.id_column in self._columns else "",
-            vary={name: list(shown.values()) for name, shown in self._varied.items()},
+            vary={
+                name: [self._varied[name][one] for one in values]
+                for name, values in progress.vary.items()
+            },
         )
         return replace(status, batch=progress)
 
@@ -218,13 +215,19 @@ class Publication:
         return replace(group, failures=tuple(failures), names=group.names if has_ids else {})
 
     def _history(self, history: bytes) -> bytes:
-        """Drops the digests of the task lists, which would confirm a guess at what is left out."""
+        """Drops the digests of lists that would confirm a guess at a part that is left out.
+
+        Only that of the whole present list remains, unless it covers a masked value.
+        """
         record = json.loads(history)
+        lists = [
+            one["tasks"] for one in record.get("runs", ()) if isinstance(one.get("tasks"), dict)
+        ]
         varied = (item for shown in self._varied.values() for item in shown.items())
-        if self.withheld.columns or any(value != shown for value, shown in varied):
-            for entry in record["runs"]:
-                if isinstance(entry.get("tasks"), dict):
-                    entry["tasks"].pop("sha256", None)
+        is_masked = any(value != shown for value, shown in varied)
+        for tasks in lists:
+            if is_masked or (self.withheld.columns and tasks != lists[-1]):
+                tasks.pop("sha256", None)
         text = json.dumps(self.masker.record(record), indent=2, ensure_ascii=False)
         return f"{text}\n".encode(errors="backslashreplace")
 

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import json
 import os
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from maxwell.api.state_dir import DATABASE_FILE
 from maxwell.batch.private_terms import RUN_LABEL, with_path, with_process, with_variables
 from maxwell.client import requests
 from maxwell.errors import ConfigError, MaxwellError
 from maxwell.records.private_terms import PRIVATE_TERMS_FILE, PrivateTerms
-from maxwell.records.run_directory import NODE_DIR
+from maxwell.records.run_directory import HISTORY_FILE, NODE_DIR
 from maxwell.records.run_files import RunFiles
 from maxwell.util.user_file_io import put_file
 
@@ -25,6 +26,24 @@ if TYPE_CHECKING:
 
 _PATH: Final = f"{NODE_DIR}/{PRIVATE_TERMS_FILE}"
 _BYTES_MAX: Final = 16 << 20
+
+
+class RecordedOptions(msgspec.Struct, frozen=True):
+    """The options that show what is private in a run of an earlier release."""
+
+    judge_only: tuple[str, ...] = ()
+    vary: dict[str, list[str]] = {}
+    folder: str = ""
+    judge_folder: str = ""
+    project_folder: str = ""
+
+
+class _Submission(msgspec.Struct, frozen=True):
+    process: RecordedOptions
+
+
+class _Record(msgspec.Struct, frozen=True):
+    submission: str
 
 
 def record_terms(run: Path, work: Submission) -> None:
@@ -42,7 +61,10 @@ def record_terms(run: Path, work: Submission) -> None:
 
 def run_terms(run: Path) -> PrivateTerms:
     """Returns a run's terms with its present path. Raises `ConfigError` if they are damaged."""
-    return with_path(_stored(run), os.path.abspath(run), RUN_LABEL)
+    terms = _stored(run)
+    if not (terms.salt or (run / HISTORY_FILE).exists()):
+        terms = _of_stored_submission(run)
+    return with_path(terms, os.path.abspath(run), RUN_LABEL)
 
 
 def node_terms(node: SyncNode, name: str) -> PrivateTerms:
@@ -67,6 +89,22 @@ def kept_submission(node: SyncNode, name: str) -> Submission | None:
         if error.code == "MX2001":
             raise
         return None
+
+
+def _of_stored_submission(run: Path) -> PrivateTerms:
+    """Release 0.4.0 kept no history, so only its node's database names the judge-only columns."""
+    from maxwell.runs.untrusted_database import UntrustedDatabase
+
+    with (
+        suppress(ConfigError, TypeError, ValueError),
+        RunFiles(run) as files,
+        closing(UntrustedDatabase(files, f"{NODE_DIR}/{DATABASE_FILE}")) as database,
+    ):
+        (record,) = database.row("SELECT value FROM batch_records") or (b"",)
+        submission = msgspec.json.decode(record, type=_Record).submission
+        options = msgspec.json.decode(submission, type=_Submission).process
+        return with_process(PrivateTerms(), msgspec.structs.asdict(options), {})
+    return PrivateTerms()
 
 
 def _stored(run: Path) -> PrivateTerms:

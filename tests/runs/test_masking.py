@@ -1,0 +1,163 @@
+"""A secret is masked however it is encoded and split, and nothing else changes."""
+
+import base64
+import html
+import json
+import random
+import shlex
+import string
+from itertools import pairwise
+from types import SimpleNamespace
+from urllib.parse import quote, quote_plus
+
+import msgspec
+import pytest
+
+from maxwell.api.log_files import NOTE, STDERR, STDOUT
+from maxwell.batch.private_terms import with_path, with_process, with_variables
+from maxwell.records.private_terms import PrivateTerms
+from maxwell.records.withheld import Withheld
+from maxwell.runs.publishing.logs import published_output
+from maxwell.runs.publishing.masking import Masker, SecretFound
+
+ESCAPES = [
+    lambda text: json.dumps(text)[1:-1],
+    lambda text: json.dumps(text, ensure_ascii=False)[1:-1].replace("/", "\\/"),
+    lambda text: repr(text.encode())[2:-1],
+    lambda text: quote(text, safe=""),
+    lambda text: "".join(f"%{byte:02x}" for byte in text.encode()),
+    quote_plus,
+    html.escape,
+]
+DIGITS = [
+    lambda data: base64.b64encode(data).decode(),
+    lambda data: base64.urlsafe_b64encode(data).decode().rstrip("="),
+    lambda data: base64.encodebytes(data).decode(),
+    bytes.hex,
+]
+CHARACTERS = string.ascii_letters + string.digits + string.punctuation + " é世😀"
+
+
+def masker_of(secret):
+    terms = with_variables(PrivateTerms(salt=b"fixed"), {"MY_TOKEN": secret})
+    return Masker(msgspec.json.decode(msgspec.json.encode(terms), type=PrivateTerms))
+
+
+def random_secret(rng):
+    return "".join(["k", *rng.choices(CHARACTERS, k=rng.randint(7, 60)), "z"])
+
+
+def split(rng, data):
+    cuts = sorted(rng.choices(range(len(data) + 1), k=rng.choice([0, 1, 5, len(data)])))
+    return [data[start:end] for start, end in pairwise([0, *cuts, len(data)]) if start < end]
+
+
+def output(masker, frames):
+    publication = SimpleNamespace(masker=masker, withheld=Withheld())
+    return published_output(publication, frames, None)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_escaped_secret_in_any_pieces_becomes_one_mask(seed):
+    rng = random.Random(seed)
+    for _ in range(25):
+        encoded = secret = random_secret(rng)
+        for escape in rng.choices(ESCAPES, k=rng.randint(0, 2)):
+            encoded = escape(encoded)
+        pieces = split(rng, f"before: {encoded}, after %41\\n".encode())
+        masked = masker_of(secret).pieces(pieces)
+        assert b"".join(masked) == b"before: ***, after %41\\n", (secret, encoded)
+        assert len(masked) == len(pieces)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_secret_inside_digits_is_masked_at_any_offset(seed):
+    rng = random.Random(seed)
+    for _ in range(25):
+        secret = random_secret(rng)
+        before, after = (rng.randbytes(rng.randint(0, 9)) for _ in range(2))
+        digits = rng.choice(DIGITS)(before + secret.encode() + after)
+        encoded = rng.choice([str, ESCAPES[0], ESCAPES[3]])(digits)
+        masked = b"".join(masker_of(secret).pieces(split(rng, f"<{encoded}>".encode()))).decode()
+        start, mask, end = masked.partition("***")
+        assert mask, (secret, encoded)
+        assert f"<{encoded}".startswith(start)
+        assert f"{encoded}>".endswith(end)
+        assert len(start + end) <= 2 + 4 * (len(before + after) + 3)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_streams_are_masked_apart_and_no_frame_becomes_a_judges_mark(seed):
+    rng = random.Random(seed)
+    secret = random_secret(rng)
+    waiting = {one: split(rng, f"({secret})".encode()) for one in (STDOUT, STDERR)}
+    frames = []
+    while streams := [stream for stream, pieces in waiting.items() if pieces]:
+        stream = rng.choice(streams)
+        frames.append((stream, waiting[stream].pop(0)))
+    masked = output(masker_of(secret), frames)
+    for wanted in (STDOUT, STDERR):
+        assert b"".join(data for stream, data in masked if stream == wanted) == b"(***)"
+    assert all(data for _, data in masked)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_other_bytes_stay_as_they_are(seed):
+    rng = random.Random(seed)
+    parts = [
+        b"\\u",
+        b"\\ud83d",
+        b"\\x",
+        b"%",
+        b"&#",
+        b"&#55357;",
+        b"\x1b[",
+        b";",
+        b"\xff",
+        b"\n",
+        b"4f",
+    ]
+    pieces = [rng.choice([*parts, rng.randbytes(3)]) for _ in range(3_000)]
+    assert masker_of("correct horse").pieces(pieces) == pieces
+
+
+def test_secret_across_the_chunks_of_a_long_text_is_masked():
+    start = b"." * ((1 << 20) - 4)
+    assert masker_of("correct-horse").pieces([start + b"correct-horse."]) == [start + b"***."]
+
+
+def test_parts_of_a_secret_beside_a_gap_or_a_cut_are_masked():
+    masker = masker_of("correct-horse")
+    frames = [(STDOUT, b"a "), (STDOUT, b"corr"), (STDOUT, b"ect-ho"), (NOTE, b"skipped\n")]
+    frames += [(STDOUT, b"ct-"), (STDOUT, b"horse b")]
+    assert b"".join(data for _, data in output(masker, frames)) == b"a ***skipped\n*** b"
+    assert masker.record({"reason": "got correct-ho…"}) == {"reason": "got …"}
+
+
+def test_parts_and_tokens_of_a_reply_are_masked_as_one_text():
+    texts = ["it is corr", "ect-ho", "rse."]
+    tokens = [{"token": text, "bytes": list(text.encode())} for text in texts]
+    reply = {"parts": [{"text": text} for text in texts], "logprobs": {"content": tokens}}
+    parts = [{"text": "it is ***"}, {"text": ""}, {"text": "."}]
+    assert masker_of("correct-horse").body(reply) == {"parts": parts, "logprobs": None}
+
+
+def test_credentials_inside_a_value_or_an_option_are_secrets_by_themselves():
+    process = {
+        "env": {"DATABASE_URL": "postgres://me:url-password@db/x"},
+        "command": shlex.split("agent --api-key flag-secret --model ordinary"),
+        "judge": "TOKEN=judge-secret check",
+    }
+    masker = Masker(with_process(PrivateTerms(), process, {}))
+    assert (
+        masker.text("url-password, flag-secret, judge-secret, ordinary")
+        == "***, ***, ***, ordinary"
+    )
+    with pytest.raises(SecretFound, match="the value of DATABASE_URL cannot be masked in here"):
+        masker.require_clean(b"url-password", "here")
+
+
+def test_paths_become_labels_unless_they_only_begin_alike():
+    terms = with_path(with_path(PrivateTerms(), "/home/al", "~"), "/home/al/my work", "$PROJECT")
+    text = "/home/al/x, /home/alice, /home/al/my work/y, %2Fhome%2Fal."
+    assert Masker(terms).text(text) == "~/x, /home/alice, $PROJECT/y, ~."
