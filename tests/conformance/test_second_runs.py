@@ -92,7 +92,7 @@ def test_idle_agent_solves_nothing_after_a_good_one(mode, daemon_of, tmp_path, r
 def test_batch_of_the_same_name_is_refused_and_changes_nothing(mode, daemon_of, tmp_path):
     kind, flags = MODES[mode]
     user = User(tmp_path, daemon_of(kind), flags)
-    user.start("same", GOOD)
+    user.start("same", GOOD, "--wait")
     assert "belongs to a finished batch" in user.start("same", "false").err
     assert user.scores("same") == ["solved", "solved"]
     assert user.results("*/*") == ["11", "22"]

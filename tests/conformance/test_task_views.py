@@ -25,20 +25,20 @@ def test_export_has_a_row_of_text_per_task(deployment, tmp_path):
     tasks = TaskList(["name", "code"], [["=1+1", "0"], ['é,"\x1b[2J\n', "3"]])
     with connect_sync(home.state) as node:
         command = ["sh", "-c", "exit $0", "{code}"]
-        node.submit(command, name="table", tasks=tasks, cwd=tmp_path, carry=True).wait()
-        served = b"".join(node.chunks(requests.tasks_path("table") + "?csv=1"))
-    assert home.cli("report", "table", "--csv").out == served
+        node.submit(command, name="export", tasks=tasks, cwd=tmp_path, carry=True).wait()
+        served = b"".join(node.chunks(requests.tasks_path("export") + "?csv=1"))
+    assert home.cli("report", "export", "--csv").out == served
     rows = list(csv.DictReader(io.StringIO(served.decode("utf-8-sig"), newline="")))
     assert [(row["name"], row["task_name"], row["reason"]) for row in rows] == [
-        ("table-1", "'=1+1", ""),
-        ("table-2", tasks.rows[1][0], "exit code 3"),
+        ("export-1", "'=1+1", ""),
+        ("export-2", tasks.rows[1][0], "exit code 3"),
     ]
-    first, second = json.loads(home.request("report", "table", "--json"))
+    first, second = json.loads(home.request("report", "export", "--json"))
     assert (first["task_name"], first["outcome"], second["exit_code"]) == ("=1+1", "succeeded", 3)
-    text = home.request("report", "table")
+    text = home.request("report", "export")
     assert (len(text.splitlines()), "\x1b" in text) == (3, False)
-    assert "is not a batch" in home.cli("report", "table-1").err
-    assert "does not apply" in home.cli("report", "table", "--since", "7d").err
+    assert "is not a batch" in home.cli("report", "export-1").err
+    assert "does not apply" in home.cli("report", "export", "--since", "7d").err
 
 
 def test_total_is_explained_and_calls_span_a_retry(deployment, provider, tmp_path):
