@@ -57,3 +57,16 @@ async def test_name_of_a_single_job_can_be_used_again_through_any_node(world, ki
     for number, node in enumerate((a, a, b)):
         await submit_as(world.define(node, f"job{number}", SHORT, kind=kind), "job")
         assert (await node.client.ask(requests.wait("job"))).exit_code == 0
+
+
+@simulated
+async def test_log_of_an_earlier_job_with_the_same_name_can_be_read(world):
+    (node,) = await funded_cluster(world, "a", is_member=False)
+    logs, pids = [], []
+    for number in range(3):
+        await submit_as(world.define(node, f"job{number}", SHORT, kind="command"), "job")
+        pids.append((await node.client.ask(requests.wait("job"))).pid)
+        logs.append(await node.client.get(requests.process_path("job", "/logs")))
+    assert len(set(logs)) == 3
+    assert await node.client.get(requests.process_path("job", "/logs?previous=1")) == logs[1]
+    assert await node.client.get(requests.process_path("job", f"/logs?pid={pids[0]}")) == logs[0]

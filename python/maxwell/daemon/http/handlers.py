@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
@@ -227,7 +228,11 @@ class Handlers:
             chunks = stream_logs(source, query, query.select(_name(request), source))
         except MaxwellError as missing:
             source.close()
-            return await task_attempt_logs(request, missing)
+            with suppress(ConfigError):
+                return await task_attempt_logs(request, missing)
+            if (namesake := await self._open_namesake_logs(_name(request), query)) is None:
+                raise
+            source, chunks = namesake, stream_logs(namesake, query, namesake.current())
         return ClosingStreamingResponse(chunks, query.media_type, source.close)
 
     async def calls(self, request: Request) -> Response:
@@ -310,6 +315,23 @@ class Handlers:
             raise NodeError(f"the attempt with pid {query.pid} is not available", code="MX2002")
         query.follow = False
         return LocalLogs(self._engine, ProcessWatch(found), self._logs, query, self._throttle)
+
+    async def _open_namesake_logs(self, name: str, query: LogQuery) -> LocalLogs | None:
+        """Opens the earlier job of the same name that `previous` or `pid` selects, if any."""
+        listing = await self._engine.request(messages.GetProcess(name), messages.ProcessList)
+        latest = listing.processes[0]
+        wanted = messages.ListProcesses(all=True, prefix=latest.name, batches=False)
+        earlier = [
+            job
+            for job in (await self._engine.request(wanted, messages.ProcessList)).processes
+            if job.name == latest.name and job.pid < latest.pid
+            if query.previous or job.pid == query.pid
+        ]
+        if query.task or not earlier:
+            return None
+        query.follow = False
+        watch = ProcessWatch(max(earlier, key=lambda job: job.pid))
+        return LocalLogs(self._engine, watch, self._logs, query, self._throttle)
 
     async def _open_logs(self, name: str, query: LogQuery) -> LocalLogs:
         watch = await self._engine.watch(name)
