@@ -32,7 +32,7 @@ def batch_runs(roots: Iterable[Path]) -> Iterator[Path]:
 
 def own_run_paths(run: Path, roots: Iterable[str | Path]) -> tuple[str, ...]:
     """Returns what hides an active run from its jobs: only its files, if they work in it."""
-    if str(run) not in map(os.path.realpath, roots):
+    if str(run) not in (os.path.realpath(root) for root in roots):
         return (str(run),)
     return tuple(str(run / name) for name in (BATCH_FILE, HISTORY_FILE, NODE_DIR))
 
