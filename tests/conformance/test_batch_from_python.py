@@ -100,7 +100,7 @@ def test_run_is_read_and_continued_as_by_the_command_line(tmp_path, capfd, monke
     assert len((tmp_path / "started").read_text().split()) == 4
     assert run.threshold("100%").exit_code == 0
 
-    assert cli("report", "--run", str(run.path), "--share", "copy").returncode == 0
+    assert cli("report", "--run", str(run.path), "--share", "copy", "--with-judge").returncode == 0
     copy = maxwell.open_run("copy")
     assert copy.rows() == run.rows()
     with pytest.raises(maxwell.ConfigError) as raised:

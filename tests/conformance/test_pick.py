@@ -135,7 +135,7 @@ def test_killed_pick_goes_on_and_ends_with_the_table_of_a_plain_batch():
     for words in ("the batch stopped", "the table is partial"):
         assert words in why
     assert why.endswith("\nto continue, run `maxwell resume sizes --run out`\n")
-    for where, shown in ((".", "out"), ("out/saved", "DIR")):
+    for where, shown in ((".", "out"), ("out/node", "DIR")):
         page = Path("page.html").absolute()
         with chdir(where):
             output_of("report", f"--run={page.parent / 'out'}", f"--html={page}")

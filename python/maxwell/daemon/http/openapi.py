@@ -23,6 +23,7 @@ from maxwell.records import (
     exit_status,
     judging,
     pick,
+    private_terms,
     rate_limits,
     run_order,
     task_results,
@@ -59,7 +60,7 @@ def openapi_document() -> dict[str, object]:
     )
     records = (call_list, rate_limits, exit_status, judging, task_results, comparison)
     records += (code_versions, energy_cost_pair, pick, run_order, threshold, transcript)
-    modules = (daily_usage, *records, api, exec_models, file_models, price_status)
+    modules = (daily_usage, *records, private_terms, api, exec_models, file_models, price_status)
     for name, schema in components.items():
         module = next(m for m in modules if hasattr(m, name))
         for record in getattr(module, name).__mro__:

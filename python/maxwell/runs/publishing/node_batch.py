@@ -24,7 +24,7 @@ from maxwell.config.job_names import unqualified_name
 from maxwell.errors import ConfigError, MaxwellError, NodeError
 from maxwell.records.attempts import NO_ATTEMPTS
 from maxwell.records.judging import Judging
-from maxwell.records.task_results import EMPTY_RESULT, Task
+from maxwell.records.task_results import EMPTY_RESULT, Task, TaskOutputs
 from maxwell.records.transcript_format import Entry
 from maxwell.runs.history import describe_run, history_text
 from maxwell.runs.publishing.sources import has_energy_meter
@@ -55,6 +55,9 @@ class _Log(msgspec.Struct, frozen=True):
     """Empty if it is known to have logged nothing."""
     numbers: dict[int, int]
     """The new number of each process that they may name."""
+    has_calls: bool
+    deciding: int
+    """The index of the task whose outputs they have; 0 for those of its other attempts."""
 
 
 class NodeBatch:
@@ -120,7 +123,7 @@ class NodeBatch:
         (row,) = self._store.execute("SELECT log FROM jobs WHERE pid = ?", (pid,)).fetchone()
         log = msgspec.json.decode(row, type=_Log)
         is_kept = directory != TRANSCRIPTS_STREAM or self._batch.has_transcripts
-        if not (log.path and is_kept) or (directory and not self._batch.models):
+        if not (log.path and is_kept) or (directory and not log.has_calls):
             return
         decoder = FrameDecoder()
         try:
@@ -131,7 +134,16 @@ class NodeBatch:
         except MaxwellError as error:
             if error.code not in _GONE_CODES:
                 raise
-            yield NOTE, b"the log has expired\n"
+            if directory or not self._was_silent(log):
+                yield NOTE, b"the log has expired\n"
+
+    def _was_silent(self, log: _Log) -> bool:
+        """A silent process has no log, which only the table of tasks tells from an expired one."""
+        if not log.deciding:
+            return False
+        path = process_path(self._name, f"/tasks?outputs=1&task={log.deciding}")
+        task = msgspec.json.decode(b"".join(self._node.chunks(path)), type=Task)
+        return task.outputs == TaskOutputs()
 
     def _add(self, task: Task) -> None:
         """Stores a task, and a job for each of its processes."""
@@ -140,6 +152,7 @@ class NodeBatch:
         numbers: dict[int, int] = {}
         by_result: dict[tuple[int, str], int] = {}
         latest = self._latest_job(task)
+        has_calls = result.calls > 0 or any(model.refused for model in self._batch.models)
         for place, pid in enumerate(result.pids, 1):
             own = next((one for one in waiting if one[0] == pid), None)
             if own is not None:
@@ -156,7 +169,9 @@ class NodeBatch:
                 attempts=NO_ATTEMPTS,
                 restarts=0,
             )
-            log = _Log(self._log_path(task, pid, result_id), dict(numbers))
+            is_deciding = attempt is not None and attempt is result.deciding_attempt
+            path = self._log_path(task, pid, result_id)
+            log = _Log(path, dict(numbers), has_calls, task.index if is_deciding else 0)
             row = self._last_pid, name, msgspec.json.encode(process), msgspec.json.encode(log)
             self._store.execute("INSERT INTO jobs VALUES (?, ?, ?, ?)", row)
         pids = range(self._last_pid - len(result.pids) + 1, self._last_pid + 1)
