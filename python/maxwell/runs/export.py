@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 import shutil
 import time
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
@@ -119,6 +119,8 @@ def withdraw_export(directory: Path) -> None:
             saved.unlink()
         for name in reversed(EXPORTED_PATHS):
             (directory / name).unlink(missing_ok=True)
+        with suppress(OSError):  # The user's own files stay.
+            saved.rmdir()
 
 
 def write_export(source: ExportSource, directory: Path, signer: Signer | None) -> None:

@@ -111,7 +111,8 @@ def audit_unfinished(
             _audit_score(results, signed, audit, tasks)
     if tasks is not None and audit.score is None:
         raise no_signed_tasks(files.path)
-    audit.unchecked = other_paths(files.path, [HISTORY_FILE, DATABASE_PATH, *NODE_PATHS])
+    checked = [HISTORY_FILE, DATABASE_PATH, f"{DATABASE_PATH}-wal", *NODE_PATHS]
+    audit.unchecked = other_paths(files.path, checked)
     audit.notes += [UNFINISHED_NOTE, LIMIT_NOTE]
 
 
