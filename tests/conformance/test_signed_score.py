@@ -362,16 +362,16 @@ def test_grades_and_a_repeated_judge_are_shown(tmp_path):
     assert (score.total.mean_grade, score.judges, score.replaced_judges) == (0.625, ["cat"] * 2, 1)
 
 
-def test_signed_run_that_resumes_with_a_temporary_key_is_saved_unsigned(tmp_path):
+def test_user_without_a_data_directory_continues_only_unsigned_runs(tmp_path):
     (tmp_path / "tasks.txt").write_text("a\nb\n")
     user = User(tmp_path, "owner")
-    user.cli("run --tasks=tasks.txt --out=run --tasks-max=1 -- echo {task}")
+    user.cli("run --tasks=tasks.txt --out=signed --tasks-max=1 -- echo {task}")
     user.env = {"MAXWELL_DATA_DIR": "", "XDG_DATA_HOME": str(tmp_path / "tasks.txt")}
+    assert "another key" in user.cli("resume --run=signed").err
+    user.cli("run --tasks=tasks.txt --out=run --tasks-max=1 -- echo {task}")
     user.text("resume --run=run")
-    assert [row["job_output"] for row in json.loads(user.text("report --run=run --json"))] == [
-        "a\n",
-        "b\n",
-    ]
+    rows = json.loads(user.text("report --run=run --json"))
+    assert [row["job_output"] for row in rows] == ["a\n", "b\n"]
     assert not (tmp_path / "run/score.cbor").exists()
 
 
