@@ -106,10 +106,10 @@ def _cost_text(tally: Tally) -> str:
 
 def _attempts_text(score: SignedScore) -> str:
     total = score.total
+    runs = format_count(score.resumes, "resume"), format_count(score.retries, "retry", "retries")
     counts = (
         format_count(total.extra_tries, "extra try", "extra tries"),
-        format_count(score.resumes, "resume"),
-        format_count(score.retries, "retry", "retries"),
+        *(runs if score.started_at else ()),  # Without the first run, the history is incomplete.
         format_count(score.replaced_judges, "replaced judge"),
         format_count(total.replaced_verdicts, "replaced verdict"),
     )
