@@ -240,6 +240,16 @@ def test_resume_with_nothing_to_do_changes_nothing_but_notices_a_new_judge(user)
     assert snapshot(user.work / "out") == before
 
 
+def test_resume_writes_a_damaged_export_again(user):
+    (user.work / "free").touch()
+    user.run(f"{RUN} --out out -- sh agent.sh {{task}}")
+    for damage in ((user.work / "out/score.cbor").unlink, (user.work / "out/results.csv").unlink):
+        damage()
+        user.run("resume --run out")
+        assert "match score.cbor" in user.run("audit out")
+    assert user.ran == ["a", "b", "c", "d"]
+
+
 def test_git_stages_nothing_of_the_environment(user):
     def git(line):
         done = subprocess.run(["git", *line.split()], cwd=user.work, capture_output=True)

@@ -10,6 +10,8 @@ from pathlib import Path
 import pytest
 
 from maxwell.api.state_dir import fits_socket_address
+from maxwell.daemon.storage.database import Store
+from maxwell.errors import NodeError
 
 RELEASE = "db02973"
 AGENT = """#!/bin/sh
@@ -76,4 +78,24 @@ def test_batch_that_a_kill_left_unsaved_opens_and_resumes(user, provider_url):
     finally:
         shutil.rmtree(state)
     assert sorted((home / "ran").read_text().split()) == ["c:large", "d:large"]
+    assert user.json("audit", "batch")["score"]["total"]["solved"] == 3
+
+
+@pytest.mark.slow
+def test_conversion_that_ends_before_the_first_commit_is_repeated(user, provider_url):
+    home, run = user.directory, user.directory / "batch"
+    seals = home / f".local/state/maxwell/maxwell-seals-{os.getuid()}"
+    shutil.copytree(home / "seals", seals)
+    (home / "python").write_text(AGENT)
+    (home / "python").chmod(0o700)
+    flags = ("--total-spend-max=1USD", f"--env=RIG={home}", "--env=MAXWELL_TARIFF")
+    keys = {"OPENAI_API_KEY": "fake", "OPENAI_BASE_URL": provider_url}
+    (run / "node/.gitignore").write_text("*\n")
+    (run / "node/node.lock").mkdir()  # The node cannot start, and no seal covers a directory.
+    user.run("resume", "eval", "--run=batch", *flags, code=NodeError("").exit_code, **keys)
+    assert (run / "results.csv").exists()
+    (run / "node/node.lock").rmdir()
+    Store(run / "node/node.db").close()  # A boot first migrates the database.
+    shutil.rmtree(seals)
+    user.run("resume", "eval", "--run=batch", *flags, code=1, **keys)
     assert user.json("audit", "batch")["score"]["total"]["solved"] == 3

@@ -24,7 +24,7 @@ from maxwell.client.sync import SyncNode
 from maxwell.client.temporary_node import LocalNode, sandbox_options
 from maxwell.errors import BadReceipt, ConfigError, NodeError
 from maxwell.records.batch_run import read_batch_run
-from maxwell.records.run_directory import TYPES_FILE
+from maxwell.records.run_directory import NODE_DIR, TYPES_FILE
 from maxwell.records.run_files import RunFiles
 from maxwell.records.run_marks import hide_from_git
 from maxwell.runs.export import announce_score, export_run, withdraw_export
@@ -38,6 +38,7 @@ from maxwell.runs.signed_results import has_signed_results, require_signed_resul
 from maxwell.runs.signed_settings import (
     SETTINGS_FILE,
     RunSettings,
+    changed_run,
     checked_settings,
     function_digests,
     sign_settings,
@@ -76,6 +77,8 @@ class BatchRun:
         self._file = file or read_batch_run(run_dir.batch)
         self._settings = RunSettings(self._file)
         self._has_announced_wait = False
+        self._is_converting = False
+        """Whether no node has yet signed the results of an earlier release."""
         self._has_work = False
         """Whether a node has been seen to have the batch."""
         self._job_names: set[str] = set()
@@ -157,7 +160,7 @@ class BatchRun:
         self._state.remove_runtime()
 
     def _trusted_settings(self) -> RunSettings:
-        from maxwell.runs.old_runs import converted_settings, require_seal, unsaved_state
+        from maxwell.runs.old_runs import converted_settings, state_digest, unsaved_state
 
         path = self._dir.path
         has_database = (self._dir.node / state_dir.DATABASE_FILE).exists()
@@ -172,12 +175,15 @@ class BatchRun:
                 hint="pass the directory of the original run, on the machine that has it",
             )
         if not os.path.lexists(path / SETTINGS_FILE):
+            self._is_converting = True
             return converted_settings(self._dir, self._file, _NODE_OPTIONS)
         settings = checked_settings(path, self._file)
         with RunFiles(path) as files:
             is_signed = has_signed_results(files)
-        if settings.is_converted and not is_signed:  # Its conversion was interrupted.
-            require_seal(self._dir)
+        if settings.converted_state and not is_signed:  # Its conversion was interrupted.
+            self._is_converting = True
+            if state_digest(self._dir.node) != settings.converted_state:
+                raise changed_run(path, NODE_DIR)
         elif is_signed or settings.history:
             _require_own_results(path)
         else:
@@ -198,7 +204,8 @@ class BatchRun:
             state.path.mkdir(mode=0o700, exist_ok=True)
             hide_from_git(state.path)
             self._store_settings(self._settings.history)
-            withdraw_export(self._dir.path)
+            if not self._is_converting:  # Otherwise, only the export signs its results so far.
+                withdraw_export(self._dir.path)
         self._observer.opened(self._dir.path, state.runtime)
         return state
 
@@ -221,6 +228,10 @@ class BatchRun:
                 private,
                 RecordingNode(state, self._settings.history, self._store_settings) as node,
             ):
+                if self._is_converting:
+                    with self._writing():
+                        withdraw_export(self._dir.path)
+                    self._is_converting = False
                 may_be_active = True
                 try:
                     with nullcontext() if self._file.is_single else _importing_plots():
@@ -249,7 +260,7 @@ class BatchRun:
                     "the run's node bills any replies in flight and stops in the background; "
                     f"{self._why} waits for it, and shows the results"
                 )
-            elif not has_crashed or self._settle():
+            elif not self._is_converting and (not has_crashed or self._settle()):
                 self._save()
 
     @property

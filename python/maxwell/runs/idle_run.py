@@ -11,13 +11,15 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api.models import Submission
-from maxwell.api.state_dir import DATABASE_FILE
+from maxwell.api.state_dir import DATABASE_FILE, SCORE_MARK_FILE
+from maxwell.audit.signed_files import read_score_file
 from maxwell.batch.core.versions import TrackedCode
 from maxwell.client.next_run import NextRunRequest
 from maxwell.config.tasks import TaskTemplate
 from maxwell.errors import MaxwellError
 from maxwell.records.batch_run import read_batch_run
-from maxwell.records.run_directory import BATCH_FILE, NODE_DIR, STATUS_FILE
+from maxwell.records.export_files import EXPORTED_PATHS, RESULTS_FILE, SOLVED_PLOT_FILE
+from maxwell.records.run_directory import BATCH_FILE, HISTORY_FILE, NODE_DIR, STATUS_FILE
 from maxwell.runs.saved_run import SavedRun
 from maxwell.runs.signed_settings import SETTINGS_FILE, checked_settings
 from maxwell.runs.untrusted_database import UntrustedDatabase
@@ -52,12 +54,28 @@ def is_idle(path: Path, command: Command, terms: Mapping[str, Any]) -> bool:
         return False  # The node's databases replace a damaged export.
     with run:
         status = run.status.process
-        if not status.batch:
+        if not (status.batch and _has_whole_export(run)):
             return False
         without_code = replace(status, batch=replace(status.batch, code=None))
         if NextRunRequest(command, without_code, terms).may_have_work():
             return False
         return not status.batch.has_judge_files or (not terms.get("env") and _has_same_judge(run))
+
+
+def _has_whole_export(run: SavedRun) -> bool:
+    """Otherwise, the end of the next run writes the export again."""
+    path = run.files.path
+    if not (path / NODE_DIR / SCORE_MARK_FILE).exists():
+        return all(os.path.isfile(path / name) for name in (RESULTS_FILE, SOLVED_PLOT_FILE))
+    try:
+        score = read_score_file(run.files)
+        return score is not None and all(
+            os.path.getsize(path / file.path) == file.size
+            for file in score.files
+            if file.path in (*EXPORTED_PATHS, HISTORY_FILE)
+        )
+    except (OSError, MaxwellError):
+        return False
 
 
 def _has_same_judge(run: SavedRun) -> bool:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import shlex
 import shutil
 import time
@@ -20,6 +21,7 @@ import msgspec
 
 from maxwell.api import state_dir
 from maxwell.api.database_version import check_database_version
+from maxwell.audit.signed_files import describe_file, files_below
 from maxwell.client.temporary_node import LOG_FILE, LocalNode
 from maxwell.errors import ConfigError
 from maxwell.receipts.key import run_signer
@@ -49,6 +51,8 @@ _OMITTED: Final = {
     *(state_dir.RESERVE_FILE, ATTENDANCE_FILE, LOG_FILE, "token"),
 }
 """The files that were neither copied nor sealed."""
+_OF_CONVERSION: Final = re.compile(rb"\.gitignore|\.copy|\.[0-9a-f]{16}")
+"""The files that a conversion may have added before it was interrupted."""
 _DATABASE_VERSION_MAX: Final = 6
 _POLL_INTERVAL_S: Final = 0.05
 
@@ -100,7 +104,7 @@ def converted_settings(
     if not is_temporary and public_key not in (b"", signer.public_key):
         raise foreign_run(run_dir.path)  # Records that two keys have signed fail their audit.
     if state is None:
-        require_seal(run_dir)
+        _require_seal(run_dir)
     else:
         _settle(state, node_options)
         shutil.rmtree(run_dir.node, ignore_errors=True)
@@ -113,8 +117,23 @@ def converted_settings(
         else None,
         history=history.read_text("utf-8") if history.exists() else "",
         functions=function_digests(run_dir.node),
-        is_converted=True,
+        converted_state=state_digest(run_dir.node),
     )
+
+
+def state_digest(state: Path) -> str:
+    """Hashes a node's rows and logs, which stay the same until its first signed commit."""
+    digest = hashlib.sha256()
+    with RunFiles(state) as files, closing(UntrustedDatabase(files, state_dir.DATABASE_FILE)) as db:
+        query = "SELECT name FROM sqlite_schema WHERE type = 'table' ORDER BY name"
+        for (table,) in list(db.rows(query)):
+            if not str(table).isidentifier():
+                raise files.error(db.name, "it is not the database of a node")
+            for row in db.rows(f"SELECT key, value FROM {table} ORDER BY key"):  # noqa: S608 - checked
+                digest.update(msgspec.msgpack.encode((table, *row)))
+        for path in sorted(files_below(state, [state_dir.LOGS_DIR])):
+            digest.update(msgspec.msgpack.encode(describe_file(files, path)))
+    return digest.hexdigest()
 
 
 def _settle(state: Path, node_options: Sequence[str]) -> None:
@@ -149,11 +168,12 @@ def _writer(state: Path) -> tuple[int, bytes]:
     return version, position.public_key
 
 
-def require_seal(run_dir: RunDirectory) -> None:
-    """Raises `ConfigError` unless the user has a seal for the present contents of `node/`."""
+def _require_seal(run_dir: RunDirectory) -> None:
     digest = hashlib.sha256()
     for path in sorted(run_dir.node.rglob("*")):
         name = os.fsencode(path.relative_to(run_dir.node))
+        if _OF_CONVERSION.fullmatch(name):
+            continue
         if path.is_symlink():
             digest.update(name + b"\0link" + os.fsencode(path.readlink()) + b"\0")
         elif path.is_file() and path.name not in _OMITTED:

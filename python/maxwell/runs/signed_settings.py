@@ -38,14 +38,14 @@ class RunSettings(msgspec.Struct, frozen=True, tag_field="schema", tag="maxwell.
     Attributes:
         history: the text of `history.json`; empty before the first submission.
         functions: the SHA-256 of each file of the run's functions, by its path in `node/`.
-        is_converted: whether an earlier release began the run, without signing its databases.
+        converted_state: for a run of an earlier release, the `state_digest` that was trusted.
     """
 
     batch: BatchRunFile
     sandboxes: RunSandboxes | None = None
     history: str = ""
     functions: dict[str, str] = {}
-    is_converted: bool = False
+    converted_state: str = ""
 
 
 def sign_settings(settings: RunSettings) -> bytes:
