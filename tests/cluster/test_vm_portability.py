@@ -199,7 +199,9 @@ def test_ignore_file_is_forwarded_with_the_directory(job):
     (job.home / ".maxwellignore").write_text("data")
     sent, router = {}, Router(job)
     proxy = SimpleNamespace(to=lambda _node, **request: sent.update(request))
-    handlers = SimpleNamespace(router=router, tasks=None, retry_submission=None)
+    handlers = SimpleNamespace(
+        router=router, tasks=None, retry_submission=None, batch_copy=None, private_terms=None
+    )
     forwarder = HomeForwarder(router._member, handlers, None, proxy, job.uploads, locator=None)
     work = submission(["true"], {"cwd": job.home, "carry": True})
     asyncio.run(forwarder._forward(work, "lab", "b"))

@@ -1,6 +1,7 @@
 """The end of a batch's followed calls means that the batch is over."""
 
 import asyncio
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -13,7 +14,8 @@ from maxwell.errors import NodeError
 
 def lines(code, *, follow):
     app = JSONResponse({"code": code, "message": "the tasks are unavailable"}, 503)
-    calls = BatchCalls(Request({"type": "http", "app": app, "path_params": {"name": "b"}}))
+    request = Request({"type": "http", "app": app, "path_params": {"name": "b"}})
+    calls = BatchCalls(request, Path("/nonexistent"))
     status = SimpleNamespace(batch=SimpleNamespace(count=4), models=())
 
     async def read():

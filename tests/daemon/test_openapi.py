@@ -68,6 +68,7 @@ def test_routes_match_openapi_schema(served: ApiFixture, client: Client) -> None
     requires_job = [r.name for r in RUNNING_JOB_ROUTES]  # See conformance/test_running_jobs.py.
     requires_job += ["tasks", "retry_submission"]  # See test_batch_tasks.py.
     requires_job += ["comparison"]  # See conformance/test_comparison.py.
+    requires_job += ["batch_copy", "private_terms"]  # See conformance/test_publishing.py.
     requires_job += ["threshold"]  # See conformance/test_sampling.py.
     requires_job += ["batch_copy", "private_terms"]  # See conformance/test_publishing.py.
     requires_job += ["transcript"]  # See conformance/test_transcripts.py.
