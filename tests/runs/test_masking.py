@@ -43,6 +43,11 @@ def masker_of(secret):
     return Masker(msgspec.json.decode(msgspec.json.encode(terms), type=PrivateTerms))
 
 
+def test_key_that_the_gateway_gave_a_job_is_masked():
+    pieces = masker_of("another secret").pieces([b"key=sk-max", b"well-0123abcd-4567 and so on"])
+    assert b"".join(pieces) == b"key=*** and so on"
+
+
 def random_secret(rng):
     return "".join(["k", *rng.choices(CHARACTERS, k=rng.randint(7, 60)), "z"])
 

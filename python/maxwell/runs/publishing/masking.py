@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from maxwell.batch.redaction import REDACTED
 from maxwell.errors import ConfigError
+from maxwell.gateway.shared.environment import KEY_PREFIX
 from maxwell.records.private_terms import WINDOW_BYTES, text_bytes
 from maxwell.runs.publishing.search import Search
 
@@ -32,6 +33,7 @@ _PIECE_KEYS: Final = ("text", "token", "content", "thinking", "delta")
 """In a list of a request or a reply, these continue one text."""
 _CUT_WORD: Final = re.compile(r"\A…\S+|(?<!\S)[^\s…]+…\Z")
 """Maxwell has shortened the text here, so the word may be part of a secret."""
+_JOB_KEY: Final = re.compile(rf"{KEY_PREFIX}[\w-]+".encode())
 
 
 class SecretFound(ConfigError):
@@ -161,9 +163,13 @@ class Masker:
 
     def _masks(self, data: bytes) -> list[tuple[int, int, bytes]]:
         """Returns disjoint ranges in order, each with its replacement."""
+        found = [
+            (hit.start, hit.end, hit.found.name if hit.is_path else REDACTED)
+            for hit in self._search.hits(data)
+        ]
+        found += ((*key.span(), REDACTED) for key in _JOB_KEY.finditer(data))
         masks: list[tuple[int, int, bytes]] = []
-        for hit in sorted(self._search.hits(data), key=lambda hit: (hit.start, -hit.end)):
-            start, end, label = hit.start, hit.end, hit.found.name if hit.is_path else REDACTED
+        for start, end, label in sorted(found, key=lambda one: (one[0], -one[1])):
             if not masks or start >= masks[-1][1]:
                 masks.append((start, end, label.encode()))
             elif end > masks[-1][1]:
