@@ -260,8 +260,8 @@ def test_git_stages_nothing_of_the_environment(user):
     user.run("run --out single --transcripts -- true")
     (user.work / "single/transcripts/9.log").touch()
     git("add -A")
-    assert "out/results.csv" in git("ls-files")
-    assert not git("ls-files out/node single/transcripts")
+    assert "single/report.json" in git("ls-files")
+    assert not git("ls-files out single/transcripts")
     assert not git("grep --cached -l from-the-shell")
 
 

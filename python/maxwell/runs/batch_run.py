@@ -24,9 +24,9 @@ from maxwell.client.sync import SyncNode
 from maxwell.client.temporary_node import LocalNode, sandbox_options
 from maxwell.errors import BadReceipt, ConfigError, NodeError
 from maxwell.records.batch_run import read_batch_run
-from maxwell.records.run_directory import NODE_DIR, TYPES_FILE
+from maxwell.records.run_directory import BATCH_FILE, HISTORY_FILE, NODE_DIR, TYPES_FILE
 from maxwell.records.run_files import RunFiles
-from maxwell.records.run_marks import hide_from_git
+from maxwell.records.run_marks import IGNORE_FILE, hide_from_git
 from maxwell.runs.export import announce_score, export_run, withdraw_export
 from maxwell.runs.functions.store import release_functions
 from maxwell.runs.history import RecordingNode
@@ -202,7 +202,8 @@ class BatchRun:
         self._write_file()
         with self._writing():
             state.path.mkdir(mode=0o700, exist_ok=True)
-            hide_from_git(state.path)
+            for directory in (self._dir.path, state.path):  # Results hold keys and raw output.
+                hide_from_git(directory)
             self._store_settings(self._settings.history)
             if not self._is_converting:  # Otherwise, only the export signs its results so far.
                 withdraw_export(self._dir.path)
@@ -399,8 +400,8 @@ class BatchRun:
     def _remove_unstarted(self) -> None:
         """Frees the directory of a run whose batch was never accepted."""
         shutil.rmtree(self._dir.node, ignore_errors=True)
-        for path in (self._dir.history, self._dir.path / TYPES_FILE, self._dir.batch):
-            path.unlink(missing_ok=True)
+        for name in (HISTORY_FILE, TYPES_FILE, IGNORE_FILE, BATCH_FILE):
+            (self._dir.path / name).unlink(missing_ok=True)
         self._dir.remove_unused()
 
     def _store_settings(self, history: str) -> None:
