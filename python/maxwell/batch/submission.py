@@ -30,7 +30,7 @@ from maxwell.records.threshold import parse_solved_min
 from maxwell.units import format_cost, parse_cost_microusd
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
 
     from maxwell.api.models import Submission
     from maxwell.batch.core.template import BatchTemplate
@@ -86,7 +86,7 @@ def read_tasks(body: Submission) -> tuple[Submission, TaskTemplate | None]:
 
 
 def _check_placeholders(
-    process: Mapping[str, object], tasks: TaskTemplate, rows: list[list[str]]
+    process: Mapping[str, object], tasks: TaskTemplate, rows: Sequence[list[str]]
 ) -> None:
     from maxwell.batch.task_lists.task_values import check_values
     from maxwell.batch.task_lists.unknown_names import check_command, check_settings
