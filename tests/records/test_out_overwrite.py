@@ -233,3 +233,12 @@ def test_experiment_results_do_not_overwrite_user_files(tmp_path: Path) -> None:
     os.truncate(tmp_path / "table.md", 0)
     with pytest.raises(ConfigError, match=r"'figures.json' \([a-z ]*\), 'ratio.svg'"):
         check_files(tmp_path, names, what="results")
+
+
+def test_race_is_kept_with_the_records_of_its_node(tmp_path: Path) -> None:
+    files = {"race.json": b'{"schema":"maxwell.race/1"}', "records/000001/events.jsonl": b"{}\n"}
+    (tmp_path / "records/000001").mkdir(parents=True)
+    for name, content in files.items():
+        (tmp_path / name).write_bytes(content)
+    RunDirectory(tmp_path).clear(has_events=False)
+    assert {name: (tmp_path / "earlier-1" / name).read_bytes() for name in files} == files

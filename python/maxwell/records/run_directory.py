@@ -259,7 +259,8 @@ class RunDirectory:
     def _keep(self, files: list[Path]) -> None:
         """Moves files one by one, because the directory may be a mount point, and is locked."""
         target = self.next_earlier()
-        for file in sorted(files, key=lambda file: file.name in _MARKERS):
+        markers = [self.path / name for name in _MARKERS]
+        for file in sorted(files, key=markers.__contains__):
             if file.is_dir():
                 file.rmdir()
             else:
