@@ -600,7 +600,9 @@ EXPLANATIONS: Final[dict[str, str]] = {
     "MX2007": (
         "The node cannot write its state database, because the disk is full or another program has "
         "locked the database. Nothing acknowledged is lost, but the node accepts no work until "
-        "writes succeed. Free disk space or close the other program, as the hint indicates."
+        "writes succeed. Free disk space or close the other program, as the hint indicates. A "
+        "command that reads a run also reports this if `TMPDIR` has no room for its temporary "
+        "files. The run is then unharmed."
     ),
     "MX2008": (
         "The state database (`node.db`) or a backup of it cannot be read or written. The file may "

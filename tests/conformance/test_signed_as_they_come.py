@@ -5,6 +5,7 @@ import os
 import random
 import shutil
 import sqlite3
+import subprocess
 import sys
 from contextlib import closing
 from pathlib import Path
@@ -12,9 +13,21 @@ from pathlib import Path
 import pytest
 
 from maxwell.audit.run import audit_folder
+from maxwell.daemon.storage.database import Store
+from maxwell.daemon.storage.exit_archive import ArchiveRow, ExitArchive
+from maxwell.daemon.storage.exit_compression import compress_record, expand_record
+from maxwell.daemon.storage.exit_history import EXITED_HISTORY_MAX
+from maxwell.daemon.storage.redo_log import RedoLog, RedoRecord
+from maxwell.daemon.storage.result_signer import ResultSigner
 from maxwell.errors import BadReceipt
+from maxwell.market.batch_totals import TotalSpend
+from maxwell.receipts import result_statement
+from maxwell.receipts.key import run_signer
+from maxwell.receipts.node_writer import LogPosition
+from maxwell.records.run_files import RunFiles
 from maxwell.runs.export import export_run, withdraw_export
 from maxwell.runs.saved_run import SavedRun
+from maxwell.runs.signed_results import require_signed_results
 from support.program import await_true, children_of, is_running, kill, maxwell, started
 from support.provider import serving
 from support.sizes import sized
@@ -125,9 +138,14 @@ def unexported(request, original, tmp_path):
     return copy
 
 
-def sql(statement):
+def forged(record):
+    return compress_record(expand_record(record).replace(b"agent.sh", b"other.sh"))
+
+
+def sql(statement, name="node.db"):
     def edit(run):
-        with closing(sqlite3.connect(run / "node/node.db")) as database, database:
+        with closing(sqlite3.connect(run / "node" / name)) as database, database:
+            database.create_function("forged", 1, forged)
             assert database.execute(statement).rowcount > 0
 
     return edit
@@ -167,7 +185,44 @@ def drop_records(run):
     sql("DELETE FROM outbox")(run)
 
 
+def archive_first_job(run):
+    """Does what a node does up to a second after the commit."""
+    with closing(sqlite3.connect(run / "node/node.db")) as database:
+        (record,) = database.execute("SELECT value FROM ended WHERE key = 2").fetchone()
+    with closing(ExitArchive(run / "node/exited.db")) as archive:
+        archive.put([ArchiveRow(2, 1, 1, "eval-1", compress_record(record))])
+
+
+def archived(statement, *, is_recent=True):
+    """Edits the archive. Unless the first job `is_recent`, only the archive has its record."""
+
+    def edit(run):
+        archive_first_job(run)
+        if not is_recent:
+            sql("DELETE FROM ended WHERE key = 2")(run)
+        sql(statement, "exited.db")(run)
+
+    return edit
+
+
+def hide_answer(run):
+    log_of(1)(run)
+    replaced("ended", '"stdout_bytes":9', '"stdout_bytes":0')(run)
+
+
 EDITS = {
+    "hidden answer": hide_answer,
+    "exit": replaced("ended", "agent.sh", "other.sh"),
+    "added exit": sql("INSERT INTO ended SELECT 999, value FROM ended LIMIT 1"),
+    "archived exit": archived(
+        "UPDATE exits SET record = forged(record) WHERE pid = 2", is_recent=False
+    ),
+    "archived name": archived("UPDATE exits SET name = 'eval-99' WHERE pid = 2"),
+    "added archived exit": archived(
+        "INSERT INTO exits SELECT 999, 0, 0, name, record FROM exits LIMIT 1"
+    ),
+    "last pid": replaced("life", '"last_pid":', '"last_pid":0,"was":'),
+    "progress": replaced("progress", '"last_pid":', '"last_pid":0,"was":'),
     "verdict": replaced("task_results", '"unsolved"', '"solved"'),
     "task value": replaced("batch_tasks", '"7"', '"8"'),
     "command": replaced("batch_records", "agent.sh", "other.sh"),
@@ -187,6 +242,7 @@ EDITS = {
 }
 OTHER_EDITS = {
     "removed log": log_of(1),
+    "removed exit": archived("DELETE FROM exits WHERE pid = 2", is_recent=False),
     "removed calls": log_of(2, "calls"),
     "history": text_of("history.json", "% 3", "% 4"),
     "name": text_of("batch.json", '"eval"', '"eval-1"'),
@@ -236,10 +292,118 @@ def test_run_that_is_killed_while_it_exports_keeps_its_score(original, tmp_path,
     assert audit_folder(copy).violation
 
 
-def test_resume_refuses_a_changed_result(original, tmp_path):
+@pytest.mark.parametrize("name", ["verdict", "hidden answer", "last pid"])
+def test_resume_refuses_a_changed_result(original, tmp_path, name):
     copy = Path(shutil.copytree(original / "killed", tmp_path / "copy"))
-    EDITS["verdict"](copy)
+    EDITS[name](copy)
     done = maxwell("resume", f"--run={copy}", cwd=original)
     assert done.code == 2
     assert "node/node.db" in done.err
     assert audit_folder(copy).violation
+
+
+def test_every_table_is_signed_or_exempt_for_a_reason(original):
+    with closing(sqlite3.connect(original / "run/node/node.db")) as database:
+        rows = database.execute("SELECT name FROM sqlite_schema WHERE type = 'table'").fetchall()
+    signed = (*result_statement.SMALL_TABLES, *result_statement.LARGE_TABLES)
+    listed = (*signed, result_statement.EXITS_TABLE, *result_statement.EXEMPT_TABLES)
+    assert sorted(name for (name,) in rows) == sorted(listed)
+    assert all(result_statement.EXEMPT_TABLES.values())
+
+
+LAGGING_ARCHIVES = {
+    "not created": lambda run: (run / "node/exited.db").unlink(),
+    "no table": lambda run: os.truncate(run / "node/exited.db", 0),
+    "no rows": archived("DELETE FROM exits"),
+    "before a correction": archived("UPDATE exits SET record = forged(record)"),
+}
+
+
+@pytest.mark.parametrize("name", LAGGING_ARCHIVES)
+def test_archive_that_lags_behind_does_not_lock_a_run(original, tmp_path, name):
+    copy = Path(shutil.copytree(original / "killed", tmp_path / "copy"))
+    LAGGING_ARCHIVES[name](copy)
+    with RunFiles(copy) as files:
+        require_signed_results(files)
+
+
+def test_exit_that_only_the_archive_has_is_accepted(unexported):
+    archive_first_job(unexported)
+    sql("DELETE FROM ended WHERE key = 2")(unexported)
+    assert audit_folder(unexported).violation is None
+
+
+def test_records_survive_the_move_to_the_archive(tmp_path):
+    count = EXITED_HISTORY_MAX + 50
+    (tmp_path / "tasks.txt").write_text("".join(f"{n}\n" for n in range(count)))
+    done = maxwell("run", "--out=run", "--tasks=tasks.txt", "--", "echo", "{task}", cwd=tmp_path)
+    assert done.code == 0, done.err
+    withdraw_export(tmp_path / "run")
+    assert audit_folder(tmp_path / "run").violation is None
+
+
+@pytest.mark.parametrize("command", ["audit copy", "resume --run=copy", "why --run=copy"])
+def test_full_temporary_directory_is_not_taken_for_tampering(original, tmp_path, command):
+    shutil.copytree(original / "killed", tmp_path / "copy")
+    script = f"ulimit -f 100; exec {sys.executable} -m maxwell {command}"
+    done = subprocess.run(
+        ["sh", "-c", script], cwd=tmp_path, capture_output=True, text=True, check=False
+    )
+    assert done.returncode != 0
+    assert "TMPDIR" in done.stderr
+    assert "MX16" not in done.stdout + done.stderr
+    assert "new run" not in done.stderr
+    assert audit_folder(tmp_path / "copy").violation is None
+
+
+@pytest.mark.parametrize("writer", ["owner", "other key", "no key"])
+def test_resume_replays_only_the_owners_redo_records(original, tmp_path, writer):
+    copy = Path(shutil.copytree(original / "run", tmp_path / "copy"))
+    withdraw_export(copy)
+    with closing(Store(copy / "node/node.db")) as store, closing(RedoLog(store)) as redo:
+        if writer != "no key":
+            key = run_signer()[0].derive_key(b"maxwell redo log") if writer == "owner" else b"other"
+            redo.authenticate(key, is_required=True)
+        assert redo.append(RedoRecord({}, {}, {"added": TotalSpend(7)}, []))
+    with serving() as provider:
+        maxwell("resume", f"--run={copy}", cwd=original, env=provider.environ("openai"))
+    assert counts(audit_folder(copy)) == (40, 20, 0)
+    with closing(Store(copy / "node/node.db")) as store:
+        assert bool(store.rows("batch_totals", "added")) == (writer == "owner")
+
+
+COUNT_COPIES = """
+import runpy, sys
+
+def count(event, arguments):
+    if event == "tempfile.mkdtemp" and "maxwell-run-" in arguments[0]:
+        print("<copy>", file=sys.stderr)
+
+sys.addaudithook(count)
+runpy.run_module("maxwell", run_name="__main__")
+"""
+
+
+@pytest.mark.parametrize("command", ["audit copy", "resume --run=copy", "why --run=copy"])
+def test_command_copies_the_database_once(original, tmp_path, command):
+    copy = Path(shutil.copytree(original / "killed", tmp_path / "copy"))
+    (copy / "node/exited.db-journal").unlink(missing_ok=True)
+    log_of(1, content=lambda log: log + log)(copy)  # A resume then stops after its checks.
+    arguments = [sys.executable, "-c", COUNT_COPIES, *command.split()]
+    done = subprocess.run(arguments, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert done.stderr.count("<copy>") == 1, done.stderr
+
+
+def test_first_signature_covers_the_exits_of_an_earlier_release(unexported):
+    archive_first_job(unexported)
+    for rows in ("ended WHERE key = 2", "result_statement", "result_journal"):
+        sql(f"DELETE FROM {rows}")(unexported)
+    with closing(Store(unexported / "node/node.db")) as store:
+        ResultSigner(store, run_signer()[0], LogPosition())
+        store.table("usage_open", int)["any"] = 0
+        store.commit()
+    with RunFiles(unexported) as files:
+        require_signed_results(files)
+    sql("UPDATE exits SET record = forged(record) WHERE pid = 2", "exited.db")(unexported)
+    with RunFiles(unexported) as files, pytest.raises(BadReceipt, match="exit of process 2"):
+        require_signed_results(files)

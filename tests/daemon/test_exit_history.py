@@ -191,6 +191,19 @@ def test_exits_wait_for_an_unwritable_archive(node):
     assert "job-1" in node.history
 
 
+def test_correction_outlasts_a_full_backlog(node, monkeypatch):
+    monkeypatch.setattr(exit_history, "BACKLOG_MAX", 3)
+    node.run([1])
+    with closing(sqlite3.connect(node.state / ARCHIVE_FILE)) as other:
+        other.execute("BEGIN IMMEDIATE")
+        node.history.release_name("job-1")
+        node.run(range(2, 10))
+    assert list(node.persistent.ended.load()) == [1, 7, 8, 9]
+    node.run([10])
+    assert list(node.persistent.ended.load()) == [9, 10]
+    assert node.history.get(1).is_superseded
+
+
 def test_damaged_archive_is_replaced_and_its_logs_still_expire(node):
     node.run(range(1, 6))
     node.stop()

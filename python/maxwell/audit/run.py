@@ -115,8 +115,8 @@ def _audit_batch(
     if (path / BATCH_FILE).is_file() and not (path / STATUS_FILE).exists():
         from maxwell.runs.unfinished_audit import audit_unfinished, is_unfinished
 
-        if is_unfinished(path):
-            with RunFiles(path) as files:
+        with RunFiles(path) as files:
+            if is_unfinished(files):
                 return audit_unfinished(files, audit, key=key, since=since, tasks=tasks)
     return audit_batch(path, audit, key=key, since=since, tasks=tasks)
 

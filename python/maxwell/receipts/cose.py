@@ -57,6 +57,13 @@ class Signer:
         signature = self._key.sign(_to_be_signed(self._protected, payload))
         return encode_sign1([self._protected, {}, payload, signature])
 
+    def derive_key(self, purpose: bytes) -> bytes:
+        """Returns a secret for a MAC, for data that only the key's owner has to verify."""
+        from cryptography.hazmat.primitives.hashes import SHA256
+        from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
+        return HKDF(SHA256(), 32, None, purpose).derive(self._key.private_bytes_raw())
+
 
 def read_sign1(data: bytes, *, what: str) -> Sign1:
     """Parses a COSE_Sign1 message without verifying its signature.

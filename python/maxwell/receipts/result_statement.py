@@ -1,7 +1,7 @@
 """The statement with which a run's node signs its database in every commit, and its digests.
 
-Tasks, results and logs are many, so their changes form a hash chain, the *journal*. The rows of the
-`SMALL_TABLES` are few and change often, so the statement has a digest of them all.
+Tasks, results, exits and logs are many, so their changes form a hash chain, the *journal*. The rows
+of the `SMALL_TABLES` are few and change often, so the statement has a digest of them all.
 """
 
 from __future__ import annotations
@@ -23,13 +23,38 @@ STATEMENT_TABLE: Final = "result_statement"
 JOURNAL_TABLE: Final = "result_journal"
 HISTORY_TABLE: Final = "run_history"
 """Its only row is the run's `history.json`, as of the latest submission."""
-LARGE_TABLES: Final = ("batch_tasks", "task_results")
-SMALL_TABLES: Final = (
-    "batch_active", "batch_cursors", "batch_records", "batch_results", "batch_totals", "batches",
-    "processes", "sponsors", HISTORY_TABLE,
+LARGE_TABLES: Final = (
+    "batch_tasks", "task_results", "provisional_results", "results", "task_charges",
 )  # fmt: skip
+SMALL_TABLES: Final = (
+    "accounts", "adopted", "allowances", "batch_active", "batch_cursors", "batch_records",
+    "batch_results", "batch_totals", "batches", "clock", "daily_spend", "endowed", "grants",
+    "holdings", "ids", "interrupted_calls", "leases", "life", "model_sets", "offline_floors",
+    "processes", "progress", "redo_generation", "redo_records", "remote_calls", "reward_jobs",
+    "sponsors", HISTORY_TABLE,
+)  # fmt: skip
+EXITS_TABLE: Final = "ended"
+"""Its rows move to the archive of exits, and keep their digests. In the journal, the digests of a
+process's logs follow that of its row, once they are complete."""
+EXEMPT_TABLES: Final = {
+    STATEMENT_TABLE: "it is the signature",
+    JOURNAL_TABLE: "the statement has its hash chain",
+    **dict.fromkeys(
+        ("lives", "outbox", "records"),
+        "it continues the node's records, which have their own signatures and decide no verdict",
+    ),
+    **dict.fromkeys(
+        ("balances", "sums"), "a boot checks that the credits balance, and no task's bill is in it"
+    ),
+    **dict.fromkeys(
+        ("usage", "usage_billed", "usage_open"), "it has the node's statistics, not a task's bill"
+    ),
+    "conversations": "it has counters that change with each model call, and no answer or bill",
+    "revoked": "it has the ended grants, and is pruned outside of commits",
+}
+"""Why the statement has no digests of these tables' rows."""
 LOGS: Final = "logs"
-"""The name under which the journal has the logs of each exited process."""
+"""The name under which the journal has the logs of a process whose exit is unchanged."""
 DIGEST_BYTES: Final = 20
 EMPTY_LOG: Final = sha256().digest()[:DIGEST_BYTES]
 _READ_BYTES: Final = 1 << 16

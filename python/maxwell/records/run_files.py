@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import stat
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, BinaryIO, Final, Self
 
 from maxwell.errors import ConfigError
@@ -23,10 +23,16 @@ class RunFiles:
 
     Names are relative and use `/`. Every method raises `ConfigError` (MX1002) for an entry that
     exists but cannot be read in this way.
+
+    Attributes:
+        copies: the temporary copies that readers share, by the name of the original.
+        cleanup: removes them on `close`.
     """
 
     def __init__(self, path: Path) -> None:
         self.path: Final = path
+        self.copies: Final[dict[str, Path]] = {}
+        self.cleanup: Final = ExitStack()
         try:
             self._root = os.open(path, _DIRECTORY_FLAGS)
         except OSError as error:
@@ -42,6 +48,7 @@ class RunFiles:
         if self._root >= 0:
             os.close(self._root)
             self._root = -1
+        self.cleanup.close()
 
     def open(self, name: str, bytes_max: int | None = None) -> BinaryIO | None:
         """Opens a file of at most `bytes_max`; returns None if it does not exist."""

@@ -180,12 +180,13 @@ class BatchRun:
         settings = checked_settings(path, self._file)
         with RunFiles(path) as files:
             is_signed = has_signed_results(files)
-        if settings.converted_state and not is_signed:  # Its conversion was interrupted.
+            if is_signed or (settings.history and not settings.converted_state):
+                _require_own_results(files)
+                return settings
+        if settings.converted_state:  # Its conversion was interrupted.
             self._is_converting = True
             if state_digest(self._dir.node) != settings.converted_state:
                 raise changed_run(path, NODE_DIR)
-        elif is_signed or settings.history:
-            _require_own_results(path)
         else:
             self._remove_unstarted()
             raise self._never_started()
@@ -444,15 +445,15 @@ class BatchRun:
             ) from error
 
 
-def _require_own_results(run: Path) -> None:
+def _require_own_results(files: RunFiles) -> None:
     try:
-        require_signed_results(run)
+        require_signed_results(files)
     except BadReceipt as error:
         raise ConfigError(
-            f"cannot continue the run in {run}: {error.message}",
+            f"cannot continue the run in {files.path}: {error.message}",
             code="MX1002",
-            hint="restore the directory from a copy, or start a new run; if only a log is damaged, "
-            "delete it to continue without it",
+            hint="restore the directory from a copy, or start a new run; if only a log or "
+            "node/exited.db is damaged, delete it to continue without it",
         ) from error
 
 

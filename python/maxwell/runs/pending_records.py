@@ -6,8 +6,6 @@ import os
 import shutil
 from contextlib import closing, contextmanager, suppress
 from itertools import dropwhile
-from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -17,10 +15,12 @@ from maxwell.errors import ConfigError
 from maxwell.records.run_directory import EVENTS_FILE, RECEIPTS_FILE, RECORDS_DIR
 from maxwell.records.segments import SEAL_FILE, LogChunk, SegmentFiles, segment_name
 from maxwell.runs.signed_results import DATABASE_PATH
+from maxwell.runs.temporary_space import temporary_folder, writing_temporary_files
 from maxwell.runs.untrusted_database import UntrustedDatabase
 
 if TYPE_CHECKING:
     from collections.abc import Generator
+    from pathlib import Path
 
     from maxwell.records.run_files import RunFiles
 
@@ -33,11 +33,12 @@ def whole_records(files: RunFiles) -> Generator[Path]:
         BadReceipt: they have a link or a special file, or the database is damaged.
     """
     paths, records = list(files_below(files.path, [RECORDS_PATH])), files.path / RECORDS_PATH
-    with TemporaryDirectory(prefix="maxwell-records-") as name:
-        copy = Path(name) / RECORDS_DIR
+    with temporary_folder("maxwell-records-") as folder:
+        copy = folder / RECORDS_DIR
         try:
             if chunks := list(dropwhile(lambda one: _is_written(one, records), _chunks(files))):
-                _complete([files.path / path for path in paths], chunks, copy)
+                with writing_temporary_files():
+                    _complete([files.path / path for path in paths], chunks, copy)
         except (ConfigError, OSError, TypeError, OverflowError, msgspec.MsgspecError) as error:
             raise ChangedFile.at(DATABASE_PATH, f"has unusable records: {error}") from error
         yield copy if chunks else records

@@ -14,11 +14,15 @@ from maxwell.api.log_files import ATTACHED_BYTES_MAX
 from maxwell.api.state_dir import DATABASE_FILE, LOGS_DIR
 from maxwell.api.transcript_log import TRANSCRIPTS_STREAM
 from maxwell.audit.signed_files import ChangedFile
+from maxwell.daemon.storage.exit_archive import ARCHIVE_FILE
+from maxwell.daemon.storage.exit_compression import expand_record
 from maxwell.errors import ConfigError
 from maxwell.receipts.key import run_signer
 from maxwell.receipts.receipt import HASH_BYTES
 from maxwell.receipts.result_statement import (
+    DIGEST_BYTES,
     EMPTY_LOG,
+    EXITS_TABLE,
     HISTORY_TABLE,
     JOURNAL_TABLE,
     LARGE_TABLES,
@@ -35,16 +39,28 @@ from maxwell.receipts.result_statement import (
     set_digest,
 )
 from maxwell.records.run_directory import NODE_DIR
-from maxwell.records.run_files import RunFiles
 from maxwell.runs.saved_logs import log_name, log_segments
+from maxwell.runs.temporary_space import writing_temporary_files
 from maxwell.runs.untrusted_database import UntrustedDatabase
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from pathlib import Path
+
+    from maxwell.records.run_files import RunFiles
 
 DATABASE_PATH: Final = f"{NODE_DIR}/{DATABASE_FILE}"
-_NOUNS: Final = {"batch_tasks": "task", "task_results": "result"}
+_ARCHIVE_PATH: Final = f"{NODE_DIR}/{ARCHIVE_FILE}"
+
+
+class _Identity(msgspec.Struct):
+    name: str
+    pid: int
+
+
+class _Exit(msgspec.Struct):
+    """The part of an exit's record by which it is looked up."""
+
+    process: _Identity
 
 
 class SignedResults(NamedTuple):
@@ -57,18 +73,18 @@ class SignedResults(NamedTuple):
     """The number of processes whose logs match."""
 
 
-def require_signed_results(path: Path) -> None:
+def require_signed_results(files: RunFiles) -> None:
     """Checks a run with the user's own key, unless the user has no lasting one.
 
-    A whole log may be gone, as after a power failure. Its task then has no answer to judge.
+    A whole log may be gone, as after a power failure. Its task then has no answer to judge. So may
+    the record of an exit, as after a full disk.
 
     Raises:
         BadReceipt: see `check_results`.
     """
     signer, warning = run_signer()
     if warning is None:
-        with RunFiles(path) as files:
-            check_results(files, signer.public_key, may_lack_logs=True)
+        check_results(files, signer.public_key, may_lack_logs=True)
 
 
 def has_signed_results(files: RunFiles) -> bool:
@@ -81,13 +97,15 @@ def has_signed_results(files: RunFiles) -> bool:
 def check_results(
     files: RunFiles, public_key: bytes, *, may_lack_logs: bool = False
 ) -> SignedResults:
-    """Verifies the tasks, settings, results and logs, in constant memory.
+    """Verifies the tasks, settings, results, exits and logs, in constant memory.
 
     Raises:
         BadReceipt: for the first that was changed, added or removed.
+        NodeError: MX2007 if the temporary directory is full.
     """
     try:
         with (
+            writing_temporary_files(),
             closing(UntrustedDatabase(files, DATABASE_PATH)) as database,
             closing(sqlite3.connect("")) as signed,  # It moves to a temporary file as it grows.
         ):
@@ -98,6 +116,9 @@ def check_results(
             _replay_journal(database, statement, signed)
             for table in LARGE_TABLES:
                 _check_table(database, table, signed)
+            exits = _check_exits(files, database, signed)
+            if not may_lack_logs and exits < sum(1 for _ in _signed_digests(signed, EXITS_TABLE)):
+                raise ChangedFile.at(_ARCHIVE_PATH, "lacks the record of an exit that was signed")
             processes = _check_logs(files, statement, signed, may_lack_logs=may_lack_logs)
             return SignedResults(statement, _only_value(database, HISTORY_TABLE), processes)
     except (ConfigError, OSError, OverflowError, msgspec.MsgspecError, sqlite3.Error) as error:
@@ -137,10 +158,16 @@ def _replay_journal(
         for prefix in changes.cleared:
             query = "DELETE FROM digests WHERE name = ?1 AND substr(key, 1, length(?2)) = ?2"
             signed.execute(query, (changes.table, prefix))
-        rows = ((changes.table, key, digest) for key, digest in changes.digests)
-        signed.executemany("INSERT OR REPLACE INTO digests VALUES (?, ?, ?)", rows)
+        signed.executemany("INSERT OR REPLACE INTO digests VALUES (?, ?, ?)", _digests_in(changes))
     if (entries, chain) != (statement.entries, statement.chain):
         raise _changed("has another journal of results than its node signed")
+
+
+def _digests_in(changes: Changes) -> Iterator[tuple[str, int | str, bytes]]:
+    for key, digest in changes.digests:
+        yield changes.table, key, digest[:DIGEST_BYTES] if changes.table == EXITS_TABLE else digest
+        if changes.table == EXITS_TABLE and (logs := digest[DIGEST_BYTES:]):
+            yield LOGS, key, logs
 
 
 def _signed_digests(signed: sqlite3.Connection, table: str) -> Iterator[tuple[Any, bytes]]:
@@ -156,7 +183,56 @@ def _check_table(database: UntrustedDatabase, table: str, signed: sqlite3.Connec
         key = min(str(row[0]) for row in (found, expected) if row is not None)
         batch, _, index = key.partition("/")
         job = f"{batch}-{index.lstrip('0')}"[:200]
-        raise _changed(f"does not have the signed {_NOUNS[table]} of {job!r}")
+        noun = "task" if table == "batch_tasks" else "result"
+        raise _changed(f"does not have the signed {noun} of {job!r}")
+
+
+def _check_exits(files: RunFiles, database: UntrustedDatabase, signed: sqlite3.Connection) -> int:
+    """Returns the number of exits that have a record, each of which must be as last signed.
+
+    The archive is written after the commit. While the database has a record, it replaces the
+    archive's, which may therefore be absent or outdated.
+    """
+
+    def require_signed(path: str, pid: object, record: bytes) -> None:
+        query = "SELECT digest FROM digests WHERE name = ? AND key = ?"
+        expected = signed.execute(query, (EXITS_TABLE, pid)).fetchone()
+        if expected != (row_digest(EXITS_TABLE, pid, record),):
+            raise ChangedFile.at(path, f"does not have the signed exit of process {pid!r:.20}")
+
+    decode = msgspec.json.Decoder(_Exit).decode
+    recent: dict[int, _Exit] = {}
+    for pid, record in _rows(database, EXITS_TABLE):
+        require_signed(DATABASE_PATH, pid, record)
+        recent[pid] = decode(record)
+    count = len(recent)
+    try:
+        for pid, name, record in _archived(files):
+            if pid not in recent:
+                require_signed(_ARCHIVE_PATH, pid, record)
+                count += 1
+            found = decode(record)
+            if found.process.name != name or found != recent.get(pid, found):
+                raise ChangedFile.at(_ARCHIVE_PATH, f"has another name for process {pid}")
+    except (ConfigError, ValueError, RecursionError) as error:
+        raise ChangedFile.at(_ARCHIVE_PATH, f"cannot be checked: {error}") from error
+    return count
+
+
+def _archived(files: RunFiles) -> Iterator[tuple[int, object, bytes]]:
+    """Yields nothing if the node was stopped before it could create its archive."""
+    if ARCHIVE_FILE not in files.names(NODE_DIR):
+        return
+    with closing(UntrustedDatabase(files, _ARCHIVE_PATH)) as archive:
+        if archive.row("SELECT 1 FROM sqlite_schema") is None:
+            return
+        last = 0
+        for pid, name, record in archive.rows("SELECT pid, name, record FROM exits ORDER BY pid"):
+            if not isinstance(pid, int) or pid <= last:
+                raise archive.error("its table is damaged")
+            last = pid
+            if record is not None:
+                yield pid, name, expand_record(record)
 
 
 def _check_logs(

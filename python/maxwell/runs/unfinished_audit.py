@@ -36,7 +36,6 @@ from maxwell.records.run_directory import (
     STATUS_FILE,
     RunDirectory,
 )
-from maxwell.records.run_files import RunFiles
 from maxwell.runs.export import batch_totals
 from maxwell.runs.node_results import NodeResults
 from maxwell.runs.pending_records import whole_records
@@ -48,6 +47,7 @@ if TYPE_CHECKING:
 
     from maxwell.audit.result import Audit
     from maxwell.receipts.checkpoint import Checkpoint
+    from maxwell.records.run_files import RunFiles
     from maxwell.runs.signed_results import SignedResults
 
 UNFINISHED_NOTE: Final = (
@@ -56,7 +56,7 @@ UNFINISHED_NOTE: Final = (
 )
 
 
-def is_unfinished(path: Path) -> bool:
+def is_unfinished(files: RunFiles) -> bool:
     """Returns whether a run's node has signed results that were not exported.
 
     It waits for the node of a killed run to stop.
@@ -64,13 +64,13 @@ def is_unfinished(path: Path) -> bool:
     Raises:
         ConfigError: MX1002 if the run is in progress.
     """
+    path = files.path
     _await_node(path)
     if (path / STAGING_DIR).is_dir():
         has_export = (path / STATUS_FILE).exists()
     else:
         has_export = any((path / name).exists() for name in EXPORTED_PATHS)
-    with RunFiles(path) as files:
-        return not has_export and has_signed_results(files)
+    return not has_export and has_signed_results(files)
 
 
 def _await_node(path: Path) -> None:

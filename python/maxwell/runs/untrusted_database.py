@@ -5,16 +5,16 @@ from __future__ import annotations
 import os
 import shutil
 import sqlite3
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, nullcontext
 from operator import length_hint
-from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 from maxwell.runs.results import RECORD_BYTES_MAX
+from maxwell.runs.temporary_space import temporary_folder, writing_temporary_files
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from pathlib import Path
 
     from maxwell.errors import ConfigError
     from maxwell.records.run_files import RunFiles
@@ -30,10 +30,11 @@ class UntrustedDatabase:
     """A read-only connection that evaluates no function or view, and bounds each query.
 
     SQLite must not see the file's neighbours: it would write to them, and a crafted journal can
-    make it delete any file.
+    make it delete any file. So a killed node's file is copied, once for all users of `files`.
 
     Raises:
         ConfigError: MX1002 if the file is missing or damaged.
+        NodeError: MX2007 if the temporary directory has no room for the copy.
     """
 
     def __init__(self, files: RunFiles, name: str) -> None:
@@ -44,8 +45,9 @@ class UntrustedDatabase:
         self._rows_at_last_check = -1
         with ExitStack() as stack:
             try:
-                self._connection = stack.enter_context(closing(self._connect(stack)))
-                self._restrict()
+                self._connection = stack.enter_context(closing(self._connect()))
+                with writing_temporary_files() if name in files.copies else nullcontext():
+                    self._restrict()  # The first query recovers a copy.
             except (OSError, ValueError, sqlite3.Error) as error:
                 raise files.error(name, error) from error
             self._resources = stack.pop_all()
@@ -75,16 +77,19 @@ class UntrustedDatabase:
         """Returns the error for content that is invalid."""
         return self._files.error(self.name, problem)
 
-    def _connect(self, stack: ExitStack) -> sqlite3.Connection:
+    def _connect(self) -> sqlite3.Connection:
         logs = {suffix: _size_of(self._files.open(self.name + suffix)) for suffix in _LOG_SUFFIXES}
         self._size_bytes = _size_of(self._files.require(self.name)) + sum(logs.values())
         if suffixes := [suffix for suffix, size in logs.items() if size]:  # The node was killed.
-            return self._connect_to_copy(stack, suffixes)
+            if self.name not in self._files.copies:
+                with writing_temporary_files():
+                    self._files.copies[self.name] = self._copy(suffixes)
+            return sqlite3.connect(self._files.copies[self.name])
         uri = (self._files.path / self.name).absolute().as_uri()
         return sqlite3.connect(f"{uri}?mode=ro&immutable=1", uri=True)
 
-    def _connect_to_copy(self, stack: ExitStack, suffixes: list[str]) -> sqlite3.Connection:
-        folder = Path(stack.enter_context(TemporaryDirectory(prefix="maxwell-run-")))
+    def _copy(self, suffixes: list[str]) -> Path:
+        folder = self._files.cleanup.enter_context(temporary_folder("maxwell-run-"))
         for suffix in ("", *suffixes):
             with (
                 self._files.require(self.name + suffix, _COPY_BYTES_MAX) as source,
@@ -93,7 +98,7 @@ class UntrustedDatabase:
                 shutil.copyfileobj(source, target)
                 if suffix == "-journal":  # SQLite would delete a file that its last bytes name.
                     target.write(bytes(16))
-        return sqlite3.connect(folder / "db")
+        return folder / "db"
 
     def _restrict(self) -> None:
         connection = self._connection

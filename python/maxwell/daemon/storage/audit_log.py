@@ -45,6 +45,7 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.daemon.storage.database import Store
+    from maxwell.daemon.storage.redo_log import RedoLog
     from maxwell.energy import NodeReading
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.market.ledger import Ledger
@@ -156,6 +157,11 @@ class AuditLog(Accounting):
         self._clock.advance_timestamps(position.t_ns)
         self._resume(signer.public_key)
         self._results = ResultSigner(store, signer, position) if has_score else None
+
+    def protect(self, redo: RedoLog) -> None:
+        """See `ResultSigner`."""
+        if self._results is not None:
+            self._results.protect(redo)
 
     def on_log_extended(self, pid: int) -> None:
         """See `ResultSigner`."""

@@ -10,10 +10,11 @@ import sqlite3
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
     from pathlib import Path
 
 ARCHIVE_FILE: Final = "exited.db"
+DAMAGE_CODES: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 _SCHEMA: Final = """
 PRAGMA page_size = 16384; -- A record of 2 KiB would occupy a whole page of the default size.
 PRAGMA auto_vacuum = FULL;
@@ -80,6 +81,10 @@ class ExitArchive:
             "WHERE name >= ? AND name < ? GROUP BY name ORDER BY 1 DESC LIMIT ?)"
         )
         return self._records(query, prefix, prefix + "\U0010ffff", count_max)
+
+    def all_records(self) -> Iterator[tuple[int, bytes]]:
+        """Yields every record with its PID."""
+        return self._database.execute("SELECT pid, record FROM exits WHERE record NOT NULL")
 
     def _records(self, query: str, *values: int | str) -> list[bytes]:
         return [record for (record,) in self._database.execute(query, values) if record]

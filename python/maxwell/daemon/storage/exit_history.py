@@ -19,7 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.config.job_names import has_grant_suffix, unqualified_name
-from maxwell.daemon.storage.exit_archive import ARCHIVE_FILE, ArchiveRow, ExitArchive
+from maxwell.daemon.storage.exit_archive import ARCHIVE_FILE, DAMAGE_CODES, ArchiveRow, ExitArchive
 from maxwell.daemon.storage.exit_compression import compress_record, expand_record
 from maxwell.daemon.storage.process_status_views import ExitedProcess
 from maxwell.errors import NodeError
@@ -44,7 +44,6 @@ DELETIONS_MAX: Final = 4 * GROUP_MAX
 """Deletions per group, which outpace additions without stalling the engine."""
 ROW_OVERHEAD_BYTES: Final = 100
 """The measured share of a row in the indexes and in the unused space of pages."""
-_DAMAGE_CODES: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 _decoder: Final = msgspec.json.Decoder(ExitedProcess)
 _log = logging.getLogger(__name__)
@@ -83,7 +82,8 @@ class ExitHistory:
         self.recent: Final = OrderedDict(sorted(stored.items(), key=lambda row: row[1].exited_ns))
         self.recent_names: Final = {exited.process.name: pid for pid, exited in stored.items()}
         self._store = persistent.store
-        self._archive_if_due()
+        if not any(self._table.staged()):  # The archive takes only what is committed.
+            self._archive_if_due()
         persistent.store.after_commit(self._archive_if_due)
 
     # Lookups.
@@ -159,11 +159,18 @@ class ExitHistory:
             if next(iter(self.recent)) in self._unarchived and len(self.recent) <= BACKLOG_MAX:
                 return
             pid, exited = self.recent.popitem(last=False)
-            del self._table[pid]
             if self.recent_names.get(exited.process.name) == pid:
                 del self.recent_names[exited.process.name]
+            if pid in self._unarchived and self._is_archived(pid):
+                continue  # Without this correction, the outdated record would count again.
+            del self._table[pid]
             if self._unarchived.pop(pid, None) is not None:
                 self._delete_logs(pid)
+
+    def _is_archived(self, pid: int) -> bool:
+        with suppress(sqlite3.Error):
+            return self._archive is not None and bool(self._archive.by_pid(pid))
+        return False
 
     def close(self) -> None:
         """Closes the archive. The next start archives any remaining exits."""
@@ -201,7 +208,10 @@ class ExitHistory:
             self._on_error(error)
 
     def _row(self, exited: ExitedProcess) -> ArchiveRow:
-        pid, record = exited.process.pid, compress_record(msgspec.json.encode(exited))
+        """Copies the committed bytes, which a run's node has signed. Encoding may give others."""
+        pid = exited.process.pid
+        stored = self._store.rows(self._table.name, pid)
+        record = compress_record(stored[0][1] if stored else msgspec.json.encode(exited))
         size_bytes = len(record) + ROW_OVERHEAD_BYTES + self._finish_logs(pid)
         return ArchiveRow(pid, exited.exited_ns, size_bytes, exited.process.name, record)
 
@@ -251,7 +261,7 @@ class ExitHistory:
         if not self._is_failing:
             _log.warning("failed to access the history of exited jobs in %s: %s", self._path, error)
         self._is_failing = True
-        if getattr(error, "sqlite_errorcode", 0) in _DAMAGE_CODES:
+        if getattr(error, "sqlite_errorcode", 0) in DAMAGE_CODES:
             self._disconnect()
             self._unarchived |= self.recent
             with suppress(OSError):

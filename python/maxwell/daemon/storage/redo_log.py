@@ -4,11 +4,14 @@ A record takes one synchronous write to a preallocated file, where a commit rewr
 the audit log's open batch. The next commit includes all that the records say. It also stores a new
 generation, which makes them obsolete, so the file is then reused from its start.
 
+A run's node signs what it replays, so it ends each record with a newline and an HMAC.
+
 A database that leaves the state directory, such as a backup, takes its records along in a table.
 """
 
 from __future__ import annotations
 
+import hmac
 import os
 import struct
 from contextlib import suppress
@@ -59,7 +62,12 @@ class RedoLog:
         self._generation = self._generations.get(0) or 0
         self._encoder = msgspec.json.Encoder()
         self._descriptor: int | None = None
+        self._write_key = self._read_key = b""
         self.used_bytes = 0
+
+    def authenticate(self, key: bytes, *, is_required: bool) -> None:
+        """Tags new records. If tags are required, a record with a wrong one counts as torn."""
+        self._write_key, self._read_key = key, key if is_required else b""
 
     def read(self) -> list[RedoRecord]:
         """Returns the records that are yet to be replayed; raises like `read_redo_file`."""
@@ -75,11 +83,14 @@ class RedoLog:
             store.commit()
 
     def _decode(self, data: bytes) -> list[RedoRecord]:
-        return [*(self._embedded.get(0) or []), *decode_records(data, self._generation)]
+        records = decode_records(data, self._generation, self._read_key)
+        return [*(self._embedded.get(0) or []), *records]
 
     def append(self, record: RedoRecord) -> bool:
         """Returns whether the record is on disk. If not, the caller must commit instead."""
         body = self._encoder.encode(record)
+        if self._write_key:
+            body += b"\n" + _tag(self._write_key, self._generation, self.used_bytes, body)
         data = _HEADER.pack(self._generation, len(body), crc32(body)) + body
         offset, self.used_bytes = self.used_bytes, self.used_bytes + len(data)
         if self.used_bytes > FILE_BYTES or self._store.is_disk_full:
@@ -117,7 +128,11 @@ class RedoLog:
         return os.open(self._path, os.O_WRONLY | os.O_DSYNC)
 
 
-def decode_records(data: bytes, generation: int) -> Iterator[RedoRecord]:
+def _tag(key: bytes, generation: int, offset: int, content: bytes) -> bytes:
+    return hmac.digest(key, b"%d %d %b" % (generation, offset, content), "sha256")
+
+
+def decode_records(data: bytes, generation: int, key: bytes = b"") -> Iterator[RedoRecord]:
     """Yields a file's records of a generation. Stops at a torn one, which was never acted on."""
     offset = 0
     while (start := offset + _HEADER.size) <= len(data):
@@ -125,7 +140,12 @@ def decode_records(data: bytes, generation: int) -> Iterator[RedoRecord]:
         body, offset = data[start : start + length], start + length
         if found != generation or not body or crc32(body) != checksum:
             break
-        yield msgspec.json.decode(body, type=RedoRecord)
+        content, _, tag = body.partition(b"\n")
+        if key and not hmac.compare_digest(
+            tag, _tag(key, generation, start - _HEADER.size, content)
+        ):
+            break
+        yield msgspec.json.decode(content, type=RedoRecord)
 
 
 def read_redo_file(database: Path) -> bytes:

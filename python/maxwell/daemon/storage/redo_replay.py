@@ -26,6 +26,7 @@ def replay_calls(persistent: PersistentState, audit_log: AuditLog, logs: Path) -
     Raises:
         NodeError: see `RedoLog.read` and `Store.commit`.
     """
+    audit_log.protect(persistent.redo)
     if not (records := persistent.redo.read()):
         return
     frames = defaultdict[int, list[bytes]](list)

@@ -1,11 +1,12 @@
-"""Signs a run's tasks, settings, results and logs in the transaction that stores them.
+"""Signs a run's tasks, settings, results, exits and logs in the transaction that stores them.
 
 `maxwell.receipts.result_statement` has the format, and `maxwell.runs.signed_results` checks it.
 """
 
 from __future__ import annotations
 
-from contextlib import suppress
+import sqlite3
+from contextlib import closing, suppress
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, Final
 
@@ -16,10 +17,13 @@ from maxwell.api.call_log import CALLS_STREAM
 from maxwell.api.log_files import log_path, open_segments
 from maxwell.api.state_dir import LATE_USAGE_DIR, LOGS_DIR
 from maxwell.api.transcript_log import TRANSCRIPTS_STREAM
+from maxwell.daemon.storage.exit_archive import ARCHIVE_FILE, DAMAGE_CODES, ExitArchive
+from maxwell.daemon.storage.exit_compression import expand_record
 from maxwell.errors import ConfigError
 from maxwell.gateway.shared.usage_files import usage_files
 from maxwell.receipts.result_statement import (
     EMPTY_LOG,
+    EXITS_TABLE,
     HISTORY_TABLE,
     JOURNAL_TABLE,
     LARGE_TABLES,
@@ -40,11 +44,12 @@ from maxwell.records.run_files import RunFiles
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
-    import sqlite3
     from collections.abc import Iterable, Iterator, Mapping
     from pathlib import Path
 
     from maxwell.daemon.storage.database import Store, Table
+    from maxwell.daemon.storage.process_status_views import ExitedProcess
+    from maxwell.daemon.storage.redo_log import RedoLog
     from maxwell.receipts.cose import Signer
     from maxwell.receipts.node_writer import LogPosition
 
@@ -56,7 +61,7 @@ class ResultSigner:
     """Signs every commit of a run's node. Its command must have checked the database before.
 
     Args:
-        store: the state database, whose directory is in the run's. Its other tables must exist.
+        store: the state database, whose directory is in the run's.
         signer: has the user's key.
         position: the end of the node's records, which changes in place.
 
@@ -68,9 +73,8 @@ class ResultSigner:
         self._store, self._signer, self._position = store, signer, position
         logs = store.path.with_name(LOGS_DIR)
         self._log_directories = (logs, logs / TRANSCRIPTS_STREAM, logs / CALLS_STREAM)
-        store.table(STATEMENT_TABLE, bytes)
-        store.table(JOURNAL_TABLE, bytes)
-        store.table(HISTORY_TABLE, bytes)
+        for name in (STATEMENT_TABLE, JOURNAL_TABLE, EXITS_TABLE, *SMALL_TABLES, *LARGE_TABLES):
+            store.table(name, bytes)
         self._small = {
             (name, key): row_digest(name, key, value)
             for name in SMALL_TABLES
@@ -85,6 +89,11 @@ class ResultSigner:
         self._extended: set[int] = set()
         store.before_commit = self._sign
         store.after_commit(self._on_commit)
+
+    def protect(self, redo: RedoLog) -> None:
+        """Authenticates the records between commits. A release that signed none did not."""
+        key = self._signer.derive_key(b"maxwell redo log")
+        redo.authenticate(key, is_required=self._committed is not None)
 
     def on_log_extended(self, pid: int) -> None:
         """Has the next commit sign a log again, although its process may have exited long ago."""
@@ -119,8 +128,11 @@ class ResultSigner:
     def _update_small_rows(
         self, database: sqlite3.Connection, staged: Mapping[str, Table[Any, Any]]
     ) -> None:
-        changed = filter(staged.__contains__, SMALL_TABLES)
-        keys = [(name, key) for name in changed for key in staged[name].staged_keys()]
+        keys: list[tuple[str, int | str]] = []
+        for name in filter(staged.__contains__, SMALL_TABLES):
+            keys += [(name, key) for key in staged[name].staged_keys()]
+            if staged[name].deleted_prefixes:
+                keys += [row for row in self._small if row[0] == name]
         is_submitted = any(
             name == "batches" and (name, key) not in self._small for name, key in keys
         )
@@ -149,15 +161,24 @@ class ResultSigner:
             keys = staged[name].staged_keys()
             digests = ((key, _stored_digest(database, name, key)) for key in keys)
             yield from _entries(name, digests)
-        exits = staged["ended"].staged() if "ended" in staged else ()
-        # Until an exit has its time, the process's logs may be incomplete.
-        pids = {pid for pid, exited in exits if exited.exited_ns}
-        pids.update(pid for pid in self._extended if ("processes", pid) not in self._small)
+        exits = dict(staged[EXITS_TABLE].staged()) if EXITS_TABLE in staged else {}
+        yield from _entries(EXITS_TABLE, (self._exit_of(database, *row) for row in exits.items()))
+        pids = (pid for pid in self._extended if ("processes", pid) not in self._small)
         yield from _entries(LOGS, map(self._logs_of, pids))
+
+    def _exit_of(
+        self, database: sqlite3.Connection, pid: int, exited: ExitedProcess
+    ) -> tuple[int, bytes]:
+        # Until an exit has its time, the process's logs may be incomplete.
+        logs = self._logs_of(pid)[1] if exited.exited_ns else b""
+        return pid, _stored_digest(database, EXITS_TABLE, pid) + logs
 
     def _earlier_changes(self, database: sqlite3.Connection) -> Iterator[Changes]:
         """Covers what a release that did not sign its commits has stored."""
-        for name in LARGE_TABLES:
+        yield from _entries(
+            EXITS_TABLE, _archived_digests(self._store.path.with_name(ARCHIVE_FILE))
+        )
+        for name in (*LARGE_TABLES, EXITS_TABLE):
             rows = database.execute(f"SELECT key, value FROM {name}")  # noqa: S608 - trusted table name
             yield from _entries(name, ((key, row_digest(name, key, value)) for key, value in rows))
         for _, boot in self._store.rows("life"):
@@ -168,6 +189,20 @@ class ResultSigner:
     def _logs_of(self, pid: int) -> tuple[int, bytes]:
         output, transcript, calls = (_digest(log_path(one, pid)) for one in self._log_directories)
         return pid, LogDigests(output[0], transcript[0], *calls).encoded()
+
+
+def _archived_digests(path: Path) -> Iterator[tuple[int, bytes]]:
+    """Omits what is damaged, which no reader can see either."""
+    if not path.exists():
+        return
+    try:
+        with closing(ExitArchive(path)) as archive:
+            for pid, record in archive.all_records():
+                with suppress(ValueError):
+                    yield pid, row_digest(EXITS_TABLE, pid, expand_record(record))
+    except sqlite3.Error as error:
+        if error.sqlite_errorcode not in DAMAGE_CODES:
+            raise
 
 
 def _digest(log: Path) -> tuple[bytes, int]:
