@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import tempfile
 from collections.abc import Callable
 from functools import cache
@@ -236,9 +237,8 @@ def test_experiment_results_do_not_overwrite_user_files(tmp_path: Path) -> None:
 
 
 def test_race_is_kept_with_the_records_of_its_node(tmp_path: Path) -> None:
-    files = {"race.json": b'{"schema":"maxwell.race/1"}', "records/000001/events.jsonl": b"{}\n"}
-    (tmp_path / "records/000001").mkdir(parents=True)
-    for name, content in files.items():
-        (tmp_path / name).write_bytes(content)
+    race = Path(__file__).parents[1] / "released/aac8372/race"
+    shutil.copytree(race, tmp_path, dirs_exist_ok=True)
     RunDirectory(tmp_path).clear(has_events=False)
-    assert {name: (tmp_path / "earlier-1" / name).read_bytes() for name in files} == files
+    for file in filter(Path.is_file, race.rglob("*")):
+        assert (tmp_path / "earlier-1" / file.relative_to(race)).read_bytes() == file.read_bytes()
