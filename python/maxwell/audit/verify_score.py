@@ -14,7 +14,6 @@ from maxwell.audit.result import Check
 from maxwell.audit.signed_files import (
     COVERED_PATHS,
     RECORDS_PATH,
-    SCORE_FILE,
     ChangedFile,
     check_files,
     files_below,
@@ -24,6 +23,7 @@ from maxwell.audit.signed_files import (
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.receipts.key import format_public_key
 from maxwell.records.batch_run import BatchRunFile
+from maxwell.records.export_files import SCORE_FILE
 from maxwell.records.run_directory import BATCH_FILE, HISTORY_FILE, STATUS_FILE, TASKS_FILE
 from maxwell.records.run_files import RunFiles
 from maxwell.records.segments import list_segments
