@@ -398,6 +398,17 @@ class Store:
 
         Set `block_bytes` for large rows that change often and by little; see `Table`.
         """
+        self.create_table(name)
+        indent = self._secret_indent if has_secrets else b""
+        table = Table[Any, T](
+            self, name, kind, is_binding=is_binding, indent=indent, block_bytes=block_bytes
+        )
+        if has_secrets:
+            self._secret_tables[name] = table
+        return table
+
+    def create_table(self, name: str) -> None:
+        """Creates a table if it is missing, without giving its rows a type."""
         assert name.isidentifier(), "table names must be identifiers"
         try:
             self._connection.execute(
@@ -406,13 +417,6 @@ class Store:
             )
         except sqlite3.Error as error:
             raise self._startup_error(str(error)) from error
-        indent = self._secret_indent if has_secrets else b""
-        table = Table[Any, T](
-            self, name, kind, is_binding=is_binding, indent=indent, block_bytes=block_bytes
-        )
-        if has_secrets:
-            self._secret_tables[name] = table
-        return table
 
     def has_table(self, name: str) -> bool:
         """Returns whether a table exists, without creating it."""

@@ -74,7 +74,7 @@ class ResultSigner:
         logs = store.path.with_name(LOGS_DIR)
         self._log_directories = (logs, logs / TRANSCRIPTS_STREAM, logs / CALLS_STREAM)
         for name in (STATEMENT_TABLE, JOURNAL_TABLE, EXITS_TABLE, *SMALL_TABLES, *LARGE_TABLES):
-            store.table(name, bytes)
+            store.create_table(name)
         self._small = {
             (name, key): row_digest(name, key, value)
             for name in SMALL_TABLES
