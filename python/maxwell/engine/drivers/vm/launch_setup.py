@@ -44,6 +44,8 @@ def check_secrets(spec: ProcessConfig, cwd: str) -> None:
     if spec.directory_id or spec.guest_folder or spec.is_tenant:
         return
     cwd = os.path.realpath(cwd)
+    if spec.sandbox is not None or cwd == "/":  # Nothing of this machine is copied.
+        return
     named = {os.path.realpath(entry.host) for entry in spec.dirs}
     check_ignored_secrets(
         Path(cwd),
