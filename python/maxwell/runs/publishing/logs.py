@@ -100,12 +100,12 @@ def published_transcript(publication: Publication, frames: Iterable[Frame]) -> I
 
 def _may_be_judged(job: Process) -> bool:
     """Releases up to 0.5.0 did not record whether a job was in a batch, and 0.4.0 no judging."""
-    return bool(job.judging or "judge" in (job.reason or "") or not job.is_in_batch)
+    return bool(job.judging or not job.is_in_batch)
 
 
 def _has_judge_called(job: Process) -> bool:
     if not job.judging:
-        return "judge" in (job.reason or "")
+        return _may_be_judged(job)
     return total(job.models).calls > total(job.judging.command_models).calls
 
 
