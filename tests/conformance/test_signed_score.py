@@ -137,7 +137,7 @@ def test_text_shows_the_score_and_its_limits(owner, reader):
         "tasks 3 tasks × 2 variants, with",
         "1 extra try",
         "replaced: TOKEN=***",
-        "not checked batch.json",
+        "not checked .gitignore, batch.json",
         "neither an honest operator nor a right judge",
     ):
         assert part in text
