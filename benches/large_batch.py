@@ -28,7 +28,7 @@ MEMORY_BYTES_MAX: Final = 500 * 10**6
 
 
 class Cost(NamedTuple):
-    """What one command took."""
+    """The time and the memory that one command used."""
 
     times: Times
     memory_bytes: float

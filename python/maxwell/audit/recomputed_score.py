@@ -56,7 +56,7 @@ class History(msgspec.Struct, frozen=True):
 
 
 class ScoreEvidence(NamedTuple):
-    """What was signed about a batch: by its export, or else by its node's last commit."""
+    """The signed facts of a batch, from its export or else from its node's last commit."""
 
     name: str
     signed_unix_ns: int

@@ -82,7 +82,7 @@ class Audit(msgspec.Struct, kw_only=True):
     unchecked: list[str] = []
     """The paths in a batch's run directory that no signature covers."""
     withheld: Withheld | None = None
-    """What a shared copy leaves out; None for any other directory."""
+    """The parts that a shared copy withholds; None for any other directory."""
     notes: list[str] = []
     """Prose on what the audit does not show."""
     receipt_credits: dict[str, int] = {}

@@ -1,4 +1,4 @@
-"""What a batch must keep out of anything published, recorded without the secrets themselves."""
+"""The secrets, paths and columns that a batch must not publish. Secrets are stored as digests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a shared copy or a page leaves out on purpose."""
+"""The parts of a batch that a shared copy or a page withholds."""
 
 from __future__ import annotations
 

@@ -64,7 +64,7 @@ class _Exit(msgspec.Struct):
 
 
 class SignedResults(NamedTuple):
-    """What a check has confirmed."""
+    """The verified statement and history of a run's node."""
 
     statement: ResultStatement
     history: bytes | None

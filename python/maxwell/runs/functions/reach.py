@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from maxwell.runs.functions.package import Package
 
 _FIELD: Final = r"""(?:\{[{%]?\s*(?:\w+[.\[]['"]?)?|\$|%\()"""
-"""What precedes a name in a template of `str.format`, Jinja, `string.Template` or `%`."""
+"""The prefix of a name in a template of `str.format`, Jinja, `string.Template` or `%`."""
 _COMPUTES_MEMBERS: Final = frozenset({"getattr", "vars", "getmembers", "__dict__"})
 _TURNS_KEYS_INTO_NAMES: Final = frozenset({"DICT_MERGE", "setattr", "__getattr__", "__dict__"})
 """After `ask(**row)`, for example, a column may be read as a parameter or an attribute."""
