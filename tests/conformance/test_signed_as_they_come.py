@@ -210,7 +210,20 @@ def hide_answer(run):
     replaced("ended", '"stdout_bytes":9', '"stdout_bytes":0')(run)
 
 
+def add_index(run):
+    """SQLite may answer one query from an index and another from the table, which can differ."""
+    with closing(sqlite3.connect(run / "node/node.db")) as database, database:
+        database.execute("CREATE INDEX other ON batch_records (key, value)")
+
+
 EDITS = {
+    "balance": sql("UPDATE balances SET value = CAST(CAST(value AS INTEGER) + 1 AS BLOB)"),
+    "ledger totals": replaced("sums", '"minted":', '"minted":0,"was":'),
+    "usage": sql("DELETE FROM usage"),
+    "records to sign": sql("INSERT INTO outbox VALUES (999999, CAST('{}' AS BLOB))"),
+    "receipt chain": sql("INSERT INTO lives VALUES (999, CAST('{}' AS BLOB))"),
+    "position of the records": replaced("records", '"starts":', '"starts":7,"was":'),
+    "index": add_index,
     "hidden answer": hide_answer,
     "exit": replaced("ended", "agent.sh", "other.sh"),
     "added exit": sql("INSERT INTO ended SELECT 999, value FROM ended LIMIT 1"),
@@ -300,6 +313,28 @@ def test_resume_refuses_a_changed_result(original, tmp_path, name):
     assert done.code == 2
     assert "node/node.db" in done.err
     assert audit_folder(copy).violation
+
+
+def test_resume_refuses_a_changed_price_of_cpu_time(original, tmp_path):
+    copy = Path(shutil.copytree(original / "killed", tmp_path / "copy"))
+    text_of("node/core-power.json", '"power_mw":', '"power_mw":1,"was":')(copy)
+    done = maxwell("resume", f"--run={copy}", cwd=original)
+    assert done.code == 2
+    assert "node/core-power.json has changed" in done.err
+
+
+@pytest.mark.parametrize("name", ["removed log", "removed exit"])
+def test_lost_answer_is_signed_as_lost_and_is_no_success(original, tmp_path, name):
+    copy = Path(shutil.copytree(original / "killed", tmp_path / "copy"))
+    OTHER_EDITS[name](copy)
+    for _ in ("with work", "without work"):
+        with serving() as provider:
+            done = maxwell("resume", f"--run={copy}", cwd=original, env=provider.environ("openai"))
+        assert done.code == 2
+        assert "the output of 1 of its tasks" in done.err
+    audit = audit_folder(copy)
+    assert counts(audit) == (40, 20, 0)
+    assert any("the output of 1 of the tasks" in note for note in audit.notes)
 
 
 def test_every_table_is_signed_or_exempt_for_a_reason(original):

@@ -62,10 +62,11 @@ class _Status(msgspec.Struct, frozen=True):
 
 
 class _Copy(msgspec.Struct, frozen=True):
-    """The part of a status that only a shared copy has."""
+    """The part of a status that says what a run or its copy lacks."""
 
     withheld: Withheld | None = None
     is_finished: bool = True
+    lost_outputs: int = 0
 
 
 def is_batch_directory(path: Path) -> bool:
@@ -149,6 +150,8 @@ def _audit_score(
     if audit.score is not None and not copy.is_finished:
         audit.score = msgspec.structs.replace(audit.score, is_finished=False)
         audit.notes.append("the run was killed, so its active and queued tasks are unscored")
+    if copy.lost_outputs:
+        audit.notes.append(f"the output of {copy.lost_outputs:,} of the tasks was lost or deleted")
     audit.unchecked = other_paths(files.path, [SCORE_FILE, *COVERED_PATHS])
     if audit.withheld is not None:
         parts = filter(None, (audit.withheld.text, "the node's receipts"))

@@ -28,6 +28,7 @@ from maxwell.daemon.services.reward_funding import with_node_prefix
 from maxwell.daemon.services.tenants import prepare_with_tenant_checks
 from maxwell.daemon.startup import open_and_recover
 from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR
+from maxwell.daemon.storage.deleted_state import restore_database
 from maxwell.daemon.storage.usage import RETENTION_DAYS
 from maxwell.daemon.systemd_unit import START_TIMEOUT_S
 from maxwell.engine.auction_engine import AuctionEngine, RecoveredState
@@ -36,6 +37,7 @@ from maxwell.engine.core.result_queue import ResultQueue
 from maxwell.engine.core.temp_dirs import MARK_VARIABLE
 from maxwell.records.exit_causes import Cancellation
 from maxwell.rent import rent_per_second
+from maxwell.util.user_file_io import is_same_file
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Mapping
@@ -150,6 +152,7 @@ class Daemon:
         with _orphan_marker(self._state.path), ExitStack() as stack:
             wakeup = self._wakeup = stack.enter_context(closing(ResultQueue[None]()))
             loop = self.boot(stack, base)
+            database = self._state.database.stat()
             gc.set_threshold(_COLLECTION_THRESHOLD)
             stack.push(partial(_leave_replies_to_workers, loop))
             loop.engine.cell_pool.watch(wakeup.fileno())
@@ -158,6 +161,8 @@ class Daemon:
                 self._on_ready(loop.api_process.announce_ready())
                 self._notifier.ready()
                 while not loop.is_drained:
+                    if self._state.is_of_run and not is_same_file(self._state.database, database):
+                        self._stopping = True  # Nothing that it pays for from now on could be kept.
                     if self._stopping:
                         wakeup.take()
                         drain()
@@ -187,6 +192,8 @@ class Daemon:
             usage_days=self._usage_days,
             retention=self._audit_retention,
         )
+        if self._state.is_of_run:
+            stack.callback(restore_database, startup.store, self._state.database.resolve())
         boot_record, persistent, audit_log = (
             startup.recovered.boot_record,
             startup.persistent,

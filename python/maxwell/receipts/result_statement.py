@@ -27,11 +27,12 @@ LARGE_TABLES: Final = (
     "batch_tasks", "task_results", "provisional_results", "results", "task_charges",
 )  # fmt: skip
 SMALL_TABLES: Final = (
-    "accounts", "adopted", "allowances", "batch_active", "batch_cursors", "batch_records",
-    "batch_results", "batch_totals", "batches", "clock", "daily_spend", "endowed", "grants",
-    "holdings", "ids", "interrupted_calls", "leases", "life", "model_sets", "offline_floors",
-    "processes", "progress", "redo_generation", "redo_records", "remote_calls", "reward_jobs",
-    "sponsors", HISTORY_TABLE,
+    "accounts", "adopted", "allowances", "balances", "batch_active", "batch_cursors",
+    "batch_records", "batch_results", "batch_totals", "batches", "clock", "conversations",
+    "daily_spend", "endowed", "grants", "holdings", "ids", "interrupted_calls", "leases", "life",
+    "lives", "model_sets", "offline_floors", "outbox", "processes", "progress", "records",
+    "redo_generation", "redo_records", "remote_calls", "reward_jobs", "sponsors", "sums", "usage",
+    "usage_billed", "usage_open", HISTORY_TABLE,
 )  # fmt: skip
 EXITS_TABLE: Final = "ended"
 """Its rows move to the archive of exits, and keep their digests. In the journal, the digests of a
@@ -39,18 +40,7 @@ process's logs follow that of its row, once they are complete."""
 EXEMPT_TABLES: Final = {
     STATEMENT_TABLE: "it is the signature",
     JOURNAL_TABLE: "the statement has its hash chain",
-    **dict.fromkeys(
-        ("lives", "outbox", "records"),
-        "it continues the node's records, which have their own signatures and decide no verdict",
-    ),
-    **dict.fromkeys(
-        ("balances", "sums"), "a boot checks that the credits balance, and no task's bill is in it"
-    ),
-    **dict.fromkeys(
-        ("usage", "usage_billed", "usage_open"), "it has the node's statistics, not a task's bill"
-    ),
-    "conversations": "it has counters that change with each model call, and no answer or bill",
-    "revoked": "it has the ended grants, and is pruned outside of commits",
+    "revoked": "it is pruned outside of commits, and only the signed tables make a grant valid",
 }
 """Why the statement has no digests of these tables' rows."""
 LOGS: Final = "logs"

@@ -14,7 +14,7 @@ import shutil
 import threading
 import time
 from contextlib import contextmanager, nullcontext, suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NoReturn
 
 import msgspec
 from msgspec.structs import replace
@@ -24,6 +24,7 @@ from maxwell.client.sync import SyncNode
 from maxwell.client.temporary_node import LocalNode, sandbox_options
 from maxwell.errors import BadReceipt, ConfigError, NodeError
 from maxwell.records.batch_run import read_batch_run
+from maxwell.records.private_terms import PRIVATE_TERMS_FILE
 from maxwell.records.run_directory import BATCH_FILE, HISTORY_FILE, NODE_DIR, TYPES_FILE
 from maxwell.records.run_files import RunFiles
 from maxwell.records.run_marks import IGNORE_FILE, hide_from_git
@@ -33,6 +34,7 @@ from maxwell.runs.history import RecordingNode
 from maxwell.runs.node_files import prepare_node_files
 from maxwell.runs.node_state import RunNodeState
 from maxwell.runs.observer import RunObserver
+from maxwell.runs.results import RECORD_BYTES_MAX
 from maxwell.runs.sandboxes import warn_of_kept_disks
 from maxwell.runs.signed_results import has_signed_results, require_signed_results
 from maxwell.runs.signed_settings import (
@@ -40,10 +42,11 @@ from maxwell.runs.signed_settings import (
     RunSettings,
     changed_run,
     checked_settings,
-    function_digests,
+    file_digests,
     sign_settings,
 )
 from maxwell.units import parse_bytes
+from maxwell.util.user_file_io import is_same_file
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -55,6 +58,11 @@ if TYPE_CHECKING:
     from maxwell.runs.sandboxes import RunSandboxes
 
 _NODE_OPTIONS: Final = ("--cancel-batches", "--keep-days=36500", "--keep=1024GiB")
+_SMALL_FILES: Final = (
+    *(BATCH_FILE, HISTORY_FILE, TYPES_FILE, IGNORE_FILE, SETTINGS_FILE),
+    *(f"{NODE_DIR}/{name}" for name in (state_dir.CORE_POWER_FILE, PRIVATE_TERMS_FILE)),
+)
+_KEEP_JOBS_AWAY: Final = "keep jobs away from the directory with --confine, or an --out elsewhere"
 _POLL_INTERVAL_S: Final = 0.05
 _PLOT_IMPORT_DELAY_S: Final = 1.0
 """Leaves the cores to the node and the first tasks, and a refused submission without delay."""
@@ -83,6 +91,8 @@ class BatchRun:
         """Whether a node has been seen to have the batch."""
         self._job_names: set[str] = set()
         """The node's jobs, if it serves sandboxes."""
+        self._small_files: dict[str, bytes | None] = {}
+        """What the run needs besides its node's database, in case its directory is deleted."""
         self.name: Final = self._file.name
 
     def is_running(self) -> bool:
@@ -225,11 +235,13 @@ class BatchRun:
         private = self._node()
         may_be_active = False
         has_crashed = False
+        database, opened = state.path / state_dir.DATABASE_FILE, None
         try:
             with (
                 private,
                 RecordingNode(state, self._settings.history, self._store_settings) as node,
             ):
+                opened = database.stat()
                 if self._is_converting:
                     with self._writing():
                         withdraw_export(self._dir.path)
@@ -254,9 +266,11 @@ class BatchRun:
                     except NodeError:
                         may_be_active, has_crashed = False, True
                     finally:
-                        if may_be_active:
+                        if may_be_active and is_same_file(database, opened):
                             private.detach()
         finally:
+            if opened is not None and not is_same_file(database, opened):
+                self._fail_as_deleted()
             if may_be_active:
                 self._observer.note(
                     "the run's node bills any replies in flight and stops in the background; "
@@ -385,18 +399,37 @@ class BatchRun:
             self._write_history()
             is_refused = self._is_new and not self._has_work
             has_database = (state.path / state_dir.DATABASE_FILE).exists()
-            if has_database and not is_refused and export_run(self._dir.path):
+            status = export_run(self._dir.path) if has_database and not is_refused else None
+            if status is not None:
                 self._file = replace(self._file, node_id="")
                 self._write_file()
             elif self._has_work:
-                raise ConfigError(
-                    f"{self._dir.node} was deleted while the run was active, with its results",
-                    code="MX1002",
-                    hint="keep jobs away from it with --confine, or with an --out elsewhere",
-                )
+                self._fail_as_deleted()
             else:
                 self._remove_unstarted()
         state.remove_runtime()
+        if status is not None and status.lost_outputs:
+            raise ConfigError(
+                f"{self._dir.path} has lost the output of {status.lost_outputs:,} of its tasks; "
+                "their verdicts and costs are saved",
+                code="MX1002",
+                hint=f"restore {self._dir.node} from a copy, or start a new run",
+            )
+
+    def _fail_as_deleted(self) -> NoReturn:
+        """Completes the run around the database that its node has written again, if it has."""
+        self._state.remove_runtime()
+        problem = f"{self._dir.node} was deleted while the run was active"
+        if not (self._dir.node / state_dir.DATABASE_FILE).exists():
+            raise ConfigError(f"{problem}, with its results", code="MX1002", hint=_KEEP_JOBS_AWAY)
+        for name, data in self._small_files.items():
+            if data is not None and not os.path.lexists(self._dir.path / name):
+                self._write(self._dir.path / name, data)
+        raise ConfigError(
+            f"{problem}, so it has stopped; the verdicts and costs are kept, but no output",
+            code="MX1002",
+            hint=f"{_KEEP_JOBS_AWAY}; {self._why} shows the results so far",
+        )
 
     def _remove_unstarted(self) -> None:
         """Frees the directory of a run whose batch was never accepted."""
@@ -407,12 +440,12 @@ class BatchRun:
 
     def _store_settings(self, history: str) -> None:
         """Signs the run's settings as they are before a submission."""
-        functions = function_digests(self._dir.node)
-        self._settings = replace(
-            self._settings, batch=self._file, history=history, functions=functions
-        )
+        digests = file_digests(self._dir.node)
+        self._settings = replace(self._settings, batch=self._file, history=history, files=digests)
         self._write(self._dir.path / SETTINGS_FILE, sign_settings(self._settings))
         self._write_history()
+        with RunFiles(self._dir.path) as files:
+            self._small_files = {name: files.read(name, RECORD_BYTES_MAX) for name in _SMALL_FILES}
 
     def _write_history(self) -> None:
         if self._settings.history:

@@ -58,12 +58,12 @@ from maxwell.util.durability import sync_path
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator
+    from collections.abc import Collection, Generator, Iterator
     from pathlib import Path
 
     from maxwell.api.models import BatchProgress, Process
     from maxwell.receipts.cose import Signer
-    from maxwell.runs.results import ExportSource
+    from maxwell.runs.results import ExportSource, RunStatus
 
 
 def announce_score(state: Path) -> None:
@@ -78,8 +78,8 @@ def announce_score(state: Path) -> None:
         (state / SCORE_MARK_FILE).unlink(missing_ok=True)
 
 
-def export_run(directory: Path) -> bool:
-    """Exports the results of a run's stopped node; returns False if it accepted no work.
+def export_run(directory: Path) -> RunStatus | None:
+    """Exports the results of a run's stopped node; returns None if it accepted no work.
 
     Raises:
         MaxwellError: the node's state is damaged or changed, or the key cannot be read.
@@ -89,19 +89,18 @@ def export_run(directory: Path) -> bool:
     try:
         run = SavedRun(directory)
     except NoResults:
-        return False
+        return None
     with run:
         is_signed = (directory / NODE_DIR / SCORE_MARK_FILE).exists()
         signer = node_signer() if is_signed else None
-        if signer is not None:  # Jobs may be able to write to the directory.
-            _require_unchanged(run.files, signer)
-        write_export(run, directory, signer)
-    return True
+        lost_pids = _require_unchanged(run.files, signer) if signer else ()
+        return write_export(run, directory, signer, lost_pids)
 
 
-def _require_unchanged(files: RunFiles, signer: Signer) -> None:
+def _require_unchanged(files: RunFiles, signer: Signer) -> set[int]:
+    """Returns `SignedResults.lost_pids`. Jobs may be able to write to the directory."""
     try:
-        check_results(files, signer.public_key, may_lack_logs=True)
+        return check_results(files, signer.public_key, may_lack_logs=True).lost_pids
     except BadReceipt as error:
         raise BadReceipt(
             f"cannot sign the score in {files.path}: {error.message}",
@@ -123,7 +122,9 @@ def withdraw_export(directory: Path) -> None:
             saved.rmdir()
 
 
-def write_export(source: ExportSource, directory: Path, signer: Signer | None) -> None:
+def write_export(
+    source: ExportSource, directory: Path, signer: Signer | None, lost_pids: Collection[int] = ()
+) -> RunStatus:
     """Exports results to a directory that has no export, reading a few tasks at a time.
 
     The score also signs the directory's history, logs and records, which must be in place.
@@ -150,6 +151,10 @@ def write_export(source: ExportSource, directory: Path, signer: Signer | None) -
             version=__version__,
             sizes={name: staged.files[name].size for name in (TASKS_FILE, JOBS_FILE, DETAILS_FILE)},
         )
+        if lost_pids:
+            attempts = (task.result.deciding_attempt for task in source.tasks())
+            count = sum(one.latest_pid in lost_pids for one in attempts if one is not None)
+            status = replace(status, lost_outputs=count)
         staged.write(STATUS_FILE, msgspec.json.encode(status) + b"\n")
         if signer is not None:
             signed = [*staged.files.values(), *_placed_files(files)]
@@ -167,6 +172,7 @@ def write_export(source: ExportSource, directory: Path, signer: Signer | None) -
             staged.path(name).replace(directory / name)
         sync_path(directory / SAVED_DIR)
         sync_path(directory)
+    return status
 
 
 @contextmanager

@@ -54,7 +54,7 @@ def is_idle(path: Path, command: Command, terms: Mapping[str, Any]) -> bool:
         return False  # The node's databases replace a damaged export.
     with run:
         status = run.status.process
-        if not (status.batch and _has_whole_export(run)):
+        if not (status.batch and _has_whole_export(run)) or run.status.lost_outputs:
             return False
         without_code = replace(status, batch=replace(status.batch, code=None))
         if NextRunRequest(command, without_code, terms).may_have_work():

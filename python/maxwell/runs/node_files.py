@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.api.state_dir import DATABASE_FILE
+from maxwell.audit.signed_files import files_below
 from maxwell.records.run_directory import NODE_DIR
-from maxwell.runs.functions.store import FUNCTIONS_DIR
-from maxwell.runs.signed_settings import changed_run
+from maxwell.runs.signed_settings import SIGNED_PATHS, changed_run
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -22,7 +22,7 @@ _JOURNAL_MAGIC: Final = bytes.fromhex("d9d505f920a163d7")
 
 
 def prepare_node_files(run: Path, settings: RunSettings) -> None:
-    """Separates the files from those of a copy made with hard links, and drops unsigned functions.
+    """Separates the files from those of a copy made with hard links, and drops unsigned settings.
 
     Raises:
         ConfigError: MX1002 for a file that no node writes. Nothing has been changed.
@@ -39,9 +39,8 @@ def prepare_node_files(run: Path, settings: RunSettings) -> None:
             shared.append(Path(entry.path))
     for path in shared:
         Path(shutil.copy2(path, state / ".copy")).replace(path)
-    for path in list(state.glob(f"{FUNCTIONS_DIR}/**/*")):  # A killed command may have left them.
-        if path.is_file() and str(path.relative_to(state)) not in settings.functions:
-            path.unlink()
+    for name in set(files_below(state, SIGNED_PATHS)) - settings.files.keys():
+        (state / name).unlink()  # A killed command may have left it.
 
 
 def _entries(state: Path) -> Iterator[os.DirEntry[str]]:

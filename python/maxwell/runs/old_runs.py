@@ -33,8 +33,8 @@ from maxwell.runs.signed_settings import (
     SETTINGS_FILE,
     RunSettings,
     changed_run,
+    file_digests,
     foreign_run,
-    function_digests,
 )
 from maxwell.runs.untrusted_database import UntrustedDatabase
 from maxwell.util.file_locks import is_locked
@@ -116,7 +116,7 @@ def converted_settings(
         if sandboxes.exists()
         else None,
         history=history.read_text("utf-8") if history.exists() else "",
-        functions=function_digests(run_dir.node),
+        files=file_digests(run_dir.node),
         converted_state=state_digest(run_dir.node),
     )
 

@@ -35,6 +35,8 @@ class RunStatus(msgspec.Struct, frozen=True, kw_only=True, tag_field="schema", t
         sizes: the bytes of each other file, which reveal a truncated or mixed copy.
         withheld: what a shared copy lacks; None in a run's own directory.
         is_finished: False in a shared copy of a killed run.
+        lost_outputs: the tasks whose deciding attempt has lost a log or its record since they were
+            signed.
     """
 
     process: Process
@@ -44,6 +46,7 @@ class RunStatus(msgspec.Struct, frozen=True, kw_only=True, tag_field="schema", t
     sizes: dict[str, int] = {}
     withheld: Withheld | None = None
     is_finished: bool = True
+    lost_outputs: int = 0
 
 
 class _OutputSize(msgspec.Struct):

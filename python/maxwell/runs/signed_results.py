@@ -50,6 +50,7 @@ if TYPE_CHECKING:
 
 DATABASE_PATH: Final = f"{NODE_DIR}/{DATABASE_FILE}"
 _ARCHIVE_PATH: Final = f"{NODE_DIR}/{ARCHIVE_FILE}"
+_COLUMNS: Final = "(key PRIMARY KEY NOT NULL, value NOT NULL) WITHOUT ROWID"
 
 
 class _Identity(msgspec.Struct):
@@ -70,14 +71,16 @@ class SignedResults(NamedTuple):
     history: bytes | None
     """The run's `history.json` as of the latest submission that its node accepted."""
     processes: int
-    """The number of processes whose logs match."""
+    """The number of processes whose logs were signed."""
+    lost_pids: set[int]
+    """The processes that lack a log or the record of their exit, if that was allowed."""
 
 
 def require_signed_results(files: RunFiles) -> None:
     """Checks a run with the user's own key, unless the user has no lasting one.
 
-    A whole log may be gone, as after a power failure. Its task then has no answer to judge. So may
-    the record of an exit, as after a full disk.
+    A whole log may be gone, as after a power failure, and so may the record of an exit, as after a
+    full disk. Neither changes a verdict or a bill, and the next export signs the answer as lost.
 
     Raises:
         BadReceipt: see `check_results`.
@@ -112,15 +115,20 @@ def check_results(
             if (message := _only_value(database, STATEMENT_TABLE)) is None:
                 raise _changed("has no signature")
             statement = read_result_statement(message, public_key, what=DATABASE_PATH)
+            _check_schema(database)
             _check_small_tables(database, statement)
             _replay_journal(database, statement, signed)
             for table in LARGE_TABLES:
                 _check_table(database, table, signed)
-            exits = _check_exits(files, database, signed)
-            if not may_lack_logs and exits < sum(1 for _ in _signed_digests(signed, EXITS_TABLE)):
+            lost = _check_exits(files, database, signed)
+            if lost and not may_lack_logs:
                 raise ChangedFile.at(_ARCHIVE_PATH, "lacks the record of an exit that was signed")
-            processes = _check_logs(files, statement, signed, may_lack_logs=may_lack_logs)
-            return SignedResults(statement, _only_value(database, HISTORY_TABLE), processes)
+            for pid, name in _missing_logs(files, statement, signed):
+                if not may_lack_logs:
+                    raise ChangedFile.at(name, "is missing")
+                lost.add(pid)
+            processes = sum(1 for _ in _signed_digests(signed, LOGS))
+            return SignedResults(statement, _only_value(database, HISTORY_TABLE), processes, lost)
     except (ConfigError, OSError, OverflowError, msgspec.MsgspecError, sqlite3.Error) as error:
         raise _changed(f"cannot be checked: {error}") from error
 
@@ -136,6 +144,13 @@ def _rows(database: UntrustedDatabase, table: str) -> Iterator[tuple[Any, bytes]
 
 def _only_value(database: UntrustedDatabase, table: str) -> bytes | None:
     return next((value for _, value in _rows(database, table)), None)
+
+
+def _check_schema(database: UntrustedDatabase) -> None:
+    """An index or a constraint could make a node read or keep other rows than were checked."""
+    for name, definition in database.rows("SELECT name, sql FROM sqlite_schema"):
+        if definition != f"CREATE TABLE {name} {_COLUMNS}":
+            raise _changed(f"has a definition of {name!r:.80} that no node writes")
 
 
 def _check_small_tables(database: UntrustedDatabase, statement: ResultStatement) -> None:
@@ -187,17 +202,19 @@ def _check_table(database: UntrustedDatabase, table: str, signed: sqlite3.Connec
         raise _changed(f"does not have the signed {noun} of {job!r}")
 
 
-def _check_exits(files: RunFiles, database: UntrustedDatabase, signed: sqlite3.Connection) -> int:
-    """Returns the number of exits that have a record, each of which must be as last signed.
+def _check_exits(
+    files: RunFiles, database: UntrustedDatabase, signed: sqlite3.Connection
+) -> set[int]:
+    """Returns the signed exits that have no record. Each record must be as last signed.
 
     The archive is written after the commit. While the database has a record, it replaces the
     archive's, which may therefore be absent or outdated.
     """
 
     def require_signed(path: str, pid: object, record: bytes) -> None:
-        query = "SELECT digest FROM digests WHERE name = ? AND key = ?"
-        expected = signed.execute(query, (EXITS_TABLE, pid)).fetchone()
-        if expected != (row_digest(EXITS_TABLE, pid, record),):
+        query = "DELETE FROM digests WHERE name = ? AND key = ? AND digest = ?"
+        digest = row_digest(EXITS_TABLE, pid, record)
+        if not signed.execute(query, (EXITS_TABLE, pid, digest)).rowcount:
             raise ChangedFile.at(path, f"does not have the signed exit of process {pid!r:.20}")
 
     decode = msgspec.json.Decoder(_Exit).decode
@@ -205,18 +222,16 @@ def _check_exits(files: RunFiles, database: UntrustedDatabase, signed: sqlite3.C
     for pid, record in _rows(database, EXITS_TABLE):
         require_signed(DATABASE_PATH, pid, record)
         recent[pid] = decode(record)
-    count = len(recent)
     try:
         for pid, name, record in _archived(files):
             if pid not in recent:
                 require_signed(_ARCHIVE_PATH, pid, record)
-                count += 1
             found = decode(record)
             if found.process.name != name or found != recent.get(pid, found):
                 raise ChangedFile.at(_ARCHIVE_PATH, f"has another name for process {pid}")
     except (ConfigError, ValueError, RecursionError) as error:
         raise ChangedFile.at(_ARCHIVE_PATH, f"cannot be checked: {error}") from error
-    return count
+    return {pid for pid, _ in _signed_digests(signed, EXITS_TABLE)}
 
 
 def _archived(files: RunFiles) -> Iterator[tuple[int, object, bytes]]:
@@ -235,12 +250,12 @@ def _archived(files: RunFiles) -> Iterator[tuple[int, object, bytes]]:
                 yield pid, name, expand_record(record)
 
 
-def _check_logs(
-    files: RunFiles, statement: ResultStatement, signed: sqlite3.Connection, *, may_lack_logs: bool
-) -> int:
+def _missing_logs(
+    files: RunFiles, statement: ResultStatement, signed: sqlite3.Connection
+) -> Iterator[tuple[int, str]]:
+    """Yields the process and the path of each log that is gone. All others must be as signed."""
     folders = ("", TRANSCRIPTS_STREAM, CALLS_STREAM)
     used = {folder for folder in folders if files.names(_log_folder(folder))}
-    count = 0
     for pid, encoded in _signed_digests(signed, LOGS):
         digests = LogDigests.decode(encoded)
         for folder, expected in zip(folders, digests, strict=False):
@@ -253,10 +268,8 @@ def _check_logs(
                     found, _ = log_digest(segments)
             if found not in (expected, EMPTY_LOG):
                 raise ChangedFile.at(name, "has changed since it was signed")
-            if found != expected and not may_lack_logs:
-                raise ChangedFile.at(name, "is missing")
-        count += 1
-    return count
+            if found != expected:
+                yield pid, name
 
 
 def _log_folder(name: str) -> str:

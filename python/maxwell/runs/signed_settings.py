@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.api.state_dir import default_state_dir
+from maxwell.api.state_dir import CORE_POWER_FILE, default_state_dir
 from maxwell.audit.signed_files import describe_file, files_below
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.receipts.cose import check_sign1, key_id, read_sign1
@@ -30,6 +30,8 @@ if TYPE_CHECKING:
     from maxwell.receipts.cose import Signer
 
 SETTINGS_FILE: Final = f"{NODE_DIR}/settings.cbor"
+SIGNED_PATHS: Final = (FUNCTIONS_DIR, CORE_POWER_FILE)
+"""What a node executes or bills by, apart from its database."""
 
 
 class RunSettings(msgspec.Struct, frozen=True, tag_field="schema", tag="maxwell.run-settings/1"):
@@ -37,14 +39,14 @@ class RunSettings(msgspec.Struct, frozen=True, tag_field="schema", tag="maxwell.
 
     Attributes:
         history: the text of `history.json`; empty before the first submission.
-        functions: the SHA-256 of each file of the run's functions, by its path in `node/`.
+        files: the SHA-256 of each file in `SIGNED_PATHS`, by its path in `node/`.
         converted_state: for a run of an earlier release, the `state_digest` that was trusted.
     """
 
     batch: BatchRunFile
     sandboxes: RunSandboxes | None = None
     history: str = ""
-    functions: dict[str, str] = {}
+    files: dict[str, str] = {}
     converted_state: str = ""
 
 
@@ -53,17 +55,17 @@ def sign_settings(settings: RunSettings) -> bytes:
     return _owner_signer().sign(msgspec.json.encode(settings))
 
 
-def function_digests(state: Path) -> dict[str, str]:
-    """Returns the current value of `RunSettings.functions`."""
+def file_digests(state: Path) -> dict[str, str]:
+    """Returns the current value of `RunSettings.files`."""
     digests: dict[str, str] = {}
     with RunFiles(state) as files:
-        for path in files_below(state, [FUNCTIONS_DIR]):
+        for path in files_below(state, SIGNED_PATHS):
             digests[path] = describe_file(files, path).digest.hex()
     return digests
 
 
 def checked_settings(run: Path, file: BatchRunFile) -> RunSettings:
-    """Returns a run's settings if this user's key signed them, and `file` and its functions match.
+    """Returns a run's settings if this user's key signed them, and `file` and its files match.
 
     Raises:
         ConfigError: MX1002 otherwise.
@@ -87,10 +89,10 @@ def checked_settings(run: Path, file: BatchRunFile) -> RunSettings:
     ):
         raise changed_run(run, BATCH_FILE)
     try:
-        found = function_digests(run / NODE_DIR)
+        found = file_digests(run / NODE_DIR)
     except BadReceipt as error:
         raise changed_run(run, f"{NODE_DIR}/{FUNCTIONS_DIR}") from error
-    for path, digest in settings.functions.items():
+    for path, digest in settings.files.items():
         if found.get(path) != digest:
             raise changed_run(run, f"{NODE_DIR}/{path}")
     return settings

@@ -68,6 +68,14 @@ def read_stream(path: Path, bytes_max: int) -> bytes:
     return data
 
 
+def is_same_file(path: Path, earlier: os.stat_result) -> bool:
+    """Returns False if a file has been deleted, moved or replaced."""
+    try:
+        return os.path.samestat(path.stat(), earlier)
+    except OSError as error:
+        return error.errno not in (errno.ENOENT, errno.ENOTDIR)
+
+
 def size_text(size: int) -> str:
     """Formats a byte count in the largest binary unit that divides it exactly.
 
