@@ -2,6 +2,7 @@
 
 import json
 import random
+import tracemalloc
 
 import pytest
 
@@ -63,3 +64,16 @@ def test_request_is_parsed_as_it_would_be_alone(seed):
         bodies.append(rng.choice([*[body] * 5, damaged, body[:-1] + b',"messages":[7]}']))
     exchanges = read_transcript(frames_of(bodies))
     assert [one.request for one in exchanges] == list(map(body_value, bodies))
+
+
+def test_next_request_of_a_conversation_is_not_copied():
+    *earlier, last = frames_of(agent_steps(1_000))
+    decoder = transcript_log.TranscriptDecoder()
+    assert sum(1 for frame in earlier for _ in decoder.feed(frame)) == len(earlier)
+    tracemalloc.start()
+    try:
+        (exchange,) = decoder.feed(last)
+        peak_bytes = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < len(json.dumps(exchange.request)) // 2

@@ -29,26 +29,28 @@ _decode_items: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
 class _History(NamedTuple):
     """The messages of a request. `ends` has their offsets from `start`, where their key is."""
 
-    request: bytes
+    request: bytearray
+    size_bytes: int
+    """That of the request, until the next one reuses its memory."""
     start: int
     messages: list[Any]
     ends: list[int]
 
 
-_NO_HISTORY: Final = _History(b"", 0, [], [])
+_NO_HISTORY: Final = _History(bytearray(), 0, 0, [], [])
 
 
 class RequestParser:
     """Returns what `parse` would, except that requests share the messages that they repeat."""
 
-    def __init__(self, parse: Callable[[bytes], Any]) -> None:
+    def __init__(self, parse: Callable[[bytes | bytearray], Any]) -> None:
         self._parse = parse
         self._marker = secrets.token_hex(16)
         self._kept: dict[tuple[int, int], _History] = {}
         """By writer and sequence, oldest first."""
         self._kept_bytes = 0
 
-    def value(self, record: Record, base: bytes, request: bytes, history_start: int) -> object:
+    def value(self, record: Record, base: bytes | bytearray, request: bytearray, history_start: int) -> object:
         """Parses the request of a record, whose base is the request `base`."""
         earlier = self._kept.get((record.writer, record.base), _NO_HISTORY)
         if record.replaces_base:
@@ -56,7 +58,11 @@ class RequestParser:
         if earlier.request is not base or earlier.start != record.copies.history_start:
             earlier = _NO_HISTORY
         count = bisect_right(earlier.ends, record.copies.history_bytes)
-        history = _History(request, history_start, earlier.messages[:count], earlier.ends[:count])
+        messages, ends = earlier.messages, earlier.ends
+        if earlier is _NO_HISTORY or not record.replaces_base:
+            messages, ends = messages.copy(), ends.copy()
+        del messages[count:], ends[count:]
+        history = _History(request, len(request), history_start, messages, ends)
         if len(request) > KEPT_BYTES_MAX or (value := self._complete(history)) is None:
             return self._parse(request)
         self._keep((record.writer, record.sequence), history)
@@ -91,9 +97,9 @@ class RequestParser:
     def _keep(self, key: tuple[int, int], history: _History) -> None:
         self._drop(key)
         self._kept[key] = history
-        self._kept_bytes += len(history.request)
+        self._kept_bytes += history.size_bytes
         while self._kept_bytes > KEPT_BYTES_MAX or len(self._kept) > KEPT_MAX:
             self._drop(next(iter(self._kept)))
 
     def _drop(self, key: tuple[int, int]) -> None:
-        self._kept_bytes -= len(self._kept.pop(key, _NO_HISTORY).request)
+        self._kept_bytes -= self._kept.pop(key, _NO_HISTORY).size_bytes

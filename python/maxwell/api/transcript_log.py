@@ -106,7 +106,9 @@ class TranscriptDecoder:
             content = _decode_content(encoded)
         except (ValueError, RecursionError):
             return DAMAGED
-        request = base.expand(record.copies, content)
+        if record.replaces_base:  # Its size is about to change.
+            bases.drop(record.base)
+        request = base.expand(record, content)
         self._bytes_left -= len(request)
         if max(len(request), len(content.reply)) > BODY_BYTES_MAX:
             return DAMAGED
@@ -160,7 +162,7 @@ def read_transcript(
     yield from decoder.finish()
 
 
-def body_value(body: bytes) -> object:
+def body_value(body: bytes | bytearray) -> object:
     r"""Returns a body as `Exchange.request` describes it.
 
     >>> body_value(rb'["\ud83d"]'), body_value(b"Bad Gateway"), body_value(b"\xff"), body_value(b"")
@@ -179,7 +181,7 @@ def body_value(body: bytes) -> object:
         return {"base64": base64.b64encode(body).decode()}
 
 
-def _decode_json(body: bytes) -> object:
+def _decode_json(body: bytes | bytearray) -> object:
     try:
         return msgspec.json.decode(body)
     except msgspec.DecodeError:

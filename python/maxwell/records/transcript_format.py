@@ -98,12 +98,12 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
 class Base(NamedTuple):
     """A request that later records may refer to."""
 
-    request: bytes
+    request: bytes | bytearray
     context: bytes
     """The end of its encoded `Content`, which has its reply."""
 
     @classmethod
-    def of(cls, request: bytes, content: bytes, reply: bytes) -> Base:
+    def of(cls, request: bytes | bytearray, content: bytes, reply: bytes) -> Base:
         return cls(request, content[-min(len(reply) + _OVERLAP_BYTES, _CONTEXT_BYTES_MAX) :])
 
     @property
@@ -117,13 +117,14 @@ class Base(NamedTuple):
         head = request[copies.head_bytes : copies.history_start]
         return b"".join((head, request[start : len(request) - copies.tail_bytes], self.context))
 
-    def expand(self, copies: Copies, content: Content) -> bytes:
-        """Returns the request of a record that has this base."""
-        request = memoryview(self.request)
-        head = request[: copies.head_bytes]
-        history = request[copies.history_start : copies.history_end]
-        tail = request[len(request) - copies.tail_bytes :]
-        return b"".join((head, content.head, history, content.middle, tail))
+    def expand(self, record: Record, content: Content) -> bytearray:
+        """Returns the request of a record that has this base, whose memory it reuses if it can."""
+        request, copies = self.request, record.copies
+        if not (record.replaces_base and isinstance(request, bytearray)):
+            request = bytearray(request)
+        request[copies.history_end : len(request) - copies.tail_bytes] = content.middle
+        request[copies.head_bytes : copies.history_start] = content.head
+        return request
 
 
 NO_BASE: Final = Base(b"", b"")
@@ -143,8 +144,8 @@ class Bases:
     def add(self, record: Record, base: Base) -> None:
         """Keeps the request of a record, and drops the oldest ones beyond the limits."""
         if record.replaces_base:
-            self._drop(record.base)
-        self._drop(record.sequence)
+            self.drop(record.base)
+        self.drop(record.sequence)
         self.by_sequence[record.sequence] = base
         self.size_bytes += base.size_bytes
         self.shrink(BASES_BYTES_MAX)
@@ -154,7 +155,7 @@ class Bases:
         while self.by_sequence and (
             self.size_bytes > bytes_max or len(self.by_sequence) > BASES_MAX
         ):
-            self._drop(next(iter(self.by_sequence)))
+            self.drop(next(iter(self.by_sequence)))
 
-    def _drop(self, sequence: int) -> None:
+    def drop(self, sequence: int) -> None:
         self.size_bytes -= self.by_sequence.pop(sequence, NO_BASE).size_bytes
