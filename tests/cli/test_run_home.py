@@ -220,7 +220,7 @@ def test_run_that_has_lost_an_answer_still_continues(user):
     user.pilot()
     (user.work / "free").touch()
     min((user.work / "out/node/logs").glob("*.log")).write_bytes(b"")
-    user.run("resume --run out")
+    assert "lost the output of 1 of its tasks" in user.run("resume --run out", 2)
     assert user.ran == ["a", "b", "c", "d"]
 
 
