@@ -10,7 +10,7 @@ from maxwell.batch.core.pick_report import pick_report
 from maxwell.config.variants import added_columns, combinations, variants, varied_names
 from maxwell.errors import ConfigError, choices_hint
 from maxwell.observe.batch_scores import progress_of
-from maxwell.observe.comparison_counts import Counts, kept_row
+from maxwell.observe.comparison_counts import Counts, Rows, kept_row
 from maxwell.observe.comparison_format import group_labels
 from maxwell.observe.grade_scale import GradeScale
 from maxwell.observe.group_ranking import ranked_groups
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from maxwell.api.models import Process
-    from maxwell.observe.comparison_counts import Group, Row, Value
+    from maxwell.observe.comparison_counts import Group, Value
     from maxwell.observe.group_ranking import GroupTally
     from maxwell.records.comparison import ComparedGroup, PickSummary
     from maxwell.records.task_results import Task, TaskResult
@@ -56,7 +56,7 @@ class ComparisonBuilder:
         names = varied_names(vary)
         self._variants = [tuple((name, row[name]) for name in names) for row in combinations(vary)]
         self._groups: dict[Group, Group] = {}
-        self._rows: list[Row] = []
+        self._rows = Rows()
         self._has_pick = self._progress.pick is not None
         self._pick_results: list[TaskResult] = []
         self._has_default_energy = False
@@ -172,7 +172,7 @@ class ComparisonBuilder:
             marked.append(replace(group, pick_state=variant_state(pick, number)))
         return marked
 
-    def _counts(self, rows: Sequence[Row]) -> Counts:
+    def _counts(self, rows: Rows) -> Counts:
         floor = self._progress.grade_floor
         return Counts(rows, len(self._variants), floor, has_pick=self._has_pick)
 
@@ -184,9 +184,10 @@ class ComparisonBuilder:
 
     def _with_extra_tries(self, groups: list[ComparedGroup]) -> list[ComparedGroup]:
         """Adds each group's score in a second comparison, in which extra tries count."""
-        if not any(row.has_extra_tries for row in self._rows):
+        if not any(row.has_extra_tries for row in self._rows.without_costs):
             return groups
-        counts = self._counts([row.with_extra_tries() for row in self._rows])
+        rows = map(self._rows.__getitem__, range(len(self._rows)))
+        counts = self._counts(Rows(row.with_extra_tries() for row in rows))
         scores = {
             group.values: ScoreWithExtraTries(
                 runs=group.runs, solved=group.solved, share=group.share, grade=group.grade

@@ -11,7 +11,7 @@ from maxwell.records.grades import TaskGrade, task_grade
 from maxwell.records.scored_runs import ScoredRun, scored_run
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from maxwell.records.task_results import TaskResult
 
@@ -38,6 +38,39 @@ class Row(NamedTuple):
 
     def with_extra_tries(self) -> Row:
         return self._replace(run=self.latest_run)
+
+    def with_costs(self, cost_microusd: int, energy_uj: int) -> Row:
+        run = self.run and self.run._replace(cost_microusd=cost_microusd, energy_uj=energy_uj)
+        return self._replace(run=run, latest_run=self.latest_run if self.has_extra_tries else run)
+
+
+class Rows:
+    """A batch's rows. Most differ only in their costs, so all else is shared.
+
+    Attributes:
+        without_costs: the rows, in order.
+    """
+
+    def __init__(self, rows: Iterable[Row] = ()) -> None:
+        self.without_costs: list[Row] = []
+        self._costs_microusd: list[int] = []
+        self._energies_uj: list[int] = []
+        self._distinct: dict[Row, Row] = {}
+        for row in rows:
+            self.append(row)
+
+    def __len__(self) -> int:
+        return len(self.without_costs)
+
+    def __getitem__(self, index: int) -> Row:
+        costs = self._costs_microusd[index], self._energies_uj[index]
+        return self.without_costs[index].with_costs(*costs)
+
+    def append(self, row: Row) -> None:
+        self._costs_microusd.append(row.run.cost_microusd if row.run else 0)
+        self._energies_uj.append(row.run.energy_uj if row.run else 0)
+        row = row.with_costs(0, 0)
+        self.without_costs.append(self._distinct.setdefault(row, row))
 
 
 def kept_row(
@@ -78,16 +111,16 @@ class Counts:
 
     def __init__(
         self,
-        rows: Sequence[Row],
+        rows: Rows,
         variants: int,
         grade_floor: float | None,
         *,
         has_pick: bool = False,
     ) -> None:
-        groups = dict.fromkeys(row.group for row in rows)
+        groups = dict.fromkeys(row.group for row in rows.without_costs)
         self.tallies = {group: GroupTally(group) for group in groups}
         self.attempted = {group: AttemptedRuns() for group in groups}
-        self.left_out = _values_without_scores(rows)
+        self.left_out = _values_without_scores(rows.without_costs)
         self.compared_tasks = 0
         self.excluded_tasks = 0
         self.unattempted_tasks = 0
@@ -100,12 +133,12 @@ class Counts:
         self.has_extra_tries = False
         self._grade_floor = grade_floor
         first_variants: dict[Group, tuple[Value, ...]] = {}
-        for row in rows:
+        for row in rows.without_costs:
             if first_variants.setdefault(row.group, row.variant) != row.variant:
                 self.tallies[row.group].has_one_variant = False
         left_out = set(self.left_out)
         for end in range(variants, len(rows) + 1, variants):
-            task, number = rows[end - variants : end], end // variants
+            task, number = [rows[n] for n in range(end - variants, end)], end // variants
             if has_pick:
                 is_compared = self._count_each_variant(number, task)
             else:
