@@ -16,6 +16,10 @@ SECRETS = {
     "private/deploy.pem": "-----BEGIN PRIVATE KEY-----\nMIIE\n-----END PRIVATE KEY-----\n",
     "credentials.json": "{}",
     "secret.txt": "hunter2",
+    "secrets/production": "hunter2",
+    ".secrets/db/url.txt": "hunter2",
+    "hf_token.txt": "hunter2",
+    "config.local.yaml": "api_key: sk-0123456789abcdefghijklmn\n",
 }
 
 
@@ -37,12 +41,25 @@ def test_ignore_files_above_and_below_the_directory_apply(tmp_path):
         check_ignored_secrets(tmp_path / "job", ())
 
 
+@pytest.mark.parametrize("name", [".config/git/ignore", "my ignores"])
+def test_users_own_ignore_file_applies(tmp_path, monkeypatch, name):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.delenv("XDG_CONFIG_HOME", raising=False)
+    write_tree(tmp_path, {name: ".env", "job/.git/HEAD": "", "job/a/.env": SECRETS[".env"]})
+    if name == "my ignores":
+        (tmp_path / ".gitconfig").write_text('[core]\n\texcludesFile = "~/my ignores" # All\n')
+    with pytest.raises(ConfigError, match=r"'a/\.env'"):
+        check_ignored_secrets(tmp_path / "job", ())
+
+
 def test_ignored_data_settings_and_environments_are_accepted(tmp_path):
     tree = {
         ".env": "MODEL=gpt-4.1\nMAX_TOKENS=100\n",
         "data/tasks.json": '{"password": "hunter2"}',
         "data/ca.pem": "-----BEGIN CERTIFICATE-----",
         "secrets.py": "import os",
+        "secrets/vault.py": "import os",
+        "model/tokens.txt": "a b",
         ".venv/lib/site-packages/google/credentials.json": "{}",
     }
     write_tree(tmp_path, tree | {".gitignore": "*"})

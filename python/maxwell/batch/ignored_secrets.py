@@ -36,11 +36,16 @@ FILE_BYTES_MAX: Final = 64 << 10
 _LISTED_MAX: Final = 5
 _SECRET_FILE: Final = re.compile(
     r"""(?ix) \.netrc | \.pgpass | \.git-credentials | .+\.(p12|pfx)
-    | (.*[._-])? (secrets?|credentials?|passwords?|api[_-]?keys?) (\.(txt|json|ya?ml|toml|ini))?"""
+    | (.*[._-])? (secrets?|credentials?|passwords?|api[_-]?keys?) (\.(txt|json|ya?ml|toml|ini))?
+    | (.*[._-]) token (\.txt)?"""
 )
+_IN_SECRET_DIRECTORY: Final = re.compile(
+    r"(?ix) (.*/)? \.? (secrets?|credentials) / (.*/)? [^/.]+ (\.(txt|json|ya?ml|toml|ini))?"
+)
+_EXCLUDES_FILE: Final = re.compile(r'(?im)^\s*excludesfile\s*=\s*"?([^"#;\n]*)')
 _POSSIBLE_SECRET_FILE: Final = re.compile(
     r"""(?ix) \.npmrc | \.pypirc | id_(rsa|dsa|ecdsa|ed25519) | .+\.(pem|key|tfvars)
-    | .* (secret|credential|service.?account) .* \.(json|ya?ml|toml) | token\.json"""
+    | .* (secret|credential|service.?account|\.local) .* \.(json|ya?ml|toml) | token\.json"""
 )
 
 
@@ -105,6 +110,8 @@ def check_ignored_secrets(
 def _has_secret(root: Path, entry: TreeEntry, *, masks_keys: bool) -> bool:
     if not 0 < entry.status.st_size <= FILE_BYTES_MAX:
         return False
+    if _IN_SECRET_DIRECTORY.fullmatch(entry.path):
+        return True
     is_env = ENV_FILE_NAME.fullmatch(entry.name)
     if not (is_env or _POSSIBLE_SECRET_FILE.fullmatch(entry.name)):
         return bool(_SECRET_FILE.fullmatch(entry.name))
@@ -125,12 +132,21 @@ def _is_ignored(path: Path, git_rules: Callable[[Path], IgnoreRules]) -> bool:
 
 def _git_rules(directory: Path) -> IgnoreRules:
     patterns: list[str] = []
-    for name in (".git/info/exclude", ".gitignore"):
-        for line in os.fsdecode(_read(directory / name)).splitlines():
+    own = [_users_ignore_file()] if os.path.lexists(directory / ".git") else []
+    for path in (*own, directory / ".git/info/exclude", directory / ".gitignore"):
+        for line in os.fsdecode(_read(path)).splitlines():
             with suppress(ValueError):  # Git skips an invalid pattern too.
                 if line.strip() and not line.startswith("#") and parse_pattern(line):
                     patterns.append(line)
     return IgnoreRules(patterns)
+
+
+def _users_ignore_file() -> Path:
+    """Returns git's `core.excludesFile`, which applies to every repository of this user."""
+    folder = os.path.expanduser(f"{os.environ.get('XDG_CONFIG_HOME') or '~/.config'}/git")
+    configs = (Path(folder, "config"), Path(os.path.expanduser("~/.gitconfig")))
+    names = _EXCLUDES_FILE.findall(os.fsdecode(b"\n".join(map(_read, configs))).replace("\0", ""))
+    return Path(os.path.expanduser(names[-1].strip())) if names else Path(folder, "ignore")
 
 
 def _read(path: Path) -> bytes:
