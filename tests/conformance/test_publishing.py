@@ -219,6 +219,60 @@ def test_crashes_of_the_judge_are_not_quoted(tmp_path):
     assert KEY not in everything_in(project, "copy") + (project / "page.html").read_text()
 
 
+def published(project, option=""):
+    """Returns the rows of a copy of `run`, and the text of that copy and of a page."""
+    text(project, f"report --run=run --share=copy {option}")
+    text(project, f"report --run=run --html=page.html {option}")
+    content = everything_in(project, "copy") + (project / "page.html").read_text()
+    return json.loads(text(project, "report --run=copy --json")), content
+
+
+QUIZ = "run --name=quiz --out=run --tasks=tasks.csv --transcripts"
+
+
+def test_summary_does_not_show_which_tasks_have_the_same_key(tmp_path):
+    project = project_in(tmp_path)
+    (project / "tasks.csv").write_text("id,answer\na,X\nb,Y\nc,X\nd,Y\n")
+    cli(project, f"{QUIZ} --judge='echo expected {{answer}}; false' -- echo {{id}}")
+    assert "2 × wrong answer: expected X (a, c)" in text(project, "why quiz --run=run")
+    rows, content = published(project)
+    assert "4 × wrong answer (a, b, c, d)" in content
+    assert "(a, c)" not in content
+    assert {row["reason"] for row in rows} == {"its judge rejected it with exit code 1"}
+
+
+def test_short_secret_is_masked_but_no_setting(tmp_path):
+    project = project_in(tmp_path)
+    variables = {"DB_PASSWORD": "pw47x", "USE_AUTH": "1", "HAS_TOKEN": "true", "SORT_KEY": "name"}
+    cli(project, f"{QUIZ} -- sh -c 'echo $DB_PASSWORD 1 true name' {{id}}", **variables)
+    rows, content = published(project)
+    assert "pw47x" not in content
+    assert rows[0]["job_output"] == "*** 1 true name\n"
+
+
+def test_secret_or_path_that_a_kill_or_a_limit_cut_short_is_masked(tmp_path):
+    project = project_in(tmp_path)
+    (project / "agent.sh").write_text(
+        'printf "in %s" "${PWD%??}"; printf "with %.12s" "$A_TOKEN" >&2; kill -9 $$\n'
+    )
+    (project / "judge.sh").write_text('printf "%s %0287d" "$A_TOKEN" 0; exit 1\n')
+    line = f"{QUIZ} --judge='sh judge.sh' -- sh agent.sh {{id}}"
+    cli(project, line, A_TOKEN="correct-horse-battery")
+    rows, content = published(project, "--with-judge")
+    assert [part for part in (str(tmp_path), "correct-hors") if part in content] == []
+    assert rows[0]["job_output"] == "in ***"
+
+
+def test_run_that_recorded_no_secrets_loses_what_looks_like_one(tmp_path):
+    project, token = project_in(tmp_path), "ghp_" + "Fake0" * 7
+    command = "sh -c 'echo $GH_TOKEN; env | grep ^DB_' {id}"
+    cli(project, f"{QUIZ} -- {command}", GH_TOKEN=token, DB_PASSWORD="correct-horse")
+    (project / "run/node/private.json").unlink()
+    rows, content = published(project)
+    assert [secret for secret in (token, "correct-horse") if secret in content] == []
+    assert rows[0]["job_output"] == "***\nDB_PASSWORD=***\n"
+
+
 @pytest.fixture
 def provider():
     with serving() as provider:

@@ -19,6 +19,7 @@ from maxwell.records.private_terms import PrivateTerms
 from maxwell.records.withheld import Withheld
 from maxwell.runs.publishing.logs import published_output
 from maxwell.runs.publishing.masking import Masker, SecretFound
+from maxwell.runs.publishing.withholding import without_judge_quotes
 
 ESCAPES = [
     lambda text: json.dumps(text)[1:-1],
@@ -59,7 +60,7 @@ def split(rng, data):
 
 def output(masker, frames):
     publication = SimpleNamespace(masker=masker, withheld=Withheld())
-    return published_output(publication, frames, None)
+    return published_output(publication, frames, may_lack_mark=False, was_stopped=False)
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -137,6 +138,34 @@ def test_parts_of_a_secret_beside_a_gap_or_a_cut_are_masked():
     frames += [(STDOUT, b"ct-"), (STDOUT, b"horse b")]
     assert b"".join(data for _, data in output(masker, frames)) == b"a ***skipped\n*** b"
     assert masker.record({"reason": "got correct-ho…"}) == {"reason": "got …"}
+    assert masker.record(["it fails with: …ct-horse b"]) == ["it fails with: … b"]
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "masked"),
+    [
+        ("DB_PASSWORD", "admin", "*** xadminx %3D*** ***="),
+        ("A_SECRET", "4821", "*** x4821x %3D*** ***=="),
+        ("SORT_KEY", "k7x2", "*** x***x %3D*** ***=="),
+        ("SORT_KEY", "name", None),
+        ("TOKEN_LIMIT", "4096", None),
+        ("HAS_TOKEN", "False", None),
+        ("OPENAI_API_KEY", "ollama", None),
+        ("DB_PASSWORD", "1", None),
+    ],
+)
+def test_short_value_is_masked_unless_it_is_a_setting(name, value, masked):
+    masker = Masker(with_variables(PrivateTerms(), {name: value}))
+    text = f"{value} x{value}x %3D{value} {base64.b64encode(value.encode()).decode()}"
+    assert masker.text(text) == (masked or text)
+
+
+@pytest.mark.parametrize("cause", ["wrong_answer", "judge_failed", "failures_max"])
+def test_reason_that_may_quote_a_judge_is_withheld_however_it_is_worded(cause):
+    record = {"history": [{"cause": cause, "reason": "the grader said heldout", "exit_code": 1}]}
+    assert "heldout" not in str(without_judge_quotes(record))
+    own = {"cause": "exited", "reason": "the judge keeps failing: so says the agent"}
+    assert without_judge_quotes(own) == own
 
 
 def test_parts_and_tokens_of_a_reply_are_masked_as_one_text():

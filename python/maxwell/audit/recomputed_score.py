@@ -6,8 +6,6 @@ from datetime import UTC, datetime
 from itertools import groupby
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-import msgspec
-
 from maxwell.audit.result import Check, SignedScore
 from maxwell.audit.score_tally import tally_tasks
 from maxwell.audit.verify_pick import has_same_conclusion, recomputed_pick
@@ -26,6 +24,7 @@ if TYPE_CHECKING:
     from maxwell.api.models import BatchProgress
     from maxwell.audit.result import Audit
     from maxwell.receipts.score_statement import BatchTotals
+    from maxwell.records.history import History, HistoryEntry
     from maxwell.records.pick import Pick
     from maxwell.records.task_results import Task
 
@@ -33,26 +32,6 @@ OTHER_PICK_NOTE: Final = (
     "the saved status has another pick, which reports show and this audit does not confirm; the "
     "one above follows from the attempts"
 )
-
-
-class _Options(msgspec.Struct, frozen=True):
-    has_new_judge: bool = False
-
-
-class _Run(msgspec.Struct, frozen=True):
-    """The part of an entry of `history.json` that an audit shows."""
-
-    action: str
-    started_at: str
-    command: tuple[str, ...] = ()
-    judge: str | None = None
-    options: _Options = _Options()
-
-
-class History(msgspec.Struct, frozen=True):
-    """The content of `history.json`."""
-
-    runs: list[_Run] = []
 
 
 class ScoreEvidence(NamedTuple):
@@ -153,10 +132,11 @@ def _checked_pick(evidence: ScoreEvidence, audit: Audit) -> Pick | None:
     return pick
 
 
-def _judges(runs: Iterable[_Run]) -> list[str]:
+def _judges(runs: Iterable[HistoryEntry]) -> list[str]:
     """Lists a repeated `--judge` again, because the program that it names may have changed."""
     judges: list[str] = []
     for run in runs:
-        if run.judge is not None and (run.options.has_new_judge or judges[-1:] != [run.judge]):
+        is_new = run.options.get("has_new_judge")
+        if run.judge is not None and (is_new or judges[-1:] != [run.judge]):
             judges.append(run.judge)
     return judges

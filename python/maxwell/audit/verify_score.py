@@ -9,7 +9,7 @@ import msgspec
 
 from maxwell.api.models import BatchProgress
 from maxwell.audit.node import audit_records
-from maxwell.audit.recomputed_score import History, ScoreEvidence, audit_score
+from maxwell.audit.recomputed_score import ScoreEvidence, audit_score
 from maxwell.audit.result import Check
 from maxwell.audit.signed_files import (
     COVERED_PATHS,
@@ -24,6 +24,7 @@ from maxwell.errors import BadReceipt, ConfigError
 from maxwell.receipts.key import format_public_key
 from maxwell.records.batch_run import BatchRunFile
 from maxwell.records.export_files import SCORE_FILE
+from maxwell.records.history import History
 from maxwell.records.run_directory import BATCH_FILE, HISTORY_FILE, STATUS_FILE, TASKS_FILE
 from maxwell.records.run_files import RunFiles
 from maxwell.records.segments import list_segments

@@ -33,6 +33,11 @@ _PASSWORD: Final = re.compile(
     r"://[^/\s:]*:([^/\s]+)@|(?i:password|accountkey|accesskey)=([^\s;&]+)"
 )
 _KEY_LINE: Final = re.compile(r"^[A-Za-z0-9+/=]{40,}$", re.MULTILINE)
+_CREDENTIAL_NAME: Final = re.compile(r"(?i)(?:pass(?:word|wd|phrase)?|pwd|secret|token|api_?key)$")
+_PLACEHOLDER: Final = re.compile(
+    r"(?i)true|false|none|null|auto|empty|unused|dummy|fake|test|ollama"
+)
+_LETTERS_AND_DIGITS: Final = re.compile(r"[^\W\d]\d|\d[^\W\d]")
 _OF_OPTION: Final = "a secret in the batch's options"
 
 
@@ -92,10 +97,17 @@ def _parts(value: str) -> Iterator[str]:
     yield from _KEY_LINE.findall(value)
 
 
+def _is_setting(name: str, text: str) -> bool:
+    """A short word or number, as in `SORT_KEY=name`, is a secret only under a credential's name."""
+    if len(text) >= SECRET_LENGTH_MIN or _LETTERS_AND_DIGITS.search(text):
+        return False
+    return bool(_PLACEHOLDER.fullmatch(text)) or not _CREDENTIAL_NAME.search(name)
+
+
 def _with_secrets(terms: PrivateTerms, named: Iterable[tuple[str, str]]) -> PrivateTerms:
     terms = replace(terms, salt=terms.salt or secrets.token_bytes(16))
     known = {one.digest: one for one in terms.secrets}
     for name, text in named:
-        if len(text) >= SECRET_LENGTH_MIN and (one := terms.fingerprint(name, text)):
+        if not _is_setting(name, text) and (one := terms.fingerprint(name, text)):
             known.setdefault(one.digest, one)
     return replace(terms, secrets=tuple(known.values()))

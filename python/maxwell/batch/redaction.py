@@ -19,7 +19,7 @@ SECRET_VALUE: Final = re.compile(
 
 REDACTED: Final = "***"
 SECRET_LENGTH_MIN: Final = 7
-"""Shorter keys are placeholders such as `ollama`, which are also ordinary words."""
+"""Shorter keys are often placeholders such as `ollama`, which are also ordinary words."""
 SECRET_FORMS: Final = re.compile(
     r"""
       (?<=://) [^/\s]+ (?=@)                                  # the credentials of a URL
@@ -59,7 +59,7 @@ def secret_variables(variables: Iterable[tuple[str, str]]) -> list[tuple[str, st
     return [
         (name, value)
         for name, value in variables
-        if len(value) >= SECRET_LENGTH_MIN and not _REFERENCE.fullmatch(value)
+        if not _REFERENCE.fullmatch(value)
         if SECRET_NAME.search(name) or SECRET_VALUE.search(value)
     ]
 
@@ -68,7 +68,7 @@ class Redactor:
     """Hides the values of secret variables, and text whose form or label marks it as a secret."""
 
     def __init__(self, variables: Iterable[tuple[str, str]]) -> None:
-        secrets = {value for _, value in secret_variables(variables)}
+        secrets = {one for _, one in secret_variables(variables) if len(one) >= SECRET_LENGTH_MIN}
         self._secrets = sorted(secrets, key=len, reverse=True)
 
     def text(self, text: str) -> str:

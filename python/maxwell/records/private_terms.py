@@ -11,9 +11,9 @@ PRIVATE_TERMS_FILE: Final = "private.json"
 """In the state directory of a run's node."""
 IGNORED_BYTES: Final = b" \t\n\r+"
 """Programs wrap lines and collapse spaces, and a form encodes a space as a plus sign."""
-WINDOW_BYTES: Final = 5
+WINDOW_BYTES: Final = 4
 ANCHOR_BITS: Final = 12
-"""Few enough that an anchor fits 2^28 beginnings, and so does not reveal that of its secret."""
+"""Few enough that an anchor fits 2^20 beginnings, and so does not reveal that of its secret."""
 
 
 class Fingerprint(msgspec.Struct, frozen=True):

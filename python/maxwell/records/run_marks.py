@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import stat
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from maxwell.records.run_directory import BATCH_FILE, NODE_DIR
@@ -19,9 +20,10 @@ IGNORE_ALL: Final = b"*\n"
 _MARKS: Final = (BATCH_FILE, f"{NODE_DIR}/node.db")
 
 
-def hide_from_git(directory: Path) -> None:
+def hide_from_git(directory: Path, parent_fd: int | None = None) -> None:
     """Makes git ignore a directory, which also spares it from `git clean`. Raises `OSError`."""
-    with suppress(FileExistsError), (directory / IGNORE_FILE).open("xb") as file:
+    opener = partial(os.open, mode=0o666, dir_fd=parent_fd)
+    with suppress(FileExistsError), open(directory / IGNORE_FILE, "xb", opener=opener) as file:
         file.write(IGNORE_ALL)
 
 

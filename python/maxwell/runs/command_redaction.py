@@ -12,18 +12,11 @@ from msgspec.structs import replace
 
 from maxwell.batch.redaction import REDACTED, Redactor
 from maxwell.config.batches import split_member_name
+from maxwell.records.history import History
 
 if TYPE_CHECKING:
     from maxwell.api.models import Process
     from maxwell.runs.results import SavedJob
-
-
-class _Run(msgspec.Struct):
-    command: list[str]
-
-
-class _History(msgspec.Struct):
-    runs: list[_Run]
 
 
 class CommandRedaction:
@@ -36,9 +29,9 @@ class CommandRedaction:
     def __init__(self, name: str, history: bytes | None) -> None:
         self._name = name
         self._redactor = Redactor(os.environ.items())
-        commands: list[list[str]] = []
+        commands: list[tuple[str, ...]] = []
         with suppress(ValueError, RecursionError, msgspec.MsgspecError):
-            runs = msgspec.json.decode(history or b"", type=_History).runs
+            runs = msgspec.json.decode(history or b"", type=History).runs
             commands = [run.command for run in runs]
         self._has_history = bool(commands)
         hiding = [words for words in commands if any(REDACTED in word for word in words)]

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.audit.node import audit_records
-from maxwell.audit.recomputed_score import History, ScoreEvidence, audit_score
+from maxwell.audit.recomputed_score import ScoreEvidence, audit_score
 from maxwell.audit.result import Check
 from maxwell.audit.signed_files import (
     MISMATCH_CODE,
@@ -28,6 +28,7 @@ from maxwell.receipts.checkpoint import read_checkpoint
 from maxwell.receipts.key import read_public_key
 from maxwell.records.batch_run import read_batch_run
 from maxwell.records.export_files import EXPORTED_PATHS, SCORE_FILE, STAGING_DIR
+from maxwell.records.history import History
 from maxwell.records.list_digest import describe_tasks
 from maxwell.records.run_directory import (
     BATCH_FILE,

@@ -14,6 +14,7 @@ from maxwell.config.tasks import make_directory
 from maxwell.errors import ConfigError
 from maxwell.records.directory_use import ATTEMPTS_DIR
 from maxwell.records.function_command import function_of
+from maxwell.records.run_marks import hide_from_git
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -47,10 +48,8 @@ def attempt_directory(attempts: Path, index: int, attempt: int) -> Path:
 def make_attempt_directory(attempts: Path, index: int, attempt: int) -> Path:
     """Creates an attempt's directory, out of git's sight, or raises `ConfigError` (MX1015)."""
     path = make_directory(attempts, attempt_directory(attempts, index, attempt).name)
-    ignore = attempts / ".gitignore"
     try:
-        if not ignore.exists():
-            ignore.write_text("*\n")
+        hide_from_git(attempts)
     except OSError as error:
-        raise ConfigError(f"cannot write {ignore}: {error.strerror}", code="MX1015") from error
+        raise ConfigError(f"cannot write to {attempts}: {error.strerror}", code="MX1015") from error
     return path

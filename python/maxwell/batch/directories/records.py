@@ -15,15 +15,14 @@ import struct
 import weakref
 from contextlib import suppress
 from enum import IntEnum
-from typing import TYPE_CHECKING, Final, Self
+from pathlib import Path
+from typing import Final, Self
 
 import msgspec
 
 from maxwell.records.directory_use import DirectoryUse
+from maxwell.records.run_marks import hide_from_git
 from maxwell.util.syscalls import birth_time_ns
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 RECORDS_DIR: Final = ".maxwell-tasks"
 _RECORD_BYTES: Final = 512
@@ -186,7 +185,8 @@ def _open_record(parent: int, name: str, *, creates: bool) -> int:
     records = os.open(RECORDS_DIR, _DIRECTORY, dir_fd=parent)
     try:
         if is_new and os.access(name, os.F_OK, dir_fd=parent):
-            _hide_from_git(records)
+            # The user's own directory may be in a repository whose diff is the answer.
+            hide_from_git(Path(), records)
         flags = _FILE | (os.O_RDWR | os.O_CREAT if creates else os.O_RDONLY)
         fd = os.open(_file_name(name), flags, 0o666, dir_fd=records)
     finally:
@@ -195,10 +195,3 @@ def _open_record(parent: int, name: str, *, creates: bool) -> int:
         os.close(fd)
         raise OSError(errno.EINVAL, "its record is not a file")
     return fd
-
-
-def _hide_from_git(records: int) -> None:
-    """A directory that the user has prepared may be in a repository whose diff is the answer."""
-    fd = os.open(".gitignore", os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o666, dir_fd=records)
-    with open(fd, "w") as file:
-        file.write("*\n")

@@ -21,6 +21,7 @@ from maxwell.executor.judge_only import real
 from maxwell.executor.own_files.named_paths import FILE_NAME, UNKNOWN, NamedPaths, shape
 from maxwell.executor.own_files.ownership import Ownership
 from maxwell.executor.python_modules import read_text
+from maxwell.records.run_marks import hide_from_git
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -117,7 +118,7 @@ def check_no_earlier_work(job: ProcessConfig, tasks: TaskTemplate) -> None:
             known.append(shape(name))
             with suppress(OSError):  # No job can write there either.
                 notes.parent.mkdir(exist_ok=True)
-                notes.with_name(".gitignore").write_text("*\n")
+                hide_from_git(notes.parent)
                 notes.write_text("\n".join(dict.fromkeys(known)))
         elif shape(name) in known:
             raise ConfigError(

@@ -8,44 +8,25 @@ import shlex
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
-import msgspec
-
 from maxwell.batch.redaction import Redactor
 from maxwell.config.variants import REPETITION, varied_names
 from maxwell.observe.batch_scores import progress_of
 from maxwell.observe.code_format import code_rows
 from maxwell.runs.page.contents import Settings
 from maxwell.runs.page.excerpts import encodable
-from maxwell.runs.publishing.publication import damaged_history
+from maxwell.runs.publishing.publication import history_entries
 from maxwell.units import format_cost
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from maxwell.api.models import Process
+    from maxwell.records.history import HistoryEntry
 
 _LOCAL_PATHS: Final = frozenset(
     {"folder", "judge_folder", "project_folder", "attempts_folder", "judge_only_files"}
 )
 """Options that Maxwell adds, and that mean nothing on another machine."""
-
-
-class _Entry(msgspec.Struct, frozen=True):
-    """A run in `history.json`."""
-
-    action: str = ""
-    started_at: str = ""
-    version: str = ""
-    command: list[str] = []
-    judge: str | None = None
-    steps: str | None = None
-    limits: dict[str, object] = {}
-    options: dict[str, object] = {}
-    tasks: dict[str, object] | None = None
-
-
-class _History(msgspec.Struct, frozen=True):
-    runs: list[_Entry]
 
 
 class BatchSettings:
@@ -61,7 +42,7 @@ class BatchSettings:
         self._redactor = Redactor(os.environ.items())
         self.redacted: Final = cache(self._redactor.text)
         """Returns a text that may quote the command, such as a reason, without its secrets."""
-        self._entries = _read_history(history)
+        self._entries = history_entries(history)
 
     @property
     def command(self) -> str:
@@ -97,14 +78,7 @@ class BatchSettings:
         yield "parallel", str(progress.parallel)
 
 
-def _read_history(history: bytes | None) -> list[_Entry]:
-    try:
-        return [] if history is None else msgspec.convert(json.loads(history), _History).runs
-    except (ValueError, RecursionError, msgspec.ValidationError) as error:
-        raise damaged_history(error) from error
-
-
-def _entry_settings(entry: _Entry) -> Settings:
+def _entry_settings(entry: HistoryEntry) -> Settings:
     values = {
         "command": shlex.join(entry.command),
         "judge": entry.judge,

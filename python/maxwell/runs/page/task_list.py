@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from maxwell.api.output_text import mark
 from maxwell.api.task_outputs import missing_outputs, split_log
 from maxwell.config.variants import (
     REPETITION,
@@ -20,7 +21,7 @@ from maxwell.observe.comparison_format import group_labels
 from maxwell.records.grades import task_grade
 from maxwell.records.task_results import Score, TaskOutputs
 from maxwell.runs.page.contents import Attempt, ListedTask, Run, Usage
-from maxwell.runs.publishing.withholding import without_judge_frames
+from maxwell.runs.publishing.logs import published_output
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -37,6 +38,7 @@ _ATTEMPTS_PER_RUN: Final = 2
 """A run with more attempts counts as several."""
 _GONE_CODES: Final = ("MX1006", "MX2002")
 """The errors of a node that no longer has an attempt or a job."""
+_GAP: Final = mark("").removesuffix("]")
 _ID_CHARS_MAX: Final = 200
 """The task's values have all of a longer ID."""
 
@@ -151,7 +153,7 @@ class TaskListBuilder:
         # Without `work`, a judge's output would pass for the command's.
         is_split = attempt.work is not None or not self._publication.withheld.has_judge
         known = row.outputs if is_deciding and is_split else None
-        outputs = self._publication.outputs(known or self._outputs(row, attempt))
+        outputs = self._publication.outputs(self._outputs(row, attempt, known))
         reasons = ["" if attempt.verdict == "solved" else attempt.reason]
         if attempt.work is not None and attempt.work.loss:
             reasons.append(f"not judged again: {attempt.work.loss}")
@@ -172,15 +174,21 @@ class TaskListBuilder:
             judge_output=keep(outputs.judge),
         )
 
-    def _outputs(self, row: Task, attempt: TaskAttempt) -> TaskOutputs:
+    def _outputs(self, row: Task, attempt: TaskAttempt, known: TaskOutputs | None) -> TaskOutputs:
+        """Reads the log itself if a gap or a kill may have cut a secret in the `known` outputs."""
+        command = attempt.work.command if attempt.work else attempt
+        was_stopped = command.cause not in ("", "exited")
+        if known and not (was_stopped or _GAP in known.job + known.job_errors + known.judge):
+            return known
         if not (attempt.latest_pid or attempt.latest_result_id):  # It never started.
             return TaskOutputs()
         has_judge = self._progress.has_judge
         try:
             frames = self._node.process(row.name).output(follow=False, attempt=attempt.number)
-            if self._publication.withheld.has_judge:
-                frames = without_judge_frames(list(frames), may_lack_mark=False)
-            return split_log(frames, attempt, has_judge=has_judge)
+            log = published_output(
+                self._publication, frames, may_lack_mark=False, was_stopped=was_stopped
+            )
+            return split_log(log, attempt, has_judge=has_judge) if log or not known else known
         except MaxwellError as error:
             if error.code not in _GONE_CODES:
                 raise

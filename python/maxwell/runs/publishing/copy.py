@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import gzip
 import json
+from tempfile import NamedTemporaryFile
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -19,12 +21,13 @@ from maxwell.records.run_files import RunFiles
 from maxwell.runs.command_redaction import CommandRedaction
 from maxwell.runs.export import write_export
 from maxwell.runs.publishing.logs import (
+    may_be_judged,
     published_calls,
     published_output,
     published_transcript,
     require_clean_output,
 )
-from maxwell.runs.results import RECORD_BYTES_MAX
+from maxwell.runs.results import RECORD_BYTES_MAX, SavedJob
 from maxwell.runs.saved_logs import LogCopies, log_name, read_frames
 from maxwell.runs.saved_run import SavedRun
 
@@ -37,7 +40,7 @@ if TYPE_CHECKING:
     from maxwell.records.withheld import Withheld
     from maxwell.runs.publishing.masking import Masker
     from maxwell.runs.publishing.publication import Publication
-    from maxwell.runs.results import ExportSource, SavedJob
+    from maxwell.runs.results import ExportSource
 
 _GIT_FILES: Final = {".gitattributes": b"* -text -filter\n", ".gitignore": b"!*\n"}
 """Keep git from converting line ends, and from leaving out files such as `*.log`."""
@@ -65,22 +68,32 @@ def write_copy(
         files[HISTORY_FILE] = publication.history
     for name, content in files.items():
         (directory / name).write_bytes(content)
-    _write_logs(source, publication, directory)
-    with RunFiles(directory) as written:
-        published = _Published(source, publication, written, is_finished=is_finished)
+    redaction = CommandRedaction(process.name, publication.history)
+    with RunFiles(directory) as written, NamedTemporaryFile(dir=directory) as jobs:
+        with LogCopies(directory) as logs, gzip.open(jobs.name, "wb", compresslevel=1) as lines:
+            for job in source.jobs():
+                size_bytes = _copy_logs(source, publication, job, logs)
+                record = _published_job(publication, redaction.job(job), size_bytes)
+                lines.write(msgspec.json.encode(record) + b"\n")
+        published = _Published(source, publication, written, jobs.name, is_finished=is_finished)
         write_export(published, directory, signer)
     with SavedRun(directory) as copy:
         require_clean_copy(copy, publication)
 
 
 class _Published:
-    """The `ExportSource` of a copy whose logs are among `files` already."""
+    """The `ExportSource` of a copy whose logs are among `files`, and whose `jobs` are in a file."""
 
     def __init__(
-        self, source: ExportSource, publication: Publication, files: RunFiles, *, is_finished: bool
+        self,
+        source: ExportSource,
+        publication: Publication,
+        files: RunFiles,
+        jobs: str,
+        *,
+        is_finished: bool,
     ) -> None:
-        self._source, self._publication, self._files = source, publication, files
-        self._redaction = CommandRedaction(publication.status.name, publication.history)
+        self._source, self._publication, self._files, self._jobs = source, publication, files, jobs
         withheld = self._withheld()
         self.status: Final = replace(
             source.status, process=publication.status, withheld=withheld, is_finished=is_finished
@@ -90,7 +103,8 @@ class _Published:
         return map(self._publication.task, self._source.tasks())
 
     def jobs(self) -> Iterator[SavedJob]:
-        return (self._job(self._redaction.job(job)) for job in self._source.jobs())
+        with gzip.open(self._jobs) as lines:
+            yield from map(msgspec.json.Decoder(SavedJob).decode, lines)
 
     def frames(self, pid: int, directory: str = "") -> Iterator[tuple[int, bytes]]:
         return read_frames(self._files, log_name(pid, directory), ATTACHED_BYTES_MAX)
@@ -108,49 +122,55 @@ class _Published:
         )
         return replace(withheld, list_columns=progress.columns, list_sha256=str(whole["sha256"]))
 
-    def _job(self, job: SavedJob) -> SavedJob:
-        publication = self._publication
-        process = publication.process(job.process)
-        record, history, earlier = (
-            publication.record(msgspec.json.decode(part))
-            for part in (job.record, job.history, job.earlier)
-        )
-        size_bytes = sum(len(data) for stream, data in self.frames(process.pid) if stream != NOTE)
-        for part in filter(None, (earlier, record)):
-            if part.get("vm") and publication.withheld.has_judge:  # It may be that of the judge.
-                part["vm"]["command"] = process.quoted
-            # Readers take a shorter log to be incomplete, and the difference would be telling.
-            part["stdout_bytes"] = min(part.get("stdout_bytes", 0), size_bytes)
-            size_bytes -= part["stdout_bytes"]
-        kept = job.kept and replace(job.kept, log="", call_log="", transcript="", log_bytes=0)
-        return replace(
-            job,
-            process=process,
-            record=_raw(record),
-            history=_raw(history),
-            earlier=_raw(earlier),
-            bid_reasons=tuple(publication.record(list(job.bid_reasons))),
-            kept=kept and publication.converted(kept, KeptAttempt),
-        )
+
+def _published_job(publication: Publication, job: SavedJob, size_bytes: int) -> SavedJob:
+    """Returns the record of a job whose published output has `size_bytes`."""
+    process = publication.process(job.process)
+    record, history, earlier = (
+        publication.record(msgspec.json.decode(part))
+        for part in (job.record, job.history, job.earlier)
+    )
+    for part in filter(None, (earlier, record)):
+        if part.get("vm") and publication.withheld.has_judge:  # It may be that of the judge.
+            part["vm"]["command"] = process.quoted
+        # Readers take a shorter log to be incomplete, and the difference would be telling.
+        part["stdout_bytes"] = min(part.get("stdout_bytes", 0), size_bytes)
+        size_bytes -= part["stdout_bytes"]
+    kept = job.kept and replace(job.kept, log="", call_log="", transcript="", log_bytes=0)
+    return replace(
+        job,
+        process=process,
+        record=_raw(record),
+        history=_raw(history),
+        earlier=_raw(earlier),
+        bid_reasons=tuple(publication.record(list(job.bid_reasons))),
+        kept=kept and publication.converted(kept, KeptAttempt),
+    )
 
 
 def _raw(record: object) -> msgspec.Raw:
     return msgspec.Raw(msgspec.json.encode(record))
 
 
-def _write_logs(source: ExportSource, publication: Publication, directory: Path) -> None:
-    with LogCopies(directory) as logs:
-        for job in source.jobs():
-            process, pid = job.process, job.process.pid
-            output = list(source.frames(pid))
-            is_short = sum(len(data) for _, data in output) < job.logged_bytes()
-            if is_short and all(stream != NOTE for stream, _ in output):
-                output.append(_INCOMPLETE)
-            logs.add(pid, "", published_output(publication, output, process))
-            calls = source.frames(pid, CALLS_STREAM)
-            logs.add(pid, CALLS_STREAM, published_calls(publication, calls, process))
-            transcript = source.frames(pid, TRANSCRIPTS_STREAM)
-            logs.add(pid, TRANSCRIPTS_STREAM, published_transcript(publication, transcript))
+def _copy_logs(
+    source: ExportSource, publication: Publication, job: SavedJob, logs: LogCopies
+) -> int:
+    """Returns the size of the job's published output."""
+    process, pid = job.process, job.process.pid
+    output = list(source.frames(pid))
+    is_short = sum(len(data) for _, data in output) < job.logged_bytes()
+    if is_short and all(stream != NOTE for stream, _ in output):
+        output.append(_INCOMPLETE)
+    was_stopped = (process.judging.command if process.judging else process).cause != "exited"
+    output = published_output(
+        publication, output, may_lack_mark=may_be_judged(process), was_stopped=was_stopped
+    )
+    logs.add(pid, "", output)
+    calls = source.frames(pid, CALLS_STREAM)
+    logs.add(pid, CALLS_STREAM, published_calls(publication, calls, process))
+    transcript = source.frames(pid, TRANSCRIPTS_STREAM)
+    logs.add(pid, TRANSCRIPTS_STREAM, published_transcript(publication, transcript))
+    return sum(len(data) for stream, data in output if stream != NOTE)
 
 
 def require_clean_copy(copy: SavedRun, publication: Publication) -> None:

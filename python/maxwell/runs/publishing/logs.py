@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from itertools import product
+from itertools import islice, product
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from maxwell.records.transcript import Exchange
     from maxwell.runs.publishing.masking import Masker
     from maxwell.runs.publishing.publication import Publication
+    from maxwell.runs.publishing.search import Search
 
 Frame = tuple[int, bytes]
 _CALLS_WITHHELD: Final = NOTE, f"{CALLS_WITHHELD}\n".encode()
@@ -41,18 +42,24 @@ _decode_step: Final = msgspec.json.Decoder(tuple[int, dict[str, Any]]).decode
 
 
 def published_output(
-    publication: Publication, frames: Iterable[Frame], job: Process
+    publication: Publication, frames: Iterable[Frame], *, may_lack_mark: bool, was_stopped: bool
 ) -> list[Frame]:
-    """Masks each stream as one text, and then the text that a terminal would show."""
+    """Masks each stream as one text, and then the text that a terminal would show.
+
+    If the command `was_stopped` instead of exiting, its output may end in the middle of a word.
+    """
     log, masker = list(frames), publication.masker
     if publication.withheld.has_judge:
-        log = without_judge_frames(log, may_lack_mark=_may_be_judged(job))
+        log = without_judge_frames(log, may_lack_mark=may_lack_mark)
     for places in _texts(log):
         pieces = masker.pieces([log[place][1] for place in places])
         for place, piece in zip(places, pieces, strict=True):
             log[place] = (log[place][0], piece) if piece else (STDOUT, b"")
     # An empty frame of stderr would mark the start of a judge.
-    return _without_cut_words([one for one in log if one != (STDOUT, b"")], masker.length_max)
+    log = [one for one in log if one != (STDOUT, b"")]
+    if was_stopped:
+        _mask_last_words(log, masker.search)
+    return _without_cut_words(log, masker.search.length_max)
 
 
 def require_clean_output(masker: Masker, frames: Iterable[Frame], place: str) -> None:
@@ -98,14 +105,14 @@ def published_transcript(publication: Publication, frames: Iterable[Frame]) -> I
             yield _CALLS_WITHHELD
 
 
-def _may_be_judged(job: Process) -> bool:
+def may_be_judged(job: Process) -> bool:
     """Releases up to 0.5.0 did not record whether a job was in a batch, and 0.4.0 no judging."""
     return bool(job.judging or not job.is_in_batch)
 
 
 def _has_judge_called(job: Process) -> bool:
     if not job.judging:
-        return _may_be_judged(job)
+        return may_be_judged(job)
     return total(job.models).calls > total(job.judging.command_models).calls
 
 
@@ -137,8 +144,20 @@ def _texts(log: list[Frame]) -> Iterator[list[int]]:
         yield sorted(streams[0] + streams[1])
 
 
+def _mask_last_words(log: list[Frame], search: Search) -> None:
+    """Masks the last word of each of the command's streams, if it may begin a secret or a path."""
+    end = next((place for place, one in enumerate(log) if is_judge_start(*one)), len(log))
+    for stream in (STDOUT, STDERR):
+        places = range(end - 1, -1, -1)
+        parts = (log[place][1][-search.length_max :] for place in places if log[place][0] == stream)
+        backwards = b"".join(part[::-1] for part in islice(parts, search.length_max))
+        word = _WORD.match(backwards, 0, search.length_max)
+        if word and search.may_begin_in(word[0][::-1]):
+            _mask_word(log, places, stream, search.length_max)
+
+
 def _without_cut_words(log: list[Frame], length_max: int) -> list[Frame]:
-    """Masks the words beside each gap, which may be the ends of a secret."""
+    """Masks the words beside each gap, which may be the ends of a secret or a path."""
     withheld = f"{OUTPUT_WITHHELD}\n".encode()
     gaps = [place for place, one in enumerate(log) if one[0] == NOTE and one[1] != withheld]
     for gap in gaps if length_max else ():

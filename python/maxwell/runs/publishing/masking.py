@@ -6,7 +6,7 @@ import re
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from maxwell.batch.redaction import REDACTED
+from maxwell.batch.redaction import REDACTED, SECRET_FORMS
 from maxwell.errors import ConfigError
 from maxwell.gateway.shared.environment import KEY_PREFIX
 from maxwell.records.private_terms import WINDOW_BYTES, text_bytes
@@ -31,9 +31,13 @@ _TEXT_KEYS: Final = frozenset({"failures", "labels", "files", "avoided_nodes", "
 """The keys of these objects are text, and not the names of fields."""
 _PIECE_KEYS: Final = ("text", "token", "content", "thinking", "delta")
 """In a list of a request or a reply, these continue one text."""
-_CUT_WORD: Final = re.compile(r"\A…\S+|(?<!\S)[^\s…]+…\Z")
-"""Maxwell has shortened the text here, so the word may be part of a secret."""
+_CUT_WORD: Final = re.compile(r"(?<!\S)…\S+|(?<!\S)[^\s…]+…\Z")
+"""Maxwell has shortened the text here, so the word may be part of a secret or a path."""
 _JOB_KEY: Final = re.compile(rf"{KEY_PREFIX}[\w-]+".encode())
+_LIKELY_SECRETS: Final = (
+    re.compile(SECRET_FORMS.pattern.encode(), re.VERBOSE | re.DOTALL),
+    re.compile(rb"""(?:(?<=TOKEN=)|(?<=SECRET=)|(?<=PASSWORD=)|(?<=_KEY=))[^\s\\"']{7,}"""),
+)
 
 
 class SecretFound(ConfigError):
@@ -49,18 +53,20 @@ class SecretFound(ConfigError):
 
 
 class Masker:
-    """Masks the secrets and paths of some terms."""
+    """Masks the secrets and paths of some terms.
 
-    def __init__(self, terms: PrivateTerms) -> None:
-        self._search = Search(terms)
-        self.length_max: Final = max((one.length for one in terms.secrets), default=0)
-        """That of the longest secret."""
+    If the run `lacks_secrets`, because an earlier release recorded none, so is what looks like one.
+    """
+
+    def __init__(self, terms: PrivateTerms, *, lacks_secrets: bool = False) -> None:
+        self.search: Final = Search(terms)
+        self._forms = (_JOB_KEY, *(_LIKELY_SECRETS if lacks_secrets else ()))
         self._cache: dict[str, str] = {}
         """Each request of a conversation repeats the texts of the one before."""
         self._cached_chars = 0
 
     def secrets_in(self, data: bytes) -> Iterator[Fingerprint]:
-        return (hit.found for hit in self._search.hits(data) if not hit.is_path)
+        return (hit.found for hit in self.search.hits(data) if not hit.is_path)
 
     def require_clean(self, data: bytes, place: str) -> None:
         """Raises `SecretFound` if the data has a secret."""
@@ -79,7 +85,7 @@ class Masker:
             for key, item in cast("dict[Any, Any]", record).items():
                 if field in _TEXT_KEYS or field == "vary":
                     self.require_clean_record(key, place, field)
-                if key not in _FIXED_FIELDS and item:
+                if not (_lacks_text(item) or key in _FIXED_FIELDS):
                     self.require_clean_record(item, place, key)
 
     def pieces(self, pieces: Sequence[bytes]) -> list[bytes]:
@@ -90,12 +96,13 @@ class Masker:
             return list(pieces)
         masked: list[bytes] = []
         position = 0
-        for piece_end in accumulate(map(len, pieces)):
+        for piece, piece_end in zip(pieces, accumulate(map(len, pieces)), strict=True):
             parts: list[bytes] = []
             while mask is not None and mask[0] < piece_end:
                 parts += (data[position : mask[0]], mask[2])
                 position, mask = mask[1], next(masks, None)
-            masked.append(b"".join([*parts, data[position:piece_end]]))
+            changed = b"".join([*parts, data[position:piece_end]])
+            masked.append(piece if changed == piece else changed)  # Saves a copy of a long log.
             position = max(position, piece_end)
         return masked
 
@@ -112,7 +119,7 @@ class Masker:
     def record(self, record: Any, field: str = "") -> Any:  # noqa: ANN401 - JSON
         """Masks the free text in one of Maxwell's own records."""
         if isinstance(record, str):
-            if "…" in record and self.length_max:
+            if "…" in record and self.search.length_max:
                 record = _CUT_WORD.sub("…", record)
             return self.text(record)
         if isinstance(record, list):
@@ -122,10 +129,14 @@ class Masker:
         masked: dict[str, Any] = {}
         for key, item in cast("dict[str, Any]", record).items():
             if field in _TEXT_KEYS:
-                add_entry(masked, self.record(key), self.record(item))
+                _add_entry(masked, self.record(key), self.record(item))
             else:
-                is_kept = key in _FIXED_FIELDS or key in _NAME_FIELDS or not item
+                is_kept = _lacks_text(item) or key in _FIXED_FIELDS or key in _NAME_FIELDS
                 masked[key] = item if is_kept else self.record(item, key)
+        if masked.get("error") and masked.get("cause", "exited") not in ("exited", "wrong_answer"):
+            start, space, word = masked["error"].rpartition(" ")  # A kill may have cut it short.
+            if self.search.may_begin_in(text_bytes(word)):
+                masked["error"] = f"{start}{space}{REDACTED}"
         return masked
 
     def body(self, body: Any) -> Any:  # noqa: ANN401 - JSON
@@ -165,9 +176,9 @@ class Masker:
         """Returns disjoint ranges in order, each with its replacement."""
         found = [
             (hit.start, hit.end, hit.found.name if hit.is_path else REDACTED)
-            for hit in self._search.hits(data)
+            for hit in self.search.hits(data)
         ]
-        found += ((*key.span(), REDACTED) for key in _JOB_KEY.finditer(data))
+        found += ((*key.span(), REDACTED) for form in self._forms for key in form.finditer(data))
         masks: list[tuple[int, int, bytes]] = []
         for start, end, label in sorted(found, key=lambda one: (one[0], -one[1])):
             if not masks or start >= masks[-1][1]:
@@ -177,7 +188,11 @@ class Masker:
         return masks
 
 
-def add_entry(entries: dict[str, Any], key: str, value: Any) -> None:  # noqa: ANN401 - JSON
+def _lacks_text(item: object) -> bool:
+    return not item or type(item) is int
+
+
+def _add_entry(entries: dict[str, Any], key: str, value: Any) -> None:  # noqa: ANN401 - JSON
     """Adds an entry whose key was changed, and sums the counts of keys that have become equal."""
     entries[key] = entries.get(key, 0) + value if isinstance(value, int) else value
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from collections import Counter
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -13,37 +14,34 @@ from msgspec.structs import replace
 from maxwell.api.models import Process
 from maxwell.api.output_text import mark
 from maxwell.api.task_outputs import was_judged
+from maxwell.batch.core.failure_groups import with_failure
 from maxwell.batch.private_terms import with_hidden_parts, with_process, with_variables
 from maxwell.batch.redaction import REDACTED
 from maxwell.config.variants import added_columns
 from maxwell.errors import ConfigError
+from maxwell.records.history import History
 from maxwell.records.private_terms import text_bytes
-from maxwell.records.task_results import TaskOutputs, TaskResult
+from maxwell.records.task_results import BY_CAUSE, FailureGroup, TaskOutputs, TaskResult
 from maxwell.records.withheld import Withheld
 from maxwell.runs.publishing.masking import Masker
 from maxwell.runs.publishing.terms import RecordedOptions
-from maxwell.runs.publishing.withholding import OUTPUT_WITHHELD, without_judge_quotes
+from maxwell.runs.publishing.withholding import (
+    OUTPUT_WITHHELD,
+    QUOTING_CAUSES,
+    without_judge_quotes,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
     from maxwell.api.models import BatchProgress
+    from maxwell.records.history import HistoryEntry
     from maxwell.records.private_terms import PrivateTerms
     from maxwell.records.task_results import Task, TaskGroup
     from maxwell.records.transcript import Exchange
 
 _TASKS_AT_ONCE: Final = 64
 _T = TypeVar("_T")
-
-
-class _Entry(msgspec.Struct, frozen=True):
-    judge: str | None = None
-    steps: str | None = None
-    options: RecordedOptions = RecordedOptions()
-
-
-class _History(msgspec.Struct, frozen=True):
-    runs: list[_Entry] = []
 
 
 class Publication:
@@ -76,8 +74,10 @@ class Publication:
         with_judge: bool,
         earlier: Withheld | None = None,
     ) -> None:
-        progress, entries = status.batch or None, _entries(history)
+        progress, entries = status.batch or None, history_entries(history)
         is_recorded = bool(terms.salt or entries or (earlier and earlier.has_judge))
+        has_old_list = bool(progress and progress.columns and not progress.has_exact_values)
+        lacks_secrets = earlier is None and (has_old_list or not terms.salt)
         terms = _with_history(with_variables(terms, os.environ), entries, progress)
         self.judge_only: Final = terms.judge_only
         self._has_judge = bool(progress and progress.has_judge) or any(e.judge for e in entries)
@@ -88,7 +88,9 @@ class Publication:
             if with_judge or column not in hidden
         ]
         self._own_errors: set[str] = set()
-        self.masker: Final = Masker(self._survey(tasks, terms, progress))
+        self._causes = Counter[str]()
+        terms = self._survey(tasks, terms, progress)
+        self.masker: Final = Masker(terms, lacks_secrets=lacks_secrets)
         self._varied = {
             name: self._distinct(values)
             for name, values in (progress.vary if progress else {}).items()
@@ -164,6 +166,7 @@ class Publication:
         while some := list(islice(tasks, _TASKS_AT_ONCE)):
             values = "\0".join(task.values.get(name, "") for task in some for name in columns)
             secrets.difference_update(masker.secrets_in(text_bytes(values)))
+            self._causes.update(one.result.cause for one in some if one.result.outcome == "failed")
             for attempt in (attempt for task in some for attempt in task.result.history):
                 # The status of release 0.4.0 does not say whether there was a judge.
                 self._has_judge |= was_judged(attempt, has_judge=False)
@@ -188,7 +191,10 @@ class Publication:
                 key: self._group(group, has_ids=progress.id_column in ("", *self._columns))
                 for key, group in _groups(progress).items()
             }
-            progress = replace(progress, scores=replace(progress.scores, **groups))
+            scores = replace(progress.scores, **groups)
+            # The keys of `failures` may be reasons, and a warning repeats `judge_error`.
+            status = replace(status, warnings=()) if progress.judge_error else status
+            progress = replace(progress, scores=scores, failures=dict(self._causes), judge_error="")
         status = self.process(replace(status, batch=progress))
         assert status.batch, "BUG: the batch was masked"
         progress = replace(
@@ -203,15 +209,18 @@ class Publication:
         return replace(status, batch=progress)
 
     def _group(self, group: TaskGroup, *, has_ids: bool) -> TaskGroup:
-        """Keeps only the errors of commands, and only IDs that are not withheld."""
-        failures = (
-            replace(
-                one,
-                error=one.error if one.error in self._own_errors else "",
-                names=one.names if has_ids else {},
-            )
-            for one in group.failures
-        )
+        """Keeps only the errors of commands, and only IDs that are not withheld.
+
+        The rest is merged, because the groups would show which tasks have the same answer key.
+        """
+        failures: list[FailureGroup] = []
+        for one in group.failures:
+            kept = replace(one, names=one.names if has_ids else {})
+            if one.cause in QUOTING_CAUSES:
+                kept = FailureGroup(count=one.count, cause=one.cause, names=kept.names)
+            elif one.error not in self._own_errors:
+                kept = replace(kept, error="", folds=one.folds if one.folds == BY_CAUSE else 0)
+            failures = with_failure(failures, kept)
         return replace(group, failures=tuple(failures), names=group.names if has_ids else {})
 
     def _history(self, history: bytes) -> bytes:
@@ -232,31 +241,31 @@ class Publication:
         return f"{text}\n".encode(errors="backslashreplace")
 
 
-def _entries(history: bytes | None) -> list[_Entry]:
+def history_entries(history: bytes | None) -> list[HistoryEntry]:
+    """Decodes a run's history, if it has one. Raises `ConfigError` if it is damaged."""
     try:
-        return [] if history is None else msgspec.convert(json.loads(history), _History).runs
+        entries = [] if history is None else msgspec.convert(json.loads(history), History).runs
+        msgspec.convert([entry.options for entry in entries], list[RecordedOptions])
     except (ValueError, RecursionError) as error:
-        raise damaged_history(error) from error
-
-
-def damaged_history(error: Exception) -> ConfigError:
-    return ConfigError(
-        f"the run's history.json is damaged: {error}",
-        code="MX1002",
-        hint="restore the file, or delete it to leave the settings out",
-    )
+        raise ConfigError(
+            f"the run's history.json is damaged: {error}",
+            code="MX1002",
+            hint="restore the file, or delete it to leave the settings out",
+        ) from error
+    return entries
 
 
 def _with_history(
-    terms: PrivateTerms, entries: Sequence[_Entry], progress: BatchProgress | None
+    terms: PrivateTerms, entries: Sequence[HistoryEntry], progress: BatchProgress | None
 ) -> PrivateTerms:
     """Adds what a history shows, which is all that is known of a run of an earlier release."""
     vary: Mapping[str, Sequence[str]] = progress.vary if progress else {}
     steps = [step.value for step in progress.steps] if progress else []
     terms = with_process(terms, {"args": steps}, vary)
     for entry in entries:
-        terms = with_process(terms, msgspec.structs.asdict(entry.options), {})
-        for name, shown in entry.options.vary.items():
+        options = msgspec.convert(entry.options, RecordedOptions)
+        terms = with_process(terms, msgspec.structs.asdict(options), {})
+        for name, shown in options.vary.items():
             if len(shown) == len(vary.get(name, ())):
                 terms = with_hidden_parts(terms, vary.get(name, ()), shown)
         if entry.steps and REDACTED in entry.steps:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
 
+from maxwell.batch.redaction import SECRET_LENGTH_MIN
 from maxwell.records.private_terms import ANCHOR_BITS, IGNORED_BYTES, WINDOW_BYTES, text_bytes
 
 if TYPE_CHECKING:
@@ -42,8 +43,8 @@ _AS_BASE64: Final = bytes(
     byte if byte in _ALPHABET else ord({"-": "+", "_": "/"}.get(chr(byte), "A"))
     for byte in range(256)
 )
-_BASE64_RUN: Final = re.compile(rb"[\w+/\r\n-]{10}")
-_HEX_RUN: Final = re.compile(rb"[0-9a-fA-F][0-9a-fA-F\r\n]{13,}")
+_BASE64_RUN: Final = re.compile(rb"[\w+/\r\n-]{6}")
+_HEX_RUN: Final = re.compile(rb"[0-9a-fA-F][0-9a-fA-F\r\n]{7,}")
 _LONGER_NAME: Final = re.compile(rb"[\w-]|\.\w")
 _WINDOW_MASK: Final = np.uint64((1 << 8 * WINDOW_BYTES) - 1)
 
@@ -74,18 +75,22 @@ class Search:
             self._by_anchor[hit.found.anchor].append(hit)
         self._is_anchor = np.zeros(1 << ANCHOR_BITS, dtype=np.bool_)
         self._is_anchor[list(self._by_anchor)] = True
-        self._overlap_bytes = _GROWTH_MAX * max((hit.found.length for hit in wanted), default=0)
+        self.length_max: Final = max((hit.found.length for hit in wanted), default=0)
 
     def hits(self, data: bytes) -> Iterator[Hit]:
         """Yields every occurrence, in no order, and possibly more than once."""
         for start in range(0, len(data) if self._by_anchor else 0, _CHUNK_BYTES):
-            chunk = data[start : start + _CHUNK_BYTES + self._overlap_bytes]
+            chunk = data[start : start + _CHUNK_BYTES + _GROWTH_MAX * self.length_max]
             for hit in self._escaped(chunk, _LAYERS_MAX, set()):
                 yield hit.at(start + hit.start, start + hit.end)
 
+    def may_begin_in(self, data: bytes) -> bool:
+        """Returns whether the data has the first bytes of a secret or a path, or a collision."""
+        return bool(self._is_anchor[self._anchors(data.translate(None, IGNORED_BYTES))].any())
+
     def _escaped(self, data: bytes, layers: int, seen: set[bytes]) -> Iterator[Hit]:
         seen.add(data)
-        yield from self._plain(data)
+        yield from (hit for hit in self._plain(data) if not _is_inside_word(hit, data))
         yield from self._in_base64(data)
         yield from self._in_hex(data)
         for pattern in _ESCAPES if layers else ():
@@ -125,16 +130,27 @@ class Search:
                     for hit in _before_deleting(hits, _LINE_BREAKS, run[0]):
                         yield hit.at(run.start() + hit.start, run.start() + hit.end)
 
-    def _exact(self, data: bytes) -> Iterator[Hit]:
-        if (count := len(data) - WINDOW_BYTES + 1) < 1:
-            return
+    def _anchors(self, data: bytes) -> NDArray[np.uint64]:
+        count = max(0, len(data) - WINDOW_BYTES + 1)
         windows: NDArray[np.uint64] = np.ndarray((count,), "<u8", data + bytes(8), strides=(1,))
-        anchors = (windows & _WINDOW_MASK) * self._multiplier >> np.uint64(64 - ANCHOR_BITS)
+        return (windows & _WINDOW_MASK) * self._multiplier >> np.uint64(64 - ANCHOR_BITS)
+
+    def _exact(self, data: bytes) -> Iterator[Hit]:
+        anchors = self._anchors(data)
         for start in self._is_anchor[anchors].nonzero()[0].tolist():
             for wanted in self._by_anchor[int(anchors[start])]:
                 end = start + wanted.found.length
                 if self._terms.digest(data[start:end]) == wanted.found.digest:
                     yield wanted.at(start, end)
+
+
+def _is_inside_word(hit: Hit, data: bytes) -> bool:
+    """A short secret such as `admin` or `4821` also occurs by chance, as part of other text."""
+    if hit.found.length >= SECRET_LENGTH_MIN or hit.is_path:
+        return False
+    text = data[hit.start : hit.end].translate(None, IGNORED_BYTES)
+    neighbours = data[max(0, hit.start - 1) : hit.start], data[hit.end : hit.end + 1]
+    return (text.isalpha() or text.isdigit()) and any(map(bytes.isalnum, neighbours))
 
 
 def _unescaped(match: re.Match[bytes]) -> bytes:

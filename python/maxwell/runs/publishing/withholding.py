@@ -2,25 +2,22 @@
 
 from __future__ import annotations
 
-import re
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from maxwell.api.log_files import NOTE, STDERR, STDOUT
 from maxwell.api.task_outputs import JUDGE_START, is_judge_start
-from maxwell.runs.publishing.masking import add_entry
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
 OUTPUT_WITHHELD: Final = "the judge's output is withheld"
 CALLS_WITHHELD: Final = "the judge's calls are withheld"
-_JUDGE_CAUSES: Final = frozenset({"wrong_answer", "judge_failed"})
-_QUOTES: Final = re.compile(
-    r"(?<=its judge crashed) with .*?(?= \(exit code|\Z)"
-    r"|(?:(?<=\d answers)|(?<=the judge keeps failing)(?: with)?): .*",
-    re.DOTALL,
-)
-"""The parts of reasons and warnings that come from a judge's output."""
+QUOTING_CAUSES: Final = {
+    "wrong_answer": "its judge rejected it",
+    "judge_failed": "its judge failed",
+    "failures_max": "too many jobs failed",
+}
+"""The causes whose reasons may quote a judge, each with the reason that is published instead."""
 _OUTPUT_FIELDS: Final = ("output", "output_digest", "crash")
 _ERROR_FIELDS: Final = ("error", "missing_file")
 
@@ -46,8 +43,6 @@ def without_judge_quotes(record: Any, own_error: str | None = None) -> Any:  # n
 
     `own_error` is the error of the command, once a judge has followed it. Any other is the judge's.
     """
-    if isinstance(record, str):
-        return _QUOTES.sub("", record) if "judge" in record else record
     if isinstance(record, list):
         return [without_judge_quotes(item, own_error) for item in cast("list[Any]", record)]
     if not isinstance(record, dict):
@@ -59,16 +54,14 @@ def without_judge_quotes(record: Any, own_error: str | None = None) -> Any:  # n
             own_error = judged.get("command", {}).get("error", "")
             fields[key] = {name: judged[name] for name in judged if name not in _OUTPUT_FIELDS}
     is_judges = own_error is not None and fields.get("error", own_error) != own_error
-    if is_judges or fields.get("cause") in _JUDGE_CAUSES:
+    cause = str(fields.get("cause"))
+    if is_judges or cause in QUOTING_CAUSES:
         fields |= dict.fromkeys(fields.keys() & _ERROR_FIELDS, "")
-    if "judge_error" in fields:
-        fields["judge_error"] = ""
-    if isinstance(counts := fields.get("failures"), dict):
-        merged: dict[str, Any] = {}
-        for reason, count in cast("dict[str, int]", counts).items():
-            add_entry(merged, without_judge_quotes(reason), count)
-        fields["failures"] = merged
-    return {
-        key: item if not item else without_judge_quotes(item, own_error)
-        for key, item in fields.items()
-    }
+    if cause in QUOTING_CAUSES and fields.get("reason"):
+        fields["reason"] = QUOTING_CAUSES[cause]
+        if cause == "wrong_answer" and fields.get("exit_code"):
+            fields["reason"] += f" with exit code {fields['exit_code']}"
+    for key, item in fields.items():
+        if item and isinstance(item, dict | list):
+            fields[key] = without_judge_quotes(item, own_error)
+    return fields
