@@ -1,5 +1,6 @@
 """A comparison of a large batch keeps little for each row."""
 
+import gc
 import tracemalloc
 
 from maxwell.api.models import BatchProgress, Process
@@ -23,6 +24,7 @@ def test_row_keeps_only_its_costs():
             builder.add(
                 Task(index=index + 1, name="", values={"m": "ab"[index % 2]}, result=result)
             )
+        gc.collect()  # It empties the free lists of tuples.
         held_bytes = tracemalloc.get_traced_memory()[0]
     finally:
         tracemalloc.stop()
