@@ -18,12 +18,7 @@ from maxwell.audit.overruns import overrun_warnings, overruns_in
 from maxwell.audit.report_cross_check import ReceiptIndex, check_report
 from maxwell.audit.result import Audit, Check, Violation
 from maxwell.audit.verify_run_events import check_events
-from maxwell.audit.verify_score import (
-    audit_batch,
-    is_batch_directory,
-    missing_score,
-    no_signed_tasks,
-)
+from maxwell.audit.verify_score import is_batch_directory, missing_score, no_signed_tasks
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.receipts.cose import check_sign1, read_sign1
 from maxwell.receipts.fields import CREDITS
@@ -31,9 +26,9 @@ from maxwell.receipts.key import format_public_key
 from maxwell.receipts.statements import Summary, read_summary
 from maxwell.receipts.store import SUMMARY_BYTES_MAX, read_file
 from maxwell.receipts.verify import VerifiedState, Verifier
-from maxwell.records.run_directory import BATCH_FILE, STATUS_FILE, RunDirectory
-from maxwell.records.run_files import RunFiles
+from maxwell.records.run_directory import RunDirectory
 from maxwell.records.segments import find_records
+from maxwell.runs.run_audit import audit_run
 from maxwell.units import NS_PER_S
 from maxwell.util import user_file_io
 
@@ -69,11 +64,7 @@ def audit_folder(
     audit = Audit(folder=str(path), pinned=key is not None)
     records = find_records(path)
     if is_batch_directory(path):
-        try:
-            _audit_batch(path, audit, key=key, since=since, tasks=tasks)
-        except BadReceipt as error:
-            audit.violation, audit.score = Violation(error.code, error.message), None
-        return audit
+        return audit_run(path, key=key, since=since, tasks=tasks)
     if tasks is not None:
         raise no_signed_tasks(path)
     if records is not None:
@@ -107,18 +98,6 @@ def audit_folder(
     except BadReceipt as error:
         audit.violation = Violation(error.code, error.message)
     return audit
-
-
-def _audit_batch(
-    path: Path, audit: Audit, *, key: bytes | None, since: Checkpoint | None, tasks: Path | None
-) -> None:
-    if (path / BATCH_FILE).is_file() and not (path / STATUS_FILE).exists():
-        from maxwell.runs.unfinished_audit import audit_unfinished, is_unfinished
-
-        with RunFiles(path) as files:
-            if is_unfinished(files):
-                return audit_unfinished(files, audit, key=key, since=since, tasks=tasks)
-    return audit_batch(path, audit, key=key, since=since, tasks=tasks)
 
 
 def _note_unchecked_score(directory: RunDirectory, audit: Audit) -> None:

@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.audit.run import audit_folder
 from maxwell.audit.signed_files import RECORDS_PATH, files_below
 from maxwell.audit.verify_score import UNSIGNED_NOTE
 from maxwell.client.requests import process_path
@@ -29,6 +28,7 @@ from maxwell.runs.publishing.node_batch import NodeBatch
 from maxwell.runs.publishing.publication import Publication
 from maxwell.runs.publishing.sources import publication_of
 from maxwell.runs.publishing.terms import node_terms
+from maxwell.runs.run_audit import audit_run
 from maxwell.runs.saved_run import SavedRun
 
 if TYPE_CHECKING:
@@ -135,7 +135,7 @@ def _in_use(target: Path) -> ConfigError:
 
 
 def _passed_audit(path: Path, what: str) -> Audit:
-    audit = audit_folder(path)
+    audit = audit_run(path)
     if audit.violation is not None:
         raise BadReceipt(
             f"{what} fails its audit: {audit.violation.message}",
