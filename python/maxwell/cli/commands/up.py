@@ -51,7 +51,7 @@ _STATE: Final = "State and records"
     heading=_SCHEDULING,
     metavar="POWER",
     help="Cap on the estimated average power of model calls, such as 2kW. Calls are delayed to "
-    "stay under it.",
+    "stay under it. The node keeps it for later starts, until you pass `unlimited`.",
 )
 @click.option(
     "--cells",
@@ -300,7 +300,7 @@ def command(
         StateDirectory,
         default_state_dir,
     )
-    from maxwell.cli.kept_limits import with_kept_limit
+    from maxwell.cli.kept_limits import with_kept_limits
     from maxwell.daemon.http.bind_address import parse_bind_address
     from maxwell.daemon.http.listeners import Listeners
     from maxwell.daemon.main_loop import Daemon
@@ -325,7 +325,7 @@ def command(
     overrides = {
         "power": None if power == "unlimited" else power,
         "budget": budget,
-        "model_power": model_power,
+        "model_power": None if model_power == "unlimited" else model_power,
         "cells": cells,
         "scheduler": scheduler,
         "allow_emulated_tenants": allow_emulated_tenants or None,
@@ -355,9 +355,9 @@ def command(
                 state_dir.path / JOBS_DIR, SYSTEM_CLOCK.boot_id()
             )
         if not cancel_batches:  # The owner of a private node states its limits each time.
-            is_given = power is not None or budget is not None
-            node = with_kept_limit(fleet.node, state_dir.path, is_given=is_given)
-            fleet = replace(fleet, node=node)
+            limits = {"power": power, "budget": budget, "model_power": model_power}
+            given = [option for option, value in limits.items() if value is not None]
+            fleet = replace(fleet, node=with_kept_limits(fleet.node, state_dir.path, given))
         is_new = not state_dir.database.exists()
         core_power = load_core_power(state_dir.path / CORE_POWER_FILE, is_new_node=is_new)
         if fleet.node.core_power_mw is not None:
