@@ -86,6 +86,14 @@ def read_pids(output):
     return child, supervisor, int(stat_fields(supervisor)[1])
 
 
+def test_engine_jobs_and_supervisors_have_separate_sessions(start):
+    """Autogroup scheduling divides CPU time between sessions, so no job can starve the others."""
+    _, output = start("echo $$ $PPID; sleep 100")
+    job, supervisor = map(int, output.readline().split())
+    await_true("the supervisor has its own session", lambda: os.getsid(supervisor) == supervisor)
+    assert os.getsid(job) not in {os.getsid(0), supervisor}
+
+
 def test_jobs_share_no_state(start, tmp_path, monkeypatch):
     monkeypatch.setenv("OPENAI_API_KEY", "fake-secret")
     script = "env; umask; pwd; cat /proc/$PPID/environ"

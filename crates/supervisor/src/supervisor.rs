@@ -140,6 +140,7 @@ struct Supervisor {
     cores: u64,
     survivors: u64,
     has_children: bool,
+    has_precedence: bool,
     is_realtime: bool,
     is_terminating: bool,
 }
@@ -163,6 +164,7 @@ impl Supervisor {
             cores: sys::cpu_count(),
             survivors: 0,
             has_children: true,
+            has_precedence: false,
             is_realtime: false,
             is_terminating: false,
         }
@@ -222,8 +224,6 @@ impl Supervisor {
         kept.extend(signal_probe.iter().map(AsRawFd::as_raw_fd));
         kept.extend(self.output.iter().flat_map(Output::descriptors));
         release_files(&kept)?;
-        sys::start_session(); // Autogroup scheduling divides CPU time between sessions.
-        lower_oom_score();
         if !child.is_in_cgroup {
             self.tree.remove_cgroup();
         }
@@ -238,7 +238,9 @@ impl Supervisor {
     fn start(&mut self, child: Child) -> io::Result<()> {
         self.sampler.set_limits(&self.settings, &self.tree);
         let is_passive = self.is_passive();
-        self.is_realtime = raise_priority(!is_passive);
+        if !is_passive {
+            self.take_precedence();
+        }
         child.start()?;
         if self.settings.program == Program::SignalProxy {
             self.sandbox_pids = descendants().take(SANDBOX_PROCESSES).collect();
@@ -256,6 +258,16 @@ impl Supervisor {
         }
         self.handle_requests();
         Ok(())
+    }
+
+    /// Puts this process ahead of its command. A passive supervisor waits for its first sample,
+    /// because it would otherwise preempt the engine for each short job.
+    fn take_precedence(&mut self) {
+        if !std::mem::replace(&mut self.has_precedence, true) {
+            sys::start_session(); // Autogroup scheduling divides CPU time between sessions.
+            lower_oom_score();
+            self.is_realtime = raise_priority(!self.is_passive());
+        }
     }
 
     fn is_passive(&self) -> bool {
@@ -483,6 +495,7 @@ impl Supervisor {
 
     /// Samples the tree's usage, enforces limits and reports to Maxwell.
     fn sample(&mut self) {
+        self.take_precedence();
         let (now_ns, spent_ns, before_ns) = (sys::now_ns(), sys::own_cpu_ns(), self.cpu.used_ns);
         if self.main.kill_at_ns.is_some_and(|at_ns| now_ns >= at_ns) {
             self.kill();

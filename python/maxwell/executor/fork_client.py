@@ -122,7 +122,8 @@ class ForkClient:
                 env=environ,
                 cwd="/",
                 pass_fds=[remote.fileno()],
-                process_group=0,
+                # Autogroup scheduling then lets the engine keep its core, however many jobs run.
+                start_new_session=True,
             )
             on_error.pop_all()
         return process, control
