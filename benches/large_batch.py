@@ -1,7 +1,8 @@
 """Runs a million `echo` tasks in one batch, and then audits, explains and resumes the run.
 
-It needs half an hour and 3 GB in the temporary directory. Memory is the largest sum of the
-proportional set sizes of all of a command's processes.
+It needs about an hour and 3 GB in the temporary directory. Memory is the largest sum of the
+proportional set sizes of all of a command's processes. The baseline is `xargs`, which keeps and
+limits nothing. It runs a hundredth of the tasks before the batch, and another after it.
 
 `python benches/large_batch.py [--smoke] [--tasks N]`
 """
@@ -22,6 +23,8 @@ TASKS: Final = 1_000_000
 SMOKE_TASKS: Final = 20
 NAME: Final = "large"
 TIMEOUT_S: Final = 2 * 3_600
+BASELINE_DIVISOR: Final = 100
+TIME_S_MAX: Final = 30 * 60
 DISK_BYTES_MAX: Final = 3 * 10**9
 FILES_MAX: Final = 1_000
 MEMORY_BYTES_MAX: Final = 500 * 10**6
@@ -41,6 +44,14 @@ def measure(directory: Path, *words: str) -> Cost:
     with MeasuredTree(command, directory, os.environ) as tree:
         peak_mib = tree.peak_mib(TIMEOUT_S)
         return Cost(tree.wait(), peak_mib * (1 << 20))
+
+
+def xargs_task_s(directory: Path, count: int) -> float:
+    """Returns the time per task of `xargs`, with one task for each core at once."""
+    cores = len(os.sched_getaffinity(0))
+    command = ["sh", "-c", f"seq {count} | xargs -n 1 -P {cores} echo"]
+    with MeasuredTree(command, directory, os.environ) as tree:
+        return tree.wait().wall_s / count
 
 
 def report(name: str, what: str, cost: Cost) -> None:
@@ -64,13 +75,26 @@ def main() -> None:
         with (directory / "tasks.txt").open("w") as tasks:
             tasks.writelines(f"task{number}\n" for number in range(count))
         terms = ("--tasks", "tasks.txt", "--name", NAME, "--out", "run")
-        cost = measure(directory, "run", *terms, "--", "echo", "{task}")
-        report("run", f"`run` of {count:,} tasks, with its signed export", cost)
+        baseline_count = max(1, count // BASELINE_DIVISOR)
+        before_s = xargs_task_s(directory, baseline_count)
+        run = measure(directory, "run", *terms, "--", "echo", "{task}")
+        after_s = xargs_task_s(directory, baseline_count)
+        report("run", f"`run` of {count:,} tasks, with its signed export", run)
         files = [path.stat() for path in (directory / "run").rglob("*") if path.is_file()]
         disk_bytes = sum(file.st_blocks * 512 for file in files)
         emit("large_batch.disk", disk_bytes, "B", what="its disk space", target=DISK_BYTES_MAX)
         emit("large_batch.files", len(files), "files", what="its files", target=FILES_MAX)
-        report("audit", "`audit`", measure(directory, "audit", "run"))
+        audit = measure(directory, "audit", "run")
+        report("audit", "`audit`", audit)
+        emit(
+            "large_batch.total",
+            run.times.wall_s + audit.times.wall_s,
+            "s",
+            what="`run` and `audit` together",
+            target=TIME_S_MAX,
+            peer="`xargs`, extrapolated",
+            peer_value=count * (before_s + after_s) / 2,
+        )
         report("why", "`why`", measure(directory, "why", NAME, "--run", "run"))
         report(
             "resume", "`resume` with nothing to do", measure(directory, "resume", "--run", "run")
