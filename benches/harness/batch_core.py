@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.api.models import Process
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
 
     from maxwell.batch.core.results import ProvisionalResult
     from maxwell.records.call_approvals import CallUsage
@@ -53,6 +53,9 @@ class MemoryResults:
 
     def set(self, index: int, result: TaskResult) -> None:
         self._results[index] = result
+
+    def set_all(self, results: Mapping[int, TaskResult]) -> None:
+        self._results.update(results)
 
     def name(self, index: int) -> str:
         return str(index)

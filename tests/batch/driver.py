@@ -56,6 +56,9 @@ class MemoryResults:
     def set(self, index, result):
         self.results[index] = result
 
+    def set_all(self, results):
+        self.results.update(results)
+
     def name(self, index):
         return f"t{index}"
 

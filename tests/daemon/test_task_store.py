@@ -1,15 +1,19 @@
 """A batch's rows and results are stored and read without holding them all as objects."""
 
+import gc
 import tracemalloc
 from contextlib import closing
 
 import msgspec
 import pytest
 
+from batch import driver
+from maxwell.batch.core.batch import Batch
+from maxwell.batch.core.packed_results import PackedResults
 from maxwell.config.batches import BATCH_COUNT_MAX
 from maxwell.config.task_rows import EncodedRows, rows_as_json
 from maxwell.daemon.storage.database import Store
-from maxwell.daemon.storage.task_store import BatchRecord, TaskStore
+from maxwell.daemon.storage.task_store import BatchRecord, StoredResults, TaskStore
 from maxwell.records.task_results import TaskAttempt, TaskResult
 
 SOLVED = TaskResult(outcome="succeeded", history=(TaskAttempt(number=1, verdict="solved"),))
@@ -80,3 +84,42 @@ def test_memory_does_not_grow_with_the_rows_or_results(store):
         assert tracemalloc.get_traced_memory()[1] < 20 * count
     finally:
         tracemalloc.stop()
+
+
+def test_next_run_of_every_task_holds_no_results_as_objects(store):
+    tasks, count = TaskStore(store), 5_000
+    batch = driver.new_batch(count)
+    tasks.save("b", BatchRecord(0.0, count, None, ""))
+    batch = Batch(batch.template, batch.cursor, StoredResults(tasks, "b", 0.0))
+    driver.run(batch, *[driver.WRONG] * count)
+    store.commit()
+    tracemalloc.start()
+    try:
+        driver.retried(batch)
+        gc.collect()  # It empties the free lists of tuples.
+        staged_bytes = tracemalloc.get_traced_memory()[0]
+        store.commit()
+        peak_bytes = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert staged_bytes < 100 * count
+    assert peak_bytes < 100 * count + (1 << 20)
+    assert [result.outcome for result in tasks.results("b").values()] == ["queued"] * count
+
+
+def test_results_that_are_staged_together_keep_their_order_of_precedence(store):
+    tasks = TaskStore(store)
+    tasks.set_result("b", 1, FAILED)
+    tasks.set_result("b", 2, FAILED)
+    store.commit()
+    tasks.set_result("b", 3, FAILED)
+    packed = PackedResults()
+    for index in (5, 3, 2, 4):
+        packed.add(index, SOLVED)
+    tasks.set_results("b", packed)
+    tasks.set_result("b", 4, FAILED)
+    for _ in ("staged", "committed"):
+        expected = [FAILED, SOLVED, SOLVED, FAILED, SOLVED]
+        assert list(tasks.results("b").items()) == list(enumerate(expected, 1))
+        assert [tasks.result("b", index) for index in range(1, 6)] == expected
+        store.commit()

@@ -16,6 +16,7 @@ from maxwell.batch.core.follow_ups import without_interruptions
 from maxwell.batch.core.judge_checks import NewJudgeCheck
 from maxwell.batch.core.judge_limits import was_judged
 from maxwell.batch.core.old_attempts import completed
+from maxwell.batch.core.packed_results import PackedResults
 from maxwell.batch.core.pick_queue import PickQueue
 from maxwell.batch.core.results import NOT_RUN, Command, is_unstarted, taken_results
 from maxwell.batch.core.scores import scores_of
@@ -189,7 +190,7 @@ class NextRun:
         self._vary = vary or {}
         self._cursor: Final = ended.for_next_run()
         self._plan_pick(ended)
-        self._changed: dict[int, TaskResult] = {}
+        self._changed = PackedResults()
         self._has_new_judge = request.has_new_judge or request.has_changed_judge
         gives_tries = request.command == "retry" and not (ended.is_judge_suspect or request.chosen)
         self._judges_again = request.has_changed_judge or (
@@ -221,10 +222,11 @@ class NextRun:
 
     def _planned(self) -> Iterator[tuple[int, TaskResult]]:
         """Yields each result as `start` will leave it."""
-        unseen = dict(self._changed)
+        is_stored = bytearray(self._config.count + 1)
         for index, result in self._results.all().items():
-            yield index, unseen.pop(index, result)
-        yield from unseen.items()
+            is_stored[index] = True
+            yield index, self._changed.get(index, result)
+        yield from ((n, self._changed[n]) for n in self._changed if not is_stored[n])
 
     def _plan_pick(self, ended: BatchCursor) -> None:
         cursor = self._cursor
@@ -286,7 +288,7 @@ class NextRun:
             cursor.count(index, provisional.counted, new)
         is_left_to_pick = cursor.pick is not None and is_unstarted(new)
         if new != old or (new.outcome == "queued" and not is_left_to_pick):
-            self._changed[index] = new
+            self._changed.add(index, new)
             cursor.change_steps(old, new)
 
     def _next_result(self, index: int, result: TaskResult) -> TaskResult:
@@ -373,8 +375,7 @@ class NextRun:
 
     def start(self) -> BatchCursor:
         """Queues the tasks, and returns the cursor from which the batch continues."""
-        for index, result in self._changed.items():
-            self._results.set(index, result)
+        self._results.set_all(self._changed)
         command = None if self._request.chosen else self._request.command
         for index in self._provisional:
             if (provisional := self._results.provisional(index)) is not None:

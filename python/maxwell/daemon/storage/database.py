@@ -18,6 +18,7 @@ import os
 import sqlite3
 from contextlib import closing, suppress
 from heapq import merge
+from itertools import groupby
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
@@ -150,14 +151,20 @@ class Table(Generic[K, T]):
 
     def scan(self, start: str) -> Iterator[tuple[str, T]]:
         """Yields what `get` would for each key that has the prefix `start`, in order."""
-        staged = {str(key): row for key, row in self.staged() if str(key).startswith(start)}
+        staged = {str(key): row for key, row in self._changed.items() if str(key).startswith(start)}
+        bulk = [
+            ((str(key), row) for key, row in rows.items())
+            for rows in reversed(self._bulk)
+            if str(next(iter(rows))).startswith(start)
+        ]
         deleted = tuple(self.deleted_prefixes)
         committed = (
             (key, self._decode(key, value))
             for key, value in self._store.rows_with_prefix(self.name, start)
             if not (key in staged or key in self._dropped or key.startswith(deleted))
         )
-        return merge(committed, sorted(staged.items()), key=itemgetter(0))
+        newest_first = merge(sorted(staged.items()), *bulk, committed, key=itemgetter(0))
+        return (next(versions) for _, versions in groupby(newest_first, key=itemgetter(0)))
 
     def staged(self) -> Iterator[tuple[K, T]]:
         """Yields the rows that the next commit writes, in that order."""
@@ -190,8 +197,10 @@ class Table(Generic[K, T]):
     def set_all(self, rows: Mapping[K, T]) -> None:
         """Stages rows without copying them. Only `delete_prefix` can take them back.
 
-        Their keys must have the same prefix, and must not be staged singly.
+        Their keys must be in order, and have the same prefix.
         """
+        for key in [key for key in self._changed if key in rows]:
+            del self._changed[key]
         if rows:
             self._bulk.append(rows)
             self._store.mark_changed(self)

@@ -6,8 +6,10 @@ Rows are keyed by the batch's name and read on demand, so a finished batch needs
 from __future__ import annotations
 
 import sys
+from array import array
+from bisect import bisect_left
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
 from msgspec.structs import asdict, replace
@@ -25,10 +27,11 @@ from maxwell.records.private_terms import PrivateTerms
 from maxwell.records.task_results import TaskAttempt, TaskResult
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from maxwell.daemon.storage.database import Store, Table
 
+_T = TypeVar("_T")
 _SEPARATOR: Final = "/"
 """It cannot be part of a name."""
 
@@ -134,7 +137,8 @@ class TaskStore:
                 self.changes.lists.add(batch)
 
     def add_rows(self, batch: str, rows: Sequence[list[str]], *, after: int = 0) -> None:
-        self._rows.set_all(_KeyedRows(batch, rows, after))
+        indexes = range(after + 1, after + 1 + len(rows))
+        self._rows.set_all(_KeyedRows(batch, indexes, lambda index: rows[index - indexes.start]))
         if rows and self.changes is not None and batch in self.replicated:
             self.changes.lists.add(batch)
 
@@ -158,6 +162,14 @@ class TaskStore:
         self._results[task_key(batch, index)] = result
         self._result_bounds[batch] = max(index, self._result_bounds.get(batch, 0))
         self._note_result(batch, index)
+
+    def set_results(self, batch: str, results: Mapping[int, TaskResult]) -> None:
+        """Like `set_result` for each, without copying them."""
+        indexes = array("I", sorted(results))
+        self._results.set_all(_KeyedRows(batch, indexes, results.__getitem__))
+        self._result_bounds[batch] = max([*indexes[-1:], self._result_bounds.get(batch, 0)])
+        for index in indexes:
+            self._note_result(batch, index)
 
     def provisional(self, batch: str, index: int) -> ProvisionalResult | None:
         return self._provisional.get(task_key(batch, index))
@@ -249,6 +261,9 @@ class StoredResults:
     def set(self, index: int, result: TaskResult) -> None:
         self._store.set_result(self._batch, index, result)
 
+    def set_all(self, results: Mapping[int, TaskResult]) -> None:
+        self._store.set_results(self._batch, results)
+
     def name(self, index: int) -> str:
         record = self._store.own_record(self._batch, self._submitted_s)
         row = self._store.row(self._batch, index)
@@ -296,21 +311,23 @@ class _ResultsView(Mapping[int, TaskResult]):
         return (result for _, result in self.items())
 
 
-class _KeyedRows(Mapping[str, list[str]]):
-    """The rows of a batch that follow its first `after`, by their keys."""
+class _KeyedRows(Mapping[str, _T]):
+    """A batch's rows by their keys. `indexes` ascend, and `row` takes one of them."""
 
-    def __init__(self, batch: str, rows: Sequence[list[str]], after: int) -> None:
+    def __init__(self, batch: str, indexes: Sequence[int], row: Callable[[int], _T]) -> None:
         self._batch = batch
-        self._rows = rows
-        self._indexes = range(after + 1, after + 1 + len(rows))
+        self._indexes = indexes
+        self._row = row
 
-    def __getitem__(self, key: str) -> list[str]:
-        if key.partition(_SEPARATOR)[0] != self._batch or task_index(key) not in self._indexes:
-            raise KeyError(key)
-        return self._rows[task_index(key) - self._indexes.start]
+    def __getitem__(self, key: str) -> _T:
+        if key.partition(_SEPARATOR)[0] == self._batch:
+            position = bisect_left(self._indexes, index := task_index(key))
+            if index in self._indexes[position : position + 1]:
+                return self._row(index)
+        raise KeyError(key)
 
     def __iter__(self) -> Iterator[str]:
         return (task_key(self._batch, index) for index in self._indexes)
 
     def __len__(self) -> int:
-        return len(self._rows)
+        return len(self._indexes)
