@@ -110,9 +110,10 @@ def await_true(
 def children_of(pid: int, word: bytes = b"") -> list[int]:
     """Returns the child PIDs whose command line contains `word`; empty if `pid` has exited."""
     found: list[int] = []
-    for task in Path(f"/proc/{pid}/task").glob("*"):
-        with suppress(OSError):
-            found += map(int, (task / "children").read_text().split())
+    with suppress(OSError):
+        for task in Path(f"/proc/{pid}/task").iterdir():
+            with suppress(OSError):
+                found += map(int, (task / "children").read_text().split())
     return [child for child in found if word in read_cmdline(child)]
 
 
