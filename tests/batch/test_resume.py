@@ -59,6 +59,27 @@ def scores(batch):
     return batch.cursor.scores
 
 
+def test_resume_repeats_only_the_lost_answers_of_free_successes():
+    batch = new_batch(4)
+    exits = (SOLVED, billed(SOLVED), WRONG, SOLVED)
+    run(batch, *(replace(exited, pid=pid) for pid, exited in enumerate(exits, 1)))
+    lost_pids = frozenset({1, 2, 3})
+    batch = resumed(batch, lost_pids=lost_pids)
+    assert run(batch, replace(SOLVED, pid=5)) == [1]
+    assert history(batch, 1) == [(0, "interrupted"), (0, "solved")]
+    assert scores(batch).extra_tries == 0
+    assert not planned(batch, "resume", lost_pids=lost_pids).has_work
+
+
+def test_lost_answer_of_an_escalation_runs_again_on_its_step():
+    batch = new_batch(1, escalate=STEPS)
+    run(batch, replace(WRONG, pid=1), replace(SOLVED, pid=2))
+    batch = resumed(batch, lost_pids=frozenset({1, 2}))
+    run(batch, replace(SOLVED, pid=3))
+    assert history(batch, 1) == [(0, "unsolved"), (1, "interrupted"), (1, "solved")]
+    assert scores(batch).extra_tries == 0
+
+
 def test_resume_gives_no_second_try_and_retry_counts_it_apart():
     batch = new_batch(3)
     run(batch, WRONG, LOST, SOLVED)

@@ -248,6 +248,7 @@ EDITS = {
     ),
     "no signature": sql("DELETE FROM result_statement"),
     "answer": log_of(1, content=lambda log: log.replace(b"answer 1", b"answer 2")),
+    "shorter answer": log_of(1, content=lambda log: log[:-2]),
     "longer answer": log_of(1, content=lambda log: log + b"\1\0\0\0\1!"),
     "answer of a silent job": log_of(5, content=lambda log: b"\1\0\0\0\1!" + log),
     "added call": log_of(2, "calls", content=lambda log: log + log),
@@ -305,13 +306,13 @@ def test_run_that_is_killed_while_it_exports_keeps_its_score(original, tmp_path,
     assert audit_folder(copy).violation
 
 
-@pytest.mark.parametrize("name", ["verdict", "hidden answer", "last pid"])
+@pytest.mark.parametrize("name", ["verdict", "hidden answer", "last pid", "shorter answer"])
 def test_resume_refuses_a_changed_result(original, tmp_path, name):
     copy = Path(shutil.copytree(original / "killed", tmp_path / "copy"))
     EDITS[name](copy)
     done = maxwell("resume", f"--run={copy}", cwd=original)
     assert done.code == 2
-    assert "node/node.db" in done.err
+    assert ("node/logs" if name == "shorter answer" else "node/node.db") in done.err
     assert audit_folder(copy).violation
 
 

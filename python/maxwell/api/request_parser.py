@@ -50,7 +50,9 @@ class RequestParser:
         """By writer and sequence, oldest first."""
         self._kept_bytes = 0
 
-    def value(self, record: Record, base: bytes | bytearray, request: bytearray, history_start: int) -> object:
+    def value(
+        self, record: Record, base: bytes | bytearray, request: bytearray, history_start: int
+    ) -> object:
         """Parses the request of a record, whose base is the request `base`."""
         earlier = self._kept.get((record.writer, record.base), _NO_HISTORY)
         if record.replaces_base:

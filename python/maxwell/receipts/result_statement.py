@@ -6,6 +6,7 @@ of the `SMALL_TABLES` are few and change often, so the statement has a digest of
 
 from __future__ import annotations
 
+import struct
 from hashlib import sha256
 from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
 
@@ -46,7 +47,6 @@ EXEMPT_TABLES: Final = {
 LOGS: Final = "logs"
 """The name under which the journal has the logs of a process whose exit is unchanged."""
 DIGEST_BYTES: Final = 20
-EMPTY_LOG: Final = sha256().digest()[:DIGEST_BYTES]
 _READ_BYTES: Final = 1 << 16
 
 
@@ -121,30 +121,45 @@ def set_digest(row_digests: Iterable[bytes]) -> bytes:
     return sha256(b"".join(sorted(row_digests))).digest()
 
 
+class LogDigest(NamedTuple):
+    """Identifies a log. Its size tells a log that was cut short from one that was changed."""
+
+    digest: bytes
+    size_bytes: int
+
+
+NO_LOG: Final = LogDigest(sha256().digest()[:DIGEST_BYTES], 0)
+_LOG_DIGEST: Final = struct.Struct(f">{DIGEST_BYTES}sI")
+_NO_LOGS: Final = 3 * _LOG_DIGEST.pack(*NO_LOG)
+
+
 class LogDigests(NamedTuple):
     """The `log_digest` of each log of a process."""
 
-    output: bytes
-    transcript: bytes
-    calls: bytes
-    calls_bytes: int
+    output: LogDigest
+    transcript: LogDigest
+    calls: LogDigest
+    is_flushed: bool = True
+    """If not, it has only output, which a power failure may lose or cut short."""
+
+    @property
+    def logs(self) -> tuple[LogDigest, LogDigest, LogDigest]:
+        return self.output, self.transcript, self.calls
 
     def encoded(self) -> bytes:
         """Returns the digest for the journal."""
-        if self.transcript == self.calls == EMPTY_LOG:
-            return self.output
-        return self.output + self.transcript + self.calls + self.calls_bytes.to_bytes(4, "big")
+        logs = self.logs if self.is_flushed else [self.output]
+        return b"".join(_LOG_DIGEST.pack(*log) for log in logs)
 
     @classmethod
     def decode(cls, data: bytes) -> LogDigests:
-        output, transcript, calls, size = (
-            data[start : start + DIGEST_BYTES] for start in range(0, 4 * DIGEST_BYTES, DIGEST_BYTES)
-        )
-        return cls(output, transcript or EMPTY_LOG, calls or EMPTY_LOG, int.from_bytes(size, "big"))
+        whole = data[: len(_NO_LOGS)] + _NO_LOGS[len(data) :]
+        output, transcript, calls = (LogDigest(*one) for one in _LOG_DIGEST.iter_unpack(whole))
+        return cls(output, transcript, calls, is_flushed=len(data) > _LOG_DIGEST.size)
 
 
-def log_digest(segments: Iterable[BinaryIO], bytes_max: int = 1 << 31) -> tuple[bytes, int]:
-    """Hashes the beginning of a log, and closes its segments. Returns the digest and the size."""
+def log_digest(segments: Iterable[BinaryIO], bytes_max: int = 1 << 31) -> LogDigest:
+    """Hashes the beginning of a log, and closes its segments."""
     hashes, left = sha256(), bytes_max
     for segment in segments:
         digest, size = sha256(), 0
@@ -155,4 +170,4 @@ def log_digest(segments: Iterable[BinaryIO], bytes_max: int = 1 << 31) -> tuple[
         left -= size
         if size:
             hashes.update(digest.digest())
-    return hashes.digest()[:DIGEST_BYTES], bytes_max - left
+    return LogDigest(hashes.digest()[:DIGEST_BYTES], bytes_max - left)

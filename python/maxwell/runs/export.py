@@ -153,7 +153,8 @@ def write_export(
         )
         if lost_pids:
             attempts = (task.result.deciding_attempt for task in source.tasks())
-            count = sum(one.latest_pid in lost_pids for one in attempts if one is not None)
+            scored = (one for one in attempts if one and one.verdict != "interrupted")
+            count = sum(one.latest_pid in lost_pids for one in scored)
             status = replace(status, lost_outputs=count)
         staged.write(STATUS_FILE, msgspec.json.encode(status) + b"\n")
         if signer is not None:

@@ -35,8 +35,8 @@ class RunStatus(msgspec.Struct, frozen=True, kw_only=True, tag_field="schema", t
         sizes: the bytes of each other file, which reveal a truncated or mixed copy.
         withheld: what a shared copy lacks; None in a run's own directory.
         is_finished: False in a shared copy of a killed run.
-        lost_outputs: the tasks whose deciding attempt has lost a log or its record since they were
-            signed.
+        lost_outputs: the scored tasks whose deciding attempt has lost a log or its record since
+            they were signed.
     """
 
     process: Process

@@ -11,6 +11,7 @@ import msgspec
 
 from maxwell.api.call_log import CALLS_STREAM
 from maxwell.api.log_files import ATTACHED_BYTES_MAX
+from maxwell.api.log_packs import PACKED_BYTES_MAX
 from maxwell.api.state_dir import DATABASE_FILE, LOGS_DIR
 from maxwell.api.transcript_log import TRANSCRIPTS_STREAM
 from maxwell.audit.signed_files import ChangedFile
@@ -21,15 +22,16 @@ from maxwell.receipts.key import run_signer
 from maxwell.receipts.receipt import HASH_BYTES
 from maxwell.receipts.result_statement import (
     DIGEST_BYTES,
-    EMPTY_LOG,
     EXITS_TABLE,
     HISTORY_TABLE,
     JOURNAL_TABLE,
     LARGE_TABLES,
     LOGS,
+    NO_LOG,
     SMALL_TABLES,
     STATEMENT_TABLE,
     Changes,
+    LogDigest,
     LogDigests,
     ResultStatement,
     extend_chain,
@@ -79,14 +81,23 @@ class SignedResults(NamedTuple):
 def require_signed_results(files: RunFiles) -> None:
     """Checks a run with the user's own key, unless the user has no lasting one.
 
-    A whole log may be gone, as after a power failure, and so may the record of an exit, as after a
-    full disk. Neither changes a verdict or a bill, and the next export signs the answer as lost.
+    A log may be gone, as after a power failure, and so may the record of an exit, as after a full
+    disk. Neither changes a verdict or a bill. If all else is as signed, this deletes the logs
+    that were not flushed and are cut short. They cannot be verified, and their jobs run again.
 
     Raises:
         BadReceipt: see `check_results`.
+        OSError: such a log cannot be deleted.
     """
     signer, warning = run_signer()
-    if warning is None:
+    if warning is not None:
+        return
+    cut_files: list[str] = []
+    check_results(files, signer.public_key, may_lack_logs=True, cut_files=cut_files)
+    if cut_files:
+        for name in cut_files:
+            (files.path / name).unlink()
+        # A pack may have a copy, which the file has hidden.
         check_results(files, signer.public_key, may_lack_logs=True)
 
 
@@ -98,9 +109,15 @@ def has_signed_results(files: RunFiles) -> bool:
 
 
 def check_results(
-    files: RunFiles, public_key: bytes, *, may_lack_logs: bool = False
+    files: RunFiles,
+    public_key: bytes,
+    *,
+    may_lack_logs: bool = False,
+    cut_files: list[str] | None = None,
 ) -> SignedResults:
     """Verifies the tasks, settings, results, exits and logs, in constant memory.
+
+    With `cut_files`, an unflushed log that is cut short counts as lost, and its file is added.
 
     Raises:
         BadReceipt: for the first that was changed, added or removed.
@@ -123,7 +140,7 @@ def check_results(
             lost = _check_exits(files, database, signed)
             if lost and not may_lack_logs:
                 raise ChangedFile.at(_ARCHIVE_PATH, "lacks the record of an exit that was signed")
-            for pid, name in _missing_logs(files, statement, signed):
+            for pid, name in _missing_logs(files, statement, signed, cut_files):
                 if not may_lack_logs:
                     raise ChangedFile.at(name, "is missing")
                 lost.add(pid)
@@ -251,25 +268,37 @@ def _archived(files: RunFiles) -> Iterator[tuple[int, object, bytes]]:
 
 
 def _missing_logs(
-    files: RunFiles, statement: ResultStatement, signed: sqlite3.Connection
+    files: RunFiles,
+    statement: ResultStatement,
+    signed: sqlite3.Connection,
+    cut_files: list[str] | None,
 ) -> Iterator[tuple[int, str]]:
     """Yields the process and the path of each log that is gone. All others must be as signed."""
     folders = ("", TRANSCRIPTS_STREAM, CALLS_STREAM)
     used = {folder for folder in folders if files.names(_log_folder(folder))}
     for pid, encoded in _signed_digests(signed, LOGS):
         digests = LogDigests.decode(encoded)
-        for folder, expected in zip(folders, digests, strict=False):
-            name, found = log_name(pid, folder), EMPTY_LOG
+        for folder, expected in zip(folders, digests.logs, strict=True):
+            name, found = log_name(pid, folder), NO_LOG
             if folder in used:
                 segments = (file for _, file in log_segments(files, name, ATTACHED_BYTES_MAX))
                 if statement.has_late_calls and folder == CALLS_STREAM:
-                    found, _ = log_digest(segments, digests.calls_bytes)
+                    found = log_digest(segments, expected.size_bytes)
                 else:
-                    found, _ = log_digest(segments)
-            if found not in (expected, EMPTY_LOG):
+                    found = log_digest(segments)
+            if found == expected:
+                continue
+            if cut_files is not None and not digests.is_flushed and _is_cut(files, name, expected):
+                cut_files.append(name)
+            elif found != NO_LOG:
                 raise ChangedFile.at(name, "has changed since it was signed")
-            if found != expected:
-                yield pid, name
+            yield pid, name
+
+
+def _is_cut(files: RunFiles, name: str, expected: LogDigest) -> bool:
+    """Returns whether a small log lacks its end. A file system may show zeros in its place."""
+    log = files.read(name, PACKED_BYTES_MAX)
+    return log is not None and len(log.rstrip(b"\0")) < expected.size_bytes
 
 
 def _log_folder(name: str) -> str:

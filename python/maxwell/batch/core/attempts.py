@@ -31,6 +31,8 @@ from maxwell.records.model_bill import total
 from maxwell.records.task_results import PIDS_MAX, TaskAttempt
 
 if TYPE_CHECKING:
+    from collections.abc import Container
+
     from maxwell.api.models import Process
     from maxwell.batch.core.template import BatchTemplate
     from maxwell.records.exit_causes import Cause
@@ -42,6 +44,7 @@ WORK_GONE: Final = "restore_failed"
 _UNDELIVERED: Final = frozenset({"results_missing", "node_lost"})
 _INTERRUPTS: Final = frozenset({"kill_requested", "node_shutdown"})
 _WITHDRAWN: Final = Judgement("interrupted", "judge_failed", "the new judge has yet to judge it")
+_LOST: Final = Judgement("interrupted", "output_lost", "its output is gone")
 
 
 def after_job(
@@ -240,6 +243,17 @@ def given_up(result: TaskResult, attempt: TaskAttempt, loss: str) -> TaskResult:
     if work.replaced:
         attempt = _with_judgement(attempt, Judgement("interrupted", WORK_GONE, loss))
     return with_attempt(result, replace(attempt, work=replace(work, is_abandoned=True)))
+
+
+def without_lost_answer(result: TaskResult, lost_pids: Container[int]) -> TaskResult:
+    """Takes back a success without a judge whose output is gone, unless it was paid for.
+
+    Any other verdict stands. Otherwise, deleting a log would buy another try.
+    """
+    attempt = result.solution
+    if attempt is None or attempt.pid not in lost_pids or attempt.calls:
+        return result
+    return with_attempt(result, replace(_with_judgement(attempt, _LOST), work=None))
 
 
 def with_attempt(result: TaskResult, attempt: TaskAttempt) -> TaskResult:

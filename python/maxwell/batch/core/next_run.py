@@ -10,7 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.batch.core.agenda import Agenda
-from maxwell.batch.core.attempts import for_new_judge, with_attempt, withdrawn
+from maxwell.batch.core.attempts import for_new_judge, with_attempt, withdrawn, without_lost_answer
 from maxwell.batch.core.cursor import OMITTED, cancelled
 from maxwell.batch.core.follow_ups import without_interruptions
 from maxwell.batch.core.judge_checks import NewJudgeCheck
@@ -52,6 +52,7 @@ class RunRequest(msgspec.Struct, frozen=True):
         pick: the new goal of `--pick`; `none` to run every row, and None to keep the batch's.
         pick_margin: the new margin. By default, it stays unless the goal changes.
         adds_rows: whether the list has grown.
+        lost_pids: the processes whose output is gone. See `without_lost_answer`.
     """
 
     command: Command = "retry"
@@ -63,6 +64,7 @@ class RunRequest(msgspec.Struct, frozen=True):
     pick: Goal | Literal["none"] | None = None
     pick_margin: float | None = None
     adds_rows: bool = False
+    lost_pids: frozenset[int] = frozenset()
 
 
 def _next_pick(kept: Pick | None, request: RunRequest) -> Pick | None:
@@ -314,6 +316,8 @@ class NextRun:
             if result.judged_next is not None:
                 result = _with_extra_try(result) if gets_try else result
                 return replace(without_interruptions(result), outcome="queued")
+        if request.lost_pids and not self._config.judge:
+            result = without_lost_answer(result, request.lost_pids)
         if index in self._renewed:
             result = replace(result, first_extra=result.next_attempt)  # See `for_pick`.
         return continued(self._config, result, request.command)

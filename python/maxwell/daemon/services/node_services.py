@@ -13,7 +13,7 @@ from maxwell.api.state_dir import LATE_USAGE_DIR
 from maxwell.daemon.replication.service import LedgerService
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.services.accounts import AccountManager
-from maxwell.daemon.services.batches.attempt_logs import find_kept_attempt
+from maxwell.daemon.services.batches.attempt_logs import find_kept_attempt, find_lost_pids
 from maxwell.daemon.services.batches.machine_room import MachineReadings, MachineRoom
 from maxwell.daemon.services.batches.service import BatchServices
 from maxwell.daemon.services.boot_recovery import BootRecovery
@@ -135,6 +135,7 @@ class NodeServices:
             publish=channel.put,
             publish_job=events.publish,
             find_kept=partial(find_kept_attempt, self.exited, journal),
+            find_lost=partial(find_lost_pids, self.exited, journal),
             kill=kill,
             machine=machine,
         )

@@ -14,7 +14,8 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api.call_log import CALLS_STREAM
-from maxwell.api.log_files import log_path, open_segments
+from maxwell.api.log_files import log_path, open_segments, rotated_path
+from maxwell.api.log_packs import PACKED_BYTES_MAX
 from maxwell.api.state_dir import LATE_USAGE_DIR, LOGS_DIR
 from maxwell.api.transcript_log import TRANSCRIPTS_STREAM
 from maxwell.daemon.storage.exit_archive import ARCHIVE_FILE, DAMAGE_CODES, ExitArchive
@@ -22,15 +23,16 @@ from maxwell.daemon.storage.exit_compression import expand_record
 from maxwell.errors import ConfigError
 from maxwell.gateway.shared.usage_files import usage_files
 from maxwell.receipts.result_statement import (
-    EMPTY_LOG,
     EXITS_TABLE,
     HISTORY_TABLE,
     JOURNAL_TABLE,
     LARGE_TABLES,
     LOGS,
+    NO_LOG,
     SMALL_TABLES,
     STATEMENT_TABLE,
     Changes,
+    LogDigest,
     LogDigests,
     ResultStatement,
     extend_chain,
@@ -41,12 +43,14 @@ from maxwell.receipts.result_statement import (
 )
 from maxwell.records.run_directory import HISTORY_FILE
 from maxwell.records.run_files import RunFiles
+from maxwell.util.durability import sync_path
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
     from pathlib import Path
 
+    from maxwell.api.models import Process
     from maxwell.daemon.storage.database import Store, Table
     from maxwell.daemon.storage.process_status_views import ExitedProcess
     from maxwell.daemon.storage.redo_log import RedoLog
@@ -164,13 +168,13 @@ class ResultSigner:
         exits = dict(staged[EXITS_TABLE].staged()) if EXITS_TABLE in staged else {}
         yield from _entries(EXITS_TABLE, (self._exit_of(database, *row) for row in exits.items()))
         pids = (pid for pid in self._extended if ("processes", pid) not in self._small)
-        yield from _entries(LOGS, map(self._logs_of, pids))
+        yield from _entries(LOGS, ((pid, self._flushed_logs(pid)) for pid in pids))
 
     def _exit_of(
         self, database: sqlite3.Connection, pid: int, exited: ExitedProcess
     ) -> tuple[int, bytes]:
         # Until an exit has its time, the process's logs may be incomplete.
-        logs = self._logs_of(pid)[1] if exited.exited_ns else b""
+        logs = self._flushed_logs(pid, exited.process) if exited.exited_ns else b""
         return pid, _stored_digest(database, EXITS_TABLE, pid) + logs
 
     def _earlier_changes(self, database: sqlite3.Connection) -> Iterator[Changes]:
@@ -184,11 +188,34 @@ class ResultSigner:
         for _, boot in self._store.rows("life"):
             pids = range(1, msgspec.json.decode(boot).get("last_pid", 0) + 1)
             exited = (pid for pid in pids if ("processes", pid) not in self._small)
-            yield from _entries(LOGS, map(self._logs_of, exited))
+            yield from _entries(LOGS, ((pid, self._logs_of(pid).encoded()) for pid in exited))
 
-    def _logs_of(self, pid: int) -> tuple[int, bytes]:
+    def _logs_of(self, pid: int) -> LogDigests:
         output, transcript, calls = (_digest(log_path(one, pid)) for one in self._log_directories)
-        return pid, LogDigests(output[0], transcript[0], *calls).encoded()
+        return LogDigests(output, transcript, calls)
+
+    def _flushed_logs(self, pid: int, process: Process | None = None) -> bytes:
+        """Returns the digest of a process's logs, and flushes them unless it can run again."""
+        digests = self._logs_of(pid)
+        if process is not None and _is_cheap_to_repeat(process, digests):
+            return digests._replace(is_flushed=False).encoded()
+        for directory, digest in zip(self._log_directories, digests.logs, strict=True):
+            if digest.size_bytes:
+                log = log_path(directory, pid)
+                for path in (rotated_path(log), log, directory):
+                    with suppress(OSError):
+                        sync_path(path)
+        return digests.encoded()
+
+
+def _is_cheap_to_repeat(process: Process, logs: LogDigests) -> bool:
+    """Flushing each log of such jobs could take longer than the jobs, so that waits for a pack.
+
+    If a power failure comes first, a resume runs them again; see `without_lost_answer`.
+    """
+    is_plain_success = process.cause == "exited" and process.exit_code == 0 and not process.judging
+    has_only_output = logs.transcript == logs.calls == NO_LOG
+    return is_plain_success and has_only_output and logs.output.size_bytes <= PACKED_BYTES_MAX
 
 
 def _archived_digests(path: Path) -> Iterator[tuple[int, bytes]]:
@@ -205,11 +232,11 @@ def _archived_digests(path: Path) -> Iterator[tuple[int, bytes]]:
             raise
 
 
-def _digest(log: Path) -> tuple[bytes, int]:
+def _digest(log: Path) -> LogDigest:
     try:
         return log_digest(open_segments(log))
     except OSError:  # The commit must go on, and no reader can see this log either.
-        return EMPTY_LOG, 0
+        return NO_LOG
 
 
 def _entries(table: str, digests: Iterable[tuple[Any, bytes]]) -> Iterator[Changes]:

@@ -1,4 +1,4 @@
-"""Finds the logs of an attempt that ran on this node, for a job that runs only its judge."""
+"""Finds the logs of the attempts that ran on this node, for the next run of their batch."""
 
 from __future__ import annotations
 
@@ -41,3 +41,16 @@ def find_kept_attempt(
         if record is not None and pid == attempt.pid and not log_bytes:
             return kept
     return None
+
+
+def find_lost_pids(exited: ExitHistory, journal: DaemonJournal) -> frozenset[int]:
+    """Returns a run's latest processes whose output is gone, as after a power failure.
+
+    Older logs are on disk. Any other node may lack logs because it was restored from a backup.
+    """
+    if journal.batch_run is None:
+        return frozenset()
+    recent = exited.recent.items()
+    return frozenset(
+        pid for pid, one in recent if one.total.stdout_bytes and not journal.logs.disk_bytes(pid)
+    )

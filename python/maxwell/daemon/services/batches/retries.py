@@ -29,7 +29,7 @@ from maxwell.observe.batch_advice import continue_command, total_option
 from maxwell.units import format_count
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from maxwell.api.models import BatchProgress, Process
     from maxwell.batch.core.cursor import BatchCursor
@@ -44,9 +44,15 @@ if TYPE_CHECKING:
 class RetryChecks:
     """Plans a finished batch's next run, unless that would change what the batch is."""
 
-    def __init__(self, finished: Mapping[str, Process], tasks: TaskStore) -> None:
+    def __init__(
+        self,
+        finished: Mapping[str, Process],
+        tasks: TaskStore,
+        find_lost: Callable[[], frozenset[int]],
+    ) -> None:
         self._finished = finished
         self._tasks = tasks
+        self._find_lost = find_lost
 
     def continuable(self, batch: Process, *, retries_all: bool) -> BatchRecord:
         """Returns the record of a batch that can run again, or raises a `MaxwellError`.
@@ -133,6 +139,7 @@ class RetryChecks:
             pick=cast('Goal | Literal["none"] | None', request.pick),
             pick_margin=request.pick_margin,
             adds_rows=config.count > record.count,
+            lost_pids=self._find_lost() if record.tasks else frozenset(),
         )
         results = StoredResults(self._tasks, config.name, record.submitted_s)
         vary = record.tasks.vary if record.tasks else None

@@ -43,6 +43,7 @@ class BatchServices:
         publish: sends a batch's lifecycle event to the API process.
         publish_job: does the same for one of its jobs.
         find_kept: see `find_kept_attempt`. Without it, no attempt has any output left.
+        find_lost: see `find_lost_pids`.
         kill: terminates a process and prevents its restart.
         machine: limits the starts to its memory and cores; None if jobs use neither.
 
@@ -70,6 +71,7 @@ class BatchServices:
         publish: Callable[[ProcessChanged], object],
         publish_job: Callable[[api.What, ProcessEntry], None],
         find_kept: Callable[[str, TaskAttempt], KeptAttempt | None] = lambda _name, _attempt: None,
+        find_lost: Callable[[], frozenset[int]] = frozenset,
         kill: Callable[[ProcessEntry, ExitStatus], None],
         machine: MachineRoom | None = None,
     ) -> None:
@@ -82,7 +84,7 @@ class BatchServices:
         engine.batch_weights.held = registry.active
         self.archive: Final = archive
         self.queries: Final = BatchQueries(registry.active, archive.statuses, tasks)
-        self.retries: Final = RetryChecks(archive.statuses, tasks)
+        self.retries: Final = RetryChecks(archive.statuses, tasks, find_lost)
         self.control: Final = BatchControl(engine, persistent, registry, kill)
         self.gate: Final = BatchGate(engine, persistent, registry)
         self.pacing: Final = ProviderPacing(engine)
