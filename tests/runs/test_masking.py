@@ -176,6 +176,12 @@ def test_parts_and_tokens_of_a_reply_are_masked_as_one_text():
     assert masker_of("correct-horse").body(reply) == {"parts": parts, "logprobs": None}
 
 
+def test_password_of_a_url_is_also_a_secret_as_a_program_decodes_it():
+    process = {"env": {"DATABASE_URL": "postgres://me:p%40ss%2Fw0rd@db/x"}}
+    masker = Masker(with_process(PrivateTerms(), process, {}))
+    assert masker.text("p%40ss%2Fw0rd, p@ss/w0rd") == "***, ***"
+
+
 def test_credentials_inside_a_value_or_an_option_are_secrets_by_themselves():
     process = {
         "env": {"DATABASE_URL": "postgres://me:url-password@db/x"},

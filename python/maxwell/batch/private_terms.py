@@ -6,6 +6,7 @@ import os
 import re
 import secrets
 from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import unquote
 
 from msgspec.structs import replace
 
@@ -93,7 +94,8 @@ def _parts(value: str) -> Iterator[str]:
     """Yields a value, and the credentials in it, which a program may print by themselves."""
     yield value
     yield from SECRET_FORMS.findall(value)
-    yield from map("".join, _PASSWORD.findall(value))
+    for password in map("".join, _PASSWORD.findall(value)):
+        yield from (password, unquote(password))
     yield from _KEY_LINE.findall(value)
 
 
