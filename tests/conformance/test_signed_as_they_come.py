@@ -288,6 +288,12 @@ def test_records_that_only_the_database_has_are_audited(unexported):
     assert audit_folder(unexported) == whole
 
 
+def test_energy_of_a_killed_run_includes_the_calls_of_its_active_tasks(original):
+    with SavedRun(original / "killed") as run:
+        status = run.status.process
+    assert status.used_uj >= sum(model.energy_uj for model in status.models) > 0
+
+
 def test_audit_says_that_a_run_is_unfinished(original):
     text = " ".join(maxwell("audit", "killed", cwd=original).out.decode().split())
     assert "the run is unfinished" in text

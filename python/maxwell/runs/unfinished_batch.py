@@ -68,8 +68,9 @@ def unfinished_batch(
         for number, value in database.rows("SELECT key, value FROM batches"):
             if (template := _decode(value, BatchTemplate)).config.name == name:
                 cursor = _cursor(database, int(number))
-                bill = Bill((*_active_calls(database, name, redo), *cursor.models))
-                cursor.models = tuple(bill.models())
+                active = list(_active_calls(database, name, redo))
+                cursor.models = tuple(Bill((*active, *cursor.models)).models())
+                cursor.used_uj += sum(model.energy_uj for model in active)
                 return UnfinishedBatch(_status(number, template, cursor, last_exit_s()), cursor)
     except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
         raise database.error(error) from error
