@@ -24,6 +24,7 @@ DELETIONS = [
     "mv run moved",
 ]
 """Each removes the database and the logs in one step, because the job is killed at once."""
+MOVE = 'until grep -qs "answer 4" run/node/logs/*.log; do sleep 0.1; done; mv run moved'
 
 
 @pytest.mark.parametrize("deletion", DELETIONS)
@@ -34,7 +35,7 @@ def test_batch_stops_and_can_continue_without_paying_twice(tmp_path, deletion):
     judge = "--judge=expr {task} % 3"
     done = maxwell("run", *options, judge, "--", "sh", "agent.sh", "{task}", cwd=tmp_path)
     assert done.code == 2
-    assert "was deleted while the run was active" in done.err
+    assert "was deleted or moved while the run was active" in done.err
     assert (tmp_path / "ran").read_text().split() == ["1", "2", "3", "4"]
     assert (tmp_path / "run/.gitignore").exists()
     assert (tmp_path / "run/node/private.json").exists()
@@ -48,3 +49,15 @@ def test_batch_stops_and_can_continue_without_paying_twice(tmp_path, deletion):
     assert (tmp_path / "ran").read_text().split()[4:] == [str(n) for n in range(4, COUNT + 1)]
     with SavedRun(tmp_path / "run") as run:
         assert run.status.process.batch.score_counts["solved"] == 8
+
+
+def test_moved_directory_is_a_whole_run(tmp_path):
+    (tmp_path / "agent.sh").write_text(AGENT.format(deletion=MOVE))
+    (tmp_path / "tasks.txt").write_text("1\n2\n3\n4\n5\n")
+    options = ("--out=run", "--tasks=tasks.txt", "--parallel=1", "--judge=true")
+    done = maxwell("run", *options, "--", "sh", "agent.sh", "{task}", cwd=tmp_path)
+    assert done.code == 2
+    for command in ("audit moved", "resume --run=moved", "audit moved"):
+        done = maxwell(*command.split(), cwd=tmp_path)
+        assert done.code == 0, done.err
+    assert (tmp_path / "ran").read_text().split() == ["1", "2", "3", "4", "4", "5"]

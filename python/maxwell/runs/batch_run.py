@@ -419,7 +419,7 @@ class BatchRun:
     def _fail_as_deleted(self) -> NoReturn:
         """Completes the run around the database that its node has written again, if it has."""
         self._state.remove_runtime()
-        problem = f"{self._dir.node} was deleted while the run was active"
+        problem = f"{self._dir.node} was deleted or moved while the run was active"
         if not (self._dir.node / state_dir.DATABASE_FILE).exists():
             raise ConfigError(f"{problem}, with its results", code="MX1002", hint=_KEEP_JOBS_AWAY)
         for name, data in self._small_files.items():

@@ -5,9 +5,12 @@
 
 from __future__ import annotations
 
+import os
 import sqlite3
+import weakref
 from contextlib import closing, suppress
 from itertools import chain, islice
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -48,7 +51,6 @@ from maxwell.version import __version__
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
-    from pathlib import Path
 
     from maxwell.api.models import Process
     from maxwell.daemon.storage.database import Store, Table
@@ -75,7 +77,10 @@ class ResultSigner:
 
     def __init__(self, store: Store, signer: Signer, position: LogPosition) -> None:
         self._store, self._signer, self._position = store, signer, position
-        logs = store.path.with_name(LOGS_DIR)
+        # If the run is moved, the open database moves with its logs.
+        state_fd = os.open(store.path.parent, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+        weakref.finalize(self, os.close, state_fd)
+        logs = Path(f"/proc/self/fd/{state_fd}", LOGS_DIR)
         self._log_directories = (logs, logs / TRANSCRIPTS_STREAM, logs / CALLS_STREAM)
         for name in (STATEMENT_TABLE, JOURNAL_TABLE, EXITS_TABLE, *SMALL_TABLES, *LARGE_TABLES):
             store.create_table(name)
