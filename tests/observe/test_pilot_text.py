@@ -8,7 +8,7 @@ from batch.test_pick import MODELS, agent, drive, picking, report
 from batch.test_resume import ACCEPTED, REJECTED
 from maxwell.observe.batch_advice import ending_hint, next_step
 from maxwell.observe.batch_format import batch_summary
-from maxwell.observe.comparison_counts import Counts, kept_row
+from maxwell.observe.comparison_counts import Counts, Rows, kept_row
 from maxwell.observe.pick_summary import pick_summary
 from maxwell.observe.pilot_text import estimate_text, lifted_limit_notice
 from maxwell.runs.work import describe_idle
@@ -57,7 +57,7 @@ def test_estimate_counts_only_the_latest_judging():
         assert f"about {1 + cents}0.00 USD" in estimate_text(status(batch))
     assert batch.result(1).cost_microusd == status(batch).models[0].cost_microusd == 10 * CENT
     row = kept_row((), (), batch.result(1), steps=0)
-    assert Counts([row], 1, None).tallies[()].cost_microusd == 3 * CENT
+    assert Counts(Rows([row]), 1, None).tallies[()].cost_microusd == 3 * CENT
 
 
 def test_estimate_says_how_few_tasks_it_rests_on():
