@@ -92,7 +92,7 @@ class BatchRun:
         self._job_names: set[str] = set()
         """The node's jobs, if it serves sandboxes."""
         self._small_files: dict[str, bytes | None] = {}
-        """What the run needs besides its node's database, in case its directory is deleted."""
+        """The contents of `_SMALL_FILES`, to write again if the directory is deleted."""
         self.name: Final = self._file.name
 
     def is_running(self) -> bool:

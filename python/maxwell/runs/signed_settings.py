@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 SETTINGS_FILE: Final = f"{NODE_DIR}/settings.cbor"
 SIGNED_PATHS: Final = (FUNCTIONS_DIR, CORE_POWER_FILE)
-"""What a node executes or bills by, apart from its database."""
+"""The files with the code that a node runs, and the core power that it bills."""
 
 
 class RunSettings(msgspec.Struct, frozen=True, tag_field="schema", tag="maxwell.run-settings/1"):
