@@ -42,7 +42,7 @@ def pair(tmp_path_factory):
         a.client.ask(drain("a", on=True))
         await_true("a is draining", lambda: b.nodes()["a"].state == "draining")
         yield a, b
-        assert [log_of(node).count("joined the cluster") for node in (a, b)] == [1, 1]
+        assert [log_of(node).count("joined the cluster at") for node in (a, b)] == [1, 1]
 
 
 def log_of(node):

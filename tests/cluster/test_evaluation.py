@@ -115,7 +115,7 @@ def test_survivor_delivers_every_result_and_the_bill(tmp_path_factory, request, 
             machine.provider.release.set()
             machine.start(bundles)
     for machine in machines:
-        machine.await_log("joined the cluster")
+        machine.await_log("joined the cluster at")
 
     lines = [f"{task},Solve {task} [[hold={n >= 50:d}]]\n" for n, task in enumerate(TASKS)]
     (submitter.disk / "project/tasks.csv").write_text("id,prompt\n" + "".join(lines))
@@ -154,6 +154,6 @@ def test_survivor_delivers_every_result_and_the_bill(tmp_path_factory, request, 
     survivor.run(f"maxwell node rm {lost}")
     hosts.reconnect(lost, "engine")
     victim.start(bundles)
-    victim.await_log("joined the cluster")
+    victim.await_log("joined the cluster at")
     await_true("it has caught up", lambda: "NATS" not in survivor.run("maxwell node ls 2>&1"))
     assert f"solved t{first}" in victim.run(f"maxwell logs swe-{int(first) + 1}")

@@ -5,9 +5,12 @@ from contextlib import suppress
 
 import pytest
 
+from maxwell.api.models import Submission
+from maxwell.client import requests
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.jobs.queue_worker import QueueWorker
 from maxwell.cluster.node_api_models import membership
+from maxwell.errors import MaxwellError
 from simulation.scenario import simulated
 from simulation.world import ViolationError, World
 
@@ -71,3 +74,16 @@ def test_failed_loop_ends_the_api_process_although_another_ignores_a_cancellatio
     monkeypatch.setattr(QueueWorker, "run", swallow_cancellation)
     with pytest.raises(ViolationError, match="injected"):
         World().run(scenario)
+
+
+@pytest.mark.parametrize("options", [{"process": {"restart": "lost"}}, {"carry": True}])
+@simulated
+async def test_new_node_refuses_a_job_for_the_cluster_until_it_has_joined(world, options):
+    world.nats.stop()
+    a = world.add_node("a")
+    await a.start()
+    await asyncio.sleep(10)
+    process = {"module": "samples:hello.wasm", "args": ["job"], **options.get("process", {})}
+    submission = Submission(process=process, folder="/", carry="carry" in options)
+    with pytest.raises(MaxwellError, match="has not joined the cluster"):
+        await a.client.ask(requests.submit(submission))

@@ -398,6 +398,13 @@ class ClusterHandlers(LocalHandlers):
             raise outdated_peers_error(member.reconciler.membership.ring)
         if may_be_stored and not member.reconciler.has_name_conflict and await self._has_joined():
             raise cluster_timeout_error("the job was not submitted")
+        is_restarted = (submission.process or {}).get("restart", "never") != "never"
+        if may_be_stored and (submission.carry or is_restarted):  # It must outlive this node.
+            raise NodeError(
+                "the job was not submitted, because this node has not joined the cluster",
+                code="MX2030",
+                hint="`maxwell status` shows what it waits for; try again once it has joined",
+            )
         return await super().take(submission)
 
     async def _has_joined(self) -> bool:
