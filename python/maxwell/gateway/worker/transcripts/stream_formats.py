@@ -7,9 +7,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.gateway.worker.parsing.json_values import as_object, as_objects, as_text
+from maxwell.gateway.worker.parsing.json_values import as_object, as_objects, as_text, texts_of
 from maxwell.gateway.worker.transcripts.event_merge import (
+    Indexed,
     JsonText,
+    Text,
     append,
     child,
     indexed,
@@ -27,6 +29,8 @@ _CHAT_TEXTS: Final = frozenset(
 _PLAIN_TEXTS: Final = frozenset(
     {"content", "thinking", "response", "generation", "outputText", "completion", "text"}
 )
+_OPEN_DETAILS_MAX: Final = 16
+"""The latest entries of reasoning that a piece may continue. Hosts interleave two or three."""
 _CONVERSE_EVENTS: Final = frozenset(
     {"messageStart", "contentBlockStart", "contentBlockDelta", "contentBlockStop", "messageStop"}
 )
@@ -83,9 +87,57 @@ def _add_chat(reply: Json, event: Json) -> None:
             continue
         delta = as_object(part["delta"])
         message = choice.setdefault("message", {"role": "assistant", "content": None})
-        merge(message, without(delta, "tool_calls"), texts=_CHAT_TEXTS, extends=True)
-        for call in as_objects(delta.get("tool_calls")):
-            merge(_tool_call(message, call), without(call, "index"), texts=_CHAT_TEXTS)
+        _continue_chat_message(message, delta)
+
+
+def _continue_chat_message(message: Json, delta: Json) -> None:
+    fields = without(delta, "tool_calls")
+    if isinstance(delta.get("content"), list) or isinstance(message["content"], list):
+        _continue_chunks(message, "content", fields.pop("content", None))
+    if delta.get("reasoning_details"):
+        details = indexed(message, "reasoning_details")
+        for piece in as_objects(fields.pop("reasoning_details")):
+            merge(_reasoning_detail(details, piece), piece, texts=("text", "summary"))
+    merge(message, fields, texts=_CHAT_TEXTS, extends=True)
+    for call in as_objects(delta.get("tool_calls")):
+        merge(_tool_call(message, call), without(call, "index"), texts=_CHAT_TEXTS)
+
+
+def _continue_chunks(target: Json, key: str, added: object) -> None:
+    """Continues content that is a string in some events and a list in others, as Mistral's is."""
+    if not isinstance(earlier := target.get(key), list):
+        target[key] = _as_chunks(earlier.value() if isinstance(earlier, Text) else earlier)
+    chunks: list[Json] = target[key]
+    for chunk in _as_chunks(added):
+        kind = chunk.get("type")
+        if not (chunks and kind in ("text", "thinking") and chunks[-1].get("type") == kind):
+            chunks.append({})
+        if isinstance(chunk.get("thinking"), list):
+            _continue_chunks(chunks[-1], "thinking", chunk["thinking"])
+            merge(chunks[-1], without(chunk, "thinking"))
+        else:
+            merge(chunks[-1], chunk, texts=("text", "thinking"), extends=True)
+
+
+def _as_chunks(content: object) -> list[Json]:
+    if content and isinstance(content, str):
+        return [{"type": "text", "text": content}]
+    return as_objects(content)
+
+
+def _reasoning_detail(details: Indexed, piece: Json) -> Json:
+    """Returns the entry of OpenRouter's `reasoning_details` that a piece continues, or a new one.
+
+    Entries of different types can share an index, and an encrypted one arrives whole.
+    """
+    count, key = len(details.items), (piece.get("type"), piece.get("index"))
+    recent = map(details.at, reversed(range(count)[-_OPEN_DETAILS_MAX:]))
+    last = next((one for one in recent if (one.get("type"), one.get("index")) == key), None)
+    if last is None or "data" in piece:
+        return details.at(count)
+    has_other_id = piece.get("id") and last.get("id") not in (None, "", piece["id"])
+    follows_signature = last.get("signature") and piece.get("text")
+    return details.at(count) if has_other_id or follows_signature else last
 
 
 def _tool_call(message: Json, delta: Json) -> Json:
@@ -105,6 +157,8 @@ def _add_message(reply: Json, kind: str, event: Json) -> None:
     elif kind == "content_block_start":
         block = indexed(reply, "content").at(event.get("index"))
         merge(block, as_object(event.get("content_block")))
+        if block.get("type") == "fallback":  # Another model answers from here on.
+            merge(reply, texts_of(as_object(block.get("to")), "model"))
     elif kind == "content_block_delta":
         block = indexed(reply, "content").at(event.get("index"))
         if "partial_json" in delta:
