@@ -51,9 +51,9 @@ class UpstreamSettings(NamedTuple):
             return cls({}, [])
         from urllib.request import getproxies  # These are slow to import.
 
-        from maxwell.util.tls_context import SDK_AUTHORITY_VARIABLES
+        from maxwell.util.tls_context import sdk_authorities
 
-        paths = map(os.environ.get, ("SSL_CERT_FILE", "SSL_CERT_DIR", *SDK_AUTHORITY_VARIABLES))
+        paths = [*map(os.environ.get, ("SSL_CERT_FILE", "SSL_CERT_DIR")), *sdk_authorities()]
         return cls(getproxies(), sorted({os.path.abspath(path) for path in paths if path}))
 
     def url_for(self, target: Endpoint, scheme: str) -> str | None:
@@ -108,7 +108,9 @@ class UpstreamProxy:
                     self._open_socks_tunnel(server, target)
                 on_error.pop_all()
         except OSError as error:
-            raise UpstreamError(f"cannot be reached: {error}") from error
+            from maxwell.util.tls_context import describe_connection_error  # A slow import.
+
+            raise UpstreamError(f"cannot be reached: {describe_connection_error(error)}") from error
         except ValueError:  # The name or a credential is too long.
             raise UpstreamError("has an invalid URL") from None
         return server

@@ -14,7 +14,7 @@ from genai_prices import update_prices
 from maxwell.errors import ConfigError
 from maxwell.gateway.shared.price_list.storage import LIST_BYTES_MAX
 from maxwell.util.proxy_variables import find_proxy
-from maxwell.util.tls_context import provider_context
+from maxwell.util.tls_context import describe_connection_error, provider_context
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ def download(url: str) -> bytes:
         error.close()
         reason = f"the server answered with status {error.code}"
     except URLError as error:
-        reason = str(error.reason)
+        reason = describe_connection_error(error.reason)
     except (OSError, HTTPException, ValueError) as error:
         reason = str(error) or type(error).__name__
     raise ConfigError(

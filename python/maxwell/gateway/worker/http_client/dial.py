@@ -11,6 +11,7 @@ import aiohappyeyeballs
 
 from maxwell.gateway.worker.http_client.errors import NotSent
 from maxwell.gateway.worker.http_client.tls import TlsSession
+from maxwell.util.tls_context import describe_connection_error
 
 if TYPE_CHECKING:
     import ssl
@@ -85,7 +86,7 @@ class Dialer:
                     link.socket.close()
                     raise
         except (OSError, UnicodeError) as error:
-            reason = str(error) or "timed out"
+            reason = describe_connection_error(error) or "timed out"
             proxy = proxy or socks
             through = "" if proxy is None else f" through the proxy {proxy.host}:{proxy.port}"
             raise NotSent(f"cannot connect{through}: {reason}") from error
