@@ -7,15 +7,15 @@ DIRECTORY holds, at any depth, mini-swe-agent's `*.traj.json` files with their
     sierra-research/tau-bench  historical_trajectories/gpt-4o-airline.json
 
 Tasks are split into two halves by a hash of their name. Change the detector only on the evidence of
-the `tuning` half. Exits with 1 if more than 0.5 % of successful runs are flagged, or if fewer than
-95 % of spliced loops are caught within 12 repeated steps.
+the `tuning` half. Exits with 1 if a successful run would be stopped, if more than 0.5 % of them are
+flagged, or if fewer than 95 % of spliced loops are caught within 12 repeated steps.
 
 DIRECTORY may also hold a clone of sola-st/llm-agents-study (MIT licence; arXiv:2506.18824). Its 100
 runs of OpenHands and RepairAgent are scored separately, with the `held-out` half. They are logs, so
 each is rebuilt as one conversation of tool calls. Outcomes come from `rq1/*_iterations.csv`, which
 omits 20 runs.
 
-A run is `flagged` if it gets a warning, and `runaway` if `--on-loop stop` would end it. `saved`
+A run is `flagged` if it gets a warning, and `runaway` if it would be refused by default. `saved`
 counts the steps, one for each request, that would then not be sent. The replay never waits between
 steps, so it also stops loops that were too slow to be stopped when they were recorded.
 """
@@ -277,6 +277,8 @@ def score(
     for row in filter(totals.get, (*OUTCOMES.values(), "all recorded", "spliced", *KINDS)):
         cells = (column[row] for column in (totals, flagged, runaways, steps, saved))
         print(f"{row:16}{''.join(f'{cell:9}' for cell in cells)}")
+    if runaways["successful"]:
+        return False
     return flagged["successful"] <= 0.005 * totals["successful"] and (
         not splices or flagged["spliced"] >= 0.95 * totals["spliced"] > 0
     )

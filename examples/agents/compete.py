@@ -88,6 +88,7 @@ class Contest:
                 tasks=TASKS,
                 judge="grep -qxF -- {answer}",
                 parallel=PARALLEL,
+                on_loop="warn",  # Only the verdicts are to hold the looping batch back.
                 preload=True,
             )
             for name, agent in AGENTS.items()

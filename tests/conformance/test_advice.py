@@ -9,6 +9,7 @@ import sys
 
 import pytest
 
+from conformance import only
 from conformance.deployment import cli, deploy
 from conformance.job import Job
 from conformance.steps import chat, one_cent_call, prompt
@@ -105,7 +106,8 @@ def test_hints_of_why_and_of_a_refused_retry(daemon, shell, submit):
 
 def test_why_of_a_batch_and_top_name_the_running_jobs_that_loop(daemon, submit):
     _, *command = agent(*looping_calls())
-    name = submit("--count=2", "--parallel=2", "--", "sh", "-c", '"$@"; sleep 600', "sh", *command)
+    options = ("--count=2", "--parallel=2", "--on-loop=warn")
+    name = submit(*options, "--", "sh", "-c", '"$@"; sleep 600', "sh", *command)
     notice = f"possible loop in 2 running jobs, such as {name}-"
     try:
         await_true("why names the loops", lambda: notice in daemon.request("why", name))
@@ -176,8 +178,9 @@ def test_closing_advice_covers_every_refusal(shell):
     assert shell("run", *limit, *agent(LONG_PROMPT)).code == 0
 
 
-def test_cut_reply_is_reported_last_with_a_limit_that_suffices(mode, mode_name):
-    result = mode.run(Job([LONG_REPLY], spend_max="0.02USD")).verify("finished")
+def test_cut_reply_fails_the_job_and_names_a_limit_that_suffices(mode, mode_name):
+    result = mode.run(Job([LONG_REPLY], spend_max="0.02USD")).verify("bankrupt", "spend_max")
+    assert result.record["reason"] == "a reply was shortened to fit in --spend-max"
     is_local = mode_name in ("command", "fleet")
     text = result.summary if is_local else mode.home.cli("wait", result.run.name).err
     last = re.search(rf'warning: {CUT}[^`]*`[^`]*?([\d.]+USD)"?`$', text)
@@ -185,6 +188,13 @@ def test_cut_reply_is_reported_last_with_a_limit_that_suffices(mode, mode_name):
     assert CUT in mode.why(result.run).lower()
     again = mode.run(Job([LONG_REPLY], spend_max=last[1]))
     assert (again.billed("truncated"), CUT in again.summary) == (0, False)
+
+
+@only("command")
+def test_cut_reply_fails_a_job_whose_only_conversation_has_a_limit(mode):
+    job = Job([LONG_REPLY], spend_max="5USD", conversation_spend_max="0.02USD")
+    result = mode.run(job).verify("bankrupt", "spend_max")
+    assert "--conversation-spend-max" in result.record["reason"]
 
 
 def test_advice_omits_the_token_and_leaves_other_quotations_alone():

@@ -180,6 +180,17 @@ def test_limit_raised_through_another_node_moves_with_the_job(private_mode):
     assert await_paused(mode, run)["spend_max_microusd"] == 25_000
 
 
+@also_in_vm
+def test_job_whose_only_conversation_loops_fails_by_default(mode, mode_name):
+    restart = "always" if mode_name in DAEMON_MODES else None
+    result = mode.run(Job(looping_calls(), spend_max="1USD", restart=restart))
+    result.verify("bankrupt", "loop")
+    assert len(result.run.events("start")) == 1
+    assert [status for status, _ in groupby(result.statuses)] == [200, 400]
+    assert len(result.invoice.lines) < LOOP_STEPS / 2
+    assert "it repeated the tools status, logs" in mode.why(result.run)
+
+
 def test_looping_job_is_stopped_for_good(mode, mode_name):
     restart = "always" if mode_name in DAEMON_MODES else None
     result = mode.run(Job(looping_calls(), spend_max="1USD", on_loop="stop", restart=restart))
@@ -199,7 +210,8 @@ def test_looping_job_is_stopped_for_good(mode, mode_name):
 
 @only("command")
 def test_looping_job_is_warned_about_and_not_told_to_spend_more(mode):
-    result = mode.run(Job(looping_calls(), spend_max="0.20USD")).verify("bankrupt", "spend_max")
+    job = Job(looping_calls(), spend_max="0.20USD", on_loop="warn")
+    result = mode.run(job).verify("bankrupt", "spend_max")
     assert result.warnings.count("possible loop") == 1
     assert "unlikely to help" in result.summary
     assert "smallest limit" not in result.summary + mode.why(result.run)
@@ -318,7 +330,7 @@ def test_limit_of_a_queued_job_is_not_raised(private_mode):
     mode.home.request("kill", run.name)
 
 
-@pytest.mark.parametrize("limit", [{"on_loop": "refuse"}, {"conversation_spend_max": "0.05USD"}])
+@pytest.mark.parametrize("limit", [{}, {"conversation_spend_max": "0.05USD"}])
 def test_only_one_conversation_is_refused(mode, mode_name, limit):
     plan = [*map(ignore_refusal, looping_calls()), one_cent_call()]
     pause = "pause" if mode_name in DAEMON_MODES else None

@@ -77,7 +77,7 @@ def test_affordable_calls_are_served_in_full(mode):
 def test_answer_truncated_by_the_limit_is_reported(mode):
     long = prompt(output_tokens=20_000)
     plan = [message(long, max_tokens=50), message(long, max_tokens=64_000, stream=True)]
-    result = mode.run(Job(plan, spend_max="0.10USD")).verify("finished")
+    result = mode.run(Job(plan, spend_max="0.10USD")).verify("bankrupt", "spend_max")
     assert [line.truncated for line in result.invoice.lines] == [True, True]
     assert result.billed("truncated") == 1, "the first answer stopped at the caller's own maximum"
     assert result.invoice.total_microusd >= 90_000

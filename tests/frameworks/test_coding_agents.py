@@ -107,7 +107,8 @@ def test_transcript_of_100_steps(project, provider, use_tool, monkeypatch, agent
         monkeypatch.setitem(TOOL_CALLS, "anthropic", ("bash", {"command": "cat note.txt"}))
         (project.directory / "agent.py").write_text(MINI_SWE_AGENT)
     command = "maxwell run -- python agent.py" if agent == "mini" else recipe(agent)
-    done = run(project, provider, command.replace("5USD", "500USD"), "--transcripts", LONG_RUN_S)
+    options = "--transcripts --on-loop ignore"
+    done = run(project, provider, command.replace("5USD", "500USD"), options, LONG_RUN_S)
     assert done.code == 0, done.stderr
     view = ("maxwell", "calls", "agent", "--run", done.directory, "--transcript")
     kept = list(map(json.loads, project.execute(*view, "--json").stdout.splitlines()))
@@ -129,15 +130,16 @@ def test_transcript_of_100_steps(project, provider, use_tool, monkeypatch, agent
 @each_agent
 def test_agent_stops_at_the_first_refusal(project, provider, use_tool, agent):
     use_tool(1_000)
-    done = run(project, provider, recipe(agent).replace("5USD", "0.4USD"))
+    done = run(project, provider, recipe(agent).replace("5USD", "0.4USD"), "--on-loop ignore")
     assert (done.code, done.billed("refused")) == (120, 1), done.stderr
     assert 200_000 < done.billed("cost_microusd") == provider.invoice.total_microusd <= 400_000
 
 
 @each_agent
-def test_loop_is_stopped(project, provider, use_tool, agent):
+@pytest.mark.parametrize("options", ["", "--on-loop stop"])
+def test_loop_is_stopped(project, provider, use_tool, agent, options):
     use_tool(30)
-    done = run(project, provider, recipe(agent), "--on-loop stop")
+    done = run(project, provider, recipe(agent), options)
     assert done.code == 120, done.stderr
     assert done.billed("calls") < 15
 

@@ -41,7 +41,7 @@ class Server(ThreadingHTTPServer):
     request_queue_size = 64
 
 
-@pytest.mark.parametrize("limit", ["--on-loop=refuse", "--conversation-spend-max=0.015USD"])
+@pytest.mark.parametrize("limit", ["--spend-max=5USD", "--conversation-spend-max=0.015USD"])
 @pytest.mark.parametrize("agent", ["inspect", "litellm"])
 def test_the_other_samples_are_scored(harness_project, agent, limit):
     with Server(("127.0.0.1", 0), Model) as server:

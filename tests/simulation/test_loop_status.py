@@ -30,7 +30,6 @@ async def test_loop_leaves_the_status_with_progress_or_the_exit(world, monkeypat
     job = await world.submit(home, "job", script, kind="carried", spend_max="1 USD")
     looping = await status_when(job, lambda status: status.warnings and status.models)
     assert "the running job job: it repeated the tool search" in loop_notice([looping])
-    assert "--on-loop stop" in loop_notice([looping])
 
     let_calls_have(None)
     recovered = await status_when(job, lambda status: status.models[0].calls == 2)

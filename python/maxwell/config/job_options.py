@@ -248,10 +248,11 @@ JOB_OPTIONS: Final = (
     ),
     JobOption(
         "on_loop", workload="command", is_grantable=True,
-        read=lambda table, key: table.choice(key, ON_LOOP, default="warn"),
+        read=lambda table, key: table.choice(key, ON_LOOP, default="refuse"),
         flag=Flag("--on-loop", "ACTION", LIMITS, "run submit race",
             "What to do when a command's model calls repeat without new information: warn, refuse "
-            "that conversation's calls, pause (on a node), stop or ignore.  [default: warn]",
+            "that conversation and stop a job that has no other, pause (on a node), stop the job "
+            "at once, or ignore.  [default: refuse, or warn if the job's input is your terminal]",
             values=ON_LOOP),
     ),
     JobOption(

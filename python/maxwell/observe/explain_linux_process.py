@@ -65,16 +65,16 @@ _RESULTS_RULE: Final = (
 
 
 _LOOP_RULE: Final = (
-    "With `--on-loop stop`, a command whose model calls keep repeating without new information "
-    "receives SIGTERM before its next call is sent, and is not restarted. With `--on-loop pause`, "
-    "this happens when its pause reserve runs out."
+    "A conversation that keeps repeating without new information is refused. A command without "
+    "another conversation is then stopped, and is not restarted. With `--on-loop stop`, any "
+    "command is stopped at once, and with `--on-loop pause`, when its pause reserve runs out."
 )
 
 
 _SPEND_RULE: Final = (
     "A model call that a dollar limit cannot cover is refused. The command is stopped if it then "
     "fails, or only repeats the call. With its limit exhausted, it has 30 seconds to finish, or up "
-    "to ten minutes while it computes. "
+    "to ten minutes while it computes. It also fails if the limit has shortened a reply. "
     "With `--on-spend-max pause`, it waits for a higher limit while it can pay for its memory."
 )
 
@@ -248,6 +248,8 @@ def counterfactuals(process: ProcessRecord, spending: int) -> list[str]:
         bill, limit = total(job_models(process)), process.spend_max_microusd
         if limit is None or bill.refused or bill.blocker or bill.overrun_microusd:
             return []  # The exit reason names the limit of the batch, grant or account.
+        if bill.truncated:
+            return []  # `cut_notice` has the advice.
         return [f"Run it again with more, such as `--spend-max {higher_limit(limit, bill)}`."]
     hit_call_limit = any(m.refused or m.overrun_uj or m.overrun_microusd for m in process.models)
     if process.outcome != "bankrupt" or spending <= 0 or hit_call_limit:

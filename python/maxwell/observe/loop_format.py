@@ -37,7 +37,7 @@ def loop_text(loop: Loop) -> str:
 
 def loop_warning(loop: Loop) -> str:
     """Returns a job's warning of a loop that has not paused or stopped it."""
-    return f"possible loop: {_advised_text(loop)}"
+    return f"possible loop: {loop_text(loop)}"
 
 
 def loop_notice(jobs: Iterable[Process]) -> str:
@@ -48,13 +48,7 @@ def loop_notice(jobs: Iterable[Process]) -> str:
     name, loop = next(iter(loops.items()))
     jobs_text = format_count(len(loops), "running job")
     which = f"{jobs_text}, such as {name}" if len(loops) > 1 else f"the running job {name}"
-    return f"possible loop in {which}: {_advised_text(loop)}"
-
-
-def _advised_text(loop: Loop) -> str:
-    if not loop.is_runaway:
-        return loop_text(loop)
-    return f"{loop_text(loop)}; --on-loop stop ends such a job, and refuse only that conversation"
+    return f"possible loop in {which}: {loop_text(loop)}"
 
 
 def shown_name(name: str) -> str:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from maxwell.batch.core.fair_chance import ANSWERS, declines_score, had_fair_chance, is_spoiled
 from maxwell.batch.core.obstacles import obstacle_of
+from maxwell.records.exit_status import ExitStatus
 from maxwell.records.function_command import function_of
 from maxwell.records.judging import Judgement
 from maxwell.records.model_bill import (
@@ -26,7 +27,6 @@ if TYPE_CHECKING:
     from maxwell.batch.core.template import BatchTemplate
     from maxwell.config import ProcessConfig
     from maxwell.records.exit_causes import Cause
-    from maxwell.records.exit_status import ExitStatus
     from maxwell.records.model_bill import ModelBill
 
 
@@ -105,8 +105,8 @@ def failure_of(template: BatchTemplate, exited: Process) -> Failure | None:
     if exited.outcome != "finished":
         return own
     if bill.truncated:
-        cause, limit = _cut_by(template.config, bill)
-        return Failure(cause, f"a reply was shortened to fit in {limit}")
+        cut = cut_reply_status(template.config, bill)
+        return Failure(cut.cause, cut.reason)
     if is_success and template.config.judge:
         return Failure("spend_max", "a model call was refused for lack of funds")
     if is_success:
@@ -159,6 +159,12 @@ def _blocked(bill: ModelBill) -> Failure:
     if bill.error and bill.blocker in {"credit", "key"}:
         return Failure(failure.cause, f"{failure.reason} ({bill.error})")
     return failure
+
+
+def cut_reply_status(config: ProcessConfig, bill: ModelBill) -> ExitStatus:
+    """Returns the status of a job that has failed because a limit cut one of its replies."""
+    cause, limit = _cut_by(config, bill)
+    return ExitStatus("bankrupt", cause, f"a reply was shortened to fit in {limit}")
 
 
 def _cut_by(config: ProcessConfig, bill: ModelBill) -> tuple[Cause, str]:

@@ -62,6 +62,8 @@ class SandboxOwners:
         if providers:
             limit = config.conversation_spend_max_microusd
             process = replace(process, conversation_spend_max_microusd=limit)
+        if providers and process.on_loop == "refuse" and config.on_loop in {"warn", "ignore"}:
+            process = replace(process, on_loop=config.on_loop)
         assert process.sandbox is not None
         return replace(
             process,

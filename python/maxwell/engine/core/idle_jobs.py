@@ -75,7 +75,8 @@ class IdleJobs:
             or (entry.config.funding.is_refilled and is_broke)
         ):
             return False  # It needs a top-up as soon as its account has credits, or a warning.
-        is_stopping = entry.calls is not None and entry.calls.is_exhausted
+        calls = entry.calls
+        is_stopping = calls is not None and (calls.is_exhausted or calls.refused_loop.is_stopping)
         return entry.trend.is_steady and not (
             is_stopping or entry.revoking or self._has_timer(entry)
         )

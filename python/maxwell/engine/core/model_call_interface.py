@@ -41,6 +41,16 @@ class CallRefusal(Protocol):
     def is_final(self) -> bool: ...
 
 
+class LoopRefusal(Protocol):
+    """See `RefusedLoop`."""
+
+    has_others: bool
+
+    @property
+    def is_stopping(self) -> bool: ...
+    def final_status(self, exited: ExitStatus) -> ExitStatus | None: ...
+
+
 class HeldCalls(Protocol):
     """Keeps a process's calls from being sent; see `CallHold`."""
 
@@ -84,6 +94,8 @@ class CallAccount(Protocol):
     def refusal(self) -> CallRefusal | None: ...
     @property
     def hold(self) -> HeldCalls: ...
+    @property
+    def refused_loop(self) -> LoopRefusal: ...
     @property
     def overrun_status(self) -> ExitStatus | None: ...
     @property

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from maxwell.engine.core.job_funds import SHUTDOWN_DIVISOR
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.judging import NOT_SCORED
+from maxwell.records.model_bill import total
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
@@ -147,6 +148,26 @@ def _has_spent_pause_reserve(entry: ProcessEntry) -> bool:
     )
 
 
+def _cut_reply_status(entry: ProcessEntry) -> ExitStatus | None:
+    """Returns the status of a command that has exited with 0, if a limit cut one of its replies.
+
+    A judge decides for its job, and a batch applies the same rule to its tasks.
+    """
+    config = entry.config
+    if config.judge or entry.is_batch_job or config.is_key or config.sandbox:
+        return None
+    if not any(model.truncated for model in entry.bill.models + entry.sandboxes.bill().models):
+        return None
+    bill, conversations = total(entry.bill.usage.models), entry.job.conversations
+    is_harness = conversations is not None and conversations.last_number > 1
+    has_ended_a_sample = bill.may_have_reached(config.conversation_spend_max_microusd)
+    if is_harness and has_ended_a_sample and not bill.may_have_reached(config.spend_max_microusd):
+        return None  # That limit exists to end one conversation while the job continues.
+    from maxwell.batch.core.verdicts import cut_reply_status
+
+    return cut_reply_status(config, bill)
+
+
 def apply_limits(ledger: Ledger, entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
     """Returns the exit status, changed to `bankrupt` if a spending limit caused the exit.
 
@@ -173,6 +194,10 @@ def apply_limits(ledger: Ledger, entry: ProcessEntry, status: ExitStatus) -> Exi
     is_exhausted = calls is not None and calls.is_exhausted
     if overrun:
         limit = overrun
+    elif calls is not None and (loop := calls.refused_loop.final_status(status)):
+        # A job with other conversations that has failed by itself keeps its restart policy.
+        entry.limit_reached |= status.cause == "loop" or not calls.refused_loop.has_others
+        limit = loop
     elif refusal and (status.exit_code or (is_exhausted and status.cause == refusal.status.cause)):
         limit = refusal.status
     elif entry.sandboxes.refusal and entry.config.batch_name and status.exit_code == NOT_SCORED:
@@ -186,6 +211,8 @@ def apply_limits(ledger: Ledger, entry: ProcessEntry, status: ExitStatus) -> Exi
         entry.limit_reached, limit = True, _at_limit(entry, limit_uj)
     elif status.outcome == "bankrupt" and _has_spent_pause_reserve(entry):
         limit = pause_reserve_spent(entry.funds.pause_reserve_credits)
+    elif status.is_clean and (cut := _cut_reply_status(entry)):
+        limit = cut
     else:
         if calls is not None and status.outcome == "finished" and not status.exit_code:
             calls.on_success()

@@ -117,7 +117,8 @@ def run(
         conversation_spend_max: the cost limit for each conversation with a model.
         soft_limit: whether the cost limits only stop new model calls. Requests are then sent
             unchanged, and the calls in flight can exceed a limit.
-        on_loop: what to do when model calls repeat without new information; `"warn"` by default.
+        on_loop: what to do when model calls repeat without new information. The default is
+            `"refuse"`, or `"warn"` if the command's stdin and stdout are the caller's terminal.
         discount: `"cache"` to add prompt cache markers to conversations, `"flex"` to use the
             provider's cheaper and slower tier, or both.
         transcripts: whether to keep the requests and replies of model calls; requires `out`.

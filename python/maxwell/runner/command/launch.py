@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import IO, TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
@@ -123,8 +123,11 @@ def run_command(
         from maxwell.engine.drivers.process.direct_driver import DirectCommand
         from maxwell.observe.report import Report
 
+        process = command.process
+        if _is_attended(command, streams, in_foreground=in_foreground):
+            process = {"on_loop": "warn", **process}
         fleet, cores = single_command(
-            command.argv, process=command.process, node=command.node, cwd=command.cwd
+            command.argv, process=process, node=command.node, cwd=command.cwd
         )
         (spec,) = fleet.processes
         if command.has_terminal:
@@ -168,6 +171,28 @@ def run_command(
             returncode=OUTCOME_EXITS.get(record.processes[0].outcome, status),
             output=(None, None) if pipes is None else pipes.close(),
         )
+
+
+def _is_attended(command: Command, streams: Streams, *, in_foreground: bool) -> bool:
+    """Returns whether a person is at the command's terminal, and so can interrupt a loop."""
+    stdin, stdout, _ = streams
+    descriptor = 0 if command.has_terminal else _descriptor(stdin, inherited=0)
+    if not os.isatty(descriptor):
+        return False
+    # Only the CLI prints warnings. A Python caller that captures the output sees nothing.
+    if not (in_foreground or os.isatty(_descriptor(stdout, inherited=1))):
+        return False
+    try:
+        return os.tcgetpgrp(descriptor) == os.getpgrp()  # Otherwise it is a background job.
+    except OSError:
+        return True  # The terminal was opened for the command.
+
+
+def _descriptor(stream: int | IO[Any] | None, *, inherited: int) -> int:
+    """Returns a stream's file descriptor, which is negative for `PIPE` and `DEVNULL`."""
+    if stream is None:
+        return inherited
+    return stream if isinstance(stream, int) else stream.fileno()
 
 
 def _share_terminal(stack: ExitStack, supervisor: SupervisorHandle, engine: DirectEngine) -> None:

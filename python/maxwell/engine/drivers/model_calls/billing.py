@@ -47,6 +47,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.subsystem_interface import UsageStore
     from maxwell.engine.drivers.model_calls.held_time import HeldTime
     from maxwell.engine.drivers.model_calls.refusals import Mode, RefusedCall
+    from maxwell.engine.drivers.model_calls.refused_loop import RefusedLoop
     from maxwell.engine.drivers.model_calls.scheduler import CallScheduler
     from maxwell.engine.drivers.model_calls.tracing import CallTracing
     from maxwell.executor.confine.bubblewrap_sandbox import GatewayAddress
@@ -458,6 +459,11 @@ class ModelCalls(PurseOwner):
     def is_exhausted(self) -> bool:
         """Whether a call exceeded a limit, or was refused repeatedly or with at most 10% left."""
         return self._exhaustion.finishing is not None
+
+    @property
+    def refused_loop(self) -> RefusedLoop:
+        """Decides whether the command ends because a looping conversation was refused."""
+        return self._exhaustion.loop
 
     def stop_status(self, now_ns: int) -> ExitStatus | None:
         """Returns the command's exit status if it must stop."""

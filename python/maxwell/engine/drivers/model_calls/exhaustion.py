@@ -8,6 +8,7 @@ from maxwell.engine.core.job_funds import SHUTDOWN_DIVISOR
 from maxwell.engine.core.spending_limits import out_of_funds
 from maxwell.engine.drivers.model_calls.finishing_time import FinishingTime
 from maxwell.engine.drivers.model_calls.refusals import refused_call
+from maxwell.engine.drivers.model_calls.refused_loop import RefusedLoop, loop_refusal
 from maxwell.engine.drivers.model_calls.retries import CpuTime, FutileRetries
 from maxwell.gateway.engine.funds.insufficient_funds_message import refusal_text
 from maxwell.records.energy_cost_pair import NOTHING
@@ -44,6 +45,7 @@ class Exhaustion:
     Attributes:
         refusal: the last call refused for lack of funds, until another call is allowed.
         finishing: that time, if a limit is exhausted.
+        loop: does the same for a conversation that is refused because it loops.
     """
 
     def __init__(
@@ -63,6 +65,7 @@ class Exhaustion:
         self._in_flight = in_flight
         self.refusal: RefusedCall | None = None
         self.finishing: FinishingTime | None = None
+        self.loop: Final = RefusedLoop(self._cpu_time)
         self._charged_overrun = NOTHING
         """The overrun of hard limits that the shared limits already count."""
         self._advised: dict[str, int] = {}
@@ -85,6 +88,8 @@ class Exhaustion:
 
     def stop_status(self, now_ns: int) -> ExitStatus | None:
         """Returns the command's exit status if its time is up."""
+        if status := self.loop.stop_status(now_ns):
+            return status
         if self.finishing is None or not self.finishing.poll(now_ns, self._cpu_time()):
             return None
         overrun_status = self.overrun_status
@@ -105,6 +110,8 @@ class Exhaustion:
 
     def on_step(self, step: CallStep, call: Call | None, now_ns: int, *, is_looping: bool) -> None:
         """Takes in a reservation, a settlement or a refusal that is already on the bill."""
+        if self._entry.config.on_loop == "refuse":
+            self._follow_loops(step, now_ns)
         match step.step:
             case "reserved":
                 self._on_reserved(step)
@@ -112,6 +119,14 @@ class Exhaustion:
                 self._on_settled(step, call, now_ns)
             case "refused":
                 self._on_refused(step, now_ns, is_looping=is_looping)
+
+    def _follow_loops(self, step: CallStep, now_ns: int) -> None:
+        """A key has no process to stop, and a sandbox is driven from outside."""
+        entry = self._entry
+        if not (entry.config.is_key or entry.config.sandbox):
+            self.loop.on_step(step, now_ns, is_in_flight=bool(self._in_flight))
+        elif entry.owner is not None and (status := loop_refusal(step)):
+            entry.owner.sandboxes.refusal = status
 
     def _on_reserved(self, step: CallStep) -> None:
         self._retries.reset()
