@@ -1,12 +1,17 @@
-"""Reserves funds for a call, refining the worst-case cost until the budget covers it."""
+"""Reserves funds for a call, by making offers with ever tighter bounds on its worst-case cost.
+
+Each offer states its tier and whether it pays for cache markers. The markers, searches and output
+maximum of the request are chosen once an offer has been granted.
+"""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 import msgspec
+from msgspec.structs import replace
 
-from maxwell.gateway.shared.billing_ipc import TrialTerms
+from maxwell.gateway.shared.billing_ipc import ReserveMode, TrialTerms
 from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.pricing.cost_bounds import CostBound
 from maxwell.gateway.worker.pricing.web_search import USES_USUAL
@@ -15,7 +20,7 @@ from maxwell.records.energy_cost_pair import NOTHING, Amount
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-    from maxwell.gateway.shared.billing_ipc import Granted, ReserveMode
+    from maxwell.gateway.shared.billing_ipc import Granted
     from maxwell.gateway.worker.calls.budget_client import BudgetClient
     from maxwell.gateway.worker.calls.call_bounds import CallBounds
     from maxwell.gateway.worker.calls.call_wait import CallWait
@@ -51,17 +56,29 @@ class Reserved(msgspec.Struct, frozen=True):
     estimated_tokens: int = 0
 
 
-class _Offer(NamedTuple):
+class _Offer(msgspec.Struct, frozen=True):
+    """A request for at least `least` and at most `most`.
+
+    Attributes:
+        shortest: the lowest output maximum that the offer accepts.
+        longest: the output maximum that `most` covers.
+        base: the cost without output, and with one search.
+        tier: the service tier that the request must specify for the cost bound to hold.
+        is_optional: whether it is larger than necessary, so that the request can go out unchanged.
+        awaits_markers: whether it waits for other calls to release the funds for its cache markers.
+    """
+
     bound: CostBound
     shortest: int
     mode: ReserveMode
     tier: str = ""
-    """The service tier that the request must specify for the cost bound to hold."""
     is_optional: bool = False
-    """Whether the offer is larger than necessary, so that the request can go out unchanged."""
     expires_on_reply: bool = False
     awaits_markers: bool = False
-    """Whether the offer waits for other calls to release the funds for its cache markers."""
+    longest: int = 0
+    base: Amount = NOTHING
+    most: Amount = NOTHING
+    least: Amount = NOTHING
 
 
 async def conversation_room(
@@ -86,7 +103,7 @@ async def conversation_room(
     if not reason:
         return room
     conversation.close()
-    record = msgspec.structs.replace(record, refused=True, reason=reason)
+    record = replace(record, refused=True, reason=reason)
     await budget_client.refused(record, conversation.state)
     raise Refusal("conversation", reason, is_recorded=True)
 
@@ -147,63 +164,32 @@ class Reserver:
         """
         await self._bounds.find_digest()
         if self._parsed.allowance_tokens:
-            record = msgspec.structs.replace(record, uncapped=self._parsed.uncapped)
+            record = replace(record, uncapped=self._parsed.uncapped)
         # A generator that has begun and is dropped would need a task and a wake-up to close it.
         first, later = self._first_offers(conversation), self._later_offers()
         self._cost_left = None
         while offer := first.pop(0) if first else await anext(later, None):
-            bound, shortest, mode, tier, is_optional, expires_on_reply, awaits_markers = offer
-            if _fits_only_unmarked(bound, self._cost_left) and not awaits_markers:
-                if mode == "immediate":
-                    continue  # Counting the input may make room for the markers.
-                bound = bound.without_markers()
-            allowance_tokens = 0 if is_optional else self._parsed.allowance_tokens
-            longest = bound.longest
-            one_search = bound.with_searches(1)
-            most, base, trial = bound.amount(longest), one_search.amount(0), None
-            smallest = bound if mode == "immediate" else one_search
-            if mode == "final":
-                smallest = smallest.without_markers()
-            least = smallest.amount(max(shortest, cut_tokens and cut_tokens + bound.shortest))
-            if mode == "tentative" and self._offer("final").tier:
-                # The standard tier is better than a reply that is cut to afford a dearer one.
-                least = most if allowance_tokens else Amount(least.energy_uj, most.cost_microusd)
-            if allowance_tokens:
-                most += bound.allowance(allowance_tokens)
+            if (offer := self._priced(offer, cut_tokens)) is None:
+                continue
             room: int | None = None
             if conversation and (conversation.is_limited or conversation.state.refusal):
+                needed = offer.least if offer.mode == "final" else NOTHING
                 room = await conversation_room(
-                    conversation,
-                    budget_client,
-                    record,
-                    wait,
-                    most,
-                    least if mode == "final" else NOTHING,
+                    conversation, budget_client, record, wait, offer.most, needed
                 )
-            if room is not None and room < most.cost_microusd:
-                if room < least.cost_microusd:
-                    continue
-                funds = Amount(most.energy_uj, room)
-                bound = bound.with_affordable_markers(funds, self._ample_tokens(cut_tokens))
-                bound = bound.with_affordable_searches(funds)
-                base = bound.with_searches(1).amount(0)
-                longest = bound.affordable(funds)
-                most = bound.amount(longest)
-                least = least.at_most(most)
-            if may_try and not (is_optional or awaits_markers):
-                thinking = self._parsed.thinking_tokens
-                trial = TrialTerms(base, bound.shortest, longest, thinking, cut_tokens)
+            if room is not None and (offer := self._within(offer, room, cut_tokens)) is None:
+                continue
             granted = await budget_client.reserve(
                 purse,
-                most,
-                least,
+                offer.most,
+                offer.least,
                 record,
-                mode,
-                trial,
-                self._useful(bound, max(shortest, 2 * cut_tokens), longest),
+                offer.mode,
+                self._trial_terms(offer, cut_tokens) if may_try else None,
+                self._useful(offer.bound, max(offer.shortest, 2 * cut_tokens), offer.longest),
                 wait,
-                is_optional=is_optional,
-                expires_on_reply=expires_on_reply,
+                is_optional=offer.is_optional,
+                expires_on_reply=offer.expires_on_reply,
                 conversation_keys=conversation.limited_keys if conversation else (),
             )
             if granted.outcome == "overdue":
@@ -211,27 +197,79 @@ class Reserver:
                 raise wait.refusal()
             if granted.outcome == "refused":
                 raise Refusal("purse", granted.reason)
-            energy_left, cost_left = granted.left
-            self._cost_left = cost_left
-            if granted.outcome == "offer_again":
-                continue
-            needs_limit = (energy_left is not None and most.energy_uj > base.energy_uj) or (
-                (cost_left, room) != (None, None) and most.cost_microusd > base.cost_microusd
-            )
-            if bound.covers_markers and cost_left is not None:
-                ample_tokens = 0 if granted.is_trial else self._ample_tokens(cut_tokens)
-                bound = bound.with_affordable_markers(granted.amount, ample_tokens)
-            limit = None
-            if needs_limit:
-                if self._parsed.search is not None and self._parsed.search.must_last:
-                    bound = bound.with_lasting_searches(_all_funds(granted, conversation))
-                bound = bound.with_affordable_searches(granted.amount)
-                limit = bound.affordable(granted.amount)
-                if conversation is not None and bound.searches_max is not None:
-                    conversation.on_searches_chosen(bound.searches_max)
-            needs_maximum = limit is not None and self._bounds.can_exceed(limit)
-            return Reserved(granted.id, bound, limit, granted.is_trial, needs_maximum, tier)
+            if granted.outcome != "offer_again":
+                return self._fitted(offer, granted, room, cut_tokens, conversation)
+            _, self._cost_left = granted.left
         raise AssertionError("BUG: a final offer was neither granted nor refused")
+
+    def _priced(self, offer: _Offer, cut_tokens: int) -> _Offer | None:
+        """Returns an offer with its amounts, or None if it is not worth making."""
+        bound, mode = offer.bound, offer.mode
+        if _fits_only_unmarked(bound, self._cost_left) and not offer.awaits_markers:
+            if mode == "immediate":
+                return None  # Counting the input may make room for the markers.
+            bound = bound.without_markers()
+        allowance_tokens = 0 if offer.is_optional else self._parsed.allowance_tokens
+        one_search = bound.with_searches(1)
+        most, base = bound.amount(bound.longest), one_search.amount(0)
+        smallest = bound if mode == "immediate" else one_search
+        if mode == "final":
+            smallest = smallest.without_markers()
+        least = smallest.amount(max(offer.shortest, cut_tokens and cut_tokens + bound.shortest))
+        if mode == "tentative" and self._offer("final").tier:
+            # The standard tier is better than a reply that is cut to afford a dearer one.
+            least = most if allowance_tokens else Amount(least.energy_uj, most.cost_microusd)
+        if allowance_tokens:
+            most += bound.allowance(allowance_tokens)
+        return replace(offer, bound=bound, longest=bound.longest, base=base, most=most, least=least)
+
+    def _within(self, offer: _Offer, room_microusd: int, cut_tokens: int) -> _Offer | None:
+        """Lowers an offer to what its conversation's limit allows; None if that is too little."""
+        if room_microusd >= offer.most.cost_microusd:
+            return offer
+        if room_microusd < offer.least.cost_microusd:
+            return None
+        funds = Amount(offer.most.energy_uj, room_microusd)
+        bound = offer.bound.with_affordable_markers(funds, self._ample_tokens(cut_tokens))
+        bound = bound.with_affordable_searches(funds)
+        longest = bound.affordable(funds)
+        most, base = bound.amount(longest), bound.with_searches(1).amount(0)
+        least = offer.least.at_most(most)
+        return replace(offer, bound=bound, longest=longest, base=base, most=most, least=least)
+
+    def _trial_terms(self, offer: _Offer, cut_tokens: int) -> TrialTerms | None:
+        if offer.is_optional or offer.awaits_markers:
+            return None
+        thinking = self._parsed.thinking_tokens
+        return TrialTerms(offer.base, offer.bound.shortest, offer.longest, thinking, cut_tokens)
+
+    def _fitted(
+        self,
+        offer: _Offer,
+        granted: Granted,
+        room_microusd: int | None,
+        cut_tokens: int,
+        conversation: ConversationCall | None,
+    ) -> Reserved:
+        """Chooses the cache markers, searches and output maximum that the granted funds cover."""
+        bound, most, base = offer.bound, offer.most, offer.base
+        energy_left, cost_left = granted.left
+        needs_limit = (energy_left is not None and most.energy_uj > base.energy_uj) or (
+            (cost_left, room_microusd) != (None, None) and most.cost_microusd > base.cost_microusd
+        )
+        if bound.covers_markers and cost_left is not None:
+            ample_tokens = 0 if granted.is_trial else self._ample_tokens(cut_tokens)
+            bound = bound.with_affordable_markers(granted.amount, ample_tokens)
+        limit = None
+        if needs_limit:
+            if self._parsed.search is not None and self._parsed.search.must_last:
+                bound = bound.with_lasting_searches(_all_funds(granted, conversation))
+            bound = bound.with_affordable_searches(granted.amount)
+            limit = bound.affordable(granted.amount)
+            if conversation is not None and bound.searches_max is not None:
+                conversation.on_searches_chosen(bound.searches_max)
+        needs_maximum = limit is not None and self._bounds.can_exceed(limit)
+        return Reserved(granted.id, bound, limit, granted.is_trial, needs_maximum, offer.tier)
 
     def _ample_tokens(self, cut_tokens: int) -> int:
         """Returns an output maximum that is unlikely to cut the reply."""
@@ -263,18 +301,18 @@ class Reserver:
             offer = self._offer("immediate")
             base, most = offer.bound.amount(0), offer.bound.amount(offer.bound.longest)
             ample = Amount(most.energy_uj, base.cost_microusd * _INPUT_SHARE_DIVISOR)
-            yield offer._replace(shortest=offer.bound.affordable(ample))
+            yield replace(offer, shortest=offer.bound.affordable(ample))
             await self._bounds.tighten_input()
         if self._parsed.open_setting and self._bounds.account_default() is None:
             # A call that finishes in the meantime may reveal the default.
-            yield self._offer("tentative")._replace(expires_on_reply=True)
+            yield replace(self._offer("tentative"), expires_on_reply=True)
             if self._bounds.account_default() is None:
                 yield self._offer("tentative")
         final = self._offer("final")
         if _fits_only_unmarked(final.bound, self._cost_left):
             # Without markers, cached input costs ten times as much.
             longest = final.bound.longest
-            yield final._replace(shortest=longest, mode="tentative", awaits_markers=True)
+            yield replace(final, shortest=longest, mode="tentative", awaits_markers=True)
         yield final
 
     def _offer(self, mode: ReserveMode) -> _Offer:
