@@ -167,7 +167,7 @@ class Job(PurseOwner):
         assert not calls.in_flight
         assert not self.approvals.asked
         assert not self.approvals.answered
-        assert not calls.policy.turns.has_calls
+        assert not calls.funding.turns.has_calls
         for budget in calls.totals.budgets.values():
             assert (budget.waiting, budget.in_flight, budget.held) == (0, 0, NOTHING)
             assert not budget.conversations.has_calls

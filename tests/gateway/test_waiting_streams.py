@@ -10,7 +10,6 @@ import openai
 import pytest
 from openai.lib.streaming.chat import ChatCompletionStreamState
 
-from maxwell.gateway.engine.funds.budget_hooks import PurseOwner
 from maxwell.gateway.engine.scheduling import job_calls
 from maxwell.gateway.worker.calls import call_wait, stream_signs, waiting_client
 from maxwell.gateway.worker.serving.client_stream import ClientStream
@@ -271,9 +270,8 @@ def test_stream_without_a_harmless_event_is_no_trial(api, agent):
 
 
 @pytest.mark.parametrize("may_soften", [False, True])
-def test_429_names_the_soft_limit_only_if_the_job_may_have_one(monkeypatch, may_soften):
-    monkeypatch.setattr(PurseOwner, "may_soften", lambda _: may_soften)
-    with contended(NO_TRIAL_MICROUSD) as (s, _):
+def test_429_names_the_soft_limit_only_if_the_job_may_have_one(may_soften):
+    with contended(NO_TRIAL_MICROUSD, may_soften=may_soften) as (s, _):
         s.http.headers.update(NODE)
         reply = s.call("chat", model="gpt-5")
     assert (reply.status_code, "--soft-limit" in reply.text) == (429, may_soften)

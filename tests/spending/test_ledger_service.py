@@ -19,7 +19,7 @@ from maxwell.daemon.storage.state import AccountRow
 from maxwell.engine.drivers.model_calls.billing import AWAITING_CLUSTER
 from maxwell.engine.drivers.model_calls.takeover_gate import GatedCalls
 from maxwell.errors import InsufficientEnergy, NodeError
-from maxwell.gateway.engine.funds.budget import Purse
+from maxwell.gateway.engine.call_state import Call
 from maxwell.gateway.shared.billing_ipc import Withdraw
 from spending.frozen_node import CLAIMED, GRANT, LEASE_S, frozen_node, peer
 from spending.parts import CALL, cost, job_config, job_entry, request
@@ -80,9 +80,9 @@ def test_node_outside_a_cluster_has_no_share_to_keep():
         node.spend(1_000)
         assert not is_paused(node, 1)
         calls = node.job.calls
-        assert not calls.awaits_cluster(request(1, cost(1)), Purse(None))
-        assert not calls.is_stranded()
-        assert not calls.awaits_replication()
+        assert not calls.gateway.calls.lacks_share(Call(request(1, cost(1))))
+        assert calls.cluster is None
+        assert not calls.gateway.calls.awaits_export
         node.engine.model_calls.scheduler.may_commit = True
         assert calls.is_committed()
         node.engine.commit = lambda: False  # The disk is full.
@@ -238,18 +238,17 @@ def test_cut_off_call_waits_only_for_funds_that_it_could_get(node):
     calls = node.job.calls
 
     def waits(microusd):
-        purse = calls.gateway.calls.totals.open_budget(0).purse
-        return calls.awaits_cluster(request(1, cost(microusd)), purse)
+        return calls.gateway.calls.lacks_share(Call(request(1, cost(microusd))))
 
     assert not waits(501)
     node.clock.advance(LEASE_S)
     assert [waits(microusd) for microusd in (500, 501, 1_001)] == [False, True, False]
     assert calls.provider_wait == ""
     node.engine.model_calls.scheduler.may_commit = True
-    assert (calls.is_committed(), calls.awaits_replication()) == (True, False)
+    assert (calls.is_committed(), calls.gateway.calls.awaits_export) == (True, False)
     node.spend(501)
-    assert (calls.is_committed(), calls.awaits_replication()) == (False, True)
-    assert not calls.is_stranded()
+    assert (calls.is_committed(), calls.gateway.calls.awaits_export) == (False, True)
+    assert not calls.cluster.is_stranded
 
 
 def test_unsent_call_is_stranded_when_its_node_is_cut_off(node):

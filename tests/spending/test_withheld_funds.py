@@ -1,5 +1,7 @@
 """Funds that another node may spend are unavailable here, and a call that waits says so."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from maxwell.gateway.engine.funds.budget import Purse
@@ -47,17 +49,12 @@ class Job(PurseOwner):
     """Has one call that asks for funds."""
 
     def __init__(self, *, is_cut_off=False, is_replicating=False):
-        self._is_cut_off = is_cut_off
-        self._is_replicating = is_replicating
+        self.cluster = SimpleNamespace(
+            is_cut_off=is_cut_off, awaits_export=is_replicating, lacks_share=lambda _added: True
+        )
         self.purses = {0: Purse(None)}
         self.calls = CallAdmission(self.purses, self, ManualClock())
         self.calls.add(request(1, cost(5)))
-
-    def awaits_cluster(self, _request, _purse):
-        return self._is_cut_off
-
-    def awaits_replication(self):
-        return self._is_replicating
 
     def blames_cluster(self):
         (decision,) = self.calls.withdraw(1, is_final=True)

@@ -108,6 +108,8 @@ class Gateway:
         wait_max_s: How long a call may wait for a rate limit; see `schedule`.
         conversation_spend_max_microusd: The limit of each conversation.
         is_soft: Whether the dollar limits only stop new calls.
+        may_soften: Whether messages may suggest `--soft-limit`.
+        caps_energy: Whether models need an energy estimate even when a dollar limit is set.
         refuses_loops: Whether the calls of a looping conversation are refused.
         discounts: The values of `--discount`.
         urgency_millis: The job's urgency, which shortens the wait for a flex tier.
@@ -141,6 +143,8 @@ class Gateway:
         wait_max_s: float = 0,
         conversation_spend_max_microusd: int | None = None,
         is_soft: bool = False,
+        may_soften: bool = False,
+        caps_energy: bool = False,
         refuses_loops: bool = False,
         discounts: tuple[str, ...] = (),
         urgency_millis: int = URGENCY_MILLIS_DEFAULT,
@@ -155,6 +159,8 @@ class Gateway:
         self._wait_max_s = wait_max_s
         self._conversation_spend_max_microusd = conversation_spend_max_microusd
         self._is_soft = is_soft
+        self._may_soften = may_soften
+        self._caps_energy = caps_energy
         self._refuses_loops = refuses_loops
         self._discounts = discounts
         self._urgency_millis = urgency_millis
@@ -231,7 +237,7 @@ class Gateway:
             known = with_model_servers(known, model_servers, core_power_mw)
         limits_energy, limits_cost = (b.ceiling is not None for b in (granted.energy, granted.cost))
         limits_cost |= self._conversation_spend_max_microusd is not None
-        requires_energy = self._owner.requires_energy() or (limits_energy and not limits_cost)
+        requires_energy = self._caps_energy or (limits_energy and not limits_cost)
         self.port = self.process.listen()
         if self._has_socket:
             self._socket_directory = Path(tempfile.mkdtemp(prefix="maxwell-gateway-"))
@@ -259,11 +265,11 @@ class Gateway:
             variables={name: value for name, value in seen.items() if self.key in value},
             is_confined=self._has_socket,
             requires=(requires_energy, limits_cost),
-            caps_energy=self._owner.requires_energy(),
+            caps_energy=self._caps_energy,
             providers={name: provider for name, provider in known.items() if provider.ready},
             own=user_tariff,
             tariff_file=str(path),
-            may_soften=self._owner.may_soften(),
+            may_soften=self._may_soften,
             read_timeout_s=self._read_timeout_s,
             wait_max_s=self._wait_max_s,
             conversation_spend_max_microusd=self._conversation_spend_max_microusd,
@@ -289,8 +295,8 @@ class Gateway:
 
     def schedule(self, scheduler: RateScheduler, bidder: CallBidder) -> None:
         """Has the calls of a job that has started share rate limits with other jobs."""
-        self.calls.policy.turns = JobCalls(scheduler, self.number, bidder, self._resume)
-        self.calls.policy.trials.history = scheduler.replies
+        self.calls.funding.turns = JobCalls(scheduler, self.number, bidder, self._resume)
+        self.calls.funding.trials.history = scheduler.replies
 
     def set_owner_keys(self, keys: tuple[str, ...]) -> None:
         """Makes the Unix socket accept `keys` in place of `key`, with the same rights and bill."""
@@ -424,8 +430,8 @@ class Gateway:
             self.serve()
             self._charge_unfinished()
             self._unanswered.report(self._bill)
-            if self.calls.policy.turns is not None:
-                self.calls.policy.turns.close()
+            if self.calls.funding.turns is not None:
+                self.calls.funding.turns.close()
             self.process.remove(self.number)
             self.number = NO_JOB
         for number in [number for number in self._purses if number]:
@@ -464,9 +470,9 @@ class Gateway:
             self.calls.on_given_up(call)
         self._unanswered.on_dropped(self.calls.table.undecided(), self.process.clock.monotonic_ns())
         self.calls.drop_waiting()
-        while self._unapproved and self.calls.policy.approvals is not None:
+        while self._unapproved and self.calls.funding.approvals is not None:
             _, approval = self._unapproved.pop()
-            self.calls.policy.approvals.forget(approval)
+            self.calls.funding.approvals.forget(approval)
         while self._delayed_replies:
             if (call := self._reserved_call(self._delayed_replies.pop())) is not None:
                 self._abandon(call)
@@ -501,7 +507,7 @@ class Gateway:
 
     def _on_late_reply(self, call: Call) -> None:
         """Notes a settled call whose client had gone, unless its job was killed."""
-        turns = self.calls.policy.turns
+        turns = self.calls.funding.turns
         if turns is not None and not turns.bidder.is_killed:
             self.calls.on_given_up(call)
             self._unanswered.on_late_reply(call, self.process.clock.monotonic_ns())
@@ -551,12 +557,12 @@ class Gateway:
             case Extend() as request:
                 self._extend(request)
             case Withdraw(id=number, is_final=is_final):
-                if is_final and self._owner.awaits_replication():
+                if is_final and self.calls.awaits_export:
                     self._requeue(lambda call: call.request.id == number)
                 for decision in self.calls.withdraw(number, is_final=is_final):
                     self._send(self._reply(decision))
             case Answered(id=number, answer=answer):
-                turns, sent = self.calls.policy.turns, self.calls.in_flight.get(number)
+                turns, sent = self.calls.funding.turns, self.calls.in_flight.get(number)
                 if turns is not None and sent is not None:
                     turns.on_answer(sent, answer, self.process.clock.monotonic_ns())
             case FlexWait(number=number, is_waiting=True):
@@ -575,8 +581,8 @@ class Gateway:
                 self._purses.pop(number).close()
                 del self._sub_budget_keys[number]
                 self.calls.totals.forget_if_closed(number)
-                if self.calls.policy.approvals is not None:
-                    self.calls.policy.approvals.on_change()
+                if self.calls.funding.approvals is not None:
+                    self.calls.funding.approvals.on_change()
             case _:
                 raise AssertionError(f"BUG: unexpected message {message!r}")
 
@@ -603,7 +609,7 @@ class Gateway:
         self._send(Granted(request_id, "refused", left=left, reason=self._owner.explain(step)))
 
     def _request_sub_budget(self, request: Split) -> None:
-        approvals, parent = self.calls.policy.approvals, self._purses.get(request.purse)
+        approvals, parent = self.calls.funding.approvals, self._purses.get(request.purse)
         if approvals is None or parent is None:
             self._create_sub_budget(request)
             return
@@ -641,14 +647,14 @@ class Gateway:
 
     def _serve_waiting(self) -> None:
         """Answers the requests that need not wait, once earlier reservations are committed."""
-        if self._unapproved and self.calls.policy.approvals is not None:
-            self._create_approved_sub_budgets(self.calls.policy.approvals)
+        if self._unapproved and self.calls.funding.approvals is not None:
+            self._create_approved_sub_budgets(self.calls.funding.approvals)
         if self._delayed_replies:
             self._requeue(self.calls.is_overdrawn)
             self._release_committed()
         if not self._delayed_replies and self.calls.is_waiting:
             self._decide()
-        if self.calls.policy.turns is not None and self.calls.policy.turns.overdue:
+        if self.calls.funding.turns is not None and self.calls.funding.turns.overdue:
             for decision in self.calls.take_overdue():
                 self._send(self._reply(decision))
 

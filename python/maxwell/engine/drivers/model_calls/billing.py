@@ -23,7 +23,6 @@ from maxwell.engine.drivers.model_calls.warnings import exit_warnings
 from maxwell.errors import ConfigError
 from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.engine.funds.budget_hooks import PurseOwner
-from maxwell.gateway.engine.funds.call_totals import available
 from maxwell.gateway.engine.funds.concurrent_shares import fits
 from maxwell.gateway.engine.handle import Gateway
 from maxwell.gateway.shared.environment import without_keys, without_replaced
@@ -163,6 +162,8 @@ class ModelCalls(PurseOwner):
             wait_max_s=config.model_wait_max_ns / NS_PER_S,
             conversation_spend_max_microusd=config.conversation_spend_max_microusd,
             is_soft=config.has_soft_limit,
+            may_soften=self._may_soften(),
+            caps_energy=self._caps_energy(),
             refuses_loops=config.on_loop == "refuse",
             discounts=config.discounts,
             urgency_millis=(entry.owner or entry).config.urgency_millis,
@@ -182,9 +183,9 @@ class ModelCalls(PurseOwner):
         self.hold: Final = CallHold(entry, self._announce_hold)
         self._monitor = CallMonitor(entry, self._publish_warning)
         self._conversation_bills = ConversationBills()
-        self._hindered = HinderedCalls(self.energy, self.dollars, self.may_soften)
+        self._hindered = HinderedCalls(self.energy, self.dollars, self._may_soften)
         gate = context.scheduler.takeover_gate
-        self._gated = None if gate is None else GatedCalls(gate, entry, self.energy)
+        self.cluster = self._gated = None if gate is None else GatedCalls(gate, entry, self.energy)
         self._runaway_calls = RunawayCalls()
         self._blocker = ""
         self._largest_call_microusd = 0
@@ -223,7 +224,7 @@ class ModelCalls(PurseOwner):
     @property
     def wait(self) -> CallWait | None:
         """The calls that are waiting for a rate limit, if any are."""
-        turns = self.gateway.calls.policy.turns
+        turns = self.gateway.calls.funding.turns
         return None if turns is None else turns.wait(self.gateway.process.clock.monotonic_ns())
 
     @property
@@ -319,11 +320,6 @@ class ModelCalls(PurseOwner):
 
     # Hooks of the gateway.
 
-    def requires_energy(self) -> bool:
-        """Returns whether `energy_max` or a grant limits the energy of calls."""
-        job = self._entry.owner or self._entry
-        return self._has_energy_grant or job.config.energy_max_uj is not None
-
     def wants_transcript(self) -> bool:
         """Returns whether the job has `transcripts`, and room for more."""
         job = self._entry.owner or self._entry
@@ -356,10 +352,6 @@ class ModelCalls(PurseOwner):
     def own_room(self) -> Funds:
         """Returns what `energy_max` and `spend_max` still allow."""
         return self.energy.rooms().limit, self.dollars.own_room
-
-    def may_soften(self) -> bool:
-        """Returns whether the job would be accepted with `--soft-limit`."""
-        return may_soften(self._context.ledger, (self._entry.owner or self._entry).config)
 
     def on_sub_budget(self, energy_uj: int | None, cost_microusd: int | None) -> None:
         """Warns once about sub-budgets whose energy would end long before their dollars."""
@@ -398,7 +390,7 @@ class ModelCalls(PurseOwner):
 
     def holds_runaway(self, call: Call, now_ns: int) -> bool:
         """Returns whether a call waits because other batches need the account's daily dollars."""
-        turns, batch = self.gateway.calls.policy.turns, self._entry.config.batch_name
+        turns, batch = self.gateway.calls.funding.turns, self._entry.config.batch_name
         if not batch or turns is None or self._payer is not None:  # A remote payer decides itself.
             return False
         is_runaway = self._context.ledger.batch_totals.is_runaway(batch, self.dollars.spent)
@@ -411,21 +403,6 @@ class ModelCalls(PurseOwner):
             return False
         is_stored = context.usage_store.is_committed(self._entry)
         return is_stored and (self._gated is None or self._gated.try_to_pass())
-
-    def awaits_cluster(self, request: Reserve, purse: Purse) -> bool:
-        """Returns whether a call fits its limits, but not the share of a node that is cut off."""
-        if self._gated is None or not self._gated.is_cut_off:
-            return False
-        most = self.gateway.calls.totals.from_payer(purse, request.most)
-        return fits(request.least, available(purse)) and self._gated.lacks_share(most)
-
-    def awaits_replication(self) -> bool:
-        """Returns whether the latest reservations are waiting until the cluster has stored them."""
-        return self._gated is not None and self._gated.awaits_export
-
-    def is_stranded(self) -> bool:
-        """Returns whether unsent calls exceed the share of a node that has since been cut off."""
-        return self._gated is not None and self._gated.is_stranded
 
     def explain(self, refused: CallStep) -> str:
         """Returns the error message for the client of a refused call."""
@@ -683,9 +660,18 @@ class ModelCalls(PurseOwner):
         is_only_payer = self._context.mode == "command" and self.energy.is_paid
         self._monitor.check_energy(config.funds_uj if is_only_payer else None)
 
+    def _caps_energy(self) -> bool:
+        """Returns whether `energy_max` or a grant limits the energy of calls."""
+        job = self._entry.owner or self._entry
+        return self._has_energy_grant or job.config.energy_max_uj is not None
+
+    def _may_soften(self) -> bool:
+        """Returns whether the job would be accepted with `--soft-limit`."""
+        return may_soften(self._context.ledger, (self._entry.owner or self._entry).config)
+
     def _has_limit(self) -> bool:
         """Returns whether a limit or a budget applies to the calls of the whole job."""
-        return self.energy.is_paid or self.requires_energy() or self.dollars.ceiling is not None
+        return self.energy.is_paid or self._caps_energy() or self.dollars.ceiling is not None
 
     def _warn_if_unlimited(self) -> None:
         if self._has_limit():

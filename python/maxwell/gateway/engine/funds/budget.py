@@ -279,9 +279,13 @@ class Purse:
         microusd = _fit(self.cost, floor.cost_microusd, most.cost_microusd)
         if energy_uj is None or microusd is None or self.is_blocked:
             return None
-        self.energy.hold(energy_uj)
-        self.cost.hold(microusd)
-        return Reservation(Amount(energy_uj, microusd))
+        return self.hold(Amount(energy_uj, microusd))
+
+    def hold(self, amount: Amount) -> Reservation:
+        """Reserves an amount. The caller must first check that it is available."""
+        self.energy.hold(amount.energy_uj)
+        self.cost.hold(amount.cost_microusd)
+        return Reservation(amount)
 
     def extend(self, held: Reservation, most: Amount, *, least: Amount) -> Amount | None:
         """Adds funds to an open reservation, like `reserve`, and returns the added amount."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from maxwell.gateway.engine.funds.insufficient_funds_message import refusal_text
 
@@ -10,11 +10,26 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from maxwell.gateway.engine.call_state import Call
-    from maxwell.gateway.engine.funds.budget import Purse
     from maxwell.gateway.engine.funds.concurrent_shares import Funds
     from maxwell.gateway.engine.funds.shared_limits import LimitMember
     from maxwell.gateway.shared.billing_ipc import Reserve
+    from maxwell.records.energy_cost_pair import Amount
     from maxwell.records.model_bill import CallRecord, CallStep
+
+
+class ClusterShare(Protocol):
+    """The part of a job's funds that its node may spend without the cluster."""
+
+    @property
+    def is_cut_off(self) -> bool: ...
+
+    @property
+    def awaits_export(self) -> bool: ...
+
+    @property
+    def is_stranded(self) -> bool: ...
+
+    def lacks_share(self, added: Amount) -> bool: ...
 
 
 class PurseOwner:
@@ -24,16 +39,14 @@ class PurseOwner:
 
     Attributes:
         shared_limits: the limits that other jobs' calls draw on as well.
+        cluster: set if another node could take over the job's funds.
         retries_calls: whether the owner calls `Gateway.serve` for the calls that wait. Otherwise
             every `GatewayProcess.poll` does.
     """
 
     shared_limits: Sequence[LimitMember] = ()
+    cluster: ClusterShare | None = None
     retries_calls = False
-
-    def requires_energy(self) -> bool:
-        """Returns whether models need an energy estimate even when a dollar limit is set."""
-        return False
 
     def wants_transcript(self) -> bool:
         """Returns whether the job's requests and replies are recorded."""
@@ -54,10 +67,6 @@ class PurseOwner:
     def own_room(self) -> Funds:
         """Returns what a call could reserve if `shared_limits` did not apply."""
         return None, None
-
-    def may_soften(self) -> bool:
-        """Returns whether messages may suggest `--soft-limit`."""
-        return False
 
     def on_sub_budget(self, energy_uj: int | None, cost_microusd: int | None) -> None:
         """Called with the limits of each new sub-budget."""
@@ -85,19 +94,6 @@ class PurseOwner:
     def holds_runaway(self, call: Call, now_ns: int) -> bool:
         """Returns whether a call waits because other batches need the account's daily dollars."""
         del call, now_ns
-        return False
-
-    def awaits_cluster(self, request: Reserve, purse: Purse) -> bool:
-        """Returns whether a call must wait for funds that another node may have taken over."""
-        del request, purse
-        return False
-
-    def awaits_replication(self) -> bool:
-        """Returns whether the latest reservations are waiting until the cluster has stored them."""
-        return False
-
-    def is_stranded(self) -> bool:
-        """Returns whether unsent calls hold such funds, and must give them back."""
         return False
 
     def is_committed(self) -> bool:

@@ -1,9 +1,7 @@
 """Takes each of a job's model calls through its phases; see `call_state`.
 
-A budget's calls start in order of arrival; `shared_limits` orders those of different jobs.
-`funding_policy` chooses what a call reserves. A call that must first wait for a rate limit is
-handed to `scheduling`, and comes back on its turn. So does one that `held_conversations` keeps
-until other conversations have finished.
+The `gates` decide on each call. One that must wait for a rate limit is handed to `scheduling`, and
+comes back on its turn. So does one that `held_conversations` keeps until others have finished.
 """
 
 from __future__ import annotations
@@ -15,14 +13,10 @@ from msgspec.structs import astuple, replace
 
 from maxwell.gateway.engine.call_state import Call, CallTable, Phase
 from maxwell.gateway.engine.funds.budget import Reservation
+from maxwell.gateway.engine.funds.call_funding import CallFunding
 from maxwell.gateway.engine.funds.call_totals import CallTotals, available
-from maxwell.gateway.engine.funds.concurrent_shares import COST
-from maxwell.gateway.engine.funds.funding_policy import (
-    FundingPolicy,
-    Wait,
-    denial,
-    unless_immediate,
-)
+from maxwell.gateway.engine.funds.concurrent_shares import COST, fits
+from maxwell.gateway.engine.funds.gate_records import Snapshot, Wait
 from maxwell.gateway.engine.funds.shared_limits import Ticket
 from maxwell.gateway.shared.billing_ipc import Outcome
 from maxwell.gateway.shared.rate_limit_ipc import Clearance
@@ -44,9 +38,6 @@ _NO_FUNDS: Final = Clearance(retry_after_ms=1_000, limit_text="the funds that ot
 _NO_CLUSTER: Final = replace(
     _NO_FUNDS, delayed_by="account", limit_text="the cluster to confirm the call's funds"
 )
-_FOR_EARLIER_CALL: Final = Wait("earlier_call")
-_FOR_OWNER: Final = Wait("owner")
-_FOR_CONVERSATIONS: Final = Wait("conversations")
 
 
 class Decision(Struct, frozen=True):
@@ -88,7 +79,7 @@ class CallAdmission:
         self._clock = clock
         self.table: Final = CallTable()
         self.totals: Final = CallTotals(self.table, purses, owner, clock)
-        self.policy: Final = FundingPolicy(self.table, self.totals, owner)
+        self.funding: Final = CallFunding(self.table, self.totals, owner)
         self.waiting: Final = self.table.waiting
         self.postponed: Final = self.table.postponed
         self.in_flight: Final = self.table.in_flight
@@ -103,11 +94,16 @@ class CallAdmission:
         """Whether `decide` has requests to answer."""
         return bool(self.waiting or self.postponed)
 
+    @property
+    def awaits_export(self) -> bool:
+        """Whether the latest reservations are waiting until the cluster has stored them."""
+        return self._owner.cluster is not None and self._owner.cluster.awaits_export
+
     def set_payer(self, approvals: Approvals | None) -> None:
         """Has calls approved by a payer on another node, or by none. Waiting calls start over."""
         for call in self.table.undecided():
             self._give_back(call)
-        self.policy.approvals = approvals
+        self.funding.approvals = approvals
 
     def add(self, request: Reserve) -> None:
         """Queues a request, for `decide`."""
@@ -120,8 +116,8 @@ class CallAdmission:
         """Queues a call whose turn has come, and returns whether `decide` may grant it."""
         self._enter_waiting(call)
         is_stalled = call.request.purse in self._stalled
-        if self.policy.turns is not None and is_stalled:
-            self.policy.turns.forfeit(call)  # Saved turns would later crowd out every bidder.
+        if self.funding.turns is not None and is_stalled:
+            self.funding.turns.forfeit(call)  # Saved turns would later crowd out every bidder.
         return not is_stalled
 
     # Decisions.
@@ -136,13 +132,14 @@ class CallAdmission:
         now_ns = self._clock.monotonic_ns()
         for call in list(self.waiting.values()):
             ticket = call.ticket or self._issue_ticket(call, job, now_ns)
-            result = self._try_to_reserve(call, ticket, blocked, now_ns)
+            snapshot = self._snapshot(call, is_behind=call.request.purse in blocked)
+            if snapshot.is_paused:
+                self._give_back(call)
+            result = self.funding.reserve(call, snapshot, ticket, now_ns)
             if isinstance(result, Reservation):
                 yield self._grant(call, result, now_ns)
             elif not isinstance(result, Wait):
                 yield self._deny(call, result, now_ns)
-            elif self._has_expired(call, result):
-                yield self._deny(call, "offer_again", now_ns)
             else:
                 self._keep(call, result, now_ns)
                 if result.cause == "funds":
@@ -151,41 +148,25 @@ class CallAdmission:
     def _issue_ticket(self, call: Call, job: int, now_ns: int) -> Ticket:
         """Gives a call its rank in the queues of shared limits, when it is first considered."""
         call.considered_ns = now_ns
-        since_ns = self.policy.queued_since_ns(call.request, now_ns)
+        since_ns = self.funding.queued_since_ns(call.request, now_ns)
         call.ticket = Ticket(since_ns, job, call.request.id)
         return call.ticket
 
-    def _try_to_reserve(
-        self, call: Call, ticket: Ticket, blocked: set[int], now_ns: int
-    ) -> Reservation | Wait | Denial:
-        request = call.request
-        is_soft = request.forecast is not None
-        if is_soft and self._owner.requires_bounds():
-            return "needs_bound"
-        if self._owner.hold_if_needed(request):
-            self._give_back(call)
-            return _wait_if_final(request, _FOR_OWNER)
-        if request.purse in blocked:
-            return unless_immediate(request, _FOR_EARLIER_CALL)
-        if request.purse not in self._purses:
-            return denial(request)
-        if self._owner.awaits_cluster(request, self._purses[request.purse]):
-            call.has_awaited_cluster = True
-            return _wait_if_final(request, _FOR_OWNER)
-        if self._owner.holds_runaway(call, now_ns):
-            return _wait_if_final(request, _FOR_OWNER)
-        if not is_soft and not self.totals.budgets[request.purse].conversations.admits(request):
-            return _wait_if_final(request, _FOR_CONVERSATIONS)
-        return self.policy.reserve(call, ticket, now_ns)
-
-    def _has_expired(self, call: Call, wait: Wait) -> bool:
-        """Returns whether a call would wait for funds that a later reply may have made needless."""
-        if call.replies_before is None or wait.cause == "rate_limit":
-            return False
-        return self._reply_count(call) != call.replies_before
+    def _snapshot(self, call: Call, *, is_behind: bool) -> Snapshot:
+        """Returns the state of a call's job. The gates ask for the rest."""
+        request, replies_before = call.request, call.replies_before
+        needs_bound = request.forecast is not None and self._owner.requires_bounds()
+        return Snapshot(
+            needs_bound=needs_bound,
+            is_paused=not needs_bound and self._owner.hold_if_needed(request),
+            is_behind=is_behind,
+            is_closed=request.purse not in self._purses,
+            lacks_share=self.lacks_share(call),
+            has_expired=replies_before is not None and replies_before != self._reply_count(call),
+        )
 
     def _reply_count(self, call: Call) -> int:
-        return self.policy.trials.history.of(call.request.call).count
+        return self.funding.trials.history.of(call.request.call).count
 
     def _grant(self, call: Call, funds: Reservation, now_ns: int) -> Decision:
         call.purse, call.funds = self._purses[call.request.purse], funds
@@ -201,8 +182,8 @@ class CallAdmission:
         """Takes a granted call's turn at its rate limit, unless it has one, and names its delay."""
         approval = call.approval
         clearance = None if approval is None else approval.turn
-        if clearance is None and self.policy.turns is not None:
-            clearance = self.policy.turns.on_reserved(call, now_ns)
+        if clearance is None and self.funding.turns is not None:
+            clearance = self.funding.turns.on_reserved(call, now_ns)
         was_cut_off = approval is not None and approval.was_cut_off
         if call.has_awaited_cluster or was_cut_off:
             return replace(clearance or Clearance(), delayed_by="account")
@@ -212,8 +193,8 @@ class CallAdmission:
         delay_ns = _delay_ns(call, now_ns)
         clearance = None if call.approval is None else call.approval.turn
         self.cancel(call, is_refused=outcome == "refused")
-        if self.policy.turns is not None:
-            self.policy.turns.on_denied(call, now_ns)
+        if self.funding.turns is not None:
+            self.funding.turns.on_denied(call, now_ns)
         left = available(self._purses.get(call.request.purse))
         return Decision(call, outcome, delay_ns, clearance, left)
 
@@ -222,16 +203,17 @@ class CallAdmission:
         match wait.cause:
             case "earlier_call":
                 self._stall(call, wait)
-            case "owner" | "funds":
+            case "pause" | "cluster" | "runaway" | "funds":
+                call.has_awaited_cluster |= wait.cause == "cluster"
                 self._stall(call, wait)
                 self.needs_retry |= wait.limit is None
             case "conversations":
                 self._postpone(call, now_ns)
             case "rate_limit":
-                assert self.policy.turns is not None
+                assert self.funding.turns is not None
                 assert wait.shortage is not None
                 self._leave_waiting(call, Phase.RATE_LIMITED)
-                self.policy.turns.hold(call, wait.shortage, now_ns)
+                self.funding.turns.hold(call, wait.shortage, now_ns)
             case "payer":
                 pass  # The payer's answer has the job served.
 
@@ -239,7 +221,7 @@ class CallAdmission:
 
     def take_overdue(self) -> Iterator[Decision]:
         """Ends the calls that may not wait for a rate limit any longer."""
-        turns = self.policy.turns
+        turns = self.funding.turns
         while turns is not None and turns.overdue:
             call, clearance = turns.overdue.pop(0)
             self.cancel(call)
@@ -249,7 +231,7 @@ class CallAdmission:
         """Ends a call's wait for a rate limit, and if `is_final`, also a wait for funds."""
         now_ns = self._clock.monotonic_ns()
         call = self.waiting.get(number) or self.postponed.get(number)
-        awaits_funds, turns = call is not None, self.policy.turns
+        awaits_funds, turns = call is not None, self.funding.turns
         if (call := call or self.table.rate_limited.get(number)) is None:
             return
         self.on_given_up(call)
@@ -260,14 +242,14 @@ class CallAdmission:
 
     def on_given_up(self, call: Call) -> None:
         """Notes a call whose client waits no longer."""
-        if self.policy.turns is not None:
-            self.policy.turns.on_given_up(call, self._clock.monotonic_ns())
+        if self.funding.turns is not None:
+            self.funding.turns.on_given_up(call, self._clock.monotonic_ns())
 
     def _end_wait_for_funds(self, call: Call, now_ns: int) -> Decision:
         clearance = _NO_CLUSTER if self._lacks_cluster(call) else _NO_FUNDS
         self.cancel(call)
-        if self.policy.turns is not None:
-            self.policy.turns.on_denied(call, now_ns)
+        if self.funding.turns is not None:
+            self.funding.turns.on_denied(call, now_ns)
         if not self.waiting:
             self._stalled.clear()
             self.needs_retry = bool(self.postponed)
@@ -277,14 +259,15 @@ class CallAdmission:
         """Returns whether a call waits for its payer's node, or for its own to replicate."""
         if call.approval is not None:
             return call.approval.was_cut_off
-        if self._owner.awaits_replication():
-            return True
-        return self.lacks_share(call)
+        return self.awaits_export or self.lacks_share(call)
 
     def lacks_share(self, call: Call) -> bool:
-        """Returns whether a call can be sent only once its node is back in the cluster."""
-        purse = self._purses.get(call.request.purse)
-        return purse is not None and self._owner.awaits_cluster(call.request, purse)
+        """Returns whether a call fits its limits, but not the share of a node that is cut off."""
+        cluster, purse = self._owner.cluster, self._purses.get(call.request.purse)
+        if cluster is None or purse is None or not cluster.is_cut_off:
+            return False
+        most = self.totals.from_payer(purse, call.request.most)
+        return fits(call.request.least, available(purse)) and cluster.lacks_share(most)
 
     def cancel(self, call: Call, *, is_refused: bool = False) -> None:
         """Ends a call that has no funds. The caller deals with its place at a rate limit."""
@@ -305,8 +288,8 @@ class CallAdmission:
         """Ends calls that have no answer, and gives up their places at rate limits."""
         for call in calls:
             self.cancel(call)
-        if self.policy.turns is not None:
-            self.policy.turns.drop_waiting(calls)
+        if self.funding.turns is not None:
+            self.funding.turns.drop_waiting(calls)
         self._stalled.clear()
         self.needs_retry = self.is_waiting
 
@@ -318,7 +301,7 @@ class CallAdmission:
 
     def is_overdrawn(self, call: Call) -> bool:
         """Returns whether a reserved call draws on a shared dollar limit that is now exceeded."""
-        if self._owner.is_stranded():
+        if self._owner.cluster is not None and self._owner.cluster.is_stranded:
             return True
         if call.funds.is_soft:
             return self._owner.requires_bounds()
@@ -343,14 +326,14 @@ class CallAdmission:
     def settle(self, call: Call, record: CallRecord, answer: Answer | None = None) -> Amount:
         """Ends a call in flight, and returns the overrun; see `Purse.pay`."""
         number, now_ns = call.request.purse, self._clock.monotonic_ns()
-        if self.policy.turns is not None:
-            self.policy.turns.on_settled(call, record, answer, now_ns)
+        if self.funding.turns is not None:
+            self.funding.turns.on_settled(call, record, answer, now_ns)
         overrun = call.purse.pay(call.funds, record.used)
         self.table.move(call, Phase.ENDED)
         self.totals.count_in_flight(number, NOTHING - call.funds.amount, -1)
         self.totals.budgets[number].conversations.end(call, record, is_refused=False)
         self.totals.forget_if_closed(number)
-        self.policy.on_settled(call, record, now_ns)
+        self.funding.on_settled(call, record, now_ns)
         for member in self._owner.shared_limits:
             member.limit.on_settled(call, now_ns)
         self.totals.publish()
@@ -397,8 +380,8 @@ class CallAdmission:
         self._postponing[call.request.purse] = conversations
         self._leave_waiting(call, Phase.POSTPONED)
         self._give_back(call)
-        if self.policy.turns is not None:
-            self.policy.turns.on_denied(call, now_ns)  # It bids again later.
+        if self.funding.turns is not None:
+            self.funding.turns.on_denied(call, now_ns)  # It bids again later.
         self.needs_retry = True
 
     def _release_postponed(self) -> None:
@@ -412,8 +395,8 @@ class CallAdmission:
     # A payer on another node.
 
     def _end_approval(self, call: Call) -> None:
-        if call.approval is not None and self.policy.approvals is not None:
-            self.policy.approvals.forget(call.approval)
+        if call.approval is not None and self.funding.approvals is not None:
+            self.funding.approvals.forget(call.approval)
         call.approval = None
 
     def _give_back(self, call: Call) -> None:
@@ -421,15 +404,10 @@ class CallAdmission:
         has_turn = call.approval is not None and call.approval.turn is not None
         self._end_approval(call)
         if has_turn:
-            assert self.policy.turns is not None
+            assert self.funding.turns is not None
             request = call.request
             unsent = replace(request.call, failed=True, is_deferred=request.mode != "final")
-            self.policy.turns.on_settled(call, unsent, None, self._clock.monotonic_ns())
-
-
-def _wait_if_final(request: Reserve, wait: Wait) -> Wait | Denial:
-    """Only a call's final offer waits. The worker repeats any other with a tighter bound."""
-    return wait if request.mode == "final" else "offer_again"
+            self.funding.turns.on_settled(call, unsent, None, self._clock.monotonic_ns())
 
 
 def _delay_ns(call: Call, now_ns: int) -> int:
