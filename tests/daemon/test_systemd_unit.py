@@ -46,6 +46,16 @@ def test_unit_keeps_the_vm_settings_and_allows_time_for_snapshots() -> None:
     assert int(fields(unit)["TimeoutStopSec"]) * 10**9 > VM_DRAIN_TIMEOUT_NS
 
 
+@pytest.mark.parametrize("system", [False, True])
+def test_unit_waits_for_the_last_replies_before_it_kills_what_remains(system: bool) -> None:
+    unit = unit_text([], system=system)
+    wait, kill = (line for line in unit.splitlines() if line.startswith("ExecStopPost=-"))
+    assert (fields(unit)["KillMode"], fields(unit)["NotifyAccess"]) == ("process", "exec")
+    assert wait.endswith(" -m maxwell.daemon.last_replies")
+    assert kill.endswith(" kill --signal=SIGKILL %n")
+    assert ("--user" in kill) != system
+
+
 def test_system_unit_sets_state_directory_and_user() -> None:
     unit = fields(unit_text([], system=True))
     assert unit["ExecStart"].endswith(" up --state /var/lib/maxwell")

@@ -8,6 +8,7 @@ site=$(echo /opt/maxwell/lib/python3*/site-packages)
 mount -t overlay overlay -o "lowerdir=$site:/mnt/site-packages" "$site"
 
 # Scenarios start the image's own unit with another command line, and restart it themselves.
+# They hold replies back across a restart, so the unit must not wait for those.
 units=/run/systemd/system
 cp /usr/lib/systemd/system/maxwell.service "$units/conformance@.service"
 mkdir "$units/conformance@.service.d"
@@ -16,6 +17,8 @@ cat >"$units/conformance@.service.d/command.conf" <<'END'
 ExecStart=
 ExecStart=/bin/sh /run/conformance/%i.sh
 Restart=no
+ExecStopPost=
+KillMode=mixed
 END
 install -d -o maxwell -g maxwell /run/conformance /var/lib/conformance
 chown maxwell /mnt

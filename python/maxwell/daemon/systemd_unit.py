@@ -39,17 +39,19 @@ StartLimitIntervalSec=0
 
 [Service]
 Type=notify
-NotifyAccess=main
+NotifyAccess=exec
 ExecStart={command}
 {environment}{user_settings}TimeoutStartSec={start_timeout_s}
 Restart=on-failure
 RestartSec=10
 WatchdogSec=60
 
-# Let the daemon settle accounts, stop commands and write VMs to disk before systemd kills
-# what remains.
-KillMode=mixed
+# Let the daemon settle accounts, stop commands and write VMs to disk. If it has crashed, let its
+# gateway read the model replies in flight. Then kill what remains.
+KillMode=process
 TimeoutStopSec=90
+ExecStopPost=-{wait_command}
+ExecStopPost=-{systemctl} kill --signal=SIGKILL %n
 
 # The daemon creates a child cgroup for each command to meter, pause and limit it.
 Delegate=yes
@@ -90,7 +92,12 @@ def unit_text(
         "# Unit files are world-readable. Put passwords and API keys in this file (mode 0600).\n"
         f"EnvironmentFile={'' if requires_secrets else '-'}{secrets}\n"
     )
-    render = partial(_UNIT.format, environment=environment, start_timeout_s=START_TIMEOUT_S)
+    render = partial(
+        _UNIT.format,
+        environment=environment,
+        start_timeout_s=START_TIMEOUT_S,
+        wait_command=_command_line([sys.executable, "-P", "-m", "maxwell.daemon.last_replies"]),
+    )
     if not system:
         return render(
             where="maxwell up --print-unit > ~/.config/systemd/user/maxwell.service",
@@ -98,6 +105,7 @@ def unit_text(
             after="",
             command=_command_line(command),
             user_settings="",
+            systemctl="systemctl --user",
             hardening="",
             wanted_by="default.target",
         )
@@ -114,6 +122,7 @@ def unit_text(
         after="Wants=network-online.target\nAfter=network-online.target\n",
         command=_command_line(command),
         user_settings=user_settings,
+        systemctl="+systemctl",  # The prefix runs it as root.
         hardening="" if user == "root" else "CapabilityBoundingSet=\n",
         wanted_by="multi-user.target",
     )

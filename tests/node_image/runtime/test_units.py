@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from importlib.resources import files
 from importlib.util import find_spec
 
@@ -23,7 +24,8 @@ def directives(text: str) -> set[tuple[str, str]]:
 
 def test_daemon_unit_has_the_settings_of_the_generated_unit() -> None:
     image = directives(UNITS.joinpath("maxwell.service").read_text())
-    assert {key for key, _ in directives(unit_text([], system=True)) - image} <= IMAGE_SPECIFIC
+    generated = unit_text([], system=True).replace(sys.executable, "/opt/maxwell/bin/python")
+    assert {key for key, _ in directives(generated) - image} <= IMAGE_SPECIFIC
 
 
 @pytest.mark.parametrize("name", ["maxwell", "maxwell-setup", "maxwell-console"])
