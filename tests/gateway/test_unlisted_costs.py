@@ -143,6 +143,24 @@ def test_reported_tool_usage_is_billed(reply):
     assert s.billed_microusd == 3_500 + (100 * 5 + 4_160 * 32) + 2 * 10_000
 
 
+def test_image_tool_is_billed_as_its_default_model(reply):
+    details = {"text_tokens": 200, "image_tokens": 0}
+    image = {"input_tokens": 200, "output_tokens": 7_000, "input_tokens_details": details}
+    reply(openai_api, "/responses", usage=USAGE, tool_usage={"image_gen": image})
+    with session(None) as s:
+        tools = [{"type": "image_generation"}]
+        s.run.openai().responses.create(model="gpt-4o", input="A heron", tools=tools)
+    assert s.billed_microusd == 3_500 + 211_000
+
+
+@pytest.mark.parametrize("model", ["gpt-image-2.6-sunburst", "gpt-image-2.6-flare"])
+def test_image_model_that_the_list_lacks_is_allowed_under_a_limit(reply, model):
+    reply(media_api, "/images/generations", usage={"input_tokens": 200, "output_tokens": 7_000})
+    with session(2_000_000) as s:
+        s.run.openai().images.generate(model=model, prompt="A heron")
+    assert s.billed_microusd == 211_000
+
+
 def test_svg_author_is_billed_and_refused_under_a_limit(reply):
     reply(media_api, "/images/generations", usage=USAGE, svg_usage=USAGE | {"model": "gpt-4o"})
     body = {"model": "gpt-image-1", "prompt": "a demon", "output_format": "svg"}

@@ -46,10 +46,11 @@ _KNOWN_RATES: Final = frozenset(str(unit.get("price_key", key)) for key, unit in
 _MISSING_ALIASES: Final = (
     (r"(?:apac\.)?(amazon\.nova-2-lite-v1:0)", r"us.\1"),
     (r"(openai\.gpt-oss-\d+b)", r"\1-1:0"),
+    (r"gpt-image-2\.6-(flare|sunburst)(?:-\d{4}-\d\d-\d\d)?", r"gpt-image-2.5-\1"),
     (r"mistral-small", "mistral-small-latest"),
     (r"grok-4\.20(?:-(?:\d{4}|beta|experimental|gv2|latest|non|reasoning))+", "grok-4.20"),
 )
-"""Names that the list lacks, each with one whose price is at least as high in LiteLLM 1.115.1."""
+"""Names that the list lacks, each with one whose price is at least as high in LiteLLM 1.116.0."""
 _BEDROCK_EMBEDDING_USD: Final = {
     r"amazon\.nova-2-multimodal-embeddings-v1:0": "0.135",
     r"cohere\.embed-(?:english|multilingual)-v3": "0.1",
@@ -205,6 +206,8 @@ def _read_plain_usage(provider: str, flavor: str, response: object) -> dict[str,
         for key, name in names if fields else ():
             if type(value := fields.get(key)) is int and value >= 0:
                 counts[name] = counts.get(name, 0) + value
+            elif type(value) is float and value >= 0 and value.is_integer():
+                counts[name] = counts.get(name, 0) + int(value)
             elif value is not None:
                 return None
     return counts or None

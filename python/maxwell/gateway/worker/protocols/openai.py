@@ -72,7 +72,7 @@ _CACHE_HIT_KEYS: Final = ("prompt_cache_hit_tokens", "num_cached_tokens")
 _COMPLETION_MODEL: Final = re.compile(r"gpt-3\.?5-turbo-instruct|davinci|babbage")
 _COMPLETION_TOKENS_DEFAULT: Final = 16
 """The default maximum of those models. Other servers may have none."""
-_IMAGE_MODEL_DEFAULT: Final = "gpt-image-1"
+_IMAGE_MODEL_DEFAULT: Final = "gpt-image-2.6-sunburst"
 _PLAIN_GROK: Final = re.compile(r"non-reasoning|grok-(?:2|3(?!-mini))")
 _SEARCH_MODEL: Final = re.compile(r"^gpt-.*-search-(?:preview|api)")
 """Matches the chat models that search once before every response."""
