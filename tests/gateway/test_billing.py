@@ -118,7 +118,7 @@ def test_stream_truncated_at_any_event_is_billed(start: StartRun, interface: str
     assert bill.unconfirmed_microusd == sum(estimates)
 
 
-def test_response_without_usage_is_charged_its_reservation(start: StartRun) -> None:
+def test_response_without_usage_is_charged_an_estimate(start: StartRun) -> None:
     purse = Purse(100 * KILOJOULE, 500_000)
     with start(purse) as run:
         run.openai().chat.completions.create(
@@ -126,7 +126,7 @@ def test_response_without_usage_is_charged_its_reservation(start: StartRun) -> N
         )
         (bill,) = run.close()
     assert bill.reserve_charged == 1
-    assert bill.cost_microusd > 600
+    assert 0 < bill.cost_microusd == bill.unconfirmed_microusd < 600
     assert purse.spent.cost_microusd == bill.cost_microusd
 
 

@@ -192,14 +192,6 @@ def test_stream_that_is_abandoned_before_it_begins_frees_its_funds(
     assert bool(bill.last_error) == is_stalled
 
 
-def test_complete_reply_that_is_not_json_is_no_provider_fault(monkeypatch):
-    monkeypatch.setitem(openai_api.ROUTES, "/chat/completions", lambda _: {"text": "\ud83d"})
-    with session() as s:
-        s.call("chat", maximum=1_000)
-    assert not s.records()[0].failed
-    assert s.billed_microusd > 10_000
-
-
 @APIS
 def test_complete_stream_without_usage_is_no_provider_fault(api):
     with session(omit_usage=True, output_tokens=1_000) as s:

@@ -51,7 +51,7 @@ def test_no_maximum_is_added_if_the_context_can_be_reserved(monkeypatch, stated)
 
 
 @pytest.mark.parametrize(
-    ("text_bytes", "least", "most"), [(10, 99_000, 101_000), (1_500_000, 390_000, 500_000)]
+    ("text_bytes", "least", "most"), [(10, 0, 10_000), (500_000, 380_000, 500_000)]
 )
 def test_a_reply_without_usage_costs_no_whole_context(monkeypatch, text_bytes, least, most):
     reply = {"choices": [{"message": {"content": "x" * text_bytes}, "finish_reason": "stop"}]}

@@ -95,7 +95,7 @@ def _notes(call: ModelCall) -> list[str]:
         (call.estimated, "estimated"),
         (
             not (call.counted or call.estimated or call.unfinished),
-            "unconfirmed: charged its reservation",
+            "unconfirmed: no usage was reported",
         ),
         (call.changes, ", ".join(map(change_text, call.changes))),
         (savings, savings),

@@ -39,6 +39,14 @@ def break_off(reply: dict | Stream, invoice: Invoice) -> dict | Stream:
     return reply
 
 
+def spell_out(reply: dict | Stream, invoice: Invoice) -> dict | Stream:
+    """Gives a reply a word for every billed token, so that it can be billed without its usage."""
+    words = "word" * invoice.lines[-1].output_tokens
+    if isinstance(reply, Stream):
+        return replace(reply, chunks=[chunk.replace(PIECES[0], words) for chunk in reply.chunks])
+    return json.loads(json.dumps(reply).replace(PIECES[0], words))
+
+
 def overload(request: Request, api) -> Stream:
     """Returns the stream of an overloaded provider, or raises its HTTP error."""
     is_anthropic = request.path.endswith("/messages")

@@ -86,6 +86,8 @@ class Handler(BaseHTTPRequestHandler):
             billed = len(provider.invoice.lines) > lines_before
             if billed and request.behavior.disconnect:
                 reply = faults.break_off(reply, provider.invoice)
+            elif billed and request.behavior.omit_usage:
+                reply = faults.spell_out(reply, provider.invoice)
             request.call.status = request.status
             queued_s = provider.traffic.begin() if billed else 0
         if billed:

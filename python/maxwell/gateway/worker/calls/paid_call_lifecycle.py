@@ -476,6 +476,8 @@ class Call:
         try:
             with nullcontext() if reply.is_complete else self._timeout():
                 return await read_response(reply)
+        except MalformedHead as error:  # Unlike a stream's, this head follows the model's work.
+            raise ProviderError(str(error)) from error
         finally:
             if reply.status < 300:
                 size_bytes = reply.content_length or reply.received_bytes
@@ -494,6 +496,8 @@ class Call:
             await self._record_objects(state)
         if state.usage is None and reply.status == 200:
             state.usage = self._api.read_header_usage(reply.headers)
+        if reply.status < 300 and (state.usage is None or state.usage.is_placeholder):
+            self._estimate.output.add_body(body)
         is_cut = not (reply.is_framed or state.usage or self._parsed.is_media) and (
             not body.rstrip().endswith((b"}", b"]"))
         )
@@ -557,7 +561,7 @@ class Call:
             if canceller is not None:
                 canceller.cancel()
             if not self._settle_reported(reader.state):
-                self._settle_unknown(failed=reader.state.failed, has_ended=reader.state.complete)
+                self._settle_unknown(failed=reader.state.failed, state=reader.state)
         await client.close()
         return client.response
 
@@ -661,7 +665,10 @@ class Call:
         elif not self._settle_reported(state):
             if self._parsed.is_stream:  # The provider has to be asked after all.
                 self._upstream.sends_usage = False
-            self._settle_unknown(failed=False, has_ended=True)
+            if self._is_probe:  # Its model may have no price.
+                self._settle_unknown(failed=False)
+            else:
+                await self._estimate.charge_ended(state, self._record, self._settle)
         self._resend_if_due()
 
     def _note_cut(self, state: StreamState) -> None:
@@ -724,6 +731,8 @@ class Call:
         self._reply = state.reply
         usage = state.usage or self._api.read_usage(self._parsed, state.response)
         stated = stated_microusd(self._upstream, state)
+        if usage is not None and usage.is_placeholder and stated is None and not state.failed:
+            return False
         if usage is not None and (state.finished or (state.failed and not state.unreported_bytes)):
             tier = self._body.tier
             if self._flex is not None and self._flex.is_active:
@@ -739,36 +748,35 @@ class Call:
                 if record.cost_source or not self._is_probe:
                     self._settle(replace(record, failed=state.failed, truncated=truncated))
         elif stated is not None and state.finished:
-            self._settle_stated(stated, failed=state.failed)
+            self._settle_stated(stated, state)
         return self._is_settled
 
-    def _settle_stated(self, microusd: int, *, failed: bool) -> None:
-        """Charges a cost that came without token counts. The energy is then the worst case."""
+    def _settle_stated(self, microusd: int, state: StreamState) -> None:
+        """Charges a cost that came without token counts. The energy is then an estimate."""
         self._upstream.history.forget(self._parsed.conversation)
-        most = self._worst_case(has_ended=True)
-        used = replace(most, cost_microusd=microusd)
-        self._settle(replace(self._record, used=used, cost_source=STATED_SOURCE, failed=failed))
+        used = replace(self._most_used(state), cost_microusd=microusd)
+        record = replace(self._record, used=used, cost_source=STATED_SOURCE, failed=state.failed)
+        self._settle(record)
 
-    def _settle_unknown(self, *, failed: bool, has_ended: bool = False) -> None:
+    def _settle_unknown(self, *, failed: bool, state: StreamState | None = None) -> None:
         """Charges the maximum cost of a request that the provider may have run to its end.
 
         Under a soft limit, it charges an estimate from the call's duration and output.
         """
         self._upstream.history.forget(self._parsed.conversation)
         bound = self._reserved.bound
-        used = self._worst_case(has_ended=has_ended)
+        used = self._most_used(state)
         if self._output is not None and (estimated := self._estimate.soft_bound()):
             tokens = self._output.tokens(may_be_withheld=failed)
             tokens = min(tokens, self._body.limit or bound.longest)
             used = estimated.amount(tokens, self._output.searches())
         self._settle(replace(self._record, used=used, counted=False, failed=failed))
 
-    def _worst_case(self, *, has_ended: bool) -> Amount:
-        """Returns the most that a call without token counts can have used."""
-        tokens = self._body.limit or self._parsed.output_tokens or 0
-        if has_ended and not self._reserved.needs_maximum:
-            tokens = min(tokens, self._estimate.ended_output_max())
-        return self._reserved.bound.amount(tokens)
+    def _most_used(self, state: StreamState | None) -> Amount:
+        """Returns the worst case, but only with the output of a reply that has ended."""
+        if state is not None and (state.finished or state.complete):
+            return self._reserved.bound.amount(*self._estimate.ended_output(state))
+        return self._reserved.bound.amount(self._body.limit or self._parsed.output_tokens or 0)
 
     def _settle_unbilled(self) -> None:
         self._settle(replace(self._record, failed=True))

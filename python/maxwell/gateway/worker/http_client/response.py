@@ -69,7 +69,6 @@ class Response:
         self._head_bytes = 0
         self._buffered: list[bytes] = []
         self._buffered_bytes = 0
-        self._decoder: BodyDecoder | None = None
         self._waiter: asyncio.Future[None] | None = None
         self._relay: TextRelay | None = None
         self._is_between_chunks = False
@@ -116,12 +115,6 @@ class Response:
         """
         while not self.status:
             await self._wait()
-        encoding = self.headers.get("Content-Encoding")
-        if encoding and _COMPRESSION.search(encoding):  # Despite `Accept-Encoding`.
-            try:
-                self._decoder = BodyDecoder(encoding)
-            except Refusal as error:
-                raise MalformedHead("the response has an unsupported Content-Encoding") from error
 
     async def chunks(self, shortcut: Shortcut | None = None) -> AsyncIterator[bytes]:
         """Yields the body as it arrives, and raises the errors of `read_head`.
@@ -130,7 +123,7 @@ class Response:
             shortcut: is offered the data that arrives while this waits, straight from the socket's
                 callback. What it takes is not yielded.
         """
-        decoder = self._decoder
+        decoder = self._open_decoder()
         try:
             while self._buffered or not self.is_complete:
                 if not self._buffered:
@@ -143,6 +136,16 @@ class Response:
                 decoder.finish()
         except Refusal as error:
             raise ProviderError("the response cannot be decompressed") from error
+
+    def _open_decoder(self) -> BodyDecoder | None:
+        """Returns a decoder if the body is compressed, despite `Accept-Encoding`."""
+        encoding = self.headers.get("Content-Encoding")
+        if not (encoding and _COMPRESSION.search(encoding)):
+            return None
+        try:
+            return BodyDecoder(encoding)
+        except Refusal as error:
+            raise MalformedHead("the response has an unsupported Content-Encoding") from error
 
     def pace(self) -> None:
         """Lets the rest of the body wait for the next round of the `StreamPoller`."""

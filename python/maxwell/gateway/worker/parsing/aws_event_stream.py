@@ -11,7 +11,8 @@ import struct
 import zlib
 from typing import Final
 
-from maxwell.gateway.worker.parsing.json_values import Json, as_object, as_text, decode
+from maxwell.gateway.worker.parsing.json_values import Json, as_object, as_text
+from maxwell.gateway.worker.parsing.reply_json import decode_reply
 
 CONTENT_TYPE: Final = "application/vnd.amazon.eventstream"
 _PRELUDE: Final = struct.Struct(">II4x")
@@ -41,7 +42,7 @@ def message_data(message: bytes) -> Json:
     """
     end = _PRELUDE.size + _PRELUDE.unpack_from(message)[1]
     headers = _headers(message[_PRELUDE.size : end])
-    payload = as_object(decode(message[end:-_CHECKSUM_BYTES]))
+    payload = as_object(decode_reply(message[end:-_CHECKSUM_BYTES]))
     if headers.get(b":message-type") in {b"exception", b"error"}:
         name = headers.get(b":exception-type", b"").decode(errors="replace")
         return {"type": "error", "error": {"type": name} | payload}
@@ -49,7 +50,7 @@ def message_data(message: bytes) -> Json:
     if kind != "chunk":
         return {kind: payload}
     try:
-        return as_object(decode(base64.b64decode(as_text(payload.get("bytes")))))
+        return as_object(decode_reply(base64.b64decode(as_text(payload.get("bytes")))))
     except ValueError:
         return {}
 

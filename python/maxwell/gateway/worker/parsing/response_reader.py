@@ -10,8 +10,9 @@ from msgspec.structs import replace
 
 from maxwell.gateway.worker.parsing import aws_event_stream
 from maxwell.gateway.worker.parsing.event_template import template_of
-from maxwell.gateway.worker.parsing.json_values import as_object, as_objects, decode
+from maxwell.gateway.worker.parsing.json_values import as_object, as_objects
 from maxwell.gateway.worker.parsing.offload import is_large, offload, offload_if_large
+from maxwell.gateway.worker.parsing.reply_json import decode_reply
 from maxwell.gateway.worker.parsing.stream_parser import (
     TooLong,
     UsageTracker,
@@ -45,7 +46,7 @@ async def read_body(
     """Returns the usage and the outcome of a response that is not a stream."""
 
     def read() -> StreamState:
-        value = decode(body)
+        value = decode_reply(body)
         if value is None:
             streamed = _read_unlabelled_stream(api, body, finds_objects=finds_objects)
             if streamed.finished:

@@ -10,7 +10,8 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from maxwell.gateway.worker.parsing import aws_event_stream
-from maxwell.gateway.worker.parsing.json_values import Json, as_object, decode
+from maxwell.gateway.worker.parsing.json_values import Json, as_object
+from maxwell.gateway.worker.parsing.reply_json import decode_reply
 from maxwell.gateway.worker.protocols.base import StreamState
 
 if TYPE_CHECKING:
@@ -198,4 +199,4 @@ def event_data(event: bytes) -> Json:
         return aws_event_stream.message_data(event)
     if not event.startswith(b"{"):
         event = b"\n".join(line[5:] for line in event.splitlines() if line.startswith(b"data:"))
-    return as_object(decode(event))
+    return as_object(decode_reply(event))

@@ -1,4 +1,4 @@
-"""Bounds what a provider has generated for a call that ends before it reports usage."""
+"""Bounds what a provider has generated for a call that reports no usage."""
 
 from __future__ import annotations
 
@@ -31,6 +31,14 @@ _TEXT: Final = re.compile(
     rb'"(?:%b)": ?"(%b)"|"(?:args|arguments)": ?(\{.*)' % (TEXT_KEYS, STRING_CONTENT)
 )
 """Matches generated text. Gemini and Ollama send a tool's arguments as an object."""
+_BODY_TEXT: Final = re.compile(
+    rb'"(?:%b)": ?"(%b)"|"(?:args|arguments|input)": ?(\{.*)' % (TEXT_KEYS, STRING_CONTENT),
+    re.DOTALL,
+)
+"""Outside a stream, so does Claude, and the object may span lines."""
+_SCANNED_BYTES_MAX: Final = 2 << 20
+"""The size of a larger body alone counts for more tokens than any model writes."""
+_REPEATS_ALL_TEXT: Final = re.compile(rb'"type": ?"response\.(?:completed|incomplete|done)"')
 _REPEATS_TEXT: Final = re.compile(
     rb'"type": ?"response\.(?:[\w.]+\.done|created|in_progress|queued|failed)"'
 )
@@ -39,6 +47,7 @@ _BUFFERED: Final = re.compile(rb'tool_use"|"partial_json"|"toolUse"')
 _SEARCH: Final = re.compile(
     rb'"type": ?"(?:server_tool_use|tool_search_call|response\.web_search_call\.in_progress)'
 )
+_BODY_SEARCH: Final = re.compile(rb'"type": ?"(?:server_tool_use|(?:tool|web)_search_call)"')
 _HEAD_BYTES: Final = 256
 
 
@@ -46,7 +55,8 @@ class OutputEstimate:
     """Follows one response. Create it when the request is sent.
 
     Args:
-        may_reason: whether the model may generate tokens that a stream does not show.
+        may_reason: whether the model may generate tokens that a response does not show.
+        choices: the number of completions, which share the response's text.
         clock: returns monotonic time in seconds.
 
     Attributes:
@@ -57,14 +67,20 @@ class OutputEstimate:
     """
 
     def __init__(
-        self, provider: str, *, may_reason: bool, clock: Callable[[], float] = time.monotonic
+        self,
+        provider: str,
+        *,
+        may_reason: bool,
+        choices: int = 1,
+        clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._tokens_per_s = _FASTER_PROVIDERS.get(provider, TOKENS_PER_S)
         self._may_reason = may_reason
+        self._choices = choices
         self._clock = clock
         self._sent_at = self._heard_at = clock()
         self._first_text_at: float | None = None
-        self._is_streamed = False
+        self._shows_text = False
         self._buffered_since: float | None = None
         self._text_bytes = 0
         self._body_bytes = 0
@@ -75,12 +91,12 @@ class OutputEstimate:
 
     @property
     def is_visible(self) -> bool:
-        """Whether the response shows the output as it is generated."""
-        return self._is_streamed and not self._may_reason
+        """Whether the response shows all the output so far."""
+        return self._shows_text and not self._may_reason
 
     @property
     def has_text(self) -> bool:
-        """Whether the stream has shown generated text."""
+        """Whether the response has shown generated text."""
         return self._text_bytes > 0
 
     def elapsed_s(self) -> float:
@@ -93,11 +109,18 @@ class OutputEstimate:
 
     def on_stream(self) -> None:
         """Records that the response is a stream, which shows text as it is generated."""
-        self._is_streamed = True
+        self._shows_text = True
 
     def on_body(self, size_bytes: int, echoed_bytes: int) -> None:
         """Records the size of a response that is not a stream, and of the request's part in it."""
         self._body_bytes = size_bytes and max(1, size_bytes - echoed_bytes)
+
+    def add_body(self, body: bytes) -> None:
+        """Counts the text and the web searches in a complete response that is not a stream."""
+        if len(body) <= _SCANNED_BYTES_MAX:
+            self._text_bytes = _text_bytes(_BODY_TEXT, body)
+            self._searches = len(_BODY_SEARCH.findall(body))
+            self._shows_text = self.has_text
 
     def add(self, event: bytes) -> int:
         """Counts the generated text and the web searches in a stream event other than an error.
@@ -109,7 +132,9 @@ class OutputEstimate:
             event = msgspec.json.encode(aws_event_stream.message_data(event))
         if _REPEATS_TEXT.search(event, 0, _HEAD_BYTES):
             return 0
-        size = sum(len(text or arguments) for text, arguments in _TEXT.findall(event))
+        size = _text_bytes(_TEXT, event)
+        if size and _REPEATS_ALL_TEXT.search(event, 0, _HEAD_BYTES):
+            size = max(0, size - self._text_bytes)
         if size and self._first_text_at is None:
             self._first_text_at = self._heard_at
         self._text_bytes += size
@@ -129,7 +154,7 @@ class OutputEstimate:
             self._buffered_since = self._heard_at
 
     def tokens(self, notice_s: float = 0, *, may_be_withheld: bool = False) -> int:
-        """Returns the text seen plus what may be unseen, and at least one token per byte.
+        """Returns each choice's text plus what may be unseen, and at least one token per byte.
 
         Args:
             notice_s: the time for which the provider may still generate.
@@ -144,13 +169,16 @@ class OutputEstimate:
             working_s = 0 if self._first_text_at is None else self._clock() - self._first_text_at
             later = ceil(self._tokens_per_s * (working_s + notice_s))
             unseen = min(unseen, self.early_tokens_max + later)
-        seen = self._text_bytes
-        return max(
-            seen, self._body_bytes // _BODY_BYTES_PER_TOKEN, seen // _BYTES_PER_TOKEN + unseen
-        )
+        seen = ceil(self._text_bytes / self._choices)
+        by_size = self._body_bytes // (_BODY_BYTES_PER_TOKEN * self._choices)
+        return max(seen, by_size, seen // _BYTES_PER_TOKEN + unseen)
 
     def searches(self) -> int | None:
         """Returns the most web searches that can have started; None if all may have."""
-        if self._is_streamed:
+        if self._shows_text:
             return self._searches
         return None if self._body_bytes else ceil(self.elapsed_s() * _SEARCHES_PER_S)
+
+
+def _text_bytes(pattern: re.Pattern[bytes], data: bytes) -> int:
+    return sum(len(text or arguments) for text, arguments in pattern.findall(data))

@@ -75,6 +75,11 @@ class Usage(msgspec.Struct):
     stored: dict[str, int] = {}
     tool_models: list[str] = []
 
+    @property
+    def is_placeholder(self) -> bool:
+        """Whether every count is zero, as from a proxy that has none. A free call has no pass."""
+        return bool(self.passes) and not any(any(counts.values()) for _, counts in self.passes)
+
     def total(self, key: str) -> int:
         """Sums a token count over all passes."""
         total = 0

@@ -147,6 +147,8 @@ class Converse(ApiAdapter):
             counts["cache_write_1h_tokens"] = written
         reason = response.get("stopReason")
         usage = Usage([("", counts)], context=_tier(response), hit_limit=reason == "max_tokens")
+        if reason == "guardrail_intervened" and usage.is_placeholder:
+            usage.passes.clear()  # The model has not run.
         usage.is_malformed = reason in ("malformed_tool_use", "malformed_model_output")
         return usage
 

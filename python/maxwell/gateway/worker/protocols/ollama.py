@@ -65,6 +65,6 @@ def _read_usage(response: Json, *, allow_empty: bool) -> Usage | None:
         "input_tokens": as_count(response.get("prompt_eval_count")),
         "output_tokens": as_count(response.get("eval_count")),
     }
-    if not allow_empty and not any(counts.values()):
-        return None
+    if not any(counts.values()):
+        return Usage([]) if allow_empty else None
     return Usage([("", counts)], hit_limit=response.get("done_reason") == "length")
