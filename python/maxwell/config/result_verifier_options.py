@@ -301,8 +301,6 @@ def _compile(pattern: object, *, what: str) -> regex.Pattern[str]:
 
 def compile_grade_pattern(text: str, *, what: str) -> regex.Pattern[str]:
     """Compiles the pattern of `--grade`, or raises `ConfigError` with MX1006."""
-    if len(text) > LINE_BYTES_MAX:
-        raise ConfigError(f"{what}: the pattern is longer than 4 KiB", code="MX1006")
     hint = r"capture the number in exactly one group, such as 'grade: (\S+)'"
     return compile_number_pattern(text, what=what, code="MX1006", hint=hint)
 
@@ -315,9 +313,14 @@ def compile_number_pattern(text: str, *, what: str, code: str, hint: str) -> reg
     """
     import regex
 
+    from maxwell.config.pattern_size import check_pattern_size
+
+    if len(text) > LINE_BYTES_MAX:
+        raise ConfigError(f"{what}: the pattern is longer than 4 KiB", code=code)
     try:
+        check_pattern_size(text)
         pattern = regex.compile(text)
-    except (regex.error, RecursionError, OverflowError) as error:
+    except (regex.error, RecursionError, OverflowError, ValueError, KeyError) as error:
         message = f"{what}: invalid pattern {text[:80]!r}: {error}"
         raise ConfigError(message, code=code, hint=hint) from error
     if pattern.groups != 1:

@@ -39,7 +39,10 @@ def plain_text(line: str) -> str:
 
 def find_matches(pattern: regex.Pattern[str], line: str) -> list[regex.Match[str]]:
     """Returns all matches in a line, or raises `TimeoutError` after `SEARCH_TIMEOUT_S`."""
-    return list(pattern.finditer(line, timeout=SEARCH_TIMEOUT_S))
+    try:
+        return list(pattern.finditer(line, timeout=SEARCH_TIMEOUT_S))
+    except MemoryError as error:  # `regex` gives up when it has too many steps to take back.
+        raise TimeoutError from error
 
 
 def parse_value(text: str) -> float | None:

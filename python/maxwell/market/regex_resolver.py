@@ -58,7 +58,7 @@ class NumberMatcher:
         limit_s = REGEX_SECONDS_DETERMINISTIC if self._deterministic else REGEX_SECONDS_MAX
         try:
             match = self._options.pattern.search(line, timeout=limit_s)
-        except TimeoutError as error:
+        except (TimeoutError, MemoryError) as error:
             if self._deterministic:
                 raise LedgerError(
                     f"{self._what}: the pattern took longer than {limit_s} s on a line of process "
