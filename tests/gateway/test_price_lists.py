@@ -203,6 +203,9 @@ DAMAGE = {
     "it has no prices$": lambda: edited(prices=[]),
     "Missing ancestor": lambda: edited(prices={"cache_read_mtok": 1}),
     "unterminated": lambda: edited(match={"regex": "("}),
+    "more than 1,000,000 values": lambda: b"[" + b"{}," * 5_000_000 + b"{}]",
+    "larger than 64 KiB": lambda: edited(prices=[{}] * 400_000),
+    "too long to match": lambda: edited(match={"regex": "^([a-z0-9.-]+)+x$"}),
     "matches any name": lambda: edited(match={"contains": ""}),
     "cannot read it": lambda: edited(match={}),
     "context window is -1": lambda: edited(context_window=-1),
@@ -256,3 +259,53 @@ def test_mutated_list_is_refused_or_can_price_every_model(monkeypatch):
         for prices in filter(None, (tariff.terms(name, "deepseek", "").prices for name in names)):
             assert prices.cost_microusd(counts, {}, datetime.now(UTC)) >= 0
     assert 0 < accepted < 500
+
+
+def with_pattern(pattern, count=1):
+    published = only("deepseek")
+    published.providers[0]["models"][0]["match"] = {"or": [{"regex": pattern}] * count}
+    return unchecked(published)
+
+
+@pytest.mark.parametrize(
+    "pattern",
+    [
+        r"^(a|aa)+$",
+        r"(?=(a*)*b)",
+        r".*a.*b.*c",
+        r"^(?:a?){40}b",
+        "^" + "(|)" * 40 + "x",
+        r"^(?:){4000000000}x",
+        r"(?i)^(?:a+A)+$",
+        r"^(?:\d+1)+x",
+        r"^(a+)\1",
+        "(" * 2_000 + ")" * 2_000,
+    ],
+)
+def test_stored_list_with_a_slow_pattern_is_not_used(pattern):
+    write_list(list_path(), with_pattern(pattern))
+    selected = select_list(list_path())
+    assert not selected.is_stored
+    assert "the pattern" in selected.warning
+
+
+@pytest.mark.parametrize(
+    "pattern",
+    [
+        r"^([a-z]+\.)?claude-(\d+)-(\d+)-\d+$",
+        r"^[a-z]+(-[a-z]+)*$",
+        r"^gpt-.*-.*-mini$",
+        "(?i)a.*b",
+    ],
+)
+def test_patterns_are_limited_together(pattern):
+    parse_list(with_pattern(pattern))
+    with pytest.raises(ValueError, match="pattern"):
+        parse_list(with_pattern(pattern, 10_000))
+
+
+def test_pattern_of_an_address_is_limited():
+    published = only("deepseek")
+    published.providers[0]["api_pattern"] = "https://([a-z.]+)+x"
+    with pytest.raises(ValueError, match="too long to match"):
+        parse_list(unchecked(published))

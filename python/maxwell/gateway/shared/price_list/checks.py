@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-import re
 import warnings
 from datetime import UTC, datetime
 from decimal import Decimal
 from typing import TYPE_CHECKING, Final
 
 from genai_prices import Usage
-from genai_prices.types import ClauseAnd, ClauseOr, ClauseRegex, TieredPrices
+from genai_prices.types import TieredPrices
 
 from maxwell.gateway.shared.price_list.contents import package_list, standard_prices
 from maxwell.gateway.shared.providers import NAME_LENGTH_MAX, OLLAMA, OPENROUTER, PROVIDERS
 
 if TYPE_CHECKING:
-    from genai_prices.types import MatchLogic, ModelInfo, ModelPrice, Provider
+    from genai_prices.types import ModelInfo, ModelPrice, Provider
 
     from maxwell.gateway.shared.price_list.contents import PriceList
 
@@ -50,13 +49,10 @@ def _check_provider(provider: Provider) -> None:
     name = provider.id
     try:
         _check_name(name)
-        re.compile(provider.api_pattern)
-        _check_patterns(provider.model_match)
-        _check_patterns(provider.provider_match)
         for model in provider.models:
             name = f"{provider.id}/{model.id}"
             _check_model(model)
-    except (ValueError, ArithmeticError, re.error) as error:
+    except (ValueError, ArithmeticError) as error:
         raise ValueError(f"{name[:NAME_LENGTH_MAX]!r}: {error}") from error
 
 
@@ -65,17 +61,8 @@ def _check_name(name: str) -> None:
         raise ValueError("the name cannot be shown on a bill")
 
 
-def _check_patterns(clause: MatchLogic | None) -> None:
-    if isinstance(clause, ClauseRegex):
-        re.compile(clause.regex)
-    elif isinstance(clause, ClauseOr | ClauseAnd):
-        for part in clause.or_ if isinstance(clause, ClauseOr) else clause.and_:
-            _check_patterns(part)
-
-
 def _check_model(model: ModelInfo) -> None:
     _check_name(model.id)
-    _check_patterns(model.match)
     if model.is_match(""):
         raise ValueError("it matches any name")
     if not 0 <= (model.context_window or 0) <= _CONTEXT_TOKENS_MAX:

@@ -18,6 +18,7 @@ import genai_prices
 from genai_prices.data_snapshot import DataSnapshot, get_snapshot
 from genai_prices.types import ModelPrice, StartDateConstraint
 
+from maxwell.gateway.shared.price_list.pattern_cost import check_patterns
 from maxwell.records.model_bill import OLD_PRICES_LABEL, PRICE_AGE_DAYS_MAX, labelled_cost
 
 if TYPE_CHECKING:
@@ -81,20 +82,29 @@ def parse_list(stored: StoredList) -> PriceList:
     """Parses a list. It does not become the package's global one, so calls can keep an older one.
 
     Raises:
-        ValueError: it does not have the format that the installed `genai-prices` reads.
+        ValueError: the installed `genai-prices` cannot read it, or a pattern could delay calls.
     """
     text = bytes(stored.providers)
+    try:
+        providers = parse_providers(json.loads(text))
+    except RecursionError as error:
+        raise ValueError("it is nested too deeply") from error
+    check_patterns(providers)
+    dated = stored.fetched or last_edit(providers) or package_list().dated
+    name = f"genai-prices list {sha256(text).hexdigest()[:8]}"
+    return PriceList(DataSnapshot(providers, from_auto_update=False), name, dated)
+
+
+def parse_providers(entries: object) -> list[Provider]:
+    """Parses the decoded JSON of a list, or raises `ValueError`."""
     try:
         # The package's public way to parse a list is to download it, with no limit on its size.
         from genai_prices.types import _providers_from_raw  # pyright: ignore[reportPrivateUsage]
 
         with warnings.catch_warnings(action="ignore"):  # They concern extractors, which go unused.
-            providers = _providers_from_raw(json.loads(text))
+            return _providers_from_raw(entries)
     except (ImportError, TypeError, AssertionError, StopIteration, RecursionError) as error:
         raise ValueError(f"genai-prices {package_version()} cannot read it: {error!r}") from error
-    dated = stored.fetched or last_edit(providers) or package_list().dated
-    name = f"genai-prices list {sha256(text).hexdigest()[:8]}"
-    return PriceList(DataSnapshot(providers, from_auto_update=False), name, dated)
 
 
 def standard_prices(model: ModelInfo) -> list[ModelPrice]:

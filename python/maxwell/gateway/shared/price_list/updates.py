@@ -12,6 +12,7 @@ import msgspec
 from maxwell.errors import ConfigError
 from maxwell.gateway.shared.price_list.checks import check_list
 from maxwell.gateway.shared.price_list.contents import package_version, parse_list
+from maxwell.gateway.shared.price_list.entry_checks import check_entries, check_value_count
 from maxwell.gateway.shared.price_list.selection import select_list
 from maxwell.gateway.shared.price_list.status import PriceChanges, PriceListStatus
 from maxwell.gateway.shared.price_list.storage import (
@@ -99,6 +100,7 @@ def _providers(data: bytes) -> msgspec.Raw:
         raise ValueError("it is empty")
     if data.lstrip().startswith(b"<"):
         raise ValueError("it is a web page, such as a proxy's error or login page")
+    check_value_count(data)
     try:
         parsed: object = json.loads(data)  # It also detects a byte order mark, and UTF-16.
         if isinstance(parsed, dict):
@@ -110,6 +112,7 @@ def _providers(data: bytes) -> msgspec.Raw:
         raise ValueError("it has no array of providers")
     if len(text) > LIST_BYTES_MAX:
         raise ValueError(f"it is larger than {LIST_BYTES_MAX >> 20} MiB")
+    check_entries(cast("list[object]", parsed))
     return msgspec.Raw(text)
 
 
