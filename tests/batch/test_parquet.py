@@ -10,6 +10,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from maxwell.batch.task_lists import parquet
+from maxwell.batch.task_lists.parquet_survey import survey
 from maxwell.batch.task_lists.reader import read_task_list
 from maxwell.config.batches import BATCH_COUNT_MAX
 from maxwell.errors import ConfigError
@@ -43,6 +45,10 @@ def read(tmp_path):
         (Decimal("1.50"), None, "1.50"),
         (["é", None], None, '["é", null]'),
         ({"text": ["a"], "start": [3]}, None, '{"text": ["a"], "start": [3]}'),
+        ([("a", 1)], pa.map_(pa.string(), pa.int8()), '[["a", 1]]'),
+        ("a", pa.string_view(), "a"),
+        (b"abc", pa.binary(3), "YWJj"),
+        ([[1], []], pa.large_list(pa.list_(pa.int8())), "[[1], []]"),
         (b"\x89PNG\0", None, "iVBORwA="),
         ({"bytes": b"\x89PNG\0", "path": "a"}, None, '{"bytes": "iVBORwA=", "path": "a"}'),
         (date(2024, 5, 6), None, "2024-05-06"),
@@ -79,14 +85,52 @@ def test_the_footer_alone_refuses_a_large_file(read, columns):
 
 def test_a_repeated_dictionary_value_stops_at_the_size_limit(read):
     values = pa.DictionaryArray.from_arrays([0] * 50_000, ["x" * 100_000])
-    with pytest.raises(ConfigError, match="row 1343: a list is limited to"):
+    with pytest.raises(ConfigError, match="a list is limited to"):
         read(encoded({"a": values}, store_schema=False))
 
 
-def test_a_damaged_file_gives_tasks_or_a_clear_error(read):
+def one_list(values):
+    return {"a": pa.ListArray.from_arrays([0, len(values)], values)}
+
+
+EXPANDING = {
+    "dictionary": lambda: encoded(
+        one_list(pa.DictionaryArray.from_arrays([0] * 50_000, ["x" * 100_000])), store_schema=False
+    ),
+    "run lengths": lambda: encoded(one_list(pa.nulls(5_000_000))),
+    "shared prefixes": lambda: encoded(
+        one_list(pa.repeat("x" * 100_000, 2_000)),
+        use_dictionary=False,
+        column_encoding="DELTA_BYTE_ARRAY",
+    ),
+    "field names": lambda: encoded(
+        one_list(pa.StructArray.from_arrays([pa.repeat(1, 50_000)], ["n" * 100_000]))
+    ),
+}
+
+
+@pytest.mark.parametrize("means", EXPANDING)
+def test_an_expanding_cell_is_refused_before_this_process_decodes_it(read, monkeypatch, means):
+    data = EXPANDING[means]()
+    monkeypatch.delattr(pq, "ParquetFile")
+    with pytest.raises(ConfigError, match="a task exceeds 512 KiB") as caught:
+        read(data)
+    assert caught.value.code == "MX1006"
+
+
+@pytest.mark.parametrize("use_dictionary", [False, True])
+def test_a_page_of_100_mb_is_read(read, use_dictionary):
+    values = [f"{number:100000}" for number in range(1_100)]
+    data = encoded({"a": values}, compression="zstd", use_dictionary=use_dictionary)
+    assert len(read(data).rows) == len(values)
+
+
+def test_a_damaged_file_gives_tasks_or_a_clear_error(read, monkeypatch):
     data = encoded({"id": [1, 2], "turns": [["a"], []], "day": [date(2024, 5, 6), None]})
     with pytest.raises(ConfigError, match="damaged Parquet file"):
         read(data[:-9])
+    # Starting a process for each would take minutes.
+    monkeypatch.setattr(parquet, "_survey", lambda data: survey(data, parquet.LIMITS, id))
     rng = Random(1)
     codes = set()
     for _ in range(500):

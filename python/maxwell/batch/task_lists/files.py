@@ -19,10 +19,13 @@ from maxwell.batch.task_lists.rows import (
     TEXT_COLUMN,
     Reading,
     Row,
+    check_array_count,
+    check_count,
     object_rows,
     size_error,
 )
 from maxwell.batch.task_lists.tables import SEPARATOR_LINE, find_separator, table_rows, text_records
+from maxwell.config.batches import BATCH_COUNT_MAX
 from maxwell.config.tasks import LIST_BYTES_MAX
 from maxwell.config.text_file import decode_text
 from maxwell.errors import ConfigError
@@ -42,6 +45,7 @@ _UNSUPPORTED_SIGNATURES: Final = {
     b"\xd0\xcf\x11\xe0": "an .xls or encrypted workbook",
 }
 _FILLED_LINE: Final = re.compile(r"\S[^\n]*")
+_TASK_LINE: Final = re.compile(r"[^\s\ufeff][^\n]*")
 _ARRAY: Final = re.compile(r"\s*\[")
 _SAMPLE_LENGTH: Final = 1 << 16
 _SAVE_HINT: Final = 'save it as UTF-8 text or .xlsx; in Excel, choose "CSV UTF-8"'
@@ -82,8 +86,13 @@ def read_rows(path: str, reading: Reading) -> Iterator[Row]:
     if kind == "table":
         return table_rows(text_records(text, name, suffix, reading), reading)
     check_layout(text, name, reading, is_json=kind == "json")
+    is_array = kind == "json" and _ARRAY.match(text)
+    if is_array and text.count("{") > BATCH_COUNT_MAX:
+        check_array_count(name, text)
+    elif not is_array and text.count("\n") >= BATCH_COUNT_MAX:
+        check_count(name, _TASK_LINE.finditer(text))
     if kind == "json":
-        items = array_items(text, name) if _ARRAY.match(text) else _lines(text, name)
+        items = array_items(text, name) if is_array else _lines(text, name)
         return object_rows(((at, read_object(at, item)) for at, item in items), reading)
     from maxwell.inference.prompt_file_formats import describe_structure
 

@@ -4,22 +4,29 @@
 
 from __future__ import annotations
 
+import json
+import os
+import subprocess
+import sys
 from importlib import import_module
+from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, Final
 
+from maxwell.batch.task_lists import parquet_survey
 from maxwell.batch.task_lists.data_frames import cell_text
+from maxwell.batch.task_lists.parquet_survey import Limits, Survey
 from maxwell.batch.task_lists.rows import Row, size_error, task_error
 from maxwell.config.batches import BATCH_COUNT_MAX
-from maxwell.config.tasks import LIST_BYTES_MAX, check_columns
+from maxwell.config.tasks import LIST_BYTES_MAX, ROW_BYTES_MAX, check_columns
 from maxwell.errors import ConfigError
 from maxwell.util.install_hints import extra_command
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-_STORED_BYTES_MAX: Final = 2 * LIST_BYTES_MAX
-"""A value takes more room in a page than in a list only by its length field, or as a number."""
-_SLICE_ROWS_MAX: Final = 64
+LIMITS: Final = Limits(BATCH_COUNT_MAX, LIST_BYTES_MAX, ROW_BYTES_MAX)
+_SURVEY_VARIABLES: Final = {"ARROW_DEFAULT_MEMORY_POOL": "system", "OPENBLAS_NUM_THREADS": "1"}
+"""Arrow's own allocators reserve far more than they use, which would count against the limit."""
 
 
 def parquet_rows(data: bytes, name: str) -> Iterator[Row]:
@@ -28,21 +35,20 @@ def parquet_rows(data: bytes, name: str) -> Iterator[Row]:
     Raises:
         ConfigError: MX1002 without pyarrow or for a damaged file, MX1006 for an invalid list.
     """
-    try:
-        arrow: Any = import_module("pyarrow")
-        parquet: Any = import_module("pyarrow.parquet")
-    except ImportError as error:
+    if find_spec("pyarrow") is None:
         raise ConfigError(
             f"{name} is a Parquet file, which needs pyarrow (the extra `parquet`)",
             code="MX1002",
             hint=f"run `{extra_command('parquet')}`, or convert the file to JSON Lines",
-        ) from error
+        )
+    slice_rows = _slice_rows(_survey(data), name)
+    arrow: Any = import_module("pyarrow")
+    parquet: Any = import_module("pyarrow.parquet")
     number = 0
     try:
         file = parquet.ParquetFile(arrow.BufferReader(data))
         columns = [column.strip() for column in file.schema_arrow.names]
         check_columns(columns, name)
-        slice_rows = _slice_rows(file.metadata, name)
         yield Row(name, columns)
         for rows in file.iter_batches(slice_rows, use_threads=False):
             cells = (_cells(arrow, column) for column in rows.columns)
@@ -55,19 +61,37 @@ def parquet_rows(data: bytes, name: str) -> Iterator[Row]:
         raise task_error(name, f"a value cannot be written as text: {error}") from error
 
 
-def _slice_rows(metadata: Any, name: str) -> int:
-    """Refuses a file whose footer shows that it is too large. Returns the rows to decode at once.
+def _survey(data: bytes) -> Survey:
+    path = os.pathsep.join(entry for entry in sys.path if entry)
+    with subprocess.Popen(  # noqa: S603 - this package's own script
+        [sys.executable, "-P", parquet_survey.__file__, *map(str, LIMITS)],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        env={**os.environ, **_SURVEY_VARIABLES, "PYTHONPATH": path},
+    ) as process:
+        import_module("pyarrow.parquet")  # Meanwhile, the other process imports it too.
+        output, errors = process.communicate(data)
+    if output:
+        return Survey(*json.loads(output))
+    if b"bad_alloc" in errors:
+        return Survey("large row")
+    last_line = errors.decode(errors="replace").strip().rpartition("\n")[2]
+    return Survey("damaged", damage=last_line or f"pyarrow ended with status {process.returncode}")
 
-    Every row may repeat the largest value of a dictionary, so large pages mean small slices.
-    """
-    if metadata.num_rows > BATCH_COUNT_MAX:
-        raise size_error(name)
-    # Not the columns' own sizes: pyarrow aborts the process if their metadata is damaged.
-    sizes = [metadata.row_group(n).total_byte_size for n in range(metadata.num_row_groups)]
-    largest_bytes = max([1, *sizes])
-    if max(sum(sizes), largest_bytes) > _STORED_BYTES_MAX:
-        raise size_error(name)
-    return min(_SLICE_ROWS_MAX, _STORED_BYTES_MAX // largest_bytes)
+
+def _slice_rows(survey: Survey, name: str) -> int:
+    """Returns how many rows to decode at once, or raises `ConfigError` for what was found."""
+    hint = "remove large columns, or pass the names of files instead of their content"
+    match survey.finding:
+        case "fits":
+            return survey.slice_rows
+        case "large list":
+            raise size_error(name)
+        case "large row":
+            raise task_error(name, f"a task exceeds {ROW_BYTES_MAX >> 10} KiB", hint)
+        case "damaged":
+            raise ConfigError(f"{name} is a damaged Parquet file: {survey.damage}", code="MX1002")
 
 
 def _cells(arrow: Any, column: Any) -> list[object]:

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from itertools import count, islice
 from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
 
 from maxwell.config.batches import BATCH_COUNT_MAX
 from maxwell.config.tasks import COLUMNS_MAX, LIST_BYTES_MAX, ROW_BYTES_MAX
@@ -76,6 +80,25 @@ def size_error(place: str) -> ConfigError:
 def check_length(place: str, length: int, hint: str | None = None) -> None:
     if length > LINE_LENGTH_MAX:
         raise task_error(place, f"the task exceeds {ROW_BYTES_MAX >> 10} KiB", hint)
+
+
+def check_count(place: str, tasks: Iterable[object]) -> None:
+    """Refuses too many tasks, several times sooner than reading each of them would."""
+    for _ in islice(tasks, BATCH_COUNT_MAX, None):
+        raise size_error(place)
+
+
+def check_array_count(place: str, array: str | msgspec.Raw, *, has_arrays: bool = False) -> None:
+    """Does the same for a JSON array of objects or arrays. It leaves other faults to its reader."""
+    numbers = count(1)
+
+    class Task(msgspec.Struct, array_like=has_arrays, gc=False):
+        def __post_init__(self) -> None:
+            if next(numbers) > BATCH_COUNT_MAX:
+                raise size_error(place)
+
+    with suppress(msgspec.DecodeError, RecursionError):
+        msgspec.json.decode(array, type=list[Task])
 
 
 def object_rows(

@@ -4,15 +4,24 @@ from __future__ import annotations
 
 import csv
 import re
+from contextlib import suppress
+from functools import partial
 from itertools import chain, islice
 from typing import TYPE_CHECKING, Final
 
-from maxwell.batch.task_lists.rows import LINE_LENGTH_MAX, Reading, Row, check_length, task_error
+from maxwell.batch.task_lists.rows import (
+    LINE_LENGTH_MAX,
+    Reading,
+    Row,
+    check_count,
+    check_length,
+    task_error,
+)
 from maxwell.config.batches import BATCH_COUNT_MAX
 from maxwell.config.tasks import COLUMNS_MAX, VALUE_BYTES_MAX
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
 SEPARATOR_LINE: Final = re.compile(r'(?i)"?sep=([^\n"\w])"?[,;\t]*\n')
 _LINE: Final = re.compile(r"[^\n]+\n*|\n+")
@@ -23,6 +32,8 @@ _QUOTE_HINT: Final = (
     "the first row names the columns, so remove any title above it; put a value with a separator, "
     'a quote or a line break in double quotes, and write each quote in it as ""'
 )
+_SAMPLE_DIVISOR: Final = 100
+_SAMPLE_RECORDS: Final = BATCH_COUNT_MAX // _SAMPLE_DIVISOR // 2
 _TITLE_ROWS_MAX: Final = 5
 _USUAL_NAMES: Final = frozenset({
     "id", "task_id", "instance_id", "task", "prompt", "question", "problem_statement", "answer",
@@ -119,15 +130,19 @@ def text_records(text: str, name: str, suffix: str, reading: Reading) -> Iterato
             pending.append(line[0])
             yield line[0]
 
-    reader = csv.reader(
-        lines(),
+    read = partial(
+        csv.reader,
         delimiter=separator,
         skipinitialspace=is_padded,
         quoting=csv.QUOTE_NONE if may_be_plain and _is_plain(text, tabs) else csv.QUOTE_MINIMAL,
         strict=True,
     )
     try:
-        for cells in reader:
+        if text.count("\n") > BATCH_COUNT_MAX and _starts_with_short_records(text, read):
+            with suppress(csv.Error):  # It is reported below, with its line.
+                records = read(line[0][:LINE_LENGTH_MAX] for line in _LINE.finditer(text, start))
+                check_count(name, islice(filter(str.strip, map("".join, records)), 1, None))
+        for cells in read(lines()):
             spans_lines = may_be_plain and len(pending) > 1
             if spans_lines and all(one.count("\t") == tabs and one[0] != "\t" for one in pending):
                 may_be_plain = False
@@ -145,6 +160,18 @@ def text_records(text: str, name: str, suffix: str, reading: Reading) -> Iterato
         if "field limit" in str(error):
             problem = f"a value exceeds {VALUE_BYTES_MAX >> 10} KiB, or its quote is not closed"
         raise task_error(place, problem, _QUOTE_HINT) from error
+
+
+def _starts_with_short_records(
+    text: str, read: Callable[[Iterable[str]], Iterator[list[str]]]
+) -> bool:
+    """Returns whether a file may have too many records, and not only values with many lines."""
+    sample = text[: len(text) // _SAMPLE_DIVISOR]
+    count = 0
+    with suppress(csv.Error):  # The sample may end inside quotes.
+        for _ in islice(read(line[0] for line in _LINE.finditer(sample)), _SAMPLE_RECORDS):
+            count += 1
+    return count == _SAMPLE_RECORDS
 
 
 def _is_plain(text: str, tabs: int) -> bool:

@@ -7,6 +7,7 @@ import re
 import warnings
 import zipfile
 from datetime import datetime
+from itertools import chain, pairwise
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from maxwell.batch.task_lists.rows import Reading, Row, check_length, size_error, task_error
@@ -21,6 +22,10 @@ _SAVE_HINT: Final = 'save the sheet with the tasks as CSV; in Excel, choose "CSV
 _SHEET_ROWS_MAX: Final = 1 << 20
 _OTHER_TAGS_MAX: Final = 1 << 19
 """The limit for styles and similar parts, which openpyxl keeps in memory."""
+_ITEM_TAGS_MAX: Final = 1 << 17
+"""Eight for each of the 16,384 cells that a row can have."""
+_CELLS_MAX: Final = BATCH_COUNT_MAX * COLUMNS_MAX
+_DISTANT_CELL: Final = re.compile(rb'<c r="([A-Z]{2,3})')
 _FORMULA: Final = rb"<f(?: [^<>]*)?(?:/>|>[^<]*</f>)"
 _UNCALCULATED: Final = re.compile(
     rb'<c r="(\w+)"(?![^<>]*t="str")[^<>]*>' + _FORMULA + rb"(?:<v ?/>|<v></v>)?</c>"
@@ -102,6 +107,7 @@ def _unpack(data: bytes, name: str, reading: Reading) -> io.BytesIO:
             if "worksheets/" in part.filename:
                 _check_sheet(content, name, reading)
             elif "sharedStrings" in part.filename:
+                _check_items(content, b"si", name)
                 # openpyxl deletes each `x005F_`, after which escapes and text look the same.
                 content = content.replace(b"x005F_", b"x005" + b"x005F_" + b"F_")
             elif content.count(b"<") > _OTHER_TAGS_MAX:
@@ -114,12 +120,33 @@ def _check_sheet(xml: bytes, name: str, reading: Reading) -> None:
     filled = xml.count(b"</c></row>")
     if filled > BATCH_COUNT_MAX + 1 or xml.count(b"<row") > _SHEET_ROWS_MAX:
         raise size_error(name)
-    check_length(name, max(map(len, xml.split(b"row ", _SHEET_ROWS_MAX))))
+    _check_items(xml, b"row", name)
     if b"</f>" in xml and (found := _UNCALCULATED.search(xml)):
         problem = f"the formula in {found[1][:16].decode()} has no saved result"
         raise task_error(name, problem, _CALCULATE_HINT)
     if re.search(rb'<row [^<>]*hidden="(?:1|true)"', xml):
         reading.warn(f"{name} has hidden or filtered rows, which are not skipped")
+
+
+def _check_items(xml: bytes, tag: bytes, name: str) -> None:
+    """Bounds what openpyxl holds of a part: one row or string, and all that is outside them."""
+    starts = (found.start() for found in re.finditer(rb"<(?:\w{1,16}:)?%b[\s/>]" % tag, xml))
+    other_tags = cell_count = 0
+    for start, end in pairwise(chain([0], starts, [len(xml)])):
+        item_end = max(start + 1, xml.rfind(tag + b">", start, end)) if start else 0
+        other_tags += xml.count(b"<", item_end, end)
+        check_length(name, item_end - start)
+        if other_tags > _OTHER_TAGS_MAX or xml.count(b"<", start, item_end) > _ITEM_TAGS_MAX:
+            raise task_error(name, "it has too many cells in a row, or formats", _SAVE_HINT)
+        # openpyxl fills a row with empty cells up to its last one.
+        if last := _DISTANT_CELL.match(xml, xml.rfind(b"<c ", start, item_end)):
+            cell_count += _column_number(last[1])
+            if cell_count > _CELLS_MAX:
+                raise size_error(name)
+
+
+def _column_number(letters: bytes) -> int:
+    return sum((letter - ord("@")) * 26**place for place, letter in enumerate(reversed(letters)))
 
 
 def _read_part(parts: zipfile.ZipFile, path: str) -> bytes:
@@ -149,7 +176,7 @@ def _sheet_records(sheet: Any, name: str, reading: Reading, *, has_escapes: bool
     for number, cells in enumerate(sheet.iter_rows(), start=1):
         place = f"{name}:{number}"
         cell_count += len(cells)
-        if number > _SHEET_ROWS_MAX or cell_count > BATCH_COUNT_MAX * COLUMNS_MAX:
+        if number > _SHEET_ROWS_MAX or cell_count > _CELLS_MAX:
             raise size_error(place)
         values = [_text(cell.value, has_escapes=has_escapes) for cell in cells]
         if not any(map(str.strip, values)):

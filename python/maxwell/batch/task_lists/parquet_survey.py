@@ -1,0 +1,165 @@
+"""Measures a Parquet file in a process with little memory, before the file becomes tasks.
+
+Compression, dictionaries, run lengths and shared prefixes let a few hundred bytes stand for
+gigabytes, and the footer need not say so. pyarrow has no limit of its own, and aborts on some
+damage. The process reads the file from stdin, and prints a `Survey` as JSON.
+"""
+
+# ruff: noqa: ANN401 - pyarrow has no type information
+
+from __future__ import annotations
+
+import json
+import re
+import resource
+import sys
+from importlib import import_module
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+_MEMORY_BYTES: Final = 160 << 20
+"""What the process may allocate: over twenty times a slice of the largest rows."""
+_PAGE_COPIES: Final = 3
+"""Large pages raise that. A dictionary is decompressed, decoded and copied into each slice."""
+_SLICE_ROWS: Final = (1_024, 64, 4)
+"""The numbers of rows to decode at once. The next one is tried if a slice is too large."""
+_SEPARATOR_BYTES: Final = 3
+"""The least that a value adds to a list as JSON: its quotes and a comma, or a digit and `, `."""
+_OUT_OF_MEMORY: Final = re.compile(r"bad_alloc|[Oo]ut of memory|alloc of size")
+
+
+class Limits(NamedTuple):
+    """The limits of a task list. They are arguments, so that the process imports little."""
+
+    rows: int
+    list_bytes: int
+    row_bytes: int
+
+
+class Survey(NamedTuple):
+    """Whether a file may be within the limits, and how many rows can be decoded at once if so."""
+
+    finding: Literal["fits", "large list", "large row", "damaged"]
+    slice_rows: int = 0
+    damage: str = ""
+
+
+def survey(data: bytes, limits: Limits, allow_pages: Callable[[int], None]) -> Survey:
+    """Decodes a file without making Python objects of its values.
+
+    `allow_pages` gets the size of the pages that may be in memory at once.
+    """
+    arrow: Any = import_module("pyarrow")
+    parquet: Any = import_module("pyarrow.parquet")
+    try:
+        file = parquet.ParquetFile(arrow.BufferReader(data), pre_buffer=False)
+        groups = [file.metadata.row_group(n) for n in range(file.metadata.num_row_groups)]
+        if finding := _judge_footer(file, groups, limits):
+            return finding
+        allow_pages(max((group.total_byte_size for group in groups), default=0))
+        row_bytes = sum(group.total_byte_size for group in groups) // (file.metadata.num_rows or 1)
+        return _measure_rows(arrow, file, limits, row_bytes)
+    except (MemoryError, OSError, ValueError, RecursionError, arrow.ArrowException) as error:
+        return Survey("large row") if _lacks_memory(error) else Survey("damaged", 0, str(error))
+
+
+def _lacks_memory(error: Exception) -> bool:
+    return isinstance(error, MemoryError) or _OUT_OF_MEMORY.search(str(error)) is not None
+
+
+def _judge_footer(file: Any, groups: list[Any], limits: Limits) -> Survey | None:
+    rows = file.metadata.num_rows
+    if rows > limits.rows or rows * len(file.schema_arrow) * _SEPARATOR_BYTES > limits.list_bytes:
+        return Survey("large list")
+    # A value takes more room in a page than in a list only by its length field, or as a number.
+    if sum(group.total_byte_size for group in groups) > 2 * limits.list_bytes:
+        return Survey("large list")
+    if any(group.total_byte_size > 4 * (group.num_rows + 1) * limits.row_bytes for group in groups):
+        return Survey("large row")
+    return None
+
+
+def _measure_rows(arrow: Any, file: Any, limits: Limits, mean_row_bytes: int) -> Survey:
+    slice_bytes_max = _SLICE_ROWS[-1] * limits.row_bytes
+    columns = len(file.schema_arrow)
+    measured_rows = measured_bytes = 0
+    for slice_rows in _SLICE_ROWS:
+        if slice_rows * min(mean_row_bytes, limits.row_bytes) > slice_bytes_max:
+            continue
+        try:
+            for count, size in _slice_sizes(arrow, file, slice_rows, measured_rows):
+                # A row's limit counts no separators between its columns.
+                text_size = size - count * columns * _SEPARATOR_BYTES
+                if text_size > count * limits.row_bytes:
+                    return Survey("large row")
+                if text_size > slice_bytes_max:
+                    break
+                measured_rows, measured_bytes = measured_rows + count, measured_bytes + size
+                if measured_rows > limits.rows or measured_bytes > limits.list_bytes:
+                    return Survey("large list")
+            else:
+                return Survey("fits", slice_rows)
+        except (MemoryError, OSError, arrow.ArrowException) as error:
+            if not _lacks_memory(error):
+                raise
+    return Survey("large row")
+
+
+def _slice_sizes(arrow: Any, file: Any, slice_rows: int, start: int) -> Iterator[tuple[int, int]]:
+    """Yields the rows and the least size of each slice after the first `start` rows."""
+    position = 0
+    for rows in file.iter_batches(slice_rows, use_threads=False):
+        position += len(rows)
+        if position > start:
+            size = sum(_least_bytes(arrow, column) for column in rows.columns)
+            yield min(len(rows), position - start), size
+
+
+def _least_bytes(arrow: Any, array: Any) -> int:
+    """Returns a lower bound on the size of an array's values as JSON."""
+    compute: Any = import_module("pyarrow.compute")
+    kind = array.type
+    if isinstance(kind, arrow.BaseExtensionType):
+        return _least_bytes(arrow, array.storage)
+    if arrow.types.is_dictionary(kind):
+        return _least_bytes(arrow, array.dictionary_decode())
+    size = len(array) * _SEPARATOR_BYTES
+    if arrow.types.is_struct(kind):
+        present = array.drop_null()
+        names_length = sum(len(field.name) for field in kind)
+        fields_bytes = sum(_least_bytes(arrow, field) for field in present.flatten())
+        return size + len(present) * names_length + fields_bytes
+    if arrow.types.is_map(kind):
+        return size + _least_bytes(arrow, array.keys) + _least_bytes(arrow, array.items)
+    if arrow.types.is_nested(kind):
+        return size + _least_bytes(arrow, array.flatten())
+    if "string" in str(kind) or "binary" in str(kind):
+        return size + (compute.binary_length(array.cast("large_binary")).sum().as_py() or 0)
+    return size
+
+
+def main() -> None:
+    """Takes the `Limits` from the arguments."""
+    import_module("pyarrow.compute")
+    import_module("pyarrow.parquet")
+    data = sys.stdin.buffer.read()
+    found = re.search(rb"VmData:\s*(\d+)", Path("/proc/self/status").read_bytes())
+    assert found is not None, "BUG: Linux reports no size of the data segment"
+    used_bytes = int(found[1]) << 10
+    _, hard = resource.getrlimit(resource.RLIMIT_DATA)
+
+    def allow_pages(page_bytes: int) -> None:
+        limit = used_bytes + max(_MEMORY_BYTES, _MEMORY_BYTES // 2 + _PAGE_COPIES * page_bytes)
+        if hard == resource.RLIM_INFINITY or limit < hard:
+            resource.setrlimit(resource.RLIMIT_DATA, (limit, hard))
+
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    allow_pages(0)
+    json.dump(survey(data, Limits(*map(int, sys.argv[1:])), allow_pages), sys.stdout)
+
+
+if __name__ == "__main__":
+    main()
