@@ -17,7 +17,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from daemon.fake_engine import process
 from maxwell.api.daily_usage import Used
-from maxwell.api.metrics_snapshot import AccountMetrics, CommitMetrics, MetricsSnapshot
+from maxwell.api.metrics_snapshot import AccountMetrics, CommitMetrics, DollarLimit, MetricsSnapshot
 from maxwell.api.models import Node
 from maxwell.observe.grafana_dashboard import WIDTH, dashboard_json
 from maxwell.observe.node_metrics import metrics_text
@@ -77,6 +77,10 @@ def sample_snapshot() -> MetricsSnapshot:
         commits=CommitMetrics(count=7, total_ns=12_500_000, by_ms={1: 4, 2: 2, 8192: 1}),
         accounts=[
             AccountMetrics(name=SPECIAL_CHARS, balance_credits=9, used=Used(energy_uj=1_500_000))
+        ],
+        dollar_limits=[
+            DollarLimit(kind=kind, labels={kind: SPECIAL_CHARS}, limit_microusd=9, left_microusd=1)
+            for kind in ("account", "grant", "batch")
         ],
         processes=[process(SPECIAL_CHARS, 1, account=SPECIAL_CHARS), process("b", 2)],
     )

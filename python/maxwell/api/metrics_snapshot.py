@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Literal
+
 import msgspec
 
 from maxwell.api.daily_usage import Used
@@ -24,6 +26,15 @@ class AccountMetrics(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     balance_credits: int
     used: Used
+
+
+class DollarLimit(msgspec.Struct, frozen=True, kw_only=True):
+    """A dollar limit that this node enforces."""
+
+    kind: Literal["account", "grant", "batch"]
+    labels: dict[str, str]
+    limit_microusd: int
+    left_microusd: int
 
 
 class MetricsSnapshot(msgspec.Struct, frozen=True, kw_only=True, tag="measured"):
@@ -53,3 +64,4 @@ class MetricsSnapshot(msgspec.Struct, frozen=True, kw_only=True, tag="measured")
     paused_by_user: int = 0
     succeeded: int = 0
     """Number of processes that exited with code 0."""
+    dollar_limits: list[DollarLimit] = []

@@ -11,7 +11,12 @@ from maxwell.util.prometheus import histogram_lines, metric_lines
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from maxwell.api.metrics_snapshot import AccountMetrics, CommitMetrics, MetricsSnapshot
+    from maxwell.api.metrics_snapshot import (
+        AccountMetrics,
+        CommitMetrics,
+        DollarLimit,
+        MetricsSnapshot,
+    )
     from maxwell.api.models import Process
     from maxwell.records.gateway_load import GatewayLoad
     from maxwell.records.rate_limits import RateLimit
@@ -128,6 +133,11 @@ _PROCESS: Final[Mapping[str, tuple[Kind, str, Callable[[Process], str]]]] = {
     ),
     "memory_bytes": ("gauge", "Process memory usage", lambda p: str(p.memory_bytes)),
 }
+_LIMIT_NAMES: Final = {
+    "account": "an account's daily dollar limit",
+    "grant": "a grant's dollar limit",
+    "batch": "a running batch's total dollar limit",
+}
 _RATE_LIMIT: Final[Mapping[str, tuple[Kind, str, Callable[[Sequence[RateLimit]], str]]]] = {
     "capacity": (
         "gauge",
@@ -162,6 +172,7 @@ def metrics_text(snapshot: MetricsSnapshot) -> str:
     lines = [
         *_node_metrics(snapshot),
         *_credit_metrics(snapshot),
+        *_dollar_limit_metrics(snapshot.dollar_limits),
         *_process_metrics(snapshot),
         *_gateway_metrics(snapshot.node.gateway),
         *_rate_limit_metrics(snapshot.node.rate_limits),
@@ -291,6 +302,18 @@ def _credit_metrics(snapshot: MetricsSnapshot) -> list[str]:
     return lines + _table(
         "account", snapshot.accounts, _ACCOUNT, lambda account: {"account": account.name}
     )
+
+
+def _dollar_limit_metrics(limits: Sequence[DollarLimit]) -> list[str]:
+    lines: list[str] = []
+    for kind, name in _LIMIT_NAMES.items():
+        columns: dict[str, tuple[Kind, str, Callable[[DollarLimit], str]]] = {
+            "max_dollars": ("gauge", f"Size of {name}", lambda one: _micro(one.limit_microusd)),
+            "left_dollars": ("gauge", f"Rest of {name}", lambda one: _micro(one.left_microusd)),
+        }
+        rows = [limit for limit in limits if limit.kind == kind]
+        lines += _table(f"{kind}_spend", rows, columns, lambda limit: limit.labels)
+    return lines
 
 
 def _process_metrics(snapshot: MetricsSnapshot) -> list[str]:

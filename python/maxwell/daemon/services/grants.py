@@ -234,6 +234,15 @@ class GrantManager:
         counts = self._count_processes()
         return [self._record(name, counts) for name in self._active]
 
+    def usable(self) -> dict[str, GrantRow]:
+        """Returns the issued grants that are neither revoked nor expired, by account name."""
+        grants, now_s = self._ledger.grants, self._now_s
+        return {
+            name: row
+            for name, row in self._active.items()
+            if not (row.is_reservation or grants.invalid_reason(name, now_s))
+        }
+
     def revoke(self, id_or_token: str, holder: Grant | None = None) -> api.Grant:
         """Revokes a grant or sub-grant and returns its previous status.
 

@@ -22,6 +22,7 @@ from maxwell.records.states import Outcome, ProcessState
 from maxwell.units import format_power
 
 if TYPE_CHECKING:
+    from maxwell.api.metrics_snapshot import DollarLimit
     from maxwell.api.models import Node
     from maxwell.daemon.storage.database import Store
     from maxwell.daemon.storage.usage import UsageTracker
@@ -78,8 +79,8 @@ class MetricsCollector:
         self._exit_counts[record.outcome] += 1
         self._succeeded += record.outcome == "finished" and not record.exit_code
 
-    def snapshot(self, node: Node) -> MetricsSnapshot:
-        """Returns a snapshot of all metrics, including the status summary `node`."""
+    def snapshot(self, node: Node, limits: list[DollarLimit]) -> MetricsSnapshot:
+        """Returns a snapshot of all metrics, including the status summary and the limits."""
         engine = self._engine
         self._usage.sample(engine.processes.drain_settled(), force=True)
         reading = engine.energy.read()
@@ -108,6 +109,7 @@ class MetricsCollector:
             warnings=self._warnings.count,
             commits=CommitMetrics(count=stats.commits, total_ns=stats.commit_ns, by_ms=stats.by_ms),
             accounts=self._accounts(),
+            dollar_limits=limits,
             processes=[
                 replace(
                     process_status(engine.refresh(entry)),

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
     from maxwell.api.models import Process
     from maxwell.batch.core.template import BatchTemplate
+    from maxwell.config import ProcessConfig
     from maxwell.daemon.services.batches.active_batch import ActiveBatch
     from maxwell.daemon.storage.task_store import TaskStore
     from maxwell.records.private_terms import PrivateTerms
@@ -51,6 +52,11 @@ class BatchQueries:
     def templates(self) -> list[BatchTemplate]:
         """The templates of the unfinished batches that were submitted to this node."""
         return [batch.core.template for batch in self._active.values() if not batch.home]
+
+    @property
+    def configs(self) -> list[ProcessConfig]:
+        """The configurations of the unfinished batches, including adopted ones."""
+        return [batch.core.config for batch in self._active.values()]
 
     @property
     def artifacts(self) -> Iterator[Path]:
