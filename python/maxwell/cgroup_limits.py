@@ -11,6 +11,7 @@ import os
 from contextlib import suppress
 from fractions import Fraction
 from functools import cache
+from itertools import dropwhile
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -57,6 +58,40 @@ def available_memory_bytes(host: HostPaths | None = None) -> int:
         if limits := _memory_limits(directory):
             available = min(available, min(limits) - _unreclaimable_bytes(directory))
     return max(0, available)
+
+
+def bytes_until_group_kill(host: HostPaths | None = None) -> int | None:
+    """Returns the memory and swap that are left before Linux kills this process with its cgroup.
+
+    The result is None unless an enclosing cgroup has `memory.oom.group`.
+    """
+    host = HostPaths() if host is None else host
+    if not (directories := _group_kill_cgroups(host)):
+        return None
+    machine = _read_counters(host.procfs / "meminfo")
+    free = machine.get("MemAvailable:", physical_memory_bytes() >> 10) << 10
+    swap = machine.get("SwapFree:", 0) << 10
+    for directory in directories:
+        for limit in _read_integers(directory / "memory.max"):
+            free = min(free, limit - _unreclaimable_bytes(directory))
+        if values := _read_integers(
+            directory / "memory.swap.max", directory / "memory.swap.current"
+        ):
+            swap = min(swap, values[0] - values[1])
+    return max(0, free) + max(0, swap)
+
+
+@cache
+def _group_kill_cgroups(host: HostPaths) -> list[Path]:
+    """Returns the innermost cgroup that is killed as a whole, and its ancestors.
+
+    A limit further in has only one process killed.
+    """
+    return list(
+        dropwhile(
+            lambda path: _read_integers(path / "memory.oom.group") != [1], _memory_cgroups(host)
+        )
+    )
 
 
 def _memory_limits(directory: Path) -> list[int]:

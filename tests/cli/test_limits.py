@@ -8,7 +8,12 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from maxwell.cgroup_limits import GroupLimits, available_memory_bytes, group_limits
+from maxwell.cgroup_limits import (
+    GroupLimits,
+    available_memory_bytes,
+    bytes_until_group_kill,
+    group_limits,
+)
 from maxwell.cli.doctor_checks import check_cgroup
 from maxwell.energy import HostPaths
 from maxwell.inference.memory_estimates import MEMORY_BYTES_MAX, memory_bytes_max
@@ -117,6 +122,31 @@ def test_available_memory_of_a_container_includes_its_caches(
     host = fake_host(tmp_path, groups, files)
     (host.procfs / "meminfo").write_text(f"MemAvailable: {machine_mib << 10} kB\n")
     assert available_memory_bytes(host) == min(300, machine_mib) * MIB
+
+
+@pytest.mark.parametrize(
+    ("files", "swap_mib", "free_mib"),
+    [
+        ({"a/memory.oom.group": "0"}, 0, None),
+        ({"a/memory.oom.group": "1", "a/memory.high": "1"}, 0, 300),
+        ({"a/b/memory.oom.group": "1", "a/b/memory.stat": ""}, 0, 300),
+        ({"a/memory.oom.group": "1", "a/b/memory.max": "1", "a/b/memory.stat": ""}, 0, 300),
+        ({"a/memory.oom.group": "1", "a/memory.max": "max"}, 0, 4_000),
+        ({"a/memory.oom.group": "1"}, 50, 350),
+        (
+            {"a/memory.oom.group": "1", "a/memory.swap.max": "0", "a/memory.swap.current": "0"},
+            50,
+            300,
+        ),
+    ],
+)
+def test_memory_until_the_whole_group_is_killed(
+    tmp_path: Path, files: dict[str, str], swap_mib: int, free_mib: int | None
+) -> None:
+    host = fake_host(tmp_path, "0::/a/b", V2_USAGE | files)
+    meminfo = f"MemAvailable: {4_000 << 10} kB\nSwapFree: {swap_mib << 10} kB\n"
+    (host.procfs / "meminfo").write_text(meminfo)
+    assert bytes_until_group_kill(host) == (free_mib and free_mib * MIB)
 
 
 @pytest.mark.parametrize("case", CASES)

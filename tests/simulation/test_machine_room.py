@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from maxwell.records.batch_holds import HOLD_REASONS
+from simulation.machine.host import SimulatedHost
 from simulation.machine.programs import Allocate, Compute, Script, Sleep
 from simulation.scenario import simulated
 from simulation.steps import funded_cluster, running, why
@@ -86,6 +87,40 @@ async def test_killed_judge_runs_again_without_its_agent(world, kind):
     batch.next_judges = [TOO_LARGE] * 2
     assert (await finish(await world.send(batch))).succeeded == 1
     assert [len(attempt.job.judges) for attempt in agent_runs(batch)] == [3]
+
+
+@pytest.fixture
+def group_kills(monkeypatch):
+    monkeypatch.setattr(SimulatedHost, "kills_groups", True)
+
+
+@EACH_KIND
+@pytest.mark.usefixtures("group_kills")
+@simulated
+async def test_youngest_task_is_repeated_before_the_container_is_killed(world, kind):
+    batch = await define(world, kind, 3, Sleep(20), Allocate(4_080), Sleep(5), **JUDGED)
+    batch.scripts[3] = Script((Sleep(30),))
+    assert (await finish(await world.send(batch))).succeeded == 3
+    assert [len(batch.jobs_of(index)) for index in batch.scripts] == [1, 2, 1]
+    assert not batch.jobs_of(2)[0].judges
+
+
+@EACH_KIND
+@pytest.mark.usefixtures("group_kills")
+@simulated
+async def test_judge_that_would_fill_the_container_runs_again_alone(world, kind):
+    batch = await define(world, kind, 1, Sleep(1), **JUDGED)
+    batch.next_judges = [Script((Allocate(8_170), Sleep(5)))]
+    assert (await finish(await world.send(batch))).succeeded == 1
+    assert [len(attempt.job.judges) for attempt in agent_runs(batch)] == [2]
+
+
+@EACH_KIND
+@pytest.mark.usefixtures("group_kills")
+@simulated
+async def test_task_that_always_fills_the_container_stays_unscored(world, kind):
+    batch = await start(world, kind, 1, Allocate(8_170), Sleep(5))
+    assert (await finish(batch)).scores.unscored.causes == {"host_memory": 1}
 
 
 @EACH_KIND

@@ -89,6 +89,7 @@ class DaemonLoop:
             wait_s = max(0, self._next_epoch_ns - self._clock.monotonic_ns()) / NS_PER_S
         self._needs_poll = self.engine.pauses.needs_poll or self.api_process.channel.needs_poll
         self._needs_poll |= self.services.batches.starts.awaits_sleep
+        wait_s = min(wait_s, self.services.group_kill_guard.wait_s())
         return min(wait_s, PAUSE_POLL_S if self._needs_poll else IDLE_S)
 
     def step(self, wait_s: float) -> None:
@@ -134,6 +135,8 @@ class DaemonLoop:
         if calls is None or ready_fd is None:
             return False
         if self._needs_poll or self._was_idle or self._clock.monotonic_ns() >= self._next_epoch_ns:
+            return False
+        if not self.services.group_kill_guard.wait_s():
             return False
         if calls.scheduler.has_stopping_jobs:  # Their driver ends them when it is polled.
             return False

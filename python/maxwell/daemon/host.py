@@ -7,7 +7,12 @@ from math import ceil
 from typing import TYPE_CHECKING
 
 from maxwell.api.state_dir import RESERVE_FILE
-from maxwell.cgroup_limits import available_memory_bytes, group_limits, physical_memory_bytes
+from maxwell.cgroup_limits import (
+    available_memory_bytes,
+    bytes_until_group_kill,
+    group_limits,
+    physical_memory_bytes,
+)
 from maxwell.daemon.api_process_supervisor import ApiProcess
 from maxwell.daemon.orphans import kill_orphans
 from maxwell.daemon.storage.database import Store
@@ -44,6 +49,10 @@ class DaemonHost:
     def available_memory_bytes(self) -> int:
         """Returns the memory that new jobs can use now."""
         return available_memory_bytes()
+
+    def bytes_until_group_kill(self) -> int | None:
+        """Returns the free memory if its lack would have the whole node killed, or else None."""
+        return bytes_until_group_kill()
 
     def usable_cores(self, cells: int) -> int:
         """Returns how many of a node's cores its container's CPU quota lets it keep busy."""

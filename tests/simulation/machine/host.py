@@ -189,6 +189,9 @@ class ApiProcess:
 
 
 class SimulatedHost(DaemonHost):
+    kills_groups = False
+    """Whether the machine is a container with `memory.oom.group`."""
+
     def __init__(self, node):
         self._node = node
         self.clock, self.jobs = node.clock, _Runtime(node)
@@ -198,6 +201,15 @@ class SimulatedHost(DaemonHost):
 
     def available_memory_bytes(self):
         return available_bytes(self._node)
+
+    def bytes_until_group_kill(self):
+        if not self.kills_groups:
+            return None
+        if (free_bytes := available_bytes(self._node)) < 64 << 20:
+            for supervisor in self._node.supervisors:
+                if supervisor.memory_bytes:  # The node may stop it, and run its task again.
+                    supervisor.attempt.lacked_memory = True
+        return free_bytes
 
     def usable_cores(self, cells):
         return cells

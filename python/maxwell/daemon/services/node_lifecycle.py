@@ -35,6 +35,7 @@ class NodeLifecycle:
     def poll(self) -> None:
         """Handles pending requests and compile results, and publishes process events."""
         services = self._services
+        services.group_kill_guard.poll()
         services.storage.poll()
         self._dispatcher.handle(self._channel.take())
         services.grants.poll()

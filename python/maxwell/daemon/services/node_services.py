@@ -14,6 +14,7 @@ from maxwell.daemon.replication.service import LedgerService
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.services.accounts import AccountManager
 from maxwell.daemon.services.batches.attempt_logs import find_kept_attempt, find_lost_pids
+from maxwell.daemon.services.batches.group_kill_guard import GroupKillGuard
 from maxwell.daemon.services.batches.machine_room import MachineReadings, MachineRoom
 from maxwell.daemon.services.batches.service import BatchServices
 from maxwell.daemon.services.boot_recovery import BootRecovery
@@ -128,6 +129,7 @@ class NodeServices:
 
         # Batches, submissions and work that other nodes pay for or run.
         machine = MachineRoom(engine.processes, host, engine.config.cells)
+        self.group_kill_guard: Final = GroupKillGuard(engine, host)
         self.batches: Final = BatchServices(
             engine,
             persistent,

@@ -24,6 +24,8 @@ COMMAND_KILLED: Final = ExitStatus(
 JUDGE_KILLED: Final = ExitStatus(
     "killed", "host_memory", "the host killed its judge for lack of memory", _SIGKILL_CODE
 )
+STOPPED_FOR_MEMORY: Final = ExitStatus("killed", "signal", "killed by SIGKILL", _SIGKILL_CODE)
+"""For a process that the node kills in the kernel's place; see `group_kill_guard`."""
 _CONSEQUENCES: Final = frozenset(
     {"exited", "signal", "timeout", "vm_failed", "results_missing", "wrong_answer", "judge_failed"}
 )
