@@ -120,7 +120,8 @@ class CallBounds:
         """Returns the bound without an added maximum, if it is known and exceeds `usual`."""
         if self._own_output_max is None or self._own_output_max <= usual.longest:
             return None
-        return self.bound(None, output_tokens=self._own_output_max)
+        maximum = self._parsed.earlier_tokens_min + self._own_output_max
+        return self.bound(None, output_tokens=maximum)
 
     def can_exceed(self, output_tokens: int) -> bool:
         """Returns whether only a maximum in the request keeps the reply within a length."""
@@ -157,9 +158,14 @@ class CallBounds:
         self.input_tokens = min(self.input_tokens, tighter or self.input_tokens)
 
     def _find_own_output_max(self) -> int | None:
-        """Returns the known bound on a reply whose request has no maximum that is sure to apply."""
+        """Returns the known bound on a reply that its request's maximum does not set."""
         parsed = self._parsed
-        if self._upstream.honors_maximum(parsed):
+        is_honored = self._upstream.honors_maximum(parsed)
+        if parsed.is_partial:
+            default = None if is_honored else self._terms_of(parsed.model).own_output_max
+            maximum = max(parsed.output_tokens or 0, default or 0)
+            return parsed.output_within(maximum) if maximum else None
+        if is_honored:
             return None
         if self._api.requires_limit or not self._api.has_limit or parsed.has_fallbacks:
             return None
@@ -180,16 +186,29 @@ class CallBounds:
         count = await with_body(self._parsed, self._encode_count_request)
         if count is None:
             return None
-        tokens = await self._upstream.count_tokens(self._request, self._prefix + count[0], count[1])
+        path, body, omitted_bytes = count
+        tokens = await self._upstream.count_tokens(self._request, self._prefix + path, body)
         if tokens is None:
             return None
         percent = _FALLBACK_MARGIN_PERCENT if self._parsed.has_fallbacks else _MARGIN_PERCENT
-        tokens += tokens * percent // 100 + _MARGIN_TOKENS
-        return tokens if self._api.counts_references else tokens + self._stored_tokens
+        tokens += tokens * percent // 100 + _MARGIN_TOKENS + omitted_bytes
+        if self._api.counts_references:
+            return tokens + self._parsed.earlier_tokens_max
+        return tokens + self._stored_tokens
 
-    def _encode_count_request(self, parsed: ModelRequest) -> tuple[str, bytes] | None:
-        count = self._api.count_request(parsed)
-        return None if count is None else (count[0], msgspec.json.encode(count[1]))
+    def _encode_count_request(self, parsed: ModelRequest) -> tuple[str, bytes, int] | None:
+        """Returns a count's path and body, and the size of the fields that it omits.
+
+        Such a field may be input, unless it is a number or a flag.
+        """
+        if (count := self._api.count_request(parsed)) is None:
+            return None
+        omitted_bytes = sum(
+            len(msgspec.json.encode(value))
+            for key, value in parsed.body.items()
+            if key not in count.fields and isinstance(value, str | list | dict)
+        )
+        return count.path, msgspec.json.encode(count.body), omitted_bytes
 
     async def _recall_input(self, *, is_bound: bool) -> int | None:
         """Adds the new messages, bounded or estimated, to an earlier turn's cached count."""

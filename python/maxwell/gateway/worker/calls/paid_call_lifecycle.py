@@ -24,6 +24,7 @@ from maxwell.gateway.worker.calls.discounts import CallDiscount, CallDiscounts
 from maxwell.gateway.worker.calls.flex_discount import FlexDiscount
 from maxwell.gateway.worker.calls.flex_offers import find_offer
 from maxwell.gateway.worker.calls.flex_policy import QUEUE_S_MAX
+from maxwell.gateway.worker.calls.long_answers import remember_output
 from maxwell.gateway.worker.calls.outgoing_body import OutgoingBody
 from maxwell.gateway.worker.calls.reply_pricing import ReplyPricing
 from maxwell.gateway.worker.calls.request_changes import IDEMPOTENCY_KEY, key_for_other_body
@@ -730,6 +731,8 @@ class Call:
             return True
         self._reply = state.reply
         usage = state.usage or self._api.read_usage(self._parsed, state.response)
+        if state.continuations:
+            remember_output(self._upstream.history, self._parsed, state, usage)
         stated = stated_microusd(self._upstream, state)
         if usage is not None and usage.is_placeholder and stated is None and not state.failed:
             return False

@@ -33,7 +33,7 @@ class Needs(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         usage: whether a stream has to be asked for its usage.
         tier: the service tier.
         is_flex: whether to ask for the flex tier instead.
-        output_max: the most output tokens. A lower maximum in the request is kept.
+        output_max: the most new output tokens. A lower maximum in the request is kept.
         chat_keys: the names under which the provider accepts a chat's maximum.
         searches_max: the most web searches.
         output_kind: the kind of change to record for `output_max`.
@@ -63,7 +63,8 @@ def encode_request(
         draft.set("tier", TIER_FIELD, needs.tier)
     if needs.output_max is not None:
         fields = api.limit_fields(request, needs.chat_keys)
-        _limit_output(draft, request, fields, needs.output_max, needs.output_kind)
+        tokens = request.earlier_tokens_min + needs.output_max
+        _limit_output(draft, request, fields, tokens, needs.output_kind)
     if needs.searches_max is not None:
         for field in api.search_fields(request):
             draft.set("searches_max", field, needs.searches_max)

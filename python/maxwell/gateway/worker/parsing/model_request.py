@@ -17,6 +17,7 @@ from maxwell.gateway.worker.parsing.json_values import Json
 from maxwell.gateway.worker.parsing.labels import body_labels
 from maxwell.gateway.worker.parsing.multipart_form import parse_form
 from maxwell.gateway.worker.parsing.request_history import EncodedHistory
+from maxwell.gateway.worker.pricing.model_families import PART_TOKENS_MAX
 from maxwell.gateway.worker.pricing.tool_search import ToolSearch
 from maxwell.gateway.worker.pricing.web_search import WebSearch
 
@@ -75,6 +76,11 @@ class ModelRequest(msgspec.Struct, kw_only=True):
         asks_to_store: whether the request asks the provider to keep the response.
         is_batch: whether the context window applies to each input rather than to their total.
         output_tokens: the client's output token limit.
+        is_partial: whether that limit covers a whole answer, of which the request yields a part.
+        continuation: the token in the request's own field that stands for the answer so far.
+        earlier_tokens_min: the least output that a continuation token stands for.
+        earlier_tokens_max: the most such output.
+        has_stored_output: whether a stored interaction in `references` includes that output.
         chat_keys: the names under which a chat states that limit.
         output_floor: tokens that the model may generate regardless of any limit.
         thinking_tokens: the client's thinking budget, which is part of the output.
@@ -118,6 +124,11 @@ class ModelRequest(msgspec.Struct, kw_only=True):
     asks_to_store: bool = False
     is_batch: bool = False
     output_tokens: int | None = None
+    is_partial: bool = False
+    continuation: str = ""
+    earlier_tokens_min: int = 0
+    earlier_tokens_max: int = 0
+    has_stored_output: bool = False
     chat_keys: tuple[str, ...] = ()
     output_floor: int = 0
     thinking_tokens: int = 0
@@ -173,6 +184,12 @@ class ModelRequest(msgspec.Struct, kw_only=True):
     def has_fallbacks(self) -> bool:
         """Whether the provider may fall back to a different model."""
         return any(attempt.model != self.model for attempt in self.attempts)
+
+    def output_within(self, maximum: int) -> int:
+        """Returns the most new tokens that the request yields if it states an output maximum."""
+        if not self.is_partial:
+            return maximum
+        return min(PART_TOKENS_MAX, max(1, maximum - self.earlier_tokens_min))
 
 
 def parse_request(

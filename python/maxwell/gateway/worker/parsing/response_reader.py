@@ -22,7 +22,7 @@ from maxwell.gateway.worker.parsing.stream_parser import (
 )
 from maxwell.gateway.worker.pricing.stated_cost import read_stated_cost
 from maxwell.gateway.worker.pricing.token_count_cache import ENTRIES_MAX
-from maxwell.gateway.worker.protocols.base import StreamState
+from maxwell.gateway.worker.protocols.base import StreamState, reached_maximum
 from maxwell.gateway.worker.serving.job_limits import hold_bytes, release_bytes
 
 if TYPE_CHECKING:
@@ -55,10 +55,11 @@ async def read_body(
         state = StreamState(
             payload, finished=True, complete=True, created={} if finds_objects else None
         )
+        state.continuations = {} if parsed.is_partial else None
         state.read_error(payload)
         state.read_reply(payload)
         choices = as_objects(payload.get("choices"))
-        state.hit_limit = any(choice.get("finish_reason") == "length" for choice in choices)
+        state.hit_limit = any(map(reached_maximum, choices))
         if not payload:
             # Without `alt=sse`, Gemini streams one JSON array.
             for event in as_objects(value):
@@ -111,6 +112,7 @@ class StreamReader:
             may_send_usage=may_send_usage,
             finds_objects=finds_objects,
         )
+        self._tracker.state.continuations = {} if parsed.is_partial else None
         self._template: EventTemplate | None = None
         self._template_event, self._undecoded = b"", bytearray()
         self._is_within_event = False

@@ -94,6 +94,7 @@ class CostBound:
         requested = request.output_tokens if has_limit else 0
         if requested is None:
             requested = _assumed_output_max(terms_of(request.model))
+        requested = request.output_within(requested)
         self.longest = 0
         kinds = request.rate_kinds
         for attempt in (

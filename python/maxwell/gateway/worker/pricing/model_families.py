@@ -6,6 +6,9 @@ import re
 from functools import lru_cache
 from typing import Final
 
+PART_TOKENS_MAX: Final = 65_536
+"""The most output of one request to a model that `answers_in_parts`, and its default maximum."""
+_ANSWERS_IN_PARTS: Final = "gemini-4-(?:argon|carbon|hydrogen|neon)"
 _OUTPUT_MAX: Final = (
     (r"gpt-3\.5|gpt-4-(?:turbo|.*preview)|gpt-4o-2024-05-13", 4_096),
     (r"gpt-4(?:-0\d+)?$|deepseek-chat$", 8_192),
@@ -17,6 +20,7 @@ _OUTPUT_MAX: Final = (
     (r"claude-[a-z]+-4[-.]5", 64_000),
     (r"claude-[a-z]+-(?:4[-.][6-8]|5(?:[-.][1-6])?)(?:-\d{8})?$", 128_000),
     (r"gemini-(?:2\.5|3(?:\.[1-8])?)-", 65_536),
+    (_ANSWERS_IN_PARTS, PART_TOKENS_MAX),
 )
 """The longest response of each family. Patterns must not match future versions."""
 _NEVER_REASONS: Final = re.compile(
@@ -40,6 +44,12 @@ def find_output_max(model: str) -> int | None:
     """Returns a model's output token limit, or None if it is unknown."""
     name = bare_name(model)
     return next((tokens for pattern, tokens in _OUTPUT_MAX if re.match(pattern, name)), None)
+
+
+@lru_cache(256)
+def answers_in_parts(model: str) -> bool:
+    """Returns whether a model's long answers span several requests, under one output maximum."""
+    return re.match(_ANSWERS_IN_PARTS, bare_name(model)) is not None
 
 
 @lru_cache(256)

@@ -17,6 +17,7 @@ from maxwell.gateway.worker.pricing.published_rates import read_usage
 from maxwell.gateway.worker.pricing.web_search import USES_DEFAULT, WebSearch
 from maxwell.gateway.worker.protocols.base import (
     ApiAdapter,
+    CountRequest,
     StreamState,
     Usage,
     add_compaction,
@@ -39,11 +40,13 @@ if TYPE_CHECKING:
     from maxwell.gateway.worker.parsing.json_values import FieldPath, Json
 
 _COUNT_KEYS: Final = (
-    "messages", "model", "output_config", "output_format", "system", "thinking", "tool_choice",
-    "tools",
+    "messages", "model", "output_config", "output_format", "resumption", "system", "thinking",
+    "tool_choice", "tools",
 )  # fmt: skip
 _SETTINGS: Final = ("speed", "inference_geo")
 _COMPACTION_TRIGGER_TOKENS: Final = 150_000
+_RESUMED_TOKENS: Final = 128_000
+"""The longest reply. Until it is counted, even a short resumption token may stand for as much."""
 _FREE_REFUSALS: Final = (None, "cyber", "cryptanalysis", "general_harms")
 """Categories in which Anthropic does not bill an attempt that was declined before any output."""
 
@@ -73,6 +76,8 @@ class Messages(ApiAdapter):
             request.references.append(
                 (as_text(thread.get("previous_message_id")), UNBOUNDED_TOKENS)
             )
+        if token := as_text(as_object(body.get("resumption")).get("token")):
+            request.input_tokens += max(0, _RESUMED_TOKENS - len(token))
         for edit in as_objects(as_object(body.get("context_management")).get("edits")):
             if as_text(edit.get("type")).startswith("compact"):
                 trigger = as_count(as_object(edit.get("trigger")).get("value"))
@@ -104,12 +109,12 @@ class Messages(ApiAdapter):
         tools = enumerate(map(as_object, as_list(request.body.get("tools"))))
         return [("tools", index, "max_uses") for index, tool in tools if is_web_search(tool)][:1]
 
-    def count_request(self, request: ModelRequest) -> tuple[str, Json] | None:
+    def count_request(self, request: ModelRequest) -> CountRequest | None:
         """Builds a token-count request for the new turn only; that endpoint rejects threads."""
         body = {key: request.body[key] for key in _COUNT_KEYS if key in request.body}
         if request.tool_search is not None:
             body["tools"] = [_countable(tool) for tool in as_objects(body.get("tools"))]
-        return "/messages/count_tokens", body
+        return CountRequest("/messages/count_tokens", body, _COUNT_KEYS)
 
     def is_content(self, event: Json) -> bool:
         """Returns whether an event is part of a content block."""

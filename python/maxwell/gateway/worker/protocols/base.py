@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 from abc import ABC, abstractmethod
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple
 
 import msgspec
 
 from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.loops.replies import Reply
 from maxwell.gateway.worker.objects.created import Created, created_by_call
+from maxwell.gateway.worker.parsing.continuation_tokens import issued_tokens
 from maxwell.gateway.worker.parsing.json_values import (
     TOKENS_MAX,
     FieldPath,
@@ -24,7 +25,7 @@ from maxwell.gateway.worker.pricing.stated_cost import StatedCost
 from maxwell.gateway.worker.protocols.tool_definitions import TOOL_BLOCKS, tools_in_block
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Container, Mapping
 
     from maxwell.gateway.worker.parsing.model_request import ModelRequest
 
@@ -88,6 +89,19 @@ class Usage(msgspec.Struct):
         return total
 
 
+class CountRequest(NamedTuple):
+    """A free request that counts input tokens.
+
+    Attributes:
+        fields: the keys of the program's request that it accounts for. The others keep their bound
+            by bytes.
+    """
+
+    path: str
+    body: Json
+    fields: Container[str]
+
+
 class StreamState(msgspec.Struct):
     """Usage and completion status accumulated from a streaming response.
 
@@ -105,6 +119,7 @@ class StreamState(msgspec.Struct):
         stated_cost: the cost that the discarded `response` stated.
         reply: the tools that the response called.
         created: the stored objects whose owner is yet to be recorded; None if they need none.
+        continuations: the result of `issued_tokens` so far; None unless the request `is_partial`.
     """
 
     response: Json = {}
@@ -120,12 +135,15 @@ class StreamState(msgspec.Struct):
     stated_cost: StatedCost | None = None
     reply: Reply = msgspec.field(default_factory=Reply)
     created: Created | None = None
+    continuations: dict[str, bool] | None = None
 
     def read_reply(self, payload: Json) -> None:
-        """Records the tool calls and the new objects in a response or an event."""
+        """Records the tool calls, new objects and continuation tokens in a response or an event."""
         self.reply.read(payload)
         if self.created is not None:
             self.created |= created_by_call(payload)
+        if self.continuations is not None:
+            self.continuations |= issued_tokens(payload, is_finished=self.finished)
 
     def read_error(self, payload: Json) -> bool:
         """Records the error in a response or an event, and returns whether there is one."""
@@ -210,8 +228,8 @@ class ApiAdapter(ABC):
         """Returns the fields that hold the maximum number of web searches."""
         return []
 
-    def count_request(self, request: ModelRequest) -> tuple[str, Json] | None:
-        """Returns the endpoint and body of a free request that counts the input tokens."""
+    def count_request(self, request: ModelRequest) -> CountRequest | None:
+        """Returns the request that counts the input tokens, if there is one."""
         return None
 
     def is_content(self, event: Json) -> bool:
@@ -221,6 +239,12 @@ class ApiAdapter(ABC):
     def read_event(self, state: StreamState, event: Json) -> None:
         """Updates `state` with one event of a stream."""
         state.response |= event
+
+
+def reached_maximum(choice: Json) -> bool:
+    """Returns whether the output maximum ended a chat's choice, rather than a part of an answer."""
+    is_continued = choice.get("native_finish_reason") == "CONTINUATION"
+    return choice.get("finish_reason") == "length" and not is_continued
 
 
 def read_integer(

@@ -19,6 +19,7 @@ from maxwell.gateway.worker.pricing.surcharges import is_standard
 from maxwell.gateway.worker.protocols.anthropic import Messages
 from maxwell.gateway.worker.protocols.base import (
     ApiAdapter,
+    CountRequest,
     StreamState,
     Usage,
     add_image,
@@ -29,7 +30,7 @@ from maxwell.gateway.worker.protocols.deferred_tools import measure_deferred
 from maxwell.gateway.worker.protocols.tool_definitions import inspect_other_fields, inspect_tools
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Container, Mapping
 
     from maxwell.gateway.worker.parsing.json_values import FieldPath, Json
 
@@ -112,10 +113,10 @@ class Converse(ApiAdapter):
         """Returns `serviceTier.type`."""
         return ("serviceTier", "type")
 
-    def count_request(self, request: ModelRequest) -> tuple[str, Json] | None:
+    def count_request(self, request: ModelRequest) -> CountRequest | None:
         """Builds a `CountTokens` request."""
         body = {key: request.body[key] for key in _COUNT_KEYS if key in request.body}
-        return _count_request(request, {"converse": body})
+        return _count_request(request, {"converse": body}, _COUNT_KEYS)
 
     def is_content(self, event: Json) -> bool:
         """Returns whether an event has more than the role or an error."""
@@ -181,10 +182,10 @@ class Invoke(ApiAdapter):
         api = self._adapter(request)
         return [] if api is None else api.limit_fields(request, chat_keys)
 
-    def count_request(self, request: ModelRequest) -> tuple[str, Json] | None:
+    def count_request(self, request: ModelRequest) -> CountRequest | None:
         """Builds a `CountTokens` request."""
         body = base64.b64encode(msgspec.json.encode(request.body)).decode()
-        return _count_request(request, {"invokeModel": {"body": body}})
+        return _count_request(request, {"invokeModel": {"body": body}}, request.body)
 
     def is_content(self, event: Json) -> bool:
         """Returns whether an event has content in whichever format the model uses."""
@@ -272,10 +273,10 @@ def _tier(source: Json) -> dict[str, str]:
     return {"service_tier": tier} if tier else {}
 
 
-def _count_request(request: ModelRequest, content: Json) -> tuple[str, Json]:
+def _count_request(request: ModelRequest, content: Json, fields: Container[str]) -> CountRequest:
     """`CountTokens` takes the ID of a foundation model, not that of an inference profile."""
     model = quote(_GEOGRAPHY.sub("", request.model), safe="")
-    return f"/model/{model}/count-tokens", {"input": content}
+    return CountRequest(f"/model/{model}/count-tokens", {"input": content}, fields)
 
 
 def _header_usage(headers: Mapping[str, str], kinds: tuple[str, ...]) -> Usage | None:

@@ -20,6 +20,7 @@ from maxwell.gateway.worker.pricing.web_search import WebSearch
 from maxwell.gateway.worker.protocols.base import (
     CHOICES_MAX,
     ApiAdapter,
+    CountRequest,
     StreamState,
     Usage,
     read_integer,
@@ -74,8 +75,7 @@ class Generate(ApiAdapter):
             _inspect_contents(request, body.get(key), UNBOUNDED_TOKENS)
         if cache := as_text(body.get("cachedContent")):
             request.references.append((cache, UNBOUNDED_TOKENS))
-        if body.get("continuationToken"):
-            request.references.append(("", UNBOUNDED_TOKENS))  # It stands for the output so far.
+        request.continuation = as_text(body.get("continuationToken"))
         config = camel(body.get("generationConfig"))
         request.output_tokens = read_integer(config, "maxOutputTokens")
         request.choices = read_integer(config, "candidateCount", maximum=CHOICES_MAX) or 1
@@ -93,10 +93,15 @@ class Generate(ApiAdapter):
         """Returns `serviceTier`, as the request spells it."""
         return (spelling(request.body, "serviceTier"),)
 
-    def count_request(self, request: ModelRequest) -> tuple[str, Json] | None:
-        """Builds a `countTokens` request that includes tools and cached content."""
+    def count_request(self, request: ModelRequest) -> CountRequest | None:
+        """Builds a `countTokens` request that includes tools and cached content.
+
+        That endpoint is not known to count a continuation token, which has its own bound.
+        """
         model = f"models/{request.model}"
-        return f"/{model}:countTokens", {"generateContentRequest": request.body | {"model": model}}
+        body = request.body | {"model": model}
+        body.pop(spelling(body, "continuationToken"), None)
+        return CountRequest(f"/{model}:countTokens", {"generateContentRequest": body}, request.body)
 
     def is_content(self, event: Json) -> bool:
         """Returns whether a chunk has a candidate's parts, or reports thinking."""

@@ -16,7 +16,13 @@ from maxwell.gateway.worker.parsing.json_values import (
 )
 from maxwell.gateway.worker.parsing.model_request import UNBOUNDED_TOKENS
 from maxwell.gateway.worker.pricing.web_search import WebSearch
-from maxwell.gateway.worker.protocols.base import ApiAdapter, StreamState, Usage, read_integer
+from maxwell.gateway.worker.protocols.base import (
+    ApiAdapter,
+    CountRequest,
+    StreamState,
+    Usage,
+    read_integer,
+)
 from maxwell.gateway.worker.protocols.gemini_shared import (
     COMPUTER_USE_TOKENS,
     add_media,
@@ -45,6 +51,7 @@ MEDIA_TYPES: Final = ("audio", "document", "image", "video")
 _COUNTED_MEDIA_FIELDS: Final = frozenset({"data", "mime_type", "type", "uri"})
 """Any other field, such as a resolution, may change the tokens of a file."""
 _PROMPT_FIELDS: Final = ("systemInstruction", "tools", "responseFormat")
+_ACCOUNTED_FIELDS: Final = ("model", "input", "continuationToken", *_PROMPT_FIELDS)
 _MODEL_NAME: Final = re.compile(r"(?:models/)?(\w[\w.-]*)", re.ASCII)
 _LAST_EVENTS: Final = ("interaction.completed", "interaction.complete")
 """Revisions of the API before May 2026 use the second name."""
@@ -99,8 +106,8 @@ class Interactions(ApiAdapter):
         previous = as_text(body.get("previousInteractionId"))
         stored = filter(None, (previous, as_text(body.get("cachedContent"))))
         request.references += [(name, UNBOUNDED_TOKENS) for name in stored]
-        if "continuationToken" in body and not previous:
-            request.references.append(("", UNBOUNDED_TOKENS))  # It stands for the output so far.
+        request.continuation = as_text(body.get("continuationToken"))
+        request.has_stored_output = bool(previous) and not body.get("input")
         request.asks_to_store = body.get("store") is True
         request.output_tokens = read_integer(camel(body.get("generationConfig")), "maxOutputTokens")
         request.context = tier_context(body.get("serviceTier"))
@@ -116,7 +123,7 @@ class Interactions(ApiAdapter):
         """Returns `service_tier`, as the request spells it."""
         return (spelling(request.body, "service_tier"),)
 
-    def count_request(self, request: ModelRequest) -> tuple[str, Json] | None:
+    def count_request(self, request: ModelRequest) -> CountRequest | None:
         """Builds a `countTokens` request for the new input, since this API has no such endpoint."""
         model = _MODEL_NAME.fullmatch(request.model)
         body = camel(request.body)
@@ -126,7 +133,9 @@ class Interactions(ApiAdapter):
         )
         if model is None or parts is None or has_hidden_input:
             return None
-        return f"/models/{model[1]}:countTokens", {"contents": [{"role": "user", "parts": parts}]}
+        counted = {"contents": [{"role": "user", "parts": parts}]}
+        fields = [spelling(request.body, name) for name in _ACCOUNTED_FIELDS]
+        return CountRequest(f"/models/{model[1]}:countTokens", counted, fields)
 
     def is_content(self, event: Json) -> bool:
         """Returns whether an event is part of a step."""

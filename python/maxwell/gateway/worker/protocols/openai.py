@@ -28,10 +28,12 @@ from maxwell.gateway.worker.pricing.web_search import USES_DEFAULT, WebSearch
 from maxwell.gateway.worker.protocols.base import (
     CHOICES_MAX,
     ApiAdapter,
+    CountRequest,
     StreamState,
     Usage,
     add_compaction,
     inspect_content,
+    reached_maximum,
     read_integer,
 )
 from maxwell.gateway.worker.protocols.deferred_tools import (
@@ -55,6 +57,7 @@ _STATUS_EVENTS: Final = frozenset(
 )
 _CHAT_LIMITS: Final = ("max_completion_tokens", "max_tokens", "n_predict")
 """Output limit parameters. llama.cpp gives `n_predict` precedence over the other two."""
+_CHAT_SCHEMAS: Final = ("tools", "functions", "response_format")
 _COUNT_PATH: Final = "/responses/input_tokens"
 _COUNT_KEYS: Final = (
     "conversation", "input", "instructions", "model", "parallel_tool_calls", "personality",
@@ -108,7 +111,7 @@ class Chat(ApiAdapter):
             keys = (*chat_keys, "n_predict") if "n_predict" in keys else chat_keys
         return [(key,) for key in keys]
 
-    def count_request(self, request: ModelRequest) -> tuple[str, Json] | None:
+    def count_request(self, request: ModelRequest) -> CountRequest | None:
         """Builds a Responses API token-count request, since chat has no count endpoint."""
         if "input_audio_mtok" in request.input_kinds:
             return None
@@ -120,11 +123,12 @@ class Chat(ApiAdapter):
             if None in parts:
                 return None
             items.append({"role": "user", "content": parts or ""})
-        schemas = [request.body.get(key) for key in ("tools", "functions", "response_format")]
+        schemas = [request.body.get(key) for key in _CHAT_SCHEMAS]
         if any(schemas):
             # The padding approximates the provider's instructions for these schemas.
             items.append({"role": "user", "content": [_json_part([*schemas, "x " * 200])]})
-        return _COUNT_PATH, {"model": request.model, "input": items}
+        body = {"model": request.model, "input": items}
+        return CountRequest(_COUNT_PATH, body, ("model", "messages", *_CHAT_SCHEMAS))
 
     def is_content(self, event: Json) -> bool:
         """Returns whether a chunk has more than a role, a filter's results or an error."""
@@ -139,7 +143,7 @@ class Chat(ApiAdapter):
         state.response |= texts_of(event, "model", "service_tier")
         for choice in as_objects(event.get("choices")):
             state.finished |= bool(choice.get("finish_reason"))
-            if choice.get("finish_reason") == "length":
+            if reached_maximum(choice):
                 state.response["choices"], state.hit_limit = [choice], True
         if usage := event.get("usage") or as_object(event.get("x_groq")).get("usage"):
             state.response["usage"] = usage
@@ -161,7 +165,7 @@ class Chat(ApiAdapter):
         if request.search is not None:
             counts["web_searches"] = request.choices
         choices = as_objects(response.get("choices"))
-        usage.hit_limit = any(choice.get("finish_reason") == "length" for choice in choices)
+        usage.hit_limit = any(map(reached_maximum, choices))
         return usage
 
 
@@ -199,7 +203,7 @@ class Completions(Chat):
             return []  # The default is below any maximum that a limit sets.
         return [(key,) for key in _CHAT_LIMITS if key == "max_tokens" or key in request.body]
 
-    def count_request(self, request: ModelRequest) -> tuple[str, Json] | None:
+    def count_request(self, request: ModelRequest) -> CountRequest | None:
         """Returns None, because no endpoint counts a prompt without a chat template."""
         return None
 
@@ -262,11 +266,12 @@ class Responses(ApiAdapter):
         """Returns `max_tool_calls`."""
         return [("max_tool_calls",)]
 
-    def count_request(self, request: ModelRequest) -> tuple[str, Json] | None:
+    def count_request(self, request: ModelRequest) -> CountRequest | None:
         """Builds a token-count request, or returns None if the call uses a stored prompt."""
         if request.body.get("prompt"):
             return None
-        return _COUNT_PATH, {key: request.body[key] for key in _COUNT_KEYS if key in request.body}
+        body = {key: request.body[key] for key in _COUNT_KEYS if key in request.body}
+        return CountRequest(_COUNT_PATH, body, _COUNT_KEYS)
 
     def is_content(self, event: Json) -> bool:
         """Returns whether an event has more than the status of a response without output."""

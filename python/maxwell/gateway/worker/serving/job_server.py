@@ -20,6 +20,7 @@ from maxwell.gateway.worker.calls.flex_policy import FlexShortages, patience_s
 from maxwell.gateway.worker.calls.free_calls import forward_free
 from maxwell.gateway.worker.calls.hosted_features import admit_features, remedy
 from maxwell.gateway.worker.calls.kept_searches import keep_searches
+from maxwell.gateway.worker.calls.long_answers import add_earlier_output
 from maxwell.gateway.worker.calls.paid_call_lifecycle import Call
 from maxwell.gateway.worker.calls.stalled_streams import StalledStreams
 from maxwell.gateway.worker.calls.sub_budgets import PATH, SubBudgets
@@ -301,6 +302,7 @@ class JobServer:
             )
             if parsed.context and not self._setup.is_soft:
                 self._tariff.check_tier(terms, model, parsed.context, remedy(account, self._setup))
+        await add_earlier_output(route.api, parsed, upstream)
         if may_have_slots(upstream, parsed.model):
             await probe_slots(request, upstream)
         call_type = Call if upstream.core_power_mw is None else ModelServerCall
