@@ -27,7 +27,7 @@ async def test_loop_leaves_the_status_with_progress_or_the_exit(world, monkeypat
         await drain(home)
     let_calls_have(LOOP)
     script = Script((Call(), Sleep(10)) * 3)
-    job = await world.submit(home, "job", script, kind="carried", spend_max="1 USD")
+    job = await world.submit(home, "job", script, kind="carried", spend_max="1 USD", on_loop="warn")
     looping = await status_when(job, lambda status: status.warnings and status.models)
     assert "the running job job: it repeated the tool search" in loop_notice([looping])
 
