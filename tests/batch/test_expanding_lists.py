@@ -9,8 +9,8 @@ import openpyxl
 import pytest
 
 from maxwell.batch.task_lists.reader import read_source
-from maxwell.batch.task_lists.rows import check_array_count
 from maxwell.config.batches import BATCH_COUNT_MAX
+from maxwell.daemon.http.validation import _decode_with_rows
 from maxwell.errors import ConfigError
 
 pytestmark = pytest.mark.slow
@@ -40,13 +40,15 @@ def test_too_many_tasks(tmp_path, name, start, task, end):
 
 
 def test_rows_of_a_request_are_counted_exactly():
-    def check(count):
-        rows = msgspec.Raw(msgspec.json.encode([["]"]] * count))
-        check_array_count("tasks", rows, has_arrays=True)
+    def decode(rows):
+        body = {"process": {"command": ["true"]}, "tasks": {"columns": ["a"], "rows": rows}}
+        return _decode_with_rows(bytearray(msgspec.json.encode(body))).tasks.rows
 
-    check(BATCH_COUNT_MAX)
+    assert len(decode([["]"]] * BATCH_COUNT_MAX)) == BATCH_COUNT_MAX
     with pytest.raises(ConfigError, match="a list is limited to"):
-        check(TOO_MANY)
+        decode([["]"]] * TOO_MANY)
+    with pytest.raises(ConfigError, match="the task exceeds"):
+        decode([[""] * 2_000_000])
 
 
 @pytest.mark.parametrize(
