@@ -128,7 +128,8 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "contains characters that are invalid in HTTP, or `MAXWELL_GATEWAY_SKIP` lists an unknown "
         "provider. This error also occurs if `--spend-max` is set but no provider is configured, "
         "because the limit would have no effect. In that case, export an API key or use "
-        "`--env-file`."
+        "`--env-file`. It also refuses a command, or a client in a `spend_limit` block, whose "
+        "calls would avoid a dollar limit."
     ),
     "MX1060": (
         "The command cannot be sandboxed in this directory, or its program is not visible inside "

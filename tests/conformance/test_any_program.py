@@ -222,8 +222,7 @@ print(limit.bill().cost_microusd)
         out, err = process.communicate()
     assert out == f"{provider.invoice.total_microusd}\n" != "0\n", err
     assert "using a private node" in err
-    assert "existing anthropic.Anthropic client" in err
-    assert "openai.OpenAI" not in err
+    assert "client" not in err
 
 
 def test_block_needs_no_short_paths_and_names_its_limit(provider, tmp_path):

@@ -63,7 +63,7 @@ def test_ways_around_the_gateway_are_named(mode, dotenv):
 
 
 @pytest.mark.parametrize("confine", [False, True])
-def test_other_platforms_keep_their_settings_but_give_a_sandbox_no_key(mode, confine):
+def test_other_platforms_get_no_key_under_a_dollar_limit(mode, confine):
     if confine:
         skip_without_sandbox()
     address = {"ANTHROPIC_VERTEX_BASE_URL": "https://models.test/v1"}
@@ -74,9 +74,11 @@ def test_other_platforms_keep_their_settings_but_give_a_sandbox_no_key(mode, con
     job = Job([INSPECT, one_cent_call()], services=("openai",), spend_max="1USD", **options)
     result = mode.run(job).verify("finished")
     environ = result.run.events("inspect")[0]["environ"]
-    assert environ.items() >= (address if confine else address | secrets).items()
-    assert ("fake-secret" in str(environ)) != confine
-    assert ("calls to Vertex AI" in result.warnings) != confine
+    assert (environ.items() >= address.items()) == confine
+    assert not any(environ.get(name) == "fake-secret" for name in names[:2])
+    assert (environ.get("OPENAI_WEBHOOK_SECRET") == "fake-secret") != confine
+    assert not confine or "fake-secret" not in str(environ)
+    assert "Vertex AI" not in result.warnings
 
 
 @only(*DAEMON_MODES)

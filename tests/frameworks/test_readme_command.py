@@ -89,13 +89,11 @@ def test_keys_from_env_file_are_counted(project, provider):
     assert_served_and_billed(run, provider)
 
 
-def test_unconfined_dotenv_override_is_warned_about(project, provider):
+def test_unconfined_dotenv_override_is_counted(project, provider):
     environ = settings(provider, "openai", "gpt-4o")
     write_dotenv(project, environ)
     run = project.run_agent("openai", environ, prelude=LOAD_DOTENV.format(True))
-    assert provider.invoice.lines
-    assert run.billed("calls") == 0
-    assert ".env sets OPENAI_API_KEY, OPENAI_BASE_URL" in run.stderr
+    assert_served_and_billed(run, provider)
 
 
 @pytest.mark.parametrize(

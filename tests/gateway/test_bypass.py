@@ -46,7 +46,7 @@ def test_every_key_is_replaced_or_warned_about(tmp_path):
             warnings = bypass_warnings(without_keys(environ), tmp_path, [])
             environ = without_keys(environ) | variables(1, new_key(), environ, [provider])
             assert bypass_warnings(environ, tmp_path, []) == warnings
-            is_warned = any(f"{name} are not counted or limited if" in text for text in warnings)
+            is_warned = any(f"{name} are not counted if" in text for text in warnings)
             assert is_warned == (environ.get(name) == "s3cret")
 
 

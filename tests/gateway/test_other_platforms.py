@@ -44,8 +44,9 @@ def test_no_variable_of_the_sdks_is_removed_without_a_replacement():
 
 
 @pytest.mark.parametrize("key", ROUTED)
-def test_clients_of_other_platforms_keep_their_settings(monkeypatch, key):
+def test_clients_of_skipped_platforms_keep_their_settings(monkeypatch, key):
     environ = {key: "routed", "ANTHROPIC_FOUNDRY_RESOURCE": "mine"} | VERTEX | HEADERS | SECRETS
+    environ["MAXWELL_GATEWAY_SKIP"] = "anthropic"
     for name, value in environ.items():
         monkeypatch.setenv(name, value)
     substitutes = variables(1, new_key(), environ, ["openai"])
@@ -55,10 +56,8 @@ def test_clients_of_other_platforms_keep_their_settings(monkeypatch, key):
         foundry = anthropic.AnthropicFoundry(http_client=http)
         with openai.OpenAI(http_client=openai.DefaultHttpxClient(verify=NO_AUTHORITIES)) as client:
             assert client.webhook_secret == "s3cret"
-        warnings = process_routing.uncounted(substitutes)
     assert (vertex.base_url.host, vertex.default_headers["X-Team"]) == ("models.test", "red")
     assert foundry.api_key == "s3cret"
-    assert "calls to Vertex AI (ANTHROPIC_VERTEX_BASE_URL) are not counted or limited" in warnings
 
 
 def test_gateway_takes_over_the_headers_that_no_other_platform_needs():

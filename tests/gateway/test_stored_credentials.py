@@ -12,7 +12,7 @@ from maxwell.engine.drivers.model_calls.warnings import start_warnings
 from maxwell.executor.confine.env_secret_masking import mask_env_files, mask_settings
 from maxwell.executor.confine.mounts import MountPlan
 from maxwell.gateway.engine.bypass.agent_settings import PROJECT_FILES
-from maxwell.gateway.engine.bypass.stored_credentials import stored_credential_warnings
+from maxwell.gateway.engine.bypass.stored_credentials import StoredCredentials
 
 SECRET = "sk-s3cret-0123456789"
 GATEWAY = {"ANTHROPIC_API_KEY": "KEY", "ANTHROPIC_BASE_URL": "URL", "OPENAI_API_KEY": "KEY"}
@@ -33,9 +33,15 @@ def write(path, text, encoding="utf-8"):
     path.write_text(text.replace("@", SECRET), encoding)
 
 
+def search(root, **environ):
+    stored = StoredCredentials()
+    stored.search({"HOME": f"{root}/home", **environ}, root / "work", ["true"])
+    return stored
+
+
 def warnings_in(root, **environ):
     """Ignores files that the host has outside the test's directory."""
-    found = stored_credential_warnings({"HOME": f"{root}/home", **environ}, root / "work", ["true"])
+    found = search(root, **environ).warnings()
     assert all("s3cret" not in text and text.isprintable() for text in found)
     return [text for text in found if not text.startswith("/") or str(root) in text]
 
@@ -53,12 +59,17 @@ def warnings_in(root, **environ):
         ("home/.codex/config.toml", "[model_providers.a]\nbase_url = '@'", "base_url"),
         ("home/.codex/auth.json", '{"tokens": {"access_token": "@"}}', "access_token"),
         ("home/.config/mini-swe-agent/.env", "OPENAI_API_KEY='@'", "OPENAI_API_KEY"),
-        ("work/.env", "AWS_ACCESS_KEY_ID=@\nOPENAI_API_KEY=@", "AWS_ACCESS_KEY_ID"),
     ],
 )
 def test_names_the_file_and_its_settings(tmp_path, name, text, names):
     for encoding in ("utf-8", "utf-8-sig", "utf-16"):
         write(tmp_path / name, text, encoding)
+        stored = search(tmp_path)
+        if ".claude/" in name:  # Claude Code is told to ignore these.
+            assert ", ".join(sorted(stored.settings[tmp_path / name])) == names
+            assert "anthropic" in stored.providers
+            assert warnings_in(tmp_path) == []
+            continue
         (warning,) = warnings_in(tmp_path)
         assert warning.startswith(f"{tmp_path / name} sets {names}: ")
         assert "not counted or limited" in warning
@@ -68,14 +79,15 @@ def test_follows_variables_that_move_the_files(tmp_path):
     write(tmp_path / "claude/settings.json", CLAUDE)
     write(tmp_path / "xdg/mini-swe-agent/.env", "OPENAI_API_KEY=@")
     write(tmp_path / "home/keys", "[default]\naws_access_key_id = @")
-    found = warnings_in(
+    stored = search(
         tmp_path,
         CLAUDE_CONFIG_DIR=f"{tmp_path}/claude",
         XDG_CONFIG_HOME=f"{tmp_path}/xdg",
         AWS_SHARED_CREDENTIALS_FILE="~/keys",
     )
-    for name, warning in zip(("home/keys", "claude/settings.json", "xdg/mini"), found, strict=True):
-        assert f"{tmp_path}/{name}" in warning
+    assert stored.has_cloud_credentials
+    names = ("claude/settings.json", "xdg/mini-swe-agent/.env")
+    assert stored.settings.keys() >= {tmp_path / name for name in names}
 
 
 def test_names_the_env_file_beside_a_configured_mcp_server(tmp_path):
@@ -86,14 +98,20 @@ def test_names_the_env_file_beside_a_configured_mcp_server(tmp_path):
     assert warning.startswith(f"{tmp_path}/work/tools/.env sets OPENAI_API_KEY: ")
 
 
-def test_names_cloud_credentials(tmp_path):
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("home/.aws/credentials", "[default]\naws_access_key_id = @"),
+        ("home/.config/gcloud/application_default_credentials.json", "{}"),
+        ("work/.env", "AWS_ACCESS_KEY_ID=@"),
+    ],
+)
+def test_finds_cloud_credentials(tmp_path, name, text):
     write(tmp_path / "home/.aws/config", "[default]\nregion = us-east-1")
-    assert warnings_in(tmp_path, AWS_REGION="us-east-1", AWS_CONFIG_FILE=os.devnull) == []
-    write(tmp_path / "home/.aws/credentials", "[default]\naws_access_key_id = @")
-    write(tmp_path / "home/.config/gcloud/application_default_credentials.json", "{}")
-    aws, vertex = warnings_in(tmp_path, AWS_PROFILE=SECRET, GOOGLE_APPLICATION_CREDENTIALS=SECRET)
-    assert f"({tmp_path}/home/.aws/credentials, AWS_PROFILE): Amazon Bedrock" in aws
-    assert "default_credentials.json, GOOGLE_APPLICATION_CREDENTIALS): Vertex AI" in vertex
+    assert not search(tmp_path, AWS_REGION="us-east-1").has_cloud_credentials
+    assert search(tmp_path, AWS_PROFILE="work").has_cloud_credentials
+    write(tmp_path / name, text)
+    assert search(tmp_path).has_cloud_credentials
 
 
 def test_harmless_settings_are_neither_named_nor_masked(tmp_path):
@@ -121,17 +139,16 @@ def test_pipes_and_huge_files_are_reported_without_being_read(tmp_path):
 
 
 def test_only_an_unconfined_command_with_a_dollar_limit_is_warned(tmp_path):
-    write(tmp_path / ".claude/settings.json", CLAUDE)
-    environ = {"HOME": str(tmp_path), "AWS_PROFILE": "work", "OPENAI_API_KEY": SECRET}
+    write(tmp_path / ".mcp.json", CLAUDE)
+    environ = {"HOME": str(tmp_path), "OPENAI_API_KEY": SECRET}
 
     def text(*, is_payer_limited=False, **options):
         config = ProcessConfig(name="a", account="a", command=("true",), folder=tmp_path, **options)
         return "\n".join(start_warnings(config, environ, is_payer_limited=is_payer_limited))
 
-    for name in ("AWS_PROFILE", "settings.json"):
-        assert name in text(spend_max_microusd=1)
-        assert name in text(is_payer_limited=True)
-        assert name not in text() + text(spend_max_microusd=1, confine=True)
+    assert ".mcp.json" in text(spend_max_microusd=1)
+    assert ".mcp.json" in text(is_payer_limited=True)
+    assert ".mcp.json" not in text() + text(spend_max_microusd=1, confine=True)
 
 
 @pytest.mark.parametrize("directory", ["", "app"])

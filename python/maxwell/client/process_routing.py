@@ -2,40 +2,36 @@
 
 from __future__ import annotations
 
-import gc
 import os
 import sys
-from contextlib import ExitStack, suppress
-from operator import attrgetter
-from typing import TYPE_CHECKING, Final
+from contextlib import ExitStack
+from pathlib import Path
+from typing import TYPE_CHECKING
 
 from maxwell.client.grant_env import key_in
+from maxwell.client.other_clients import refusing_other_clients
 from maxwell.gateway.engine.bypass.bypass_detection import is_provider_key, join_names
-from maxwell.gateway.engine.bypass.unrouted_platforms import platform_settings
+from maxwell.gateway.engine.bypass.env_guard import maxwell_env_guard as guard
+from maxwell.gateway.engine.bypass.withholding import Withholding
 from maxwell.gateway.shared import environment
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
-
-_SDK_CLIENTS: Final = (
-    # The module, the base class of its clients, and their attribute for the base URL.
-    ("openai._base_client", "BaseClient", "base_url"),
-    ("anthropic._base_client", "BaseClient", "base_url"),
-    ("groq._base_client", "BaseClient", "base_url"),
-    ("google.genai._api_client", "BaseApiClient", "_http_options.base_url"),
-    ("botocore.client", "BaseClient", "meta.endpoint_url"),
-)
-_ended_keys: Final[set[str]] = set()
+    from collections.abc import Mapping
 
 
 def routed(variables: Mapping[str, str]) -> ExitStack:
     """Replaces the provider settings in `os.environ` until the result is closed."""
-    removed = os.environ.keys() - environment.without_replaced(os.environ).keys()
-    changes = dict.fromkeys(removed) | dict(variables)
+    key, address = key_in(variables), variables[environment.GATEWAY_VARIABLE]
+    withholding = Withholding(dict(os.environ), Path(), sys.argv[:1])
+    replaced = environment.without_replaced(os.environ) | dict(variables)
+    wanted = withholding.applied_to(replaced, address, key)
+    names = [name for name in {*os.environ, *wanted} if os.environ.get(name) != wanted.get(name)]
     undo = ExitStack()
-    undo.callback(_update, {name: os.environ.get(name) for name in changes})
-    undo.callback(_ended_keys.add, key_in(variables))
-    _update(changes)
+    undo.callback(_update, {name: os.environ.get(name) for name in names})
+    _update({name: wanted.get(name) for name in names})
+    if guard.NAMES_VARIABLE in wanted:
+        guard.install()
+    undo.enter_context(refusing_other_clients(key))
     undo.callback(_swap_openai_client, _swap_openai_client({}))
     return undo
 
@@ -51,7 +47,9 @@ def _swap_openai_client(state: Mapping[str, object]) -> Mapping[str, object]:
 
 
 def _update(changes: Mapping[str, str | None]) -> None:
-    for name, value in changes.items():
+    # The guard must end before the real keys return.
+    for name in sorted(changes, key=lambda name: name != guard.NAMES_VARIABLE):
+        value = changes[name]
         if value is None:
             os.environ.pop(name, None)
         else:
@@ -59,43 +57,8 @@ def _update(changes: Mapping[str, str | None]) -> None:
 
 
 def uncounted(variables: Mapping[str, str]) -> list[str]:
-    """Returns a warning for each kind of client or variable that avoids the key in `variables`."""
-    keys = {key_in(variables), *_ended_keys}  # An ended key fails visibly.
-    if clients := set(_other_clients(keys)):
-        gc.collect()
-        clients = set(_other_clients(keys))
-    found = [
-        f"calls of an existing {name} client are not counted or limited by this block; create the "
-        "client inside the block, without a key or base URL"
-        for name in sorted(clients)
-    ]
+    """Returns a warning about the variables that avoid the key in `variables`, if any do."""
+    key = key_in(variables)
     names = {*variables, *filter(is_provider_key, os.environ)}
-    if own := [name for name in names if os.environ.get(name, "") != variables.get(name, "")]:
-        found.append(f"model calls made with {join_names(own)} are not counted or limited")
-    for platform, settings in platform_settings(os.environ).items():
-        found.append(f"calls to {platform} ({join_names(settings)}) are not counted or limited")
-    return found
-
-
-def _other_clients(keys: set[str]) -> Iterator[str]:
-    """Yields the class name of each live SDK client that uses none of `keys`."""
-    sdks: dict[int, tuple[str, str]] = {}
-    implicit = getattr(sys.modules.get("openai"), "_client", None)
-    for module, name, attribute in _SDK_CLIENTS:
-        base = getattr(sys.modules.get(module), name, None)
-        kinds: list[type[object]] = [base] if base else []
-        while kinds:
-            kind = kinds.pop()
-            kinds += kind.__subclasses__()
-            if module != "botocore.client" or kind.__name__ == "BedrockRuntime":
-                sdks[id(kind)] = f"{module.partition('.')[0]}.{kind.__name__}", attribute
-    for client in list[object](gc.get_objects() if sdks else ()):
-        if id(type(client)) not in sdks:  # `isinstance` would load lazy proxies.
-            continue
-        name, attribute = sdks[id(type(client))]
-        with suppress(AttributeError):
-            secrets = [getattr(client, field, "") for field in ("api_key", "auth_token")]
-            settings = f"{attrgetter(attribute)(client)} {secrets}"
-            is_swapped_out = name == "openai._ModuleClient" and client is not implicit
-            if not (is_swapped_out or any(key in settings for key in keys)):
-                yield name
+    own = [name for name in names if os.environ.get(name, "") not in {variables.get(name, ""), key}]
+    return [f"model calls made with {join_names(own)} are not counted or limited"] if own else []

@@ -19,11 +19,11 @@ ErrorKind: TypeAlias = Literal[
 ]
 """The kind of cause that an error message names.
 
-A `variable` is not set, or a sandbox lacks a `file` of the project, or one that is `hidden` from it
-on purpose. A judge lacks the `work` that its job was to write. After a `setup` error, such as a
-failed import, the program cannot run as it stands. An `outage` is that of a model's provider.
-`answer` is typical of reading, running or rejecting an answer. `crash` is any other crash, and an
-ordinary message has no kind.
+A `variable` is not set or its key is withheld, or a sandbox lacks a `file` of the project, or one
+that is `hidden` from it on purpose. A judge lacks the `work` that its job was to write. After a
+`setup` error, such as a failed import, the program cannot run as it stands. An `outage` is that of
+a model's provider. `answer` is typical of reading, running or rejecting an answer. `crash` is any
+other crash, and an ordinary message has no kind.
 """
 
 

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
+
+BLOCKED_CALL: Final = "the dollar limit blocks a call that cannot be counted"
+"""Starts the gateway's reason for refusing a call to an endpoint that it does not route."""
 
 
 def no_calls_warning(config: ProcessConfig, *, is_partial: bool = False) -> str:

@@ -97,7 +97,9 @@ def _met_model_error(job: _Job) -> bool:
 
 
 def _lacked_variable_or_file(job: _Job) -> bool:
-    return job.exited.cause == "exited" and job.exited.error_kind in ("variable", "file")
+    """That includes a withheld key. `crash_checks` decides about the errors of a judge."""
+    is_commands = job.exited.cause in {"exited", "signal", "timeout"}
+    return is_commands and job.exited.error_kind in ("variable", "file")
 
 
 _FAIR: Final = True

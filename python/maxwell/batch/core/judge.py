@@ -77,7 +77,7 @@ def judged_task_status(
         return _without_verdict(judge, f"exit code {judge.exit_code}, after {problem}")
     if judge.setback == "paused":  # Its own timeout for the answer's code may have expired.
         return _without_verdict(judge, f"exit code {judge.exit_code}, after a pause")
-    if command.error_kind == "file" and not command.exit_code:  # It went on without the file.
+    if command.error_kind in ("file", "variable") and command.is_clean:  # It went on without it.
         return replace(command, reason="its judge rejected it", exit_code=judge.exit_code)
     return command if command.exit_code else judged_status(command, judge)
 
@@ -87,6 +87,13 @@ def heeding_outage(status: ExitStatus) -> ExitStatus:
     if status.cause != "wrong_answer" or status.error_kind != "outage":
         return status
     return replace(_without_verdict(status, "it could not reach its model"), error=status.error)
+
+
+def heeding_key_problem(status: ExitStatus, problem: str) -> ExitStatus:
+    """Takes back the rejection of a batch's judge that a dollar limit has kept from its model."""
+    if status.cause != "wrong_answer" or not problem:
+        return status
+    return replace(_without_verdict(status, problem), error=status.error)
 
 
 def crashed_status(rejected: ExitStatus, crash: str) -> ExitStatus:

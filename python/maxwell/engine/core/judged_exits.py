@@ -13,6 +13,7 @@ from maxwell.engine.core.host_kills import blamed_on_host, is_killed_outright
 from maxwell.engine.core.judge_output import END_BYTES_MAX
 from maxwell.engine.core.missing_files import with_missing_file
 from maxwell.engine.core.spending_limits import has_spent_own_funds
+from maxwell.engine.core.withheld_keys import judges_key_problem, with_withheld_key
 from maxwell.records.exit_policy import ExitFacts, after_exit
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.function_command import requires_grade
@@ -112,6 +113,7 @@ def apply_judge(entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | 
     status = _with_setback(entry, _with_error(entry, status, entry.judge.errors))
     if entry.judge.errors and (status.cause, status.exit_code) == ("exited", 0):
         status = with_missing_file(entry, status, entry.judge.errors)
+    status = with_withheld_key(entry, status)
     if entry.config.judge:
         status = _judged_status(entry, status, stopping)
     if entry.judge.is_next:
@@ -206,9 +208,11 @@ def _apply_verdict(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) 
     else:
         status = rules.judged_status(command, judge)
     entry.judge.exit_code = judge.exit_code
-    is_commands = status is command or status.error_kind == "file"
+    is_commands = status is command or status.error_kind in ("file", "variable")
     if entry.is_batch_job and entry.judge.output is not None and not is_commands:
         status = rules.heeding_outage(_with_error(entry, status, entry.judge.output.end))
+        problem = judges_key_problem(entry, entry.judge.output.end)
+        status = rules.heeding_key_problem(status, problem)
     entry.judge.has_verdict = status.cause != "judge_failed"
     if entry.judge.has_verdict and judge.exit_code and entry.judge.output is not None:
         entry.judge.crash = entry.judge.output.crash(judge.exit_code)

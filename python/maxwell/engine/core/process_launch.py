@@ -30,6 +30,8 @@ class Launch:
         """Set once a batch's command or judge has started."""
         self.lacked_memory = False
         """Whether the host has killed a process of this task; see `host_kills`."""
+        self.withheld_keys = ""
+        """Names the real credentials that the process does not get under its dollar limit."""
 
 
 class AssignedCards(msgspec.Struct):

@@ -22,6 +22,7 @@ from maxwell.gateway.shared.aws_settings import (
     regional_address,
     token_substitute,
 )
+from maxwell.gateway.shared.blocked_endpoints import BLOCKED_PATH
 from maxwell.gateway.shared.providers import (
     ANTHROPIC,
     AZURE,
@@ -194,6 +195,16 @@ def with_providers(environ: Mapping[str, str], source: Mapping[str, str]) -> dic
     return result
 
 
+def with_explicit_addresses(environ: Mapping[str, str]) -> dict[str, str]:
+    """Sets the default base URL of each provider whose real key a program would otherwise keep."""
+    result = dict(environ)
+    for spec in _routed(environ).values():
+        if _needs_real_key(spec, environ):
+            variable, suffix = next(iter(spec.addresses.items()))
+            result[variable] = spec.address + suffix
+    return result
+
+
 def new_key(prefix: str = "") -> str:
     """Returns a gateway key in a format that official clients accept.
 
@@ -216,7 +227,7 @@ def gateway_key(environ: Mapping[str, str]) -> str:
     names = TABLE_VARIABLES | server_variables(environ)
     for name in sorted(names.intersection(environ) if address else ()):
         key = environ[name].removeprefix(prefix).partition("/")[0]
-        if key.startswith(KEY_PREFIX):
+        if key.startswith(KEY_PREFIX) and not _is_blocked(environ[name]):
             return key
     return ""
 
@@ -329,10 +340,17 @@ def _routed(environ: Mapping[str, str]) -> dict[str, ProviderSpec]:
 def _is_configured(spec: ProviderSpec, environ: Mapping[str, str]) -> bool:
     if environ.keys().isdisjoint(spec.variables):  # Each job asks this about every provider.
         return False
+    if any(_is_blocked(environ.get(variable, "")) for variable in spec.addresses):
+        return False
     return bool(spec.address and _nonempty(spec.credentials, environ)) or any(
         environ[variable].strip().rstrip("/") != spec.address + spec.addresses[variable]
         for variable in _nonempty(spec.addresses, environ)
     )
+
+
+def _is_blocked(url: str) -> bool:
+    """Returns whether a base URL is one at which an enclosing job's gateway refuses all calls."""
+    return BLOCKED_PATH in url
 
 
 def _needs_real_key(spec: ProviderSpec, environ: Mapping[str, str]) -> bool:

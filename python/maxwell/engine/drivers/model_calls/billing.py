@@ -710,11 +710,14 @@ def open_calls(
     entry: ProcessEntry,
     environ: Mapping[str, str],
     transformers: Sequence[ServedTransformer] = (),
+    *,
+    blocks_calls: bool = False,
 ) -> dict[str, str]:
     """Opens a command's gateway as `entry.calls`, and returns the command's environment.
 
     If the gateway cannot be opened, a command without a limit, a discount, a model server or a
-    transformer runs with a warning instead.
+    transformer runs with a warning instead. With `blocks_calls`, the gateway also opens without a
+    provider, to refuse the calls that a payer's limit could not count.
 
     Raises:
         ConfigError: the command has a limit that could not be enforced. MX1050 for a missing or
@@ -731,7 +734,7 @@ def open_calls(
             transformers,
             config.fallback_price_microusd,
         )
-        if not calls.gateway.providers:
+        if not calls.gateway.providers and (config.expects_model_calls or not blocks_calls):
             effect = "--spend-max would count nothing"
             if config.discounts and not config.limits_cost:
                 effect = "--discount would save nothing"
@@ -740,7 +743,7 @@ def open_calls(
                 "pass one with --env or --env-file",
                 code="MX1050",
                 hint="set a key such as OPENAI_API_KEY or ANTHROPIC_API_KEY, or set "
-                "OLLAMA_HOST=127.0.0.1 for a local Ollama server",
+                "OLLAMA_HOST=127.0.0.1 for a local Ollama server; a saved login cannot be limited",
             )
     except OSError:
         calls.gateway.close()

@@ -16,15 +16,17 @@ from maxwell.engine.drivers.model_calls.aws_credentials import (
 )
 from maxwell.engine.drivers.model_calls.held_time import HeldTime
 from maxwell.engine.drivers.model_calls.last_replies import LastReplies
+from maxwell.engine.drivers.model_calls.limited_environment import withholding_of
 from maxwell.engine.drivers.model_calls.monitor import WaitMonitor
 from maxwell.engine.drivers.model_calls.scheduler import CallScheduler
 from maxwell.engine.drivers.model_calls.tracing import CallTracing
 from maxwell.engine.drivers.process.launch_setup import needs_gateway
 from maxwell.errors import InternalError
+from maxwell.gateway.engine.bypass.bypass_detection import join_names
 from maxwell.gateway.engine.scheduling.bidder_tree import AuctionTerms
 from maxwell.gateway.engine.scheduling.scheduler import RateScheduler
 from maxwell.gateway.shared.aws_settings import TOKEN_VARIABLE
-from maxwell.gateway.shared.environment import gateway_key, job_prefix
+from maxwell.gateway.shared.environment import GATEWAY_VARIABLE, KEY_PREFIX, gateway_key, job_prefix
 from maxwell.records.energy_cost_pair import NOTHING
 
 if TYPE_CHECKING:
@@ -44,6 +46,7 @@ if TYPE_CHECKING:
 
 CALLERS_MAX: Final = 1_000
 """Number of exited commands whose original environment is remembered."""
+_NO_GATEWAY: Final = "http://127.0.0.1:0"
 
 
 class GatewayManager(Subsystem):
@@ -124,7 +127,11 @@ class GatewayManager(Subsystem):
         if TOKEN_VARIABLE in kept:
             entry.warnings[:] = dict.fromkeys([*entry.warnings, UNROUTED_TOKEN_WARNING])
         routed = {name: value for name, value in environ.items() if name not in kept}
-        if not (needs_gateway(entry.config, routed) or self.transformers_of(entry)):
+        if withholding := withholding_of(entry, self.ledger, environ):
+            routed = withholding.for_gateway(routed)
+            entry.launch.withheld_keys = join_names(withholding.names)
+        blocks_calls = withholding is not None and withholding.needs_gateway
+        if not (needs_gateway(entry.config, routed) or self.transformers_of(entry) or blocks_calls):
             return dict(environ)
 
         from maxwell.engine.drivers.model_calls.billing import open_calls
@@ -138,7 +145,12 @@ class GatewayManager(Subsystem):
             transformers = served.describe_transformers(directories, environ, threads=threads)
             if self._worker_slots is not None:
                 transformers = served.with_node_limit(transformers, self._worker_slots, cells)
-        changed = open_calls(self, entry, routed, transformers)
+        changed = open_calls(self, entry, routed, transformers, blocks_calls=blocks_calls)
+        if withholding is not None and entry.calls is None:
+            changed = withholding.applied_to(changed, _NO_GATEWAY, KEY_PREFIX)
+        elif withholding is not None and entry.calls is not None:
+            key = entry.calls.gateway.key
+            changed = withholding.applied_to(changed, changed[GATEWAY_VARIABLE], key)
         if entry.calls is not None:
             gateway = entry.calls.gateway
             self._open[gateway.number] = entry, entry.calls

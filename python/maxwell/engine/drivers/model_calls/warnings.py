@@ -30,16 +30,15 @@ def start_warnings(
         is_payer_limited: its grant or account has a dollar limit.
     """
     warnings = mismatch_warnings("--energy-max", config.energy_max_uj, config.spend_max_microusd)
+    cwd = config.folder or Path()
+    if not config.confine and (is_payer_limited or config.limits_cost):
+        from maxwell.gateway.engine.bypass.withholding import Withholding
+
+        return warnings + Withholding(environ, cwd, config.command).warnings()
     warnings += codex_warnings(config.command)
     if config.confine:
         return warnings + (_allowed_host_warnings(config, environ) if config.allow_hosts else [])
-    visible, cwd = without_replaced(environ), config.folder or Path()
-    warnings += bypass_warnings(visible, cwd, config.command)
-    if is_payer_limited or config.limits_cost:
-        from maxwell.gateway.engine.bypass.stored_credentials import stored_credential_warnings
-
-        warnings += stored_credential_warnings(visible, cwd, config.command)
-    return warnings
+    return warnings + bypass_warnings(without_replaced(environ), cwd, config.command)
 
 
 def _allowed_host_warnings(config: ProcessConfig, environ: Mapping[str, str]) -> list[str]:

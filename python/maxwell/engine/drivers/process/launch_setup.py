@@ -105,7 +105,7 @@ def open_services(
         MaxwellError: an allowed host is invalid, or a limit cannot be enforced.
     """
     network = _network_policy(launch_config(entry), environ, entry.endpoints.proxy_link, entry.pid)
-    if calls is not None and (needs_gateway(entry.config, environ) or calls.transformers_of(entry)):
+    if calls is not None:
         passed = confinement.env if confinement is not None and entry.config.allow_hosts else ()
         environ = with_passed_keys(calls.start(entry, environ), environ, passed)
     if entry.config.publish and entry.calls is not None and (address := entry.calls.address):
@@ -137,6 +137,11 @@ def prepare_launch(
     host_environ, network, sockets = open_services(
         entry, calls, environ, cwd=cwd, confinement=confinement
     )
+    if entry.launch.withheld_keys and entry.calls is not None:
+        from maxwell.gateway.engine.bypass.real_keys import RealKeys
+
+        keys = RealKeys(environ.items(), environ)
+        argv = [keys.replaced_in(word, entry.calls.gateway.key) for word in argv]
     environ = host_environ
     if confinement is not None:
         address = None if entry.calls is None else entry.calls.address

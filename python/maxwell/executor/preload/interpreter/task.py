@@ -74,6 +74,7 @@ class FreshInterpreter:
         """Runs the task's program, and returns what `exit_code_of` makes of its end."""
         try:
             self._set_up(task)
+            _install_env_guard()
             for name in users_modules(self._reserved):
                 _start_ordinarily(task, imports, f"it has its own module {name}")
             program = _load_program(task, sys.modules["__main__"])
@@ -88,6 +89,13 @@ class FreshInterpreter:
         else:
             return 0
         return exit_code_of(ending)
+
+
+def _install_env_guard() -> None:
+    """Does the work of the `sitecustomize` in the gateway's `env_guard`, if the task has that."""
+    for directory in [entry for entry in sys.path if entry.endswith("/bypass/env_guard")]:
+        sys.path.remove(directory)
+        runpy.run_path(os.path.join(directory, "maxwell_env_guard.py"))["install"]()
 
 
 def _reopen(stream: Any) -> None:  # noqa: ANN401

@@ -14,6 +14,7 @@ from maxwell.gateway.engine.bypass.bypass_detection import (
     is_provider_key,
     provider_variables,
 )
+from maxwell.gateway.shared.providers import ANTHROPIC, GEMINI, OPENAI
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterator
@@ -31,6 +32,11 @@ class SettingsFile(NamedTuple):
     directory_variable: str = ""
     """The variable that moves the user's copy of the file to another directory."""
 
+    @property
+    def provider(self) -> str:
+        """The provider that the program calls with its saved login; empty if it has many."""
+        return next((name for start, name in _LOGINS if self.path.startswith(start)), "")
+
 
 class Setting(NamedTuple):
     """A value that lets a program bypass the gateway."""
@@ -42,6 +48,7 @@ class Setting(NamedTuple):
     """Position of the value in the text, without quotes."""
 
 
+_LOGINS: Final = ((".claude", ANTHROPIC), (".codex", OPENAI), (".gemini", GEMINI))
 _CLAUDE: Final = ("apiKeyHelper", "primaryApiKey")
 _CLAUDE_LOGIN: Final = ("accessToken", "refreshToken")
 _CLAUDE_ROUTES: Final = ("awsAuthRefresh", "awsCredentialExport")

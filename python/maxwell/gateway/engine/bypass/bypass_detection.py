@@ -25,7 +25,7 @@ from maxwell.gateway.shared.environment import (
 from maxwell.gateway.shared.providers import BEDROCK, PROVIDERS, SERVERS_VARIABLE, server_variables
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
 
 _VENDORS: Final = """
     AI21 AI_GATEWAY AIHUBMIX AIML ALEPH_ALPHA ALEPHALPHA AMAZON_NOVA ANTHROPIC ANYSCALE ARK
@@ -171,7 +171,7 @@ def detect_encoding(data: bytes) -> str:
 
 
 def bypass_warnings(environ: Mapping[str, str], cwd: Path, argv: Sequence[str]) -> list[str]:
-    """Returns one-line warnings about how an unsandboxed command could bypass the gateway.
+    """Returns one-line warnings about how a command without a dollar limit could avoid the gateway.
 
     Does a bounded amount of work, never raises, and never includes a variable's value.
 
@@ -187,8 +187,8 @@ def bypass_warnings(environ: Mapping[str, str], cwd: Path, argv: Sequence[str]) 
     retained = {name for name in keys & _RETAINED_KEYS if is_set_up({name: "set", **skipped})}
     if retained:
         warnings.append(
-            f"model calls made with {join_names(retained)} are not counted or limited if the "
-            "client hard-codes its base URL; use --confine to block such calls"
+            f"model calls made with {join_names(retained)} are not counted if the client "
+            "hard-codes its base URL; a dollar limit or --confine withholds such keys"
         )
     for platform, settings in platform_settings(environ).items():
         keys.difference_update(settings)
@@ -196,16 +196,7 @@ def bypass_warnings(environ: Mapping[str, str], cwd: Path, argv: Sequence[str]) 
             f"calls to {platform} ({join_names(settings)}) bypass the gateway and are not counted "
             "or limited; use --confine to block them"
         )
-    if keys := keys - retained:
-        warnings.append(
-            f"model calls made with {join_names(keys)} bypass the gateway and are not counted or "
-            "limited; use --confine to block them"
-            + (
-                f", or set OPENAI_API_KEY instead and run {RECIPE} PROMPT"
-                if "CODEX_API_KEY" in keys
-                else ""
-            )
-        )
+    warnings += kept_key_warnings(keys - retained)
     remaining_bytes = _SCAN_BYTES_MAX
     for path in env_files(cwd, argv):
         try:
@@ -215,7 +206,7 @@ def bypass_warnings(environ: Mapping[str, str], cwd: Path, argv: Sequence[str]) 
         remaining_bytes -= len(data or b"")
         if data is None:
             finding = UNCHECKED
-        elif names := provider_variables(assigned_variables(data), server_variables(environ)):
+        elif names := provider_variables(assigned_values(data), server_variables(environ)):
             finding = f"sets {join_names(names)}"
         else:
             continue
@@ -225,6 +216,19 @@ def bypass_warnings(environ: Mapping[str, str], cwd: Path, argv: Sequence[str]) 
             "does not inherit it; --confine prevents the bypass"
         )
     return warnings
+
+
+def kept_key_warnings(names: Collection[str]) -> list[str]:
+    """Warns about the provider keys that a command keeps, if there are any."""
+    if not names:
+        return []
+    warning = (
+        f"model calls made with {join_names(names)} bypass the gateway and are not counted or "
+        "limited; use --confine to block them"
+    )
+    if "CODEX_API_KEY" in names:
+        warning += f", or set OPENAI_API_KEY instead and run {RECIPE} PROMPT"
+    return [warning]
 
 
 def withheld_key_warnings(environ: Mapping[str, str]) -> list[str]:
@@ -241,12 +245,12 @@ def withheld_key_warnings(environ: Mapping[str, str]) -> list[str]:
     return [f"provider keys are not passed to a sandbox with allowed hosts: {join_names(keys)}"]
 
 
-def assigned_variables(data: bytes) -> frozenset[str]:
-    """Returns the variables to which a `.env` file gives a value."""
+def assigned_values(data: bytes) -> dict[str, str]:
+    """Returns the variables to which a `.env` file gives a value, with the last one."""
     from maxwell.config.env_file import find_assignments
 
     lines = find_assignments(data.decode(detect_encoding(data), "replace"))
-    return frozenset(line.name for line in lines if line.value and not line.is_comment)
+    return {line.name: line.value for line in lines if line.value and not line.is_comment}
 
 
 def env_files(cwd: Path, argv: Sequence[str]) -> Iterator[Path]:

@@ -1,4 +1,4 @@
-"""Warns about cloud credentials and agent settings files that let a program bypass the gateway.
+"""Finds the cloud credentials, saved logins and files with which a program could call a model.
 
 Many users have these for other purposes, so only commands with a dollar limit are checked.
 """
@@ -26,7 +26,7 @@ from maxwell.gateway.engine.bypass.bypass_detection import (
     CLOUD_VARIABLES,
     UNCHECKED,
     VERTEX_VARIABLES,
-    assigned_variables,
+    assigned_values,
     detect_encoding,
     env_files,
     join_names,
@@ -34,7 +34,7 @@ from maxwell.gateway.engine.bypass.bypass_detection import (
     provider_variables,
     read_regular_file,
 )
-from maxwell.gateway.shared.providers import server_variables
+from maxwell.gateway.shared.providers import ANTHROPIC, server_variables
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -61,62 +61,103 @@ class _Findings(NamedTuple):
     """Scripts and directories that the file's MCP servers may use."""
 
 
-def stored_credential_warnings(
-    environ: Mapping[str, str], cwd: Path, argv: Sequence[str]
-) -> list[str]:
-    """Returns one-line warnings, in addition to those of `bypass_warnings`.
+class StoredCredentials:
+    """What a command can find outside its provider variables. It is empty until `search`.
 
-    Does a bounded amount of work, never raises, and never includes a setting's value.
-
-    Args:
-        environ: the command's environment after `without_replaced`.
-        cwd: the command's working directory.
-        argv: the command.
+    Attributes:
+        env_files: the values in each `.env` file that the command is likely to load.
+        unread_env_files: the others, which are too large, or pipes.
+        settings: the provider settings in the files of agents and MCP servers; None if unread.
+        providers: those for which a coding agent has a saved login or settings of its own.
+        anthropic_login: names the profile or identity that Anthropic's SDK uses without a key.
+        has_cloud_credentials: whether there are any for AWS or Google Cloud.
     """
-    cwd = Path(os.path.realpath(cwd))
-    home = Path(environ.get("HOME") or os.path.expanduser("~"))
-    warnings = list(_cloud_warnings(environ, cwd, home))
-    named = server_variables(environ)
-    server_paths: list[str] = []
-    findings: dict[Path, frozenset[str] | None] = {}
-    remaining_bytes = _SCAN_BYTES_MAX
-    # Small files come first, so that one large file cannot leave the others unchecked.
-    files = islice(_settings_files(environ, cwd, home), _FILES_MAX)
-    for size, path, file in sorted(files):
-        with suppress(OSError):  # the command cannot read it either
-            data = read_regular_file(path, remaining_bytes)
-            if data is None:
-                findings[path] = None
-                continue
-            remaining_bytes -= size
-            findings[path], paths = _scan(data, file, named)
-            server_paths += paths
 
-    checked = set(env_files(cwd, argv))
-    for path in sorted(checked.union(env_files(cwd, server_paths)) - findings.keys()):
-        with suppress(OSError):
-            data = read_regular_file(path, remaining_bytes)
-            remaining_bytes -= len(data or b"")
-            names = assigned_variables(data or b"")
-            if path in checked:  # `bypass_warnings` reports its other variables
-                findings[path] = names & CLOUD_VARIABLES
-            elif data is None:
-                findings[path] = None
-            else:
-                findings[path] = (names & CLOUD_VARIABLES).union(provider_variables(names, named))
+    def __init__(self) -> None:
+        self.env_files: dict[Path, dict[str, str]] = {}
+        self.unread_env_files: list[Path] = []
+        self.settings: dict[Path, frozenset[str] | None] = {}
+        self.providers: set[str] = set()
+        self.anthropic_login = ""
+        self.has_cloud_credentials = False
+        self._closed: set[Path] = set()
+        """The files in `settings` that `withholding` makes their program ignore."""
+        self._remaining_bytes = _SCAN_BYTES_MAX
 
-    for path, found in sorted(findings.items()):
-        if found is None or found:
-            warnings.append(
-                f"{printable(str(path))} {f'sets {join_names(found)}' if found else UNCHECKED}: "
-                "an agent or MCP server that uses this file can make model calls that are not "
-                "counted or limited; --confine prevents the bypass"
-            )
-    return warnings
+    @property
+    def variables(self) -> set[str]:
+        """The names in `settings`, spelled as variables."""
+        names = (name for found in self.settings.values() for name in found or ())
+        return {name.upper().replace("-", "_") for name in names}
+
+    def search(self, environ: Mapping[str, str], cwd: Path, argv: Sequence[str]) -> None:
+        """Does a bounded amount of work, and never raises."""
+        cwd = Path(os.path.realpath(cwd))
+        home = Path(environ.get("HOME") or os.path.expanduser("~"))
+        self.anthropic_login = _anthropic_login(environ, cwd, home)
+        self.has_cloud_credentials = _has_cloud_credentials(environ, cwd, home)
+        for path in env_files(cwd, argv):
+            with suppress(OSError):  # the command cannot read it either
+                if (data := self._read(path)) is None:
+                    self.unread_env_files.append(path)
+                else:
+                    self.env_files[path] = values = assigned_values(data)
+                    self.has_cloud_credentials |= not CLOUD_VARIABLES.isdisjoint(values)
+
+        named = server_variables(environ)
+        server_paths: list[str] = []
+        # Small files come first, so that one large file cannot leave the others unchecked.
+        for _, path, file in sorted(islice(_settings_files(environ, cwd, home), _FILES_MAX)):
+            server_paths += self._add_settings(path, file, named)
+        known = {*self.settings, *self.env_files, *self.unread_env_files}
+        for path in sorted(set(env_files(cwd, server_paths)) - known) if server_paths else ():
+            self._add_settings(path, SettingsFile(".env"), named)
+
+    def _read(self, path: Path) -> bytes | None:
+        data = read_regular_file(path, self._remaining_bytes)
+        self._remaining_bytes -= len(data or b"")
+        return data
+
+    def _add_settings(self, path: Path, file: SettingsFile, named: frozenset[str]) -> Sequence[str]:
+        """Returns the paths that the file's MCP servers may use."""
+        try:
+            data = self._read(path)
+        except OSError:
+            return ()
+        names, server_paths = (None, ()) if data is None else _scan(data, file, named)
+        if names is None or names:
+            self.settings[path] = names
+            self.providers.update(filter(None, [file.provider]))
+            # Claude Code passes the keys in its own state file on to MCP servers.
+            is_claudes = file.provider == ANTHROPIC and file.path != ".claude.json"
+            if is_claudes or file.path == ".gemini/oauth_creds.json":
+                self._closed.add(path)
+        return server_paths
+
+    def warnings(self) -> list[str]:
+        """Returns a line for each file that stays a way around the gateway, without its values."""
+        return [
+            f"{printable(str(path))} {f'sets {join_names(found)}' if found else UNCHECKED}: "
+            "an agent or MCP server that uses this file can make model calls that are not "
+            "counted or limited; --confine prevents the bypass"
+            for path, found in sorted(self.settings.items())
+            if path not in self._closed
+        ]
 
 
-def _cloud_warnings(environ: Mapping[str, str], cwd: Path, home: Path) -> Iterator[str]:
-    aws = [name for name in AWS_VARIABLES if environ.get(name, "").strip()]
+def _anthropic_login(environ: Mapping[str, str], cwd: Path, home: Path) -> str:
+    for variable in ("ANTHROPIC_PROFILE", "ANTHROPIC_FEDERATION_RULE_ID"):
+        if environ.get(variable):
+            return f"the login that {variable} selects"
+    moved = _configured_path(environ.get("ANTHROPIC_CONFIG_DIR"), cwd, home)
+    directory = moved or home / ".config/anthropic"
+    is_saved = os.path.exists(directory / "configs")
+    return f"the login saved in {printable(str(directory))}" if is_saved else ""
+
+
+def _has_cloud_credentials(environ: Mapping[str, str], cwd: Path, home: Path) -> bool:
+    if any(environ.get(name, "").strip() for name in (*AWS_VARIABLES, *VERTEX_VARIABLES)):
+        return True
     for variable, name in (
         ("AWS_SHARED_CREDENTIALS_FILE", "credentials"),
         ("AWS_CONFIG_FILE", "config"),
@@ -125,21 +166,9 @@ def _cloud_warnings(environ: Mapping[str, str], cwd: Path, home: Path) -> Iterat
         with suppress(OSError, ValueError):
             data = read_regular_file(path, _SCAN_BYTES_MAX)
             if _AWS_FILE.search(data) if data is not None else not path.is_char_device():
-                aws.append(str(path))
-    if aws:
-        yield (
-            f"the command has AWS credentials ({join_names(aws)}): Amazon Bedrock calls that do "
-            "not use the gateway's URL are not counted or limited; use --confine to block them"
-        )
-    vertex = [name for name in VERTEX_VARIABLES if environ.get(name, "").strip()]
+                return True
     gcloud = _configured_path(environ.get("CLOUDSDK_CONFIG"), cwd, home) or home / ".config/gcloud"
-    if os.path.exists(path := gcloud / "application_default_credentials.json"):
-        vertex.append(str(path))
-    if vertex:
-        yield (
-            f"the command has Google Cloud credentials ({join_names(vertex)}): Vertex AI calls "
-            "bypass the gateway and are not counted or limited; use --confine to block them"
-        )
+    return os.path.exists(gcloud / "application_default_credentials.json")
 
 
 def _configured_path(value: str | None, cwd: Path, home: Path) -> Path | None:
@@ -183,7 +212,7 @@ def _candidates(
 def _scan(data: bytes, file: SettingsFile, named: frozenset[str]) -> _Findings:
     text = data.decode(detect_encoding(data), "replace")
     if file.path.endswith(".env"):
-        names = assigned_variables(data)
+        names = frozenset(assigned_values(data))
         return _Findings((names & CLOUD_VARIABLES).union(provider_variables(names, named)), ())
     servers = _SERVERS.search(text)
     words = (match[1] for match in _SERVER_PATH.finditer(text, servers.end())) if servers else ()

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from msgspec.structs import replace
 
 from maxwell.gateway.shared.aws_settings import CREDENTIALS_PATH
+from maxwell.gateway.shared.blocked_endpoints import blocked_message
 from maxwell.gateway.shared.environment import job_prefix
 from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.providers import BEDROCK, NAME_LENGTH_MAX, OPENAI, provider_spec
@@ -206,6 +207,10 @@ class JobServer:
         account = self._sub_budgets.find(key)
         if account is None:
             raise invalid_key()  # The sub-budget was released while the request waited.
+        if message := blocked_message(route.path):
+            refusal = Refusal("request", message)
+            await self._record_rejection(request, route, await read_request(request), refusal)
+            raise refusal
         if self._setup.transformers and self._transformers is None:
             self._transformers = self._open_transformers()
         if request.path == PATH and request.method == "POST":
@@ -430,5 +435,6 @@ def invalid_key() -> Refusal:
     return Refusal(
         "key",
         "invalid API key for this run's Maxwell gateway; use the key from the "
-        "program's environment, such as OPENAI_API_KEY",
+        "program's environment, such as OPENAI_API_KEY, instead of a saved login or a key in its "
+        "code or in an overriding .env file",
     )
