@@ -107,6 +107,17 @@ def snapshot(directory):
     return {path: (path.lstat().st_mtime_ns, path.read_bytes()) for path in files}
 
 
+def test_resume_keeps_the_holes_of_a_linked_disk(user):
+    user.kill_at_third_task(f"{RUN} --out out -- sh agent.sh {{task}}")
+    disk, size_bytes = user.work / "out/node/disk", 64 << 20
+    disk.touch()
+    os.truncate(disk, size_bytes)
+    os.link(disk, user.work / "kept-disk")
+    user.run("resume --run out")
+    status = disk.stat()
+    assert (status.st_nlink, status.st_size, status.st_blocks) == (1, size_bytes, 0)
+
+
 @pytest.mark.parametrize("copy", [shutil.copy2, os.link])
 def test_copy_of_a_killed_run_is_whole_and_independent(user, copy):
     user.kill_at_third_task(f"{RUN} --out out -- sh agent.sh {{task}}")

@@ -11,6 +11,7 @@ from maxwell.api.state_dir import DATABASE_FILE
 from maxwell.audit.signed_files import files_below
 from maxwell.records.run_directory import NODE_DIR
 from maxwell.runs.signed_settings import SIGNED_PATHS, changed_run
+from maxwell.util.user_file_io import copy_content
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -38,9 +39,17 @@ def prepare_node_files(run: Path, settings: RunSettings) -> None:
         if entry.stat().st_nlink > 1:
             shared.append(Path(entry.path))
     for path in shared:
-        Path(shutil.copy2(path, state / ".copy")).replace(path)
+        _separate(path, state / ".copy")
     for name in set(files_below(state, SIGNED_PATHS)) - settings.files.keys():
         (state / name).unlink()  # A killed command may have left it.
+
+
+def _separate(path: Path, draft: Path) -> None:
+    """Replaces a file with a copy that keeps its holes, which make up most of a VM's disk."""
+    draft.unlink(missing_ok=True)
+    copy_content(path, draft, is_cancelled=lambda: False)
+    shutil.copystat(path, draft)
+    draft.replace(path)
 
 
 def _entries(state: Path) -> Iterator[os.DirEntry[str]]:
