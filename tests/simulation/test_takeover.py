@@ -125,6 +125,8 @@ async def test_old_state_does_not_bring_back_spent_credits(world, how):
     await join(a)
     assert (await a.client.ask(requests.fund_account("lab", "1 J"))).balance_credits == before + J
     with pytest.raises(GrantError, match="revoked"):
+        await a.client.ask(requests.grants(), grant=grant.token)
+    with pytest.raises(GrantError):  # It has the same key, so it answers once the grant is closed.
         await b.client.ask(requests.grants(), grant=grant.token)
     assert await total_given(a, "lab") == 1_001 * J
 

@@ -134,6 +134,7 @@ class GrantManager:
         self._clock = persistent.clock
         self._checked_s = 0.0
         self._terminating: set[int] = set()
+        """Processes that are in their termination grace period."""
         self._log = RevocationLog(state, self._now_s)
         self._repeat_revocations()
 
@@ -145,7 +146,6 @@ class GrantManager:
         for name in list(self._log.expiries_s):
             if name in grants and not grants[name].is_revoked:
                 self._revoke(name)
-        """Processes that are in their termination grace period."""
 
     @property
     def _now_s(self) -> float:

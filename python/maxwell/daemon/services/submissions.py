@@ -331,7 +331,8 @@ class SubmissionManager:
             if is_used(process.name):
                 raise _name_in_use_error(process.name)
             is_new = not (request.is_retry or request.job.epoch)
-            if is_new and process.name in self._batches.queries.finished:
+            finished = self._batches.queries.finished.get(process.name)
+            if is_new and finished and finished.batch:  # A lost node's single job is there too.
                 raise name_kept_error(process.name)
             return process.name
         candidates = batch_names if process.is_template else self._names.candidates
