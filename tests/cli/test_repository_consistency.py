@@ -38,7 +38,7 @@ def test_every_run_time_dependency_is_pinned_within_its_range() -> None:
         match = re.fullmatch(r"([a-z][a-z0-9.-]*)>=([0-9.]+)(?:,<([0-9.]+))?(?:;.+)?", requirement)
         assert match is not None, requirement
         name, minimum, below = match.groups()
-        pinned = [int(part) for part in pins()[name].split(".")]
+        pinned = [int(part) for part in pins()[name].split(".") if part.isdecimal()]
         assert pinned >= [int(part) for part in minimum.split(".")]
         assert below is None or pinned < [int(part) for part in below.split(".")]
 
