@@ -149,7 +149,7 @@ class CallFunding:
         if may_be_trial and (shares or has_siblings):
             pools, alone = self._pools(budget, funds, has_siblings=has_siblings)
             whole = scaled_down(request.most, request.least, alone)
-            if trial := self.trials.plan(request, whole, pools):
+            if pools and (trial := self.trials.plan(request, whole, pools)):
                 covers_trial = self.trials.is_covered(request, trial, now_ns)
                 funds = replace(funds, trial=trial, covers_trial=covers_trial)
         return funds
@@ -161,13 +161,14 @@ class CallFunding:
 
     def _shares(self, request: Reserve, purse: Purse) -> tuple[Share, ...]:
         """Returns the shared limits on which a call draws."""
-        most, shares = astuple(request.most), list[Share]()
+        most = astuple(request.most)
+        shares: list[Share] = []
         for member in self._owner.shared_limits:
             limit = member.limit
             is_drawn = most[limit.dimension] and self._totals.draws_on_root(purse, limit.dimension)
             if is_drawn and (room := member.room()) is not None:
-                totals = limit.held, member.held_elsewhere, limit.in_flight
-                shares.append(Share(limit, room, *totals, has_queue=bool(limit.queue)))
+                elsewhere, has_queue = member.held_elsewhere, bool(limit.queue)
+                shares.append(Share(limit, room, limit.held, elsewhere, limit.in_flight, has_queue))
         return tuple(shares)
 
     def _pools_to_spare(
@@ -190,14 +191,16 @@ class CallFunding:
         self, budget: BudgetCalls, funds: FundsSnapshot, *, has_siblings: bool
     ) -> tuple[list[Pool], Funds]:
         """Returns the funds that a call shares, and what its job's own limits allow a lone call."""
-        alone, pools = list(funds.own), list[Pool]()
+        alone = list(funds.own)
+        unshared = list(funds.own if self.approvals else funds.free)
+        pools: list[Pool] = []
         for share in funds.shares:
-            if (limit := share.limit).jobs > 1 or limit.calls > 1:
+            limit = share.limit
+            unshared[limit.dimension] = funds.own[limit.dimension]
+            if limit.jobs > 1 or limit.calls > 1:
                 free, expected = sum(share.room), limit.concurrency.expected(limit.in_flight)
                 pools.append(Pool(limit.dimension, free, limit.held, expected, limit.waste))
-        for dimension, free in enumerate(funds.free):
-            if self.approvals or any(one.limit.dimension == dimension for one in funds.shares):
-                free = funds.own[dimension]
+        for dimension, free in enumerate(unshared):
             if free is not None:
                 held = funds.held[dimension]
                 alone[dimension] = free + held
