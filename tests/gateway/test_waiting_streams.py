@@ -271,7 +271,7 @@ def test_stream_without_a_harmless_event_is_no_trial(api, agent):
 
 @pytest.mark.parametrize("may_soften", [False, True])
 def test_429_names_the_soft_limit_only_if_the_job_may_have_one(may_soften):
-    with contended(NO_TRIAL_MICROUSD, may_soften=may_soften) as (s, _):
+    with contended(NO_TRIAL_MICROUSD, gateway={"may_soften": may_soften}) as (s, _):
         s.http.headers.update(NODE)
         reply = s.call("chat", model="gpt-5")
     assert (reply.status_code, "--soft-limit" in reply.text) == (429, may_soften)

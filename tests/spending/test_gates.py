@@ -202,6 +202,8 @@ def test_shortened_call_leaves_energy_for_its_reply():
     request = replace(FINAL, most=Amount(10_000, 100), least=Amount(0, 0))
     state = replace(funds(), free=(5_000, None))
     assert verdict(request, funds=state) == Grant(Amount(4_952, 51))
+    state = replace(state, free=(10_000, None), is_contended=True)
+    assert verdict(request, funds=state) == Grant(request.most)
 
 
 @pytest.mark.parametrize(

@@ -84,3 +84,10 @@ def test_call_that_gives_up_names_an_unreachable_payer():
     assert list(job.calls.decide(1)) == []
     approvals.on_unreachable()
     assert job.blames_cluster()
+
+
+def test_call_outside_a_cluster_is_never_stranded():
+    job = Job()
+    job.cluster = None
+    (decision,) = job.calls.decide(1)
+    assert not job.calls.is_overdrawn(decision.call)
