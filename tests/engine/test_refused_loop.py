@@ -57,3 +57,10 @@ def test_endless_retries_stop_a_command_once_its_other_conversations_are_over(
     for now_ns in range(0, 2 * REFUSED_NS, REFUSED_NS // 10):
         refuse(loop, now_ns, is_in_flight=is_in_flight)
     assert (loop.stop_status(2 * REFUSED_NS) is not None) == is_stopped
+
+
+def test_conversation_that_ended_on_a_tool_call_protects_no_endless_retries(loop):
+    call(loop, 2, tools=("submit",))
+    for now_ns in range(0, HOUR_NS, REFUSED_NS // 10):
+        refuse(loop, now_ns)
+    assert loop.stop_status(HOUR_NS).cause == "loop"

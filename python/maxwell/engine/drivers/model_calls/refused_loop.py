@@ -9,12 +9,16 @@ from maxwell.engine.drivers.model_calls.retries import FutileRetries
 from maxwell.gateway.shared.conversation_state import CONVERSATIONS_MAX
 from maxwell.observe.loop_format import loop_text
 from maxwell.records.exit_status import ExitStatus
+from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.engine.drivers.model_calls.retries import CpuTime
     from maxwell.records.model_bill import CallStep
+
+_TOOL_NS_MAX: Final = 1_800 * NS_PER_S
+"""A conversation whose tool has not returned by then has ended, as with a call of `submit`."""
 
 
 def loop_refusal(step: CallStep) -> ExitStatus | None:
@@ -47,8 +51,8 @@ class RefusedLoop:
         """Describes the latest refused loop, until another conversation makes a call."""
         self.has_others = False
         self._first = 0
-        self._running_tools: Final[set[int]] = set()
-        """The conversations whose latest reply has called a tool."""
+        self._running_tools: Final[dict[int, int]] = {}
+        """When each conversation's latest reply called a tool, if it did."""
         self._finishing: FinishingTime | None = None
         self._retries = FutileRetries()
 
@@ -64,7 +68,7 @@ class RefusedLoop:
             return
         self._first = self._first or call.conversation
         self.has_others |= call.conversation != self._first
-        self._running_tools.discard(call.conversation)
+        self._running_tools.pop(call.conversation, None)
         if status := loop_refusal(step):
             self._status = status
             self._on_refused(step, now_ns, is_in_flight=is_in_flight)
@@ -72,14 +76,14 @@ class RefusedLoop:
             self._status = self._finishing = None
             self._retries.reset()
         elif call.tools and len(self._running_tools) < CONVERSATIONS_MAX:
-            self._running_tools.add(call.conversation)
+            self._running_tools[call.conversation] = now_ns
 
     def _on_refused(self, step: CallStep, now_ns: int, *, is_in_flight: bool) -> None:
         cpu = self._cpu_time()
         if not self.has_others:
             self._finishing = self._finishing or FinishingTime(now_ns, cpu)
             self._finishing.on_refusal()
-        elif is_in_flight or self._running_tools:
+        elif is_in_flight or any(now_ns - ns < _TOOL_NS_MAX for ns in self._running_tools.values()):
             self._retries.reset()
         elif self._retries.add(step, now_ns, cpu):
             self._finishing = FinishingTime(now_ns, cpu, is_over=True)
