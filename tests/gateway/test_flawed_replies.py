@@ -156,3 +156,29 @@ def test_reply_in_an_unsupported_encoding_costs_no_worst_case(status, is_charged
     assert response.status_code == 502
     assert bool(bill.cost_microusd) == is_charged
     assert bill.cost_microusd < 131_072  # Half of the worst case.
+
+
+@STREAMS
+def test_tool_schemas_that_a_reply_repeats_are_not_its_output(stream):
+    schema = {"properties": {"args": {"type": "string", "description": "x" * 30_000}}}
+    tools = [{"type": "function", "name": "run", "parameters": schema}]
+    message = {"type": "message", "content": [{"type": "output_text", "text": "42"}]}
+    reply = {"object": "response", "output": [message], "tools": tools}
+    data = encode({"type": "response.completed", "response": reply} if stream else reply)
+    data = b"data: %b\n\n" % data if stream else data
+    bill, _ = bill_of(data, path="/v1/responses", input="hi", tools=tools, stream=stream)
+    assert bill.cost_microusd < 60_000  # The schema as output would cost 0.24 USD.
+
+
+def test_field_mask_cannot_hide_the_usage_of_a_reply():
+    path = "/v1beta/models/gemini-2.5-flash:generateContent"
+    mask = "candidates.content"
+    with scripted(LIMIT_MICROUSD) as (provider, run):
+        run.http().post(
+            f"/gemini{path}?fields={mask}&$fields={mask}&alt=json",
+            headers={"X-Goog-FieldMask": mask},
+            json={"contents": [{"parts": [{"text": "hi"}]}]},
+        )
+    (sent,) = (seen for seen in provider.seen if seen.target.startswith(path))
+    assert sent.target == f"{path}?alt=json"
+    assert "x-goog-fieldmask" not in sent.headers

@@ -36,6 +36,9 @@ _BODY_TEXT: Final = re.compile(
     re.DOTALL,
 )
 """Outside a stream, so does Claude, and the object may span lines."""
+_RESPONSE_TEXT: Final = re.compile(rb'"(?:%b)": ?"(%b)"()' % (TEXT_KEYS, STRING_CONTENT))
+"""OpenAI's Responses have no such objects, but repeat tool schemas that may look like them."""
+_IS_RESPONSE: Final = re.compile(rb'"object": ?"response"|"type": ?"response\.')
 _SCANNED_BYTES_MAX: Final = 2 << 20
 """The size of a larger body alone counts for more tokens than any model writes."""
 _REPEATS_ALL_TEXT: Final = re.compile(rb'"type": ?"response\.(?:completed|incomplete|done)"')
@@ -181,4 +184,6 @@ class OutputEstimate:
 
 
 def _text_bytes(pattern: re.Pattern[bytes], data: bytes) -> int:
+    if _IS_RESPONSE.search(data, 0, _HEAD_BYTES):
+        pattern = _RESPONSE_TEXT
     return sum(len(text or arguments) for text, arguments in pattern.findall(data))

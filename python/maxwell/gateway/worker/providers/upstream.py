@@ -313,6 +313,9 @@ class Upstream:
         if own_headers:
             headers.update(own_headers)
         dropped = {"key"}
+        if is_paid:  # Google's field masks could remove the usage from the reply.
+            headers.popall("X-Goog-FieldMask", None)
+            dropped |= {"fields", "$fields"}
         if is_extra:
             headers.popall("Idempotency-Key", None)
             dropped.add("alt")
