@@ -142,6 +142,12 @@ def test_task_with_a_hard_coded_url_is_unscored(project, ending, options):
     assert not project.provider.invoice.lines
 
 
+def test_single_job_that_fails_without_a_call_is_told_of_its_key(project):
+    code = POST % ("os.environ['OPENROUTER_API_KEY']", repr(f"{project.provider.url}/api/v1"))
+    result = project.run(code + "ask()", OPENROUTER_API_KEY=KEYS["openrouter"])
+    assert "withholds OPENAI_API_KEY, OPENROUTER_API_KEY" in result.stdout
+
+
 def test_wrong_answer_after_a_counted_call_is_unsolved(project):
     code = POST % ("os.environ['OPENAI_API_KEY']", "os.environ['OPENAI_BASE_URL']") + "ask()"
     output, scores = project.batch(code, "--judge", "grep -q 42")

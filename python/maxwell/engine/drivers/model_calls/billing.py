@@ -533,6 +533,7 @@ class ModelCalls(PurseOwner):
                 entry.bill.usage.models,
                 is_killed=entry.kill_status is not None,
                 has_whole_bill=_has_whole_bill(entry),
+                withheld_keys=entry.launch.withheld_keys,
             )
 
     def on_step(self, step: CallStep, call: Call | None) -> None:

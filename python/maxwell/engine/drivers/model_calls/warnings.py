@@ -69,6 +69,7 @@ def exit_warnings(
     *,
     is_killed: bool = False,
     has_whole_bill: bool = True,
+    withheld_keys: str = "",
 ) -> list[str]:
     """Returns warnings about an unused model server, or calls that bypassed the gateway.
 
@@ -77,6 +78,7 @@ def exit_warnings(
         models: its bill over all attempts.
         is_killed: whether a kill request ended it.
         has_whole_bill: whether `models` has the calls of both the command and its judge, if any.
+        withheld_keys: names the real credentials that it did not get.
     """
     warnings: list[str] = []
     served = [model for model in models if model.calls > model.failed]
@@ -90,5 +92,7 @@ def exit_warnings(
     if config.sandbox is not None and config.sandbox.owner:
         return warnings  # Its job warns if none of its sandboxes has made a call either.
     if has_whole_bill and not models and (warning := no_calls_warning(config)):
+        if withheld_keys and not (config.batch_name or config.confine):  # A task's error has them.
+            warning += f". The dollar limit withholds {withheld_keys}"
         warnings.append(warning)
     return warnings
