@@ -5,7 +5,7 @@ import random
 import openai
 import pytest
 
-from maxwell.gateway.worker.parsing.continuation_tokens import issued_tokens, returned_tokens
+from maxwell.gateway.worker.parsing.continuation_tokens import add_issued_tokens, returned_tokens
 
 from .conftest import NO_AUTHORITIES
 from .long_answer_provider import ANSWER, MODEL, long_answers, token_for
@@ -139,6 +139,15 @@ def test_unknown_token_reserves_the_context_and_a_whole_part(tmp_path, microusd,
     assert [part.reason for part in provider.parts] == ["STOP"] * (status == 200)
 
 
+@pytest.mark.parametrize("reason", ["STOP", "CONTINUATION"])
+def test_encrypted_reasoning_ends_a_part_only_if_the_reply_says_so(reason):
+    delta = {"reasoning_details": [{"type": "reasoning.encrypted", "data": "token"}]}
+    issued = {}
+    for choice in ({"delta": delta}, {"native_finish_reason": reason}):
+        add_issued_tokens(issued, {"choices": [choice]}, is_finished=True)
+    assert list(issued.values()) == [reason == "CONTINUATION"]
+
+
 def test_tokens_are_found_only_at_the_end_of_a_history():
     def turn(token):
         return {"role": "assistant", "content": [{"type": "redacted_thinking", "data": token}]}
@@ -159,5 +168,6 @@ def test_json_of_any_form_is_searched_without_an_error():
         return rng.choice([fields, [fields, value(depth - 1)]])
 
     for _ in range(500):
-        assert all(issued_tokens({"output": value(4)}, is_finished=True).values())
+        add_issued_tokens(issued := {}, {"output": value(4)}, is_finished=True)
+        assert all(len(key) == 64 for key in issued)
         assert all(returned_tokens(value(4)))

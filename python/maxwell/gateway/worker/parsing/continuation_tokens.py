@@ -27,6 +27,7 @@ _ENCRYPTED_FIELDS: Final = {
     "reasoning": "encrypted_content",
 }
 """Where the reasoning of Chat Completions, Messages and Responses has its token."""
+_END_FIELDS: Final = ("native_finish_reason", "status", "stop_reason")
 
 
 def token_key(token: str) -> str:
@@ -40,18 +41,21 @@ def own_field(fields: Json) -> str:
     return as_text(fields.get("continuationToken") or fields.get("continuation_token"))
 
 
-def issued_tokens(payload: Json, *, is_finished: bool) -> dict[str, bool]:
-    """Returns the keys of the tokens in a response or an event, and whether each ends the reply.
+def add_issued_tokens(keys: dict[str, bool], payload: Json, *, is_finished: bool) -> None:
+    """Adds the keys of the tokens in a response or an event, with whether each ends a part.
 
-    Before that end, Google's streams have checkpoints.
+    Before that end, Google's streams have checkpoints. Encrypted reasoning also comes with a whole
+    answer, so it ends a part only if the reply says so.
     """
-    keys: dict[str, bool] = {}
+    is_continued = False
     for part in _parts([payload]):
         if token := own_field(part):
             keys[token_key(token)] = is_finished
         elif token := _encrypted(part):
-            keys[token_key(token)] = True
-    return keys
+            keys.setdefault(token_key(token), False)
+        is_continued |= any(part.get(field) == "CONTINUATION" for field in _END_FIELDS)
+    if keys and is_continued:
+        keys[next(reversed(keys))] = True
 
 
 def returned_tokens(history: object) -> list[str]:

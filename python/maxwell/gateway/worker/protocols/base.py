@@ -11,7 +11,7 @@ import msgspec
 from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.loops.replies import Reply
 from maxwell.gateway.worker.objects.created import Created, created_by_call
-from maxwell.gateway.worker.parsing.continuation_tokens import issued_tokens
+from maxwell.gateway.worker.parsing.continuation_tokens import add_issued_tokens
 from maxwell.gateway.worker.parsing.json_values import (
     TOKENS_MAX,
     FieldPath,
@@ -119,7 +119,7 @@ class StreamState(msgspec.Struct):
         stated_cost: the cost that the discarded `response` stated.
         reply: the tools that the response called.
         created: the stored objects whose owner is yet to be recorded; None if they need none.
-        continuations: the result of `issued_tokens` so far; None unless the request `is_partial`.
+        continuations: see `add_issued_tokens`; None unless the request `is_partial`.
     """
 
     response: Json = {}
@@ -143,7 +143,7 @@ class StreamState(msgspec.Struct):
         if self.created is not None:
             self.created |= created_by_call(payload)
         if self.continuations is not None:
-            self.continuations |= issued_tokens(payload, is_finished=self.finished)
+            add_issued_tokens(self.continuations, payload, is_finished=self.finished)
 
     def read_error(self, payload: Json) -> bool:
         """Records the error in a response or an event, and returns whether there is one."""
