@@ -9,6 +9,24 @@ at every gate, or is `refused`. The others are told to `offer_again`.
 
 Joining a queue changes it, so a call joins only those that it reaches. A gate that finds its part
 of the `Snapshot` unset returns an `Ask`. `call_funding` fills in that part and calls `admit` again.
+
+Terms:
+    most, least   an offer's worst case, and the cost of the shortest reply that is worth sending
+    free          what the call can reserve now, under all limits
+    own           what it could reserve under its job's limits alone
+    held          what calls in flight have reserved
+    share         a limit that other jobs draw on too, such as a batch's total. The `private` part
+                  of its `room` is set aside for this job.
+    contended     other calls are queued at a share, and may rank before this one
+    overrun       an earlier call has cost more than a hard limit could pay
+    forecast      an expected cost, which an offer has only under a soft limit
+    trial         a call with a low output maximum, which is sent again if its reply is cut
+    payer         the node that holds the job's account, if that is another. A lease is an amount
+                  that it has approved in advance.
+
+Three kinds of refusal come from elsewhere: a loop and `--conversation-spend-max` from the
+conversation's state in the worker, a request without a bounded cost from its protocol's parser, and
+a wait beyond `--model-wait-max` from the worker's `call_wait`.
 """
 
 from __future__ import annotations
@@ -66,10 +84,10 @@ def _cluster(request: Reserve, snapshot: Snapshot, grant: Grant) -> Verdict:
     return _if_final(request, Wait("cluster")) if snapshot.lacks_share else grant
 
 
-def _runaway(request: Reserve, snapshot: Snapshot, grant: Grant) -> Verdict:
+def _costly_task(request: Reserve, snapshot: Snapshot, grant: Grant) -> Verdict:
     """A task that has cost far more than usual leaves the daily limit to other batches."""
     if snapshot.is_runaway is UNSET:
-        return Ask("runaway", _runaway, grant)
+        return Ask("runaway", _costly_task, grant)
     return _if_final(request, Wait("runaway")) if snapshot.is_runaway else grant
 
 
@@ -168,12 +186,14 @@ def _other_calls(request: Reserve, snapshot: Snapshot, grant: Grant) -> Verdict:
     at_best = _without_other_calls(snapshot)
     if not fits(request.least, at_best):
         return grant  # No wait would help, so the last gate refuses it.
+    # It waits only for as much as it could get, and shared funds need not cover the private part.
     wanted = astuple(scaled_down(grant.amount, request.least, at_best))
     needs = tuple(max(0, wanted[one.limit.dimension] - one.room.private) for one in funds.shares)
     if snapshot.outranked_at is UNSET:
         return Ask("queues", _other_calls, grant, needs)
     if (index := snapshot.outranked_at) is not None:
         return _unless_immediate(request, Wait("funds", funds.shares[index].limit, needs[index]))
+    # It is first in every queue. It still waits if other jobs' calls, or its job's, hold the funds.
     for share, need in zip(funds.shares, needs, strict=True):
         if share.held_elsewhere and wanted[share.limit.dimension] > sum(share.room):
             return _unless_immediate(request, Wait("funds", share.limit, need))
@@ -207,7 +227,7 @@ GATES: Final = (
     _job,
     _budget,
     _cluster,
-    _runaway,
+    _costly_task,
     _conversations,
     _soft_total,
     _optional,
@@ -233,7 +253,7 @@ def soft_total_wait(shares: tuple[Share, ...], expected_microusd: int) -> Wait |
 def _without_other_calls(snapshot: Snapshot) -> Funds:
     """Returns what a call could reserve if no job had a call in flight."""
     funds = snapshot.funds
-    alone = list(funds.free)
+    alone = list(funds.free)  # Where a limit is shared, start from `own` and apply each share.
     for share in funds.shares:
         alone[share.limit.dimension] = funds.own[share.limit.dimension]
     for share in funds.shares:
