@@ -97,8 +97,10 @@ def test_no_variable_or_argument_has_a_real_key(project, confine):
         "OPENAI_API_KEY_2": "real-second",
         "CLAUDE_CODE_OAUTH_TOKEN": "real-login",
         "SPARE": "sk-ant-api03-real-0123456789abcdefgh",
+        "OAI_CONFIG_LIST": '[{"api_key": "sk-proj-real-0123456789abcdefghij"}]',
     }
-    others = {"AWS_SECRET_ACCESS_KEY": "general", "GITHUB_TOKEN": "unrelated"}
+    others = {"AWS_SECRET_ACCESS_KEY": "general", "AZURE_OPENAI_SEARCH_KEY": "for-the-index"}
+    others |= dict.fromkeys(("GITHUB_TOKEN", "CLAUDE_GITHUB_TOKEN"), "for-the-repository")
     options = [f"--env={name}={value}" for name, value in (real | others).items()]
     code = "import os, sys; print(dict(os.environ), sys.argv)"
     command = ("--", sys.executable, "-c", code, "--key=real-openrouter")
@@ -152,6 +154,28 @@ def test_wrong_answer_after_a_counted_call_is_unsolved(project):
     code = POST % ("os.environ['OPENAI_API_KEY']", "os.environ['OPENAI_BASE_URL']") + "ask()"
     output, scores = project.batch(code, "--judge", "grep -q 42")
     assert scores == ["unsolved"] * 2, output
+
+
+def test_wrong_answer_of_a_command_that_needs_no_model_is_unsolved(project):
+    output, scores = project.batch("print(41)", "--judge", "grep -q 42")
+    assert scores == ["unsolved"] * 2, output
+
+
+@pytest.mark.parametrize(
+    "ending", ["ask()", "try: ask()\nexcept OSError: import traceback; traceback.print_exc()"]
+)
+def test_task_that_sends_the_usual_key_to_a_hard_coded_url_is_unscored(project, ending):
+    code = POST % ("os.environ['OPENAI_API_KEY']", repr(f"{project.provider.url}/v1"))
+    output, scores = project.batch(code + ending, "--judge", "grep -q 42")
+    assert scores == ["unscored"] * 2, output
+
+
+def test_task_that_goes_around_the_gateway_after_a_counted_call_is_unscored(project):
+    around = OPENAI % f"base_url='{project.provider.url}/v1'"
+    code = f"import openai\n{OPENAI % ''}\n{around}"
+    output, scores = project.batch(code, "--judge", "grep -q 42")
+    assert scores == ["unscored"] * 2, output
+    assert "went around the gateway" in output
 
 
 def test_judge_with_a_hard_coded_url_gives_no_verdict(project):
@@ -250,6 +274,10 @@ def test_key_that_is_only_in_a_dotenv_file_fails_with_its_cause(project, overrid
     [
         (("sh", "-c", "set -a; . ./.env; touch started"), ".env"),
         (("sh", "start.sh"), ".env"),
+        (("bash", "-eu", "-c", "source .env; touch started"), ".env"),
+        (("sh", "-c", '. "$(dirname "$0")/.env"; touch started'), ".env"),
+        (("python3", "-m", "dotenv", "run", "touch", "started"), ".env"),
+        (("sh", "-c", "touch started || PYTHONPATH=. python3 agent.py"), ".env"),
         (("sh", "-c", "touch started || node agent.js"), ".env"),
         (("sh", "-c", "touch started || codex exec hi"), "Codex"),
     ],
@@ -257,6 +285,7 @@ def test_key_that_is_only_in_a_dotenv_file_fails_with_its_cause(project, overrid
 def test_command_that_would_avoid_the_limit_is_refused(project, command, cause):
     project.write_dotenv("openai")
     project.write("start.sh", "export $(cat .env | xargs)\ntouch started")
+    project.write("agent.py", "import dotenv; dotenv.load_dotenv(override=True)")
     project.write("agent.js", "require('dotenv').config({ override: true })")
     result = project.python("-c", CODE, "run", *LIMIT, "--", *command)
     (error,) = (line for line in result.stdout.splitlines() if "would not hold" in line)

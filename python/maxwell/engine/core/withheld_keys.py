@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 _REJECTED_KEY: Final = re.compile(
     r"\bAuthenticationError\b|\b401\b.{0,20}Unauthorized|API key not valid|API_KEY_INVALID"
 )
+_PROVIDERS_REJECTION: Final = re.compile("Incorrect API key|invalid x-api-key|API key not valid")
 _OWN_ENDS: Final = frozenset({"exited", "signal", "timeout"})
 
 
@@ -27,7 +28,12 @@ def with_withheld_key(entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
         return status
     if entry.job.judged_exit is not None or (status.is_clean and not entry.config.judge):
         return status
-    if not (problem := _problem(entry)):
+    if not (problem := _problem(entry) or _later_problem(entry, status)):
+        return status
+    # Most shells have a usual key, so it says nothing about a command that may need no model.
+    is_failure = bool(status.exit_code) and entry.config.limits_cost
+    is_likely = is_failure or entry.launch.withholds_unusual_key
+    if not (is_likely or _is_shown(problem, entry.judge.errors)):
         return status
     is_repeated = not status.error or problem.startswith(BLOCKED_CALL)
     error = problem if is_repeated else f"{problem}; {status.error}"
@@ -37,8 +43,11 @@ def with_withheld_key(entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
 def judges_key_problem(entry: ProcessEntry, output: bytes) -> str:
     """Returns why a judge could not call its model; empty unless that shows, as most call none."""
     problem = _problem(entry)
-    is_shown = problem.startswith(BLOCKED_CALL) or _REJECTED_KEY.search(output.decode("latin-1"))
-    return problem if is_shown else ""
+    return problem if _is_shown(problem, output) else ""
+
+
+def _is_shown(problem: str, output: bytes) -> bool:
+    return problem.startswith(BLOCKED_CALL) or bool(_REJECTED_KEY.search(output.decode("latin-1")))
 
 
 def _problem(entry: ProcessEntry) -> str:
@@ -49,3 +58,11 @@ def _problem(entry: ProcessEntry) -> str:
     if bill.calls or bill.refused or not (names := entry.launch.withheld_keys):
         return ""
     return f"no call reached the gateway, and the dollar limit withholds {names}"
+
+
+def _later_problem(entry: ProcessEntry, status: ExitStatus) -> str:
+    """Explains a command that had calls counted, and then sent its key to a provider itself."""
+    names, bill = entry.launch.withheld_keys, total(entry.bill.models)
+    if not names or bill.failed or not _PROVIDERS_REJECTION.search(status.error or ""):
+        return ""
+    return f"a call went around the gateway, and the dollar limit withholds {names}"

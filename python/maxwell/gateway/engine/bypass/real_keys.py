@@ -19,9 +19,13 @@ _NAMES: Final = re.compile(
     r"|(?P<cerebras>CEREBRAS)|(?P<openrouter>OPEN_?ROUTER)|(?P<deepseek>DEEPSEEK)"
     r"|(?P<mistral>MISTRAL|CODESTRAL)|(?P<together>TOGETHER(?:AI)?)|(?P<xai>XAI|GROK))_"
 )
+_OTHER_SERVICES: Final = re.compile(
+    r"(?:^|_)(?:AWS|GH|GITHUB|GITLAB|HF|JIRA|LINEAR|NOTION|NPM|PYPI|SEARCH|SLACK|STORAGE)_"
+)
+"""A name such as `CLAUDE_GITHUB_TOKEN` says who uses the key of another service."""
 _FORMS: Final = re.compile(
-    r"(?:(?P<anthropic>sk-ant-)|(?P<openai>sk-(?:proj|svcacct|admin)-)|(?P<openrouter>sk-or-)"
-    r"|(?P<groq>gsk_)|(?P<cerebras>csk-)|(?P<xai>xai-(?=[^\W_]{40})))[\w-]{20,}"
+    r"(?<![\w-])(?:(?P<anthropic>sk-ant-)|(?P<openai>sk-(?:proj|svcacct|admin)-)"
+    r"|(?P<openrouter>sk-or-)|(?P<groq>gsk_)|(?P<cerebras>csk-)|(?P<xai>xai-(?=[^\W_]{40})))[\w-]{20,}"
 )
 """Google's keys are missing, because those for its other services look the same."""
 _COLUMN_PREFIX: Final = "MAXWELL_TASK_"
@@ -53,6 +57,8 @@ class RealKeys:
             provider = table.get(name) or _provider_of(name, value.strip())
             if not provider:
                 others.append((name, value))
+                within = () if name.startswith(_COLUMN_PREFIX) else _FORMS.finditer(value)
+                self._values.update(key[0] for key in within if key.lastgroup not in skipped)
             elif provider not in skipped:
                 self.providers[name], self.holders[name] = provider, value
                 self._values.add(value.strip())
@@ -86,7 +92,9 @@ class RealKeys:
 def provider_by_name(name: str) -> str:
     """Returns the routable provider whose key a variable's name suggests, or an empty string."""
     match = _NAMES.search(name.upper())
-    return match.lastgroup or "" if match and is_provider_key(name) else ""
+    if not match or _OTHER_SERVICES.search(name.upper()) or not is_provider_key(name):
+        return ""
+    return match.lastgroup or ""
 
 
 def _provider_of(name: str, value: str) -> str:

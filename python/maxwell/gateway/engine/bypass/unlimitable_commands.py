@@ -13,17 +13,23 @@ from maxwell.gateway.shared.environment import SKIP_VARIABLE, is_skipped
 from maxwell.gateway.shared.providers import BEDROCK, OPENAI
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Mapping, Sequence
     from pathlib import Path
 
 _IGNORE_VARIABLE: Final = "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS"
 _SHELL_OVERRIDE: Final = re.compile(
-    r"(?:^|[;&|]|\bthen\b)[ \t]*+(?:source|\.)[ \t]++\S{0,200}?(?P<sourced>\.env[\w.]*+)"
+    r"(?:^|[;&|]|\bthen\b)[ \t]*+(?:source|\.)[ \t]++[^\n;&|#]{0,200}?(?P<sourced>\.env[\w.]*+)"
     r"|\bexport[ \t]++\$\([^)\n]{0,200}?(?P<exported>\.env[\w.]*+)",
     re.MULTILINE,
 )
-_NODE_OVERRIDE: Final = re.compile(r"\bconfig\(\s*+\{[^}]{0,200}?\b(?:override|overload): *+true")
-_SCRIPT: Final = re.compile(r"(?<![\w./-])[\w./-]{1,200}\.(?:sh|bash|[cm]?[jt]s)\b")
+_DOTENV_OVERRIDE: Final = re.compile(
+    r"\bconfig\(\s*+\{[^}]{0,200}?\b(?:override|overload): *+true"
+    r"|\bdotenv[ \t]++run\b(?![ \t]++--no-override)"
+)
+"""Matches Node's `dotenv`, and the program of Python's."""
+_DROPS_GUARD: Final = re.compile(r"\bPYTHONPATH=(?!\S{0,200}?\$\{?PYTHONPATH)")
+_PYTHON_OVERRIDE: Final = re.compile(r"\bload_dotenv\([^)]{0,200}?\boverride *+= *+True")
+_SCRIPT: Final = re.compile(r"(?<![\w./-])[\w./-]{1,200}\.(?:sh|bash|py|[cm]?[jt]s)\b")
 _SHELLS: Final = ("sh", "bash", "dash", "zsh")
 # These bound the time that one check takes on the daemon's event loop.
 _SCRIPTS_MAX: Final = 4
@@ -45,24 +51,31 @@ def check_limitable(
             f"{_IGNORE_VARIABLE} makes AWS's clients ignore the gateway",
             f"unset it, or set {SKIP_VARIABLE}={BEDROCK} to leave Bedrock calls uncounted",
         )
-    for text in _programs(cwd, argv) if env_files else ():
-        names = {match["sourced"] or match["exported"] for match in _SHELL_OVERRIDE.finditer(text)}
-        for path in env_files:
-            if path.name in names or (path.name == ".env" and _NODE_OVERRIDE.search(text)):
-                raise _refusal(
-                    f"the command overrides the gateway's variables with {printable(str(path))}",
-                    "pass the file with --env-file instead of loading it, or add --confine",
-                )
+    overriding = _overriding_names(cwd, argv) if env_files else set[str]()
+    for path in env_files:
+        if path.name in overriding:
+            raise _refusal(
+                f"the command overrides the gateway's variables with {printable(str(path))}",
+                "pass the file with --env-file instead of loading it, or add --confine",
+            )
 
 
 def _refusal(problem: str, hint: str) -> ConfigError:
     return ConfigError(f"its dollar limit would not hold: {problem}", code="MX1050", hint=hint)
 
 
-def _programs(cwd: Path, argv: Sequence[str]) -> Iterator[str]:
-    """Yields a shell's own code, and the scripts in a command that `env_guard` cannot reach."""
-    if argv[0].rpartition("/")[2] in _SHELLS:
-        yield "\n".join(argv[1:3])[:_BYTES_MAX]
-    for name in _SCRIPT.findall(" ".join(argv)[:_BYTES_MAX])[:_SCRIPTS_MAX]:
+def _overriding_names(cwd: Path, argv: Sequence[str]) -> set[str]:
+    """Returns the names of the files that a command loads where `env_guard` cannot reach."""
+    line = " ".join(argv)[:_BYTES_MAX]
+    is_shell = argv[0].rpartition("/")[2] in _SHELLS
+    shell_code = ["\n".join(argv[1:])[:_BYTES_MAX]] if is_shell else []
+    python_code: list[str] = []
+    for name in _SCRIPT.findall(line)[:_SCRIPTS_MAX]:
         with suppress(OSError):
-            yield (read_regular_file(cwd / name, _BYTES_MAX) or b"").decode(errors="replace")
+            text = (read_regular_file(cwd / name, _BYTES_MAX) or b"").decode(errors="replace")
+            (python_code if name.endswith(".py") else shell_code).append(text)
+    code = "\n".join(shell_code)
+    names = {match["sourced"] or match["exported"] for match in _SHELL_OVERRIDE.finditer(code)}
+    code += f"\n{line}"
+    is_unguarded = _DROPS_GUARD.search(code) and any(map(_PYTHON_OVERRIDE.search, python_code))
+    return names | {".env"} if is_unguarded or _DOTENV_OVERRIDE.search(code) else names

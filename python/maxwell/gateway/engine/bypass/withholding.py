@@ -82,6 +82,13 @@ class Withholding:
         self.names: Final = tuple(filter(None, (*sorted(self.keys.holders), self._login)))
 
     @property
+    def has_unusual_key(self) -> bool:
+        """Whether it loses a credential besides those whose clients take the gateway's URL."""
+        specs = known_providers(self._environ).values()
+        usual = {name for spec in specs if not spec.url_in_code for name in spec.credentials}
+        return not self._is_confined and not usual.issuperset(self.names)
+
+    @property
     def needs_gateway(self) -> bool:
         """Whether anything shows that the program could call a model outside a sandbox."""
         if self._is_confined:
