@@ -36,8 +36,8 @@ class GroupKillGuard:
         self._host = host
         self._due_s = 0.0
         self._release_due_s = 0.0
-        self._stopped_at_bytes = 0
-        """The free memory when the last task was stopped."""
+        self._stopped_at_bytes: int | None = None
+        """The free memory when the last task was stopped, unless the margin has returned."""
 
     def wait_s(self) -> float:
         """Returns the time until `poll` is due."""
@@ -56,9 +56,12 @@ class GroupKillGuard:
         interval_s = (free_bytes - _MARGIN_BYTES) / growth
         self._due_s = now_s + min(max(interval_s, _INTERVAL_S_MIN), _INTERVAL_S_MAX)
         if free_bytes >= _MARGIN_BYTES:
+            self._stopped_at_bytes = None
             return
-        if now_s < self._release_due_s and free_bytes >= self._stopped_at_bytes // 2:
-            return
+        if self._stopped_at_bytes is not None:  # Only a further fall justifies another stop.
+            eighths = 4 if now_s < self._release_due_s else 7
+            if free_bytes > self._stopped_at_bytes * eighths // 8:
+                return
         if (task := self._victim()) is not None:
             self._release_due_s, self._stopped_at_bytes = now_s + _RELEASE_S, free_bytes
             self._stop(task)
