@@ -74,6 +74,7 @@ def test_a_missing_library_is_named(read, monkeypatch):
     [
         lambda: {"a": pa.nulls(BATCH_COUNT_MAX + 1, pa.int8())},
         lambda: {"a": pa.repeat("x" * 100_000, 2_800)},
+        lambda: {"a": pa.repeat("x" * 1_900_000, 130)},
     ],
 )
 def test_the_footer_alone_refuses_a_large_file(read, columns):

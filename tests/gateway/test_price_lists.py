@@ -304,6 +304,10 @@ def test_patterns_are_limited_together(pattern):
         parse_list(with_pattern(pattern, 10_000))
 
 
+def test_pattern_that_means_contains_is_accepted():
+    parse_list(with_pattern(".*opus.*"))
+
+
 def test_pattern_of_an_address_is_limited():
     published = only("deepseek")
     published.providers[0]["api_pattern"] = "https://([a-z.]+)+x"

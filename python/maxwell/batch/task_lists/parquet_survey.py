@@ -28,6 +28,8 @@ _SLICE_ROWS: Final = (1_024, 64, 4)
 """The numbers of rows to decode at once. The next one is tried if a slice is too large."""
 _SEPARATOR_BYTES: Final = 3
 """The least that a value adds to a list as JSON: its quotes and a comma, or a digit and `, `."""
+_VALUE_OVERHEAD_BYTES: Final = 64
+"""Covers a string's length, index and levels, and the header of a page that has only that value."""
 _OUT_OF_MEMORY: Final = re.compile(r"bad_alloc|[Oo]ut of memory|alloc of size")
 
 
@@ -79,7 +81,19 @@ def _judge_footer(file: Any, groups: list[Any], limits: Limits) -> Survey | None
         return Survey("large list")
     if any(group.total_byte_size > 4 * (group.num_rows + 1) * limits.row_bytes for group in groups):
         return Survey("large row")
-    return None
+    text_bytes = sum(map(_least_text_bytes, groups))
+    if text_bytes > limits.list_bytes:
+        return Survey("large list")
+    return Survey("large row") if text_bytes > rows * limits.row_bytes else None
+
+
+def _least_text_bytes(group: Any) -> int:
+    """Returns the size of a row group's strings, less an allowance for headers and lengths."""
+    return sum(
+        max(0, column.total_uncompressed_size * 9 // 10 - _VALUE_OVERHEAD_BYTES * column.num_values)
+        for column in map(group.column, range(group.num_columns))
+        if column.physical_type == "BYTE_ARRAY"
+    )
 
 
 def _measure_rows(arrow: Any, file: Any, limits: Limits, mean_row_bytes: int) -> Survey:
