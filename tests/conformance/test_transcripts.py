@@ -91,18 +91,23 @@ def test_limit_is_marked_and_fails_no_call(provider, tmp_path):
     assert (text.count(ANSWER), text.splitlines()[-1]) == (2, f"note: {note}")
 
 
+def batch_words(way, shared_deployment, keys, directory):
+    """Writes a batch's files, and returns the words that start it, find it and wait for it."""
+    (directory / "tasks.csv").write_text("id\na\nb\n")
+    (directory / "agent.py").write_text(AGENT)
+    if way == "standalone":
+        return ("run", "--out=out"), ("--run", "out"), ()
+    where = ("--node", shared_deployment(way).home.state)
+    waiting = ("--wait", *(f"--env={name}" for name in keys))
+    return ("submit", *where, *waiting, *(["--carry"] if way == "cluster" else [])), where, waiting
+
+
 @pytest.mark.parametrize("way", ["standalone", "node", "cluster"])
 def test_batch_keeps_each_attempt_and_judge_once(way, shared_deployment, provider, tmp_path):
-    (tmp_path / "tasks.csv").write_text("id\na\nb\n")
-    (tmp_path / "agent.py").write_text(AGENT)
     keys = provider.environ("openai")
-    start, where, waiting = ("run", "--out=out"), ("--run", "out"), ()
-    if way != "standalone":
-        where = ("--node", shared_deployment(way).home.state)
-        waiting = ("--wait", *(f"--env={name}" for name in keys))
-        start = ("submit", *where, *waiting, *(["--carry"] if way == "cluster" else []))
+    start, where, waiting = batch_words(way, shared_deployment, keys, tmp_path)
     judge = f"--judge={' '.join(COMMAND)}"
-    flags = ("--name=kept", "--tasks=tasks.csv", "--transcripts", f"{judge} first")
+    flags = ("--name=kept", "--tasks=tasks.csv", f"{judge} first")
     cli(*start, *flags, "--", *COMMAND, "{id}", cwd=tmp_path, environ=keys)
     done = cli("resume", "kept", *where, *waiting, f"{judge} second", cwd=tmp_path, environ=keys)
     assert done.code == 0, done.err
@@ -119,6 +124,43 @@ def test_batch_keeps_each_attempt_and_judge_once(way, shared_deployment, provide
         with SavedRun(tmp_path / "out") as saved:
             assert saved.process("kept").info().has_transcripts
     assert "── kept-2, judge ──" in output_of("calls", "kept", "--transcript", *where, cwd=tmp_path)
+
+
+@pytest.mark.parametrize("way", ["standalone", "node", "cluster"])
+def test_batch_keeps_none_until_it_is_asked_again(way, shared_deployment, provider, tmp_path):
+    keys = provider.environ("openai")
+    start, where, waiting = batch_words(way, shared_deployment, keys, tmp_path)
+    flags = ("--name=private", "--tasks=tasks.csv", "--tasks-max=1", "--no-transcripts")
+    cli(*start, *flags, "--judge=false", "--", *COMMAND, "{id}", cwd=tmp_path, environ=keys)
+    cli("resume", "private", *where, *waiting, cwd=tmp_path, environ=keys)
+    assert len(provider.requests) == 2
+    done = cli("calls", "private", "--transcript", *where, cwd=tmp_path)
+    assert (done.code, done.out) == (2, b"")
+
+    cli("retry", "private", "--transcripts", *where, *waiting, cwd=tmp_path, environ=keys)
+    lines = output_of("calls", "private", "--transcript", "--json", *where, cwd=tmp_path)
+    assert len(lines.splitlines()) == 2
+
+
+@pytest.mark.parametrize(("terms", "count"), [({}, 1), ({"transcripts": False}, 0)])
+def test_run_batch_keeps_transcripts_by_default(terms, count, provider, tmp_path):
+    (tmp_path / "agent.py").write_text(AGENT)
+    keys, out = provider.environ("openai"), tmp_path / "out"
+    maxwell.run_batch([*COMMAND, "{id}"], [{"id": "a"}], env=keys, cwd=tmp_path, out=out, **terms)
+    with SavedRun(out) as saved:
+        assert len(list(saved.process(saved.name).transcript())) == count
+
+
+def test_batch_without_calls_gets_no_file_and_no_keys(shared_deployment, provider, tmp_path):
+    """The option `--transcripts` gives a sandbox the caller's keys, but the default must not."""
+    state, keys = shared_deployment("node").home.state, provider.environ("openai")
+    earlier = set(state.rglob("transcripts/*"))
+    flags = ("--name=plain", "--count=2", "--tasks-max=1", "--confine", "--wait", "--node", state)
+    command = ("sh", "-c", 'test -z "$OPENAI_API_KEY"')
+    output_of("submit", *flags, "--", *command, cwd=tmp_path, environ=keys)
+    output_of("resume", "plain", "--wait", "--node", state, cwd=tmp_path, environ=keys)
+    assert set(state.rglob("transcripts/*")) <= earlier
+    assert "transcript" not in output_of("why", "plain-1", "--node", state, cwd=tmp_path)
 
 
 def test_python_reads_a_nodes_transcript(shared_deployment, provider, tmp_path):

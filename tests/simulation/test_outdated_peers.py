@@ -185,3 +185,14 @@ async def test_node_gets_no_work_with_a_newer_option(world, monkeypatch):
     await asyncio.sleep(1)
     batch = await world.submit(a, "late", SHORT, **terms)
     assert (await world.wait(batch)).batch.succeeded == 2
+
+
+@pytest.mark.parametrize(("schema", "is_kept"), [(7, False), (8, False), (9, True)])
+@simulated
+async def test_batch_keeps_transcripts_only_if_every_peer_can(world, schema, is_kept):
+    (a,) = await funded_cluster(world, "a")
+    async with old_peer(world, schema):
+        batch = await world.submit(a, "j", SPIN, kind="carried", count=2, parallel=1)
+        await asyncio.sleep(5)
+        assert (await world.status(batch)).has_transcripts == is_kept
+        assert all(row.schema <= schema for row in stored_rows(world).values())

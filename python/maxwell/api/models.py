@@ -412,7 +412,7 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     discounts: tuple[str, ...] = ()
     """The values of `--discount`."""
     has_transcripts: bool = False
-    """Whether it has `--transcripts`."""
+    """Whether it keeps the requests and replies of its model calls."""
     energy_max_uj: int | None = None
     default_budget_uj: int | None = None
     """The budget derived from the process's limits, if it was submitted without funds."""

@@ -12,6 +12,7 @@ from maxwell.batch.pick_options import check_margin_unit, check_pick, check_pick
 from maxwell.batch.redaction import SECRET_NAME, SECRET_VALUE
 from maxwell.config.batches import COUNT_MAX
 from maxwell.config.escalation import parse_escalation
+from maxwell.config.job_rules import runs_command
 from maxwell.config.tasks import (
     TaskTemplate,
     check_tasks,
@@ -83,6 +84,17 @@ def read_tasks(body: Submission) -> tuple[Submission, TaskTemplate | None]:
     is_default = body.has_default_parallel or ("parallel" not in process and "command" in process)
     process.setdefault("parallel", min(count, COUNT_MAX))
     return replace(body, process=process, has_default_parallel=is_default), template
+
+
+def with_transcripts_decided(body: Submission, *, default: bool = True) -> Submission:
+    """States whether a batch of commands has `transcripts`, so that its later runs keep that.
+
+    A retry without the key continues a batch that has none.
+    """
+    process = body.process or {}
+    if not runs_command(process) or (body.tasks is None and "parallel" not in process):
+        return body
+    return replace(body, process={"transcripts": default and not body.is_retry} | process)
 
 
 def _check_placeholders(

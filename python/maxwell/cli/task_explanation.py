@@ -84,7 +84,7 @@ def task_summary(facts: TaskFacts, explanation: str, *, width: int, is_verbose: 
     if not is_verbose:
         advice += f" or `maxwell why {name} -v`"
     lines += ["", with_node(advice)]
-    if facts.batch.has_transcripts:
+    if facts.batch.has_transcripts and result.calls:
         lines.append(with_node(f"for its transcript, see `maxwell calls {name} --transcript`"))
     if result.score == "unscored" and facts.batch.outcome is not None:
         lines.append(with_node(f"to continue, run `maxwell resume {facts.batch.name}`"))

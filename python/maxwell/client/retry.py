@@ -117,7 +117,9 @@ def retry_submission(
     if inherits is None:
         inherits = given is None and bool(kept.withheld_env)
     given = dict(given or {})
-    offered = _caller_variables(replace(kept, process=process), given, address) if inherits else {}
+    # Transcripts that a batch has by default must not give its sandboxes the caller's keys.
+    asked = replace(kept, process=process | {"transcripts": terms.get("transcripts")})
+    offered = _caller_variables(asked, given, address) if inherits else {}
     env = dict(cast("Mapping[str, str]", process.get("env", {})))
     # A provider's address and key both come from the caller, so neither meets a stranger's.
     wanted = {*kept.withheld_env, *server_variables(offered)}

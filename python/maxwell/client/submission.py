@@ -102,8 +102,8 @@ class Terms(TypedDict, total=False):
     """Whether the dollar limits only stop new model calls, which are then sent unchanged."""
     discount: str | Sequence[str]
     """`cache` adds prompt cache markers, and `flex` uses the provider's cheaper, slower tier."""
-    transcripts: bool
-    """Whether to keep the requests and replies of model calls, for the handle's `transcript`."""
+    transcripts: bool | None
+    """Whether to keep the requests and replies of model calls. By default, only a batch does."""
     fallback_price: str | None
     """The price of a million input and output tokens of unpriced models, such as `15USD,75USD`."""
     model_wait_max: str | Literal[0] | None
@@ -286,6 +286,9 @@ def submission(
 
         process["parallel"] = max(1, min(count, COUNT_MAX))
         has_default_parallel = "command" in process
+    if count is not None and "command" in process:  # A batch has these switches on by default.
+        negatable = (option for option in JOB_OPTIONS if option.flag and option.flag.negation)
+        process |= {option.key: False for option in negatable if terms.get(option.term) is False}
     inputs = {path: os.fspath(file) for path, file in terms.get("files", {}).items()}
     if inputs and "command" in process:
         raise ConfigError("`files` requires a Wasm module: a command uses the node's file system")

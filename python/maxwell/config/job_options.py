@@ -73,7 +73,7 @@ class Flag(NamedTuple):
     values: tuple[str, ...] | Literal["text", "count", "index", "fraction", "number"] = "text"
     """The type of its value, or its choices. A count starts at 1 and an index at 0."""
     negation: str = ""
-    """The flag with which `retry` and `resume` turn a switch off."""
+    """The flag that turns off a switch that a batch has by default, or from its last run."""
 
     @property
     def name(self) -> str:
@@ -411,7 +411,8 @@ JOB_OPTIONS: Final = (
         workload="command", is_grantable=True,
         flag=Flag("--transcripts", None, MODELS, "run submit retry",
             "Keep the requests and replies of model calls, up to 64 MiB for each attempt, for "
-            "`maxwell calls --transcript`.", negation="--no-transcripts"),
+            "`maxwell calls --transcript`.  [default: on for a new batch]",
+            negation="--no-transcripts"),
     ),
     JobOption(
         "model_wait_max", read=_duration_or_zero, field="model_wait_max_ns",

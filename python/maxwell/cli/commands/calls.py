@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 @click.option(
     "--transcript",
     is_flag=True,
-    help="Print the turns and tool calls that --transcripts has kept. With --json, print each "
+    help="Print the turns and tool calls in the job's transcript. With --json, print each "
     "request and reply in the provider's format.",
 )
 @click.option("--json", is_flag=True, help="Print one JSON object per call or group.")
@@ -79,7 +79,7 @@ def command(
     tokens, its cost, how long it waited for funds or a rate limit (delay), its duration, and the
     information that its request added to the conversation (novelty). The notes include any changes
     that Maxwell made to the request. Calls are listed in the order in which they ended. Prompts,
-    replies and tool arguments are stored only for a job that has --transcripts.
+    replies and tool arguments are stored only for a batch, or for a job with --transcripts.
 
     For a batch, lists the calls of each task in turn, with its job's name, across retries.
 

@@ -123,7 +123,7 @@ def job_flags(subcommand: str) -> Callable[[_Function], _Function]:
             assert flag is not None
             form: dict[str, Any] = {"metavar": flag.metavar, "multiple": flag.repeats}
             names = flag.names.split()
-            if flag.negation and subcommand == "retry":
+            if flag.negation:
                 names = [f"{flag.name}/{flag.negation}"]
                 form = {"default": None}
             elif flag.metavar is None:

@@ -171,7 +171,7 @@ _CALLS: Final = ShortPage(
             "--run DIR": "Run directory to read.",
             "-f, --follow": "Print calls as they end. Requires a node.",
             "--by KEY": "Split the bill by `conversation` or by a label, such as `user`.",
-            "--transcript": "Print the requests and replies of a job that had --transcripts.",
+            "--transcript": "Print the requests and replies of a task or a batch.",
             **_CSV_OR_JSON,
         }
     },

@@ -16,7 +16,7 @@ from maxwell.batch.core.total import has_pacing_limit
 from maxwell.batch.core.versions import FoundCode
 from maxwell.batch.ignored_secrets import check_ignored_secrets
 from maxwell.batch.quotas import check_portable_size
-from maxwell.batch.submission import retry_submission, without_run_options
+from maxwell.batch.submission import retry_submission, with_transcripts_decided, without_run_options
 from maxwell.cluster.core.job_status import decode_error, failure_of, name_taken_error
 from maxwell.cluster.core.row_versions import required_schema
 from maxwell.cluster.core.state_schema import JobRow, VmJob
@@ -44,7 +44,7 @@ from maxwell.config.batches import batch_names, is_member_name
 from maxwell.config.cores import check_cores, check_gpus
 from maxwell.config.exclusion_warnings import exclusion_warnings
 from maxwell.config.exclusions import directory_patterns, requested_patterns
-from maxwell.config.job_options import JOB_OPTIONS
+from maxwell.config.job_options import JOB_OPTIONS, PRELOAD_SCHEMA
 from maxwell.config.job_rules import requests_vm, runs_command
 from maxwell.config.schema import URGENCY_MILLIS_DEFAULT
 from maxwell.config.soft_limit import daily_limit_error
@@ -107,11 +107,12 @@ class _PreparedJob(NamedTuple):
 
 
 def _for_peers(submission: api.Submission, config: ProcessConfig) -> api.Submission:
-    """Omits `judge_only_files` if no sandbox hides them, because a node of 0.4.0 lacks the key."""
-    if config.confine or config.vm or REQUEST_GRANT.get():
-        return submission
+    """Omits the keys that have no effect, because a node of an earlier release may lack them."""
     process = dict(submission.process or {})
-    process.pop("judge_only_files", None)
+    if not config.has_transcripts:
+        process.pop("transcripts", None)
+    if not (config.confine or config.vm or REQUEST_GRANT.get()):
+        process.pop("judge_only_files", None)
     return replace(submission, process=process)
 
 
@@ -240,6 +241,9 @@ class SubmissionRouter:
         `directory` is set if a peer forwarded the submission with its `--carry` directory.
         """
         submission = await with_only_added_tasks(self._engine, submission)
+        if is_portable(submission) or is_plain_vm(submission):
+            schema = self._member.reconciler.membership.ring.schema
+            submission = with_transcripts_decided(submission, default=schema >= PRELOAD_SCHEMA)
         if directory is None and not REQUEST_GRANT.get() and await self.lacks_directory(submission):
             directory = await self._kept_directory(submission)
             submission = await with_image_digest(submission)

@@ -86,7 +86,8 @@ def report_page(
             hint="add --with-judge to include it",
         )
     groups = ComparisonBuilder(status, by) if by or progress.vary or progress.is_graded else None
-    excerpts = Excerpts(int(text_bytes_max * (_OUTPUTS_SHARE if status.has_transcripts else 1)))
+    has_transcripts = status.has_transcripts and bool(status.models)
+    excerpts = Excerpts(int(text_bytes_max * (_OUTPUTS_SHARE if has_transcripts else 1)))
     listed = TaskListBuilder(batch.node, publication, settings, excerpts, runs_max)
     for row in rows:
         listed.add(row)
@@ -94,7 +95,7 @@ def report_page(
             groups.add(replace(row, values=publication.values(row)))
     bytes_left = text_bytes_max - excerpts.size_bytes
     transcripts = TranscriptBudget(batch, publication, listed.histories, bytes_left)
-    if status.has_transcripts:
+    if has_transcripts:
         transcripts.add_to(listed.tasks.values())
 
     comparison = None
