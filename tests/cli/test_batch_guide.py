@@ -41,7 +41,7 @@ def test_guide_runs_judges_compares_and_escalates(tmp_path):
     score = "2 solved, 1 unsolved, 0 unscored"
     summary = follow("--name numbers", 1)
     assert score in summary
-    assert "--preload used" in summary
+    assert "shared imports used" in summary
     assert score in follow("maxwell why --run", 0)
     assert "c,What is 9 plus 4?" in (tmp_path / "results.csv").read_text()
     assert "on 3 model calls" in follow("--run my-run --judge", 1), "no answer is paid for again"

@@ -1,4 +1,4 @@
-"""`preload` applies only to batches of unconfined commands, whose jobs name their own variables."""
+"""`preload` applies only to batches of commands outside VMs, whose jobs name their own variables."""
 
 import pytest
 
@@ -15,7 +15,6 @@ BATCH = {"command": ["true"], "count": 2, "parallel": 2}
         ({"command": ["true"]}, "requires count"),
         ({"module": "x.wasm", "count": 2}, "applies only to commands"),
         (BATCH, "requires a batch on a node"),
-        (BATCH | {"confine": True}, "cannot be used with confine"),
         (BATCH | {"vm": True}, "cannot be used with vm"),
         (BATCH | {"image": "alpine"}, "cannot be used with image"),
     ],

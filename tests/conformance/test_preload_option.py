@@ -10,7 +10,6 @@ from conformance import only
 from conformance.costly_library import IMPORT_S, install_costly_library
 from conformance.deployment import CORE_POWER_MW, cli, deploy
 from conformance.modes import DAEMON_MODES
-from executor.sandbox import skip_without_sandbox
 from maxwell.api.daily_usage import read_daily_usage
 from maxwell.api.models import NewGrant
 from maxwell.errors import ConfigError
@@ -28,7 +27,6 @@ def agent(tmp_path_factory):
     ("words", "text"),
     [
         ("-- true", "requires --tasks ["),
-        ("--tasks=tasks.txt --confine -- true", "cannot be used with --confine"),
         ("--tasks=tasks.txt --vm -- true", "cannot be used with --vm"),
         ("--tasks=tasks.txt --image=alpine -- true", "cannot be used with --image"),
         ("--tasks=tasks.txt agent.py", "cannot be used with SCRIPT.py"),
@@ -50,7 +48,7 @@ def test_grant_rejects_it_also_on_retry(mode, tmp_path):
         for carry in (False, True):
             with pytest.raises(ConfigError, match=r"preload.*grant"):
                 holder.submit(["false"], count=2, cwd=tmp_path, preload=True, carry=carry)
-        batch = holder.submit(["false"], count=2, cwd=tmp_path)
+        batch = holder.submit(["false"], count=2, cwd=tmp_path, preload=False)
         batch.wait()
         with pytest.raises(ConfigError, match=r"preload.*grant"):
             batch.retry(preload=True)
@@ -58,14 +56,8 @@ def test_grant_rejects_it_also_on_retry(mode, tmp_path):
 
 @only("node")
 def test_resume_names_the_conflict(mode, tmp_path):
-    skip_without_sandbox()
     with maxwell.connect_sync(mode.home.state) as node:
-        pilot = node.submit(["true"], count=2, tasks_max=1, cwd=tmp_path, confine=True).wait()
         single = node.submit(["true"], cwd=tmp_path).wait()
-    assert (
-        "preload: cannot be used with confine"
-        in mode.home.cli("resume", pilot.name, "--preload").err
-    )
     assert (
         "--no-preload: only for a batch" in mode.home.cli("resume", single.name, "--no-preload").err
     )
@@ -84,13 +76,19 @@ def test_resume_turns_it_on_keeps_it_and_turns_it_off(way, agent, shared_deploym
     def paid_after(*flags):
         done = cli("resume", "switched", "--wait", "--json", *where, *flags, cwd=tmp_path)
         assert done.code == 0, done.err
-        assert "of that, --preload used" in done.err
+        assert "of that, shared imports used" in done.err
         (status,) = json.loads(done.out)
         return int(status["preload_bill"]["paid_credits"])
 
-    flags = ("--name=switched", "--tasks=tasks.txt", "--tasks-max=1", "--parallel=1")
+    flags = (
+        "--name=switched",
+        "--tasks=tasks.txt",
+        "--tasks-max=1",
+        "--parallel=1",
+        "--no-preload",
+    )
     pilot = cli(*start, *flags, "--", *agent, cwd=tmp_path)
-    assert (pilot.code, pilot.err.count("--preload")) == (0, 0), pilot.err
+    assert (pilot.code, pilot.err.count("shared imports")) == (0, 0), pilot.err
     turned_on_credits = paid_after("--preload", "--tasks-max=4")
     kept_credits = paid_after("--tasks-max=7")
     assert 0 < turned_on_credits < kept_credits == paid_after("--no-preload")
@@ -116,7 +114,7 @@ def test_account_pays_for_the_batch_and_no_task_does(mode, mode_name, agent, tmp
         assert status.energy_uj == sum(job.energy_uj for job in jobs) + bill.energy_uj
         assert status.paid_credits == sum(job.paid_credits for job in jobs) + bill.paid_credits
         assert status.used_uj == sum(task.result.energy_uj for task in batch.tasks()) + bill.used_uj
-        assert "of that, --preload used" in batch.why()
+        assert "of that, shared imports used" in batch.why()
     await_paid(mode.home, "preloading", status.paid_credits)
     for daemon in {mode.home, mode.worker}:
         assert cli("audit", daemon.state).code == 0

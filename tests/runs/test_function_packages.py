@@ -130,9 +130,6 @@ def test_command_has_nothing_of_its_judge():
     assert "key" not in [
         one["name"] for one in json.loads(command.files["settings.json"])["columns"]
     ]
-    assert job.terms["preload"]
-    assert not prepared(lambda row: 0, confine=True).terms["preload"]
-    assert not prepared(lambda row: 0, preload=False).terms["preload"]
 
 
 def test_own_modules_are_found_without_being_imported(tmp_path, monkeypatch):

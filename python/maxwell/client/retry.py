@@ -46,7 +46,7 @@ class RetryTerms(TypedDict, total=False):
     grade: str | None
     failures_max: int | None
     preload: bool | None
-    """False starts each job the ordinary way again."""
+    """True shares all libraries that pass the checks, and False none."""
     transcripts: bool | None
     """False keeps no further transcripts."""
     env: Mapping[str, str] | None
@@ -108,9 +108,11 @@ def retry_submission(
         here = [os.path.join(base, os.path.expanduser(text)) for text in added]
         earlier = cast("Sequence[str]", (kept.process or {}).get("dirs", ()))
         process["dirs"] = list(dict.fromkeys([*earlier, *here]))
-    for switch in ("soft_limit", "preload", "transcripts"):
+    for switch in ("soft_limit", "transcripts"):
         if terms.get(switch) is False:
             process.pop(switch, None)
+    if terms.get("preload") is False:
+        process["preload"] = False
     if terms.get("judge") and not address.is_remote:
         process["judge_folder"] = os.path.abspath(".")
     given = terms.get("env")

@@ -154,8 +154,8 @@ class Terms(TypedDict, total=False):
     """`NAME=VALUE,…`: each task gets the first value as `{NAME}`, and an unsolved one the next."""
     failures_max: int | None
     """The number of failed jobs in a row that cancels the batch's queued jobs."""
-    preload: bool
-    """Whether to import a Python command's libraries once, and fork each job of the batch."""
+    preload: bool | None
+    """Whether a batch's Python jobs share all libraries, or none. By default, the tested ones."""
     judge: str | None
     """A shell command that runs after each attempt of a command; exit code 0 means solved."""
     judge_timeout: str | None

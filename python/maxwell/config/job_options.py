@@ -512,11 +512,11 @@ JOB_OPTIONS: Final = (
     ),
     JobOption(
         "preload", schema=PRELOAD_SCHEMA, read=_switch, workload="command",
-        requires=("count", None), excludes="confine",
-        hint="a sandboxed job cannot share a process with other jobs; remove one of the two",
+        requires=("count", None), excludes="vm",
+        hint="a VM cannot share a process with other jobs; remove one of the two",
         flag=Flag("--preload", None, BATCHES, "submit retry",
-            "Import a Python command's libraries once, and fork each job of the batch from that "
-            "process. Also applies to a Python judge.", negation="--no-preload"),
+            "Import all libraries of a batch's Python command and judge only once, or none of "
+            "them.  [default: the standard library and tested SDKs]", negation="--no-preload"),
     ),
     JobOption(
         "judge", read=_shell_command, workload="command",

@@ -202,7 +202,7 @@ class TaskTemplate(msgspec.Struct, frozen=True):
             command=tuple(filled_command(self, config.command, row)),
             args=tuple(self.fill(config.args, row)),
             image=config.image and self.fill([config.image], row)[0],
-            task_variables=self.task_variables(dict(env)) if config.preload else (),
+            task_variables=self.task_variables(dict(env)) if config.may_share_imports else (),
             **{key: tuple(self.environment(dict(env), row).items())},
         )
 

@@ -204,9 +204,8 @@ def _preload_lines(process: Process) -> list[str]:
     """Names the part of a batch's bill that belongs to no task."""
     if not process.batch or (bill := process.preload_bill) is None:
         return []
-    return [
-        f"of that, --preload used {joules(bill.energy_uj)} and paid {joules(bill.paid_credits)}"
-    ]
+    used, paid = joules(bill.energy_uj), joules(bill.paid_credits)
+    return [f"of that, shared imports used {used} and paid {paid}"]
 
 
 def _energy_text(process: Process) -> str:

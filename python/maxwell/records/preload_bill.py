@@ -1,16 +1,8 @@
-"""The cost of the processes that the jobs of a batch share under `--preload`."""
+"""The cost of the processes that the jobs of a batch share."""
 
 from __future__ import annotations
 
-from typing import Final
-
 import msgspec
-
-PRELOAD_HINT: Final = (
-    "the batch's first jobs spent most of their CPU time importing Python libraries; "
-    "--preload imports them only once"
-)
-"""It has no figures, so that a batch on several nodes reports it once."""
 
 
 class PreloadBill(msgspec.Struct, frozen=True):

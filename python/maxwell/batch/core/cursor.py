@@ -20,7 +20,7 @@ from maxwell.records.exit_causes import Cancellation, is_old_stop_at_total
 from maxwell.records.judging import NOT_SCORED
 from maxwell.records.model_bill import Bill, ModelBill, last_errors, total, with_last_errors
 from maxwell.records.pick import Pick
-from maxwell.records.preload_bill import PRELOAD_HINT, PreloadBill, add_preload_bills
+from maxwell.records.preload_bill import PreloadBill, add_preload_bills
 from maxwell.records.run_order import Shuffle
 from maxwell.records.states import Role
 from maxwell.records.task_results import CurvePoint, Scores, StepResult, TaskResult
@@ -277,8 +277,6 @@ class BatchCursor(msgspec.Struct):
     def add_warnings(self, exited: Process, template: BatchTemplate) -> None:
         """Records a job's warnings, except for those that the batch already reports."""
         reported = {*template.warnings, *self.warnings}
-        if self.preload_bill is not None:  # Its user knows the option, and may have turned it off.
-            reported.add(PRELOAD_HINT)
         if exited.exit_code:  # It may have failed before its first call, so the batch decides.
             no_calls = no_calls_warning(template.config)
             reported.add(no_calls)

@@ -31,7 +31,6 @@ _NEW_BATCH: Final = {
     "--pick best|cheapest": "Run only what helps to choose a value of --vary.",
     "--escalate NAME=A,B": "Try A as {NAME}, then B on the unsolved tasks.",
     "--tasks-max N": "Run only the first N tasks, as a pilot.",
-    "--preload": "Import a Python agent's libraries only once.",
 }
 _BATCH_RUN: Final = {"--run DIR": "Run directory of `maxwell run --tasks`."}
 _NEXT_RUN: Final = {

@@ -388,6 +388,8 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     saved_work: SavedWork | None = None
     preload: bool = False
     """Whether its batch has that option, which the `work` of a single job cannot hold."""
+    preloads_tested: bool = False
+    """See `ProcessConfig.preloads_tested`."""
     task_variables: tuple[str, ...] = ()
     """See `ProcessConfig.task_variables`."""
 

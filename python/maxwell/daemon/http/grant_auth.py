@@ -198,11 +198,11 @@ def check_submission(body: Submission) -> None:
         )
     if process.get("soft_limit"):
         raise grant_error()
-    forbidden = sorted(process.keys() - _GRANTABLE_KEYS)
+    forbidden = sorted(process.keys() - _GRANTABLE_KEYS - {"preload"})
     if "gpus" in process:
         forbidden = ["gpus"]
         hint = "a grant's jobs cannot use GPUs; ask the node's owner to submit it"
-    elif "preload" in process:
+    elif process.get("preload"):
         forbidden = ["preload"]
         hint = "omit --preload, or ask the node's owner to submit the batch"
     elif "command" in process and not requests_vm(process):

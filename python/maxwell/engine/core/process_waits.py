@@ -62,7 +62,7 @@ def waiting_reason(entry: ProcessEntry) -> str | None:
     if entry.waits.for_image and entry.exit_status is None:
         return "waiting for an image"  # Clients print each distinct reason; `why` has the step.
     if entry.waits.for_libraries and entry.seen_ns - entry.registered_ns > _USUAL_IMPORTS_NS:
-        return "waiting for --preload to import the libraries"
+        return "waiting for the batch's shared imports"
     if entry.waits.for_gpus:
         return entry.waits.for_gpus
     if entry.gpu is not None and entry.gpu.is_throttled:

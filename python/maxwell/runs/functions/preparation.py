@@ -89,8 +89,6 @@ def prepare(
         if is_confined:  # The new run then counts as hidden from its jobs.
             hidden_files = terms.get("judge_only_files") or ()
             terms["judge_only_files"] = [*hidden_files, str(store_directory() / package.sha256)]
-    if terms.get("preload") is None:
-        terms["preload"] = not is_confined
     return PreparedJob(command, terms, packages, columns)
 
 

@@ -82,9 +82,6 @@ class RunFunctions:
         job = self._node.ask(requests.retry_submission(status.name, resume=True)).process or {}
         package, judge_terms = prepare_judge(judge, terms, job, self._columns(status.batch))
         self._add(package)
-        is_default = terms.get("preload") is None and not functions_of(job)
-        if is_default and not is_enabled(job, "confine"):
-            return {**terms, **judge_terms, "preload": True}
         return {**terms, **judge_terms}
 
     def attach(self, work: Submission) -> Submission:

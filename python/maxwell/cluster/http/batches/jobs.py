@@ -92,7 +92,7 @@ class PortableBatch:
                 code="MX1006",
             )
         row = encryption.encrypt_row(replace(self.template, work=work, encrypted_env=""))
-        if process.get("preload"):
+        if process.get("preload", True):
             row = replace(row, task_variables=tasks.task_variables(env))
         if escalate:  # It repeats what a node has interrupted, preferably elsewhere.
             nodes = tuple(one.node for one in result.history[-1:] if one.verdict == "interrupted")
@@ -161,8 +161,9 @@ class BatchJob:
     def row(self, template: JobRow, share: str, clock: Clock) -> JobRow:
         """Returns the job's first row, without the settings of the whole batch."""
         spec = msgspec.json.decode(template.work, type=api.Submission)
-        process = {k: v for k, v in (spec.process or {}).items() if k not in _BATCH_KEYS}
-        if total := (spec.process or {}).get("total_spend_max"):
+        settings = spec.process or {}
+        process = {k: v for k, v in settings.items() if k not in _BATCH_KEYS}
+        if total := settings.get("total_spend_max"):
             process.setdefault("spend_max", total)
         env = cast("dict[str, object]", process.get("env", {}))
         process["env"] = env | {INDEX_VARIABLE: str(self.index)}
@@ -172,7 +173,8 @@ class BatchJob:
             id=self.id,
             batch=self.batch.state.name,
             is_task=self.batch.tasks is not None,
-            preload=bool((spec.process or {}).get("preload")),
+            preload=bool(settings.get("preload")),
+            preloads_tested="preload" not in settings and settings.get("count") != 1,
             has_follow_ups=self.batch.state.has_follow_ups,
             grants=(share,),
             avoided=self.batch.state.avoided_nodes,

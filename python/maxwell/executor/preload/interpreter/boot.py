@@ -13,8 +13,9 @@ VERSION_MAX = (3, 15)
 """The newest that is tested. Preloading relies on the internals of `importlib`."""
 
 if __name__ == "__main__":
-    if not VERSION_MIN <= sys.version_info[:2] <= VERSION_MAX:
-        refusal = b'["refused", "it needs Python %d.%d to %d.%d"]' % (VERSION_MIN + VERSION_MAX)
+    is_tested = VERSION_MIN <= sys.version_info[:2] <= VERSION_MAX
+    if not (is_tested and sys.implementation.name == "cpython"):
+        refusal = b'["refused", "it needs CPython %d.%d to %d.%d"]' % (VERSION_MIN + VERSION_MAX)
         os.write(int(sys.argv[1]), refusal)
         sys.exit(1)
     startup_modules = frozenset(sys.modules)

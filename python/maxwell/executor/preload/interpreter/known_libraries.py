@@ -12,6 +12,21 @@ if TYPE_CHECKING:
 
 Action = Literal["arguments", "directory", "files", "network", "process", "random", "variables"]
 
+TESTED: Final = frozenset(
+    {
+        # `tests/frameworks/test_preload.py` compares their forks with ordinary starts.
+        *("anthropic", "inspect_ai", "langchain_openai", "litellm", "minisweagent", "openai"),
+        "pydantic_ai",
+        # Those load these on first use, or a program does before it imports one of them.
+        *("anyio", "certifi", "h11", "httpcore", "httpcore2", "httpx", "httpx2", "langchain_core"),
+        *("pydantic", "sniffio", "truststore"),
+    }
+)
+"""The packages that are shared by default, with the standard library and all that they import."""
+
+PATCHING_MODULES: Final = ("eventlet", "gevent.monkey")
+"""Modules that patch the standard library before it is imported, so that nothing can be shared."""
+
 HARMLESS: Final[dict[Action, tuple[str, ...]]] = {
     # LiteLLM checks whether its own console script is running. `inspect` searches all modules.
     "arguments": ("inspect", "litellm.litellm_core_utils.get_model_cost_map", "warnings"),
@@ -39,7 +54,7 @@ HARMLESS: Final[dict[Action, tuple[str, ...]]] = {
 }
 """For each action that keeps an import from being shared, the modules that may take it anyway."""
 
-HARMLESS_FINDERS: Final = ("_pytest",)
+HARMLESS_FINDERS: Final = ("_pytest", "importlib_metadata", "six")
 """Packages whose import hooks have no effect on other libraries' behaviour."""
 
 SHORT_THREADS: Final = ("litellm-model-cost-map-refresh",)

@@ -13,10 +13,14 @@ from importlib.machinery import PathFinder
 from typing import TYPE_CHECKING, Final
 
 from .import_hook import MACHINERY_FILE, calling_frames, intercept_imports
+from .known_libraries import PATCHING_MODULES, TESTED
 from .libraries import attributes_of, file_of, is_library_path, is_users, package_of
 from .messages import Import
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from .messages import Settings
     from .shared_imports import SharedImports
     from .snapshot import ModuleSnapshot
 
@@ -26,10 +30,13 @@ _REPORT_TIMEOUT_S: Final = 5.0
 class TaskImports:
     """The import hook of a task."""
 
-    def __init__(self, shared: SharedImports, snapshot: ModuleSnapshot, report_path: str) -> None:
+    def __init__(self, shared: SharedImports, snapshot: ModuleSnapshot, settings: Settings) -> None:
         self._shared = shared
         self._snapshot = snapshot
-        self._report_path = report_path
+        self._settings = settings
+        self._is_first = not shared.tried
+        self._tested = {*TESTED, *sys.stdlib_module_names}
+        """The packages that are shared by default, and those that this task has seen them load."""
         self._first_variables: dict[bytes, bytes] = {}
         self._replaced: set[str] = set()
         self._modified: set[str] = set()
@@ -45,7 +52,7 @@ class TaskImports:
         """Sends the engine a message. A lost one costs only time."""
         with suppress(OSError), closing(socket(AF_UNIX, SOCK_DGRAM)) as sender:
             sender.settimeout(_REPORT_TIMEOUT_S)
-            sender.connect(self._report_path)
+            sender.connect(self._settings.report_path)
             sender.send(json.dumps(message).encode())
 
     def _around(self, name: str) -> AbstractContextManager[object]:
@@ -59,6 +66,9 @@ class TaskImports:
             if "." not in name:
                 outer.packages.insert(0, name)
             return nullcontext()
+        if not self._may_share(name):
+            # The other jobs wait for the first, which may import a tested library next.
+            return _Unshared(self.report) if self._is_first and "." not in name else nullcontext()
         # An import may start a thread that imports more of the same package.
         begun = [package_of(other.name) for other in self._unfinished.copy().values()]
         if name in self._shared.tried or package_of(name) in begun or not _is_library(name):
@@ -76,6 +86,11 @@ class TaskImports:
         )
         return self
 
+    def _may_share(self, name: str) -> bool:
+        package = package_of(name)
+        is_tested = package in self._tested or package in self._shared.by_module
+        return is_tested or self._settings.shares_untested or name in PATCHING_MODULES
+
     def __enter__(self) -> None:
         pass
 
@@ -83,9 +98,10 @@ class TaskImports:
         begun = self._unfinished.pop(get_ident())
         self._shared.tried.add(begun.name)
         if error_type is not None and not issubclass(error_type, ImportError):
-            self.report("failed")
+            self.report("unshared")
             return
         packages = [name for name in begun.packages if file_of(sys.modules.get(name))]
+        self._tested.update(packages)
         finished = begun._replace(
             has_failed=error_type is not None,
             packages=packages,
@@ -108,6 +124,19 @@ class TaskImports:
     def _changed_variables(self) -> list[str]:
         changes = self._first_variables.items() ^ dict(os.environb).items()
         return sorted({os.fsdecode(name) for name, _ in changes})
+
+
+class _Unshared:
+    """Reports the beginning and end of an import that each task runs itself."""
+
+    def __init__(self, report: Callable[[str], None]) -> None:
+        self._report = report
+
+    def __enter__(self) -> None:
+        self._report("importing")
+
+    def __exit__(self, *_: object) -> None:
+        self._report("unshared")
 
 
 def _is_public(attribute: str) -> bool:

@@ -13,7 +13,7 @@ A task sends datagrams to `Settings.report_path`:
 
     ["importing"]                    it has begun to import a library that is not shared
     ["imported", Import]
-    ["failed"]                       that import has raised an error other than `ImportError`
+    ["unshared"]                     that import has ended, but has failed or is not to be shared
     ["differs", reason]              it could not use a shared library
     ["ordinary", reason]             it executes its command instead
 """
@@ -37,6 +37,8 @@ class Settings(NamedTuple):
     """The number of CPUs that a task sees, from which libraries size their thread pools."""
     left_out: list[str]
     """The modules that an earlier shared process has refused."""
+    shares_untested: bool
+    """Whether it shares every library that passes the checks, instead of only the `TESTED`."""
 
 
 class Import(NamedTuple):

@@ -101,7 +101,7 @@ class Server:
                 return task
 
     def task_imports(self) -> TaskImports:
-        return TaskImports(self._shared, self.snapshot, self._settings.report_path)
+        return TaskImports(self._shared, self.snapshot, self._settings)
 
     def _startup_obstacle(self) -> str:
         """Returns why the interpreter's own start, which was not recorded, cannot be shared."""

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from maxwell.engine.drivers.process.preload.shared_process import SharedProcess, decode_message
+from maxwell.executor.preload.interpreter.known_libraries import PATCHING_MODULES
 from maxwell.executor.preload.interpreter.messages import PACKET_BYTES_MAX, Import, Settings
 from maxwell.units import NS_PER_S
 
@@ -41,7 +42,6 @@ IMPORTS_MAX: Final = 4_096
 PROCESSES_MAX: Final = 5
 """How many shared processes may be lost in a row, before one has forked as many jobs."""
 _REPORTS_PER_POLL: Final = 64
-_PATCHING_MODULES: Final = ("eventlet", "gevent.monkey")
 
 
 class Owner(NamedTuple):
@@ -171,7 +171,7 @@ class Preloader:
         match report:
             case ["importing"]:
                 self._extend_learning(IMPORT_NS_MAX)
-            case ["failed"]:
+            case ["unshared"]:
                 self._extend_learning(QUIET_NS)
             case ["imported", fields]:
                 self._extend_learning(QUIET_NS)
@@ -186,7 +186,7 @@ class Preloader:
                 pass
 
     def _learn(self, found: Import) -> None:
-        if found.name in _PATCHING_MODULES:
+        if found.name in PATCHING_MODULES:
             self._turn_off(f"{found.name} patches the standard library")
         elif found.name not in self._imports and len(self._imports) < IMPORTS_MAX:
             self._imports[found.name] = found
@@ -245,6 +245,7 @@ class Preloader:
             has_task_directory=bool(self._profile.directory),
             cores=self._profile.cores,
             left_out=sorted(self._left_out),
+            shares_untested=self._profile.shares_untested,
         )
 
     def _leave_out(self, reason: str, modules: object) -> None:

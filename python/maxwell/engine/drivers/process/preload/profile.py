@@ -34,6 +34,7 @@ class Profile(NamedTuple):
     """Empty if each task has its own."""
     umask: int | None
     cores: int
+    shares_untested: bool
 
 
 def profile_of(entry: ProcessEntry, command: PythonCommand, cwd: str, cores: int) -> Profile | str:
@@ -61,6 +62,7 @@ def profile_of(entry: ProcessEntry, command: PythonCommand, cwd: str, cores: int
         directory="" if has_own_directory else cwd,
         umask=config.umask,
         cores=cores,
+        shares_untested=config.preload,
     )
 
 

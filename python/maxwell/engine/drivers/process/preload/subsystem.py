@@ -17,6 +17,7 @@ from maxwell.engine.drivers.process.preload.preloader import (
 )
 from maxwell.engine.drivers.process.preload.profile import Profile, profile_of
 from maxwell.executor.preload.command import NOT_PYTHON, PythonCommand, python_command
+from maxwell.executor.preload.import_scan import import_weight
 from maxwell.records.function_command import function_of
 from maxwell.units import NS_PER_S, PPM
 
@@ -36,6 +37,8 @@ WARNINGS_MAX: Final = 4
 """Leaves room for other warnings among the ten that a batch reports."""
 IDLE_NS_MAX: Final = 10 * NS_PER_S
 """How long shared processes wait for a job. A node is not told when another node's batch ends."""
+LIGHT_STARTS_MAX: Final = 32
+"""The ordinary starts with light imports that cost about twice as much as a shared process."""
 _WARNING_LENGTH_MAX: Final = 400
 
 
@@ -48,13 +51,24 @@ class _Batch:
         self.pids: Final[set[int]] = set()
         """Its processes that have not exited."""
         self.last_exit_ns = 0
+        self.light_starts = 0
+        self.explains = False
+        """Whether its user has asked for `--preload`, and is told what could not be shared."""
         self._warnings: list[str] = []
         self._reported = 0
 
     def warn(self, text: str) -> None:
         text = "".join(filter(str.isprintable, text[:_WARNING_LENGTH_MAX]))
-        if text not in self._warnings and len(self._warnings) < WARNINGS_MAX:
+        if self.explains and text not in self._warnings and len(self._warnings) < WARNINGS_MAX:
             self._warnings.append(text)
+
+    def would_gain(self, command: PythonCommand, cwd: str) -> bool:
+        """Returns whether a job should be forked by default, and counts it if it might."""
+        weight = import_weight(command, cwd)
+        if weight == "light":
+            self.light_starts += 1
+            return self.light_starts > LIGHT_STARTS_MAX
+        return weight == "heavy"
 
     def take_warnings(self) -> list[str]:
         new = self._warnings[self._reported :]
@@ -63,7 +77,7 @@ class _Batch:
 
 
 class PreloadSubsystem(Subsystem):
-    """Starts the jobs that have `preload` for the process driver, which must be polled first.
+    """Starts the jobs that may share imports for the process driver, which must be polled first.
 
     Args:
         engine: the engine.
@@ -99,6 +113,7 @@ class PreloadSubsystem(Subsystem):
             self._batches[name] = _Batch(SharedBill(self._engine))
         batch = self._batches[name]
         batch.pids.add(entry.pid)
+        batch.explains = entry.config.preload
 
         def start_ordinarily(reason: str) -> None:
             is_judge = entry.job.judged_exit is not None
@@ -106,9 +121,15 @@ class PreloadSubsystem(Subsystem):
                 batch.warn(ordinary_start_warning(reason, is_judge=is_judge))
             start(launch)
 
+        if entry.config.confine:
+            start(launch)
+            return
         command = python_command(launch.argv, launch.environ, cwd)
         if isinstance(command, str):
             start_ordinarily(command)
+            return
+        if not (entry.config.preload or batch.would_gain(command, cwd)):
+            start(launch)
             return
         preloader = self._preloader(batch, entry, command, cwd)
         if isinstance(preloader, str):
