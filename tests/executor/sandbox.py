@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from maxwell.errors import ConfigError
-from maxwell.executor.confine.probe import SandboxProbe
+from maxwell.executor.confine.probe import checked_bubblewrap
 from support.program import HANG_S
 
 
@@ -20,8 +20,7 @@ from support.program import HANG_S
 def sandbox_error() -> ConfigError | None:
     """Returns the error if this system cannot create sandboxes, otherwise None."""
     try:
-        with SandboxProbe() as probe:
-            probe.check()
+        checked_bubblewrap()
     except ConfigError as error:
         return error
     return None

@@ -368,14 +368,13 @@ def check_kernel_scheduler(paths: HostPaths) -> Check:
 def check_confine() -> Check:
     """Checks sandbox support by starting an empty sandbox."""
     from maxwell.errors import ConfigError
-    from maxwell.executor.confine.probe import SandboxProbe
+    from maxwell.executor.confine.probe import checked_bubblewrap
 
     try:
-        with SandboxProbe() as attempt:
-            attempt.check()
+        path = checked_bubblewrap()[0]
     except ConfigError as error:
         return Check(name="--confine", status="note", detail=error.message, hint=error.hint)
-    detail = f"bubblewrap at {attempt.bubblewrap[0]} can create namespaces for this user"
+    detail = f"bubblewrap at {path} can create namespaces for this user"
     return Check(name="--confine", status="ok", detail=detail)
 
 

@@ -28,6 +28,7 @@ from maxwell.executor.confine.mounts import is_system_path
 from maxwell.gateway.engine.bypass.bypass_detection import read_regular_file
 from maxwell.records.directory_use import ATTEMPTS_DIR
 from maxwell.records.run_directory import BATCH_FILE, NODE_DIR, SAVED_DIR
+from maxwell.util.path_text import as_path, parents_of, real_path
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -91,10 +92,14 @@ def tracking_repositories(paths: Iterable[str | Path]) -> set[Path]:
     found: set[Path] = set()
     for path in map(real, paths):
         # The nearest repository may be one that a job has created.
-        for root in (one for one in path.parents if os.path.lexists(one / ".git")):
+        for root in map(as_path, filter(has_git_entry, parents_of(str(path)))):
             if (repository := find_repository(root)) and _tracks(repository, root, path):
                 found.add(repository)
     return found
+
+
+def has_git_entry(directory: str) -> bool:
+    return os.access(f"{directory}/.git", os.F_OK, follow_symlinks=False)
 
 
 def _tracks(repository: Path, root: Path, path: Path) -> bool:
@@ -178,4 +183,4 @@ def _is_run(directory: Path) -> bool:
 
 
 def real(path: str | Path) -> Path:
-    return Path(os.path.realpath(path))
+    return as_path(real_path(path))

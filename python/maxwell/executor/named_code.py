@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.config.inline_code import PYTHON, is_interpreter, is_shell
-from maxwell.executor.confine.interpreter import find_program
+from maxwell.executor.confine.interpreter import program_path
 from maxwell.executor.javascript_modules import JAVASCRIPT_SUFFIXES, imported_files
 from maxwell.executor.python_modules import (
     ModuleSearch,
@@ -29,6 +29,7 @@ from maxwell.executor.python_modules import (
     read_text,
 )
 from maxwell.executor.shell_commands import simple_commands
+from maxwell.util.path_text import as_path
 
 if TYPE_CHECKING:
     from collections.abc import Hashable, Iterable, Mapping, Sequence
@@ -37,6 +38,8 @@ FILES_MAX: Final = 2_000
 """The search ends here, so that checking the files before each job takes a few milliseconds."""
 _TEST_DIRECTORIES_MAX: Final = 200
 """An argument of `pytest` may be any directory, such as the root."""
+_HEAD_BYTES: Final = 5
+"""Holds a byte order mark and `#!`."""
 _DEPTH_MAX: Final = 16
 """The limit on commands that start each other."""
 _TAKES_PROGRAM_FILE: Final = re.compile(r"[gm]?awk|sed|jq")
@@ -67,7 +70,7 @@ class _Place(NamedTuple):
     depth: int = 0
 
     def path(self, word: str) -> Path:
-        return Path(os.path.normpath(self.folder / word))
+        return as_path(os.path.normpath(os.path.join(self.folder, word)))
 
 
 def named_code(words: Sequence[str], folder: Path, env: Mapping[str, str]) -> list[Path]:
@@ -92,7 +95,7 @@ class _Search:
 
     def _add(self, path: Path) -> bool:
         """Returns whether the path is one more file of the user."""
-        path = Path(os.path.normpath(path))
+        path = as_path(os.path.normpath(path))
         if path in self.files or path in self._written or len(self.files) >= FILES_MAX:
             return False
         if is_library(path) or str(path).startswith(("/dev/std", "/dev/fd/", "/proc/")):
@@ -132,10 +135,10 @@ class _Search:
             return
         if (path := _which(word, place)) is None:
             return
-        text = read_text(path)
-        shebang = text[2:].partition("\n")[0] if text.startswith("#!") else ""
+        text = read_text(path) if read_text(path, _HEAD_BYTES).startswith("#!") else ""
+        shebang = text[2:].partition("\n")[0]
         interpreter, _ = _unwrapped(shebang.split(), {})
-        if not _is_installed(path) and (interpreter or "/" in word):
+        if (interpreter or "/" in word) and not _is_installed(path):
             if interpreter:
                 self.command([*interpreter, str(path)], place)
             self._add(path)
@@ -300,8 +303,8 @@ def _activated(place: _Place, venv: Path) -> _Place:
 
 def _which(word: str, place: _Place) -> Path | None:
     with suppress(OSError, ValueError):
-        if program := find_program(word, place.env, place.folder):
-            return Path(os.path.normpath(program.path))
+        if program := program_path(word, place.env, place.folder):
+            return as_path(os.path.normpath(program))
     return None
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import re
 import stat
+import time
 from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
@@ -19,6 +20,7 @@ _T = TypeVar("_T")
 SETTLED_NS: Final = 1_000_000_000
 """The resolution of the coarsest timestamps, within which a second change would not show."""
 _FILES_CACHED: Final = 4_096
+_SITES_CACHED: Final = 32
 _TEXT_BYTES_MAX: Final = 1 << 20
 _LIBRARY_DIRECTORIES: Final = frozenset({"site-packages", "dist-packages", "node_modules"})
 _NOT_CODE: Final = re.compile(
@@ -38,12 +40,12 @@ _MAPPED: Final = re.compile(r"""['"]([\w.]+)['"]: ['"](/[^'"]+)['"]""")
 """An entry of the finder that setuptools writes for an editable install."""
 
 
-def read_text(path: Path) -> str:
+def read_text(path: Path, bytes_max: int = _TEXT_BYTES_MAX) -> str:
     """Returns the start of a regular file, or else nothing. A job may have left a FIFO there."""
     try:
         with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY), "rb") as file:
             is_regular = stat.S_ISREG(os.fstat(file.fileno()).st_mode)
-            data = file.read(_TEXT_BYTES_MAX) if is_regular else b""
+            data = file.read(bytes_max) if is_regular else b""
     except (OSError, ValueError):
         return ""
     return data.decode("utf-8-sig", errors="replace")
@@ -134,11 +136,9 @@ class ModuleSearch:
         self._below: dict[tuple[str, tuple[Path, ...]], tuple[Path, ...]] = {}
         self._mapped: dict[str, Path] = {}
         for site in _site_directories(prefix, env):
-            for file in sorted(site.glob("*.pth")):
-                lines = (line.strip() for line in read_text(file).splitlines())
-                self._roots += (site / line for line in lines if line.startswith(("/", ".")))
-            for file in site.glob("__editable__*finder.py"):
-                self._mapped |= {k: Path(v) for k, v in _MAPPED.findall(read_text(file))}
+            added = _site_additions(site)
+            self._roots += added.roots
+            self._mapped |= added.mapped
 
     def state(self) -> Hashable:
         """Returns a value that is equal for searches that will find the same in the same files."""
@@ -189,6 +189,31 @@ class ModuleSearch:
                 yield from [file] if file else ()
             if not (directories := self._below[step]):
                 return
+
+
+class _SiteAdditions(NamedTuple):
+    """The directories and packages that editable installs add to an interpreter's search."""
+
+    roots: list[Path]
+    mapped: dict[str, Path]
+    snapshot: Snapshot
+
+
+_sites: Final[dict[Path, _SiteAdditions]] = {}
+
+
+def _site_additions(site: Path) -> _SiteAdditions:
+    if (known := _sites.get(site)) and known.snapshot.is_current():
+        return known
+    started_ns = time.time_ns()
+    lists, finders = sorted(site.glob("*.pth")), [*site.glob("__editable__*finder.py")]
+    lines = (line.strip() for file in lists for line in read_text(file).splitlines())
+    roots = [site / line for line in lines if line.startswith(("/", "."))]
+    mapped = {k: Path(v) for file in finders for k, v in _MAPPED.findall(read_text(file))}
+    if len(_sites) >= _SITES_CACHED:
+        _sites.clear()
+    _sites[site] = _SiteAdditions(roots, mapped, Snapshot([site, *lists, *finders], started_ns))
+    return _sites[site]
 
 
 def _look_up(name: str, directories: tuple[Path, ...]) -> tuple[Path | None, tuple[Path, ...]]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 from contextlib import suppress
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
@@ -23,12 +24,17 @@ class SimpleCommand(NamedTuple):
     """Those of the outputs that keep their contents."""
 
 
-def simple_commands(script: str) -> Iterator[SimpleCommand]:
-    """Yields the commands of a script, up to any quoting that it cannot follow.
+@lru_cache(maxsize=32)
+def simple_commands(script: str) -> tuple[SimpleCommand, ...]:
+    """Returns the commands of a script, up to any quoting that it cannot follow.
 
     >>> [*simple_commands("sort < a 2>&1 > 'b c'")]
     [SimpleCommand(words=['sort', '2'], inputs=['a'], outputs=['b c'], appended=[])]
     """
+    return tuple(_parse(script))
+
+
+def _parse(script: str) -> Iterator[SimpleCommand]:
     script = re.sub(r"(?m)^[ \t]*+#.*|[ \t]#[^\"\n]*+$|\\\n", " ", script).replace("`", ";")
     lexer = shlex.shlex(f"{script}\n", posix=True, punctuation_chars=_OPERATORS)
     lexer.whitespace, lexer.whitespace_split, lexer.commenters = " \t\r", True, ""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -51,6 +52,7 @@ def make_cache(directory: Path) -> None:
         ) from error
 
 
+@cache
 def _checkout() -> Path | None:
     """Returns the root of the source checkout, or None if Maxwell is an installed package."""
     directory = Path(__file__).resolve().parents[3]

@@ -23,7 +23,7 @@ from maxwell.executor.confine.guest_access import LAUNCHER, expose_guest_api
 from maxwell.executor.confine.init import AGENT
 from maxwell.executor.confine.interpreter import find_program, passwd_home, resolve_symlinks
 from maxwell.executor.confine.mounts import HOME, MountPlan, unsafe_directory_reason
-from maxwell.executor.confine.probe import SandboxProbe
+from maxwell.executor.confine.probe import recent_bubblewrap
 from maxwell.executor.confine.project_view import (
     ProjectView,
     show_project,
@@ -47,6 +47,7 @@ from maxwell.gateway.engine.bypass.bypass_detection import (
     retained_keys,
 )
 from maxwell.util.cache_dir import cache_dir
+from maxwell.util.path_text import as_path, real_path
 from maxwell.util.price_directory import price_directory
 
 if TYPE_CHECKING:
@@ -123,50 +124,49 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         gateway = (
             {} if gateway_address is None else gateway_variables(environ) | retained_keys(environ)
         )
-        with SandboxProbe() as probe:
-            view = self.view or ProjectView(directory)
-            mounts = MountPlan(directory, environ, dirs, view.cwd)
-            show_project(mounts, view, environ)
-            init_python = find_program(_base_python(), environ, directory)
-            assert init_python is not None, "BUG: Python interpreter not found; please report"
-            is_guest_cli = bool(sockets) and tuple(argv[:2]) == ("maxwell", "guest")
-            program = init_python if is_guest_cli else find_program(argv[0], environ, directory)
-            if program is None:
-                raise ModuleError(f"command not found: {argv[0]}", code="MX1105")
-            python = find_program("python3", environ, view.home)
-            tools = list(view_programs(view, environ))
-            for found in filter(None, (init_python, python, program, *tools)):
-                _expose_installation(mounts, found)
-            for tool in tools:
-                _expose_tool(mounts, tool.path)
-            defaults = {"HOME": str(HOME)}
-            if view.has_repository:
-                defaults |= expose_repository(mounts, environ)
-            if "/" not in argv[0]:
-                _expose_tool(mounts, program.path)
-            if program.path.name in {"uv", "uvx"} or uses_uv(view):
-                defaults |= _expose_uv(mounts, environ)
-            if uses_uv(view):
-                defaults |= show_uv_project(mounts, view.home, environ)
-            hidden = {*map(Path, self.hidden), *view.hidden, *batch_runs(mounts.directories)}
-            _hide_judge_files(mounts, sorted(hidden))
-            for path in (sys.prefix, *self.kept):
-                mounts.protect(directory / path)
-            _protect_own_data(mounts)
-            if not mounts.is_visible(mounts.follow(program.path)):
-                raise ConfigError(
-                    f"program is outside the sandbox: {program.path}",
-                    code="MX1060",
-                    hint="move the program into the working directory, or mount its directory "
-                    "with --dir DIR:ro",
-                )
-            mounts.mount(Path(__file__).with_name("init.py"), _INIT_SCRIPT)
-            if gateway_address is not None:
-                mounts.mount(gateway_address.socket, _SOCKET)
-            _support_exec(mounts, listeners)
-            expose_gpus(mounts, gpu_minors)
-            mask_env_files(mounts, self.env_files, gateway)
-            probe.check()
+        bubblewrap = recent_bubblewrap()
+        view = self.view or ProjectView(directory)
+        mounts = MountPlan(directory, environ, dirs, view.cwd)
+        show_project(mounts, view, environ)
+        init_python = find_program(_base_python(), environ, directory)
+        assert init_python is not None, "BUG: Python interpreter not found; please report"
+        is_guest_cli = bool(sockets) and tuple(argv[:2]) == ("maxwell", "guest")
+        program = init_python if is_guest_cli else find_program(argv[0], environ, directory)
+        if program is None:
+            raise ModuleError(f"command not found: {argv[0]}", code="MX1105")
+        python = find_program("python3", environ, view.home)
+        tools = list(view_programs(view, environ))
+        for found in filter(None, (init_python, python, program, *tools)):
+            _expose_installation(mounts, found)
+        for tool in tools:
+            _expose_tool(mounts, tool.path)
+        defaults = {"HOME": str(HOME)}
+        if view.has_repository:
+            defaults |= expose_repository(mounts, environ)
+        if "/" not in argv[0]:
+            _expose_tool(mounts, program.path)
+        if program.path.name in {"uv", "uvx"} or uses_uv(view):
+            defaults |= _expose_uv(mounts, environ)
+        if uses_uv(view):
+            defaults |= show_uv_project(mounts, view.home, environ)
+        hidden = {*map(Path, self.hidden), *view.hidden, *batch_runs(mounts.directories)}
+        _hide_judge_files(mounts, sorted(hidden))
+        for path in (sys.prefix, *self.kept):
+            mounts.protect(directory / path)
+        _protect_own_data(mounts)
+        if not mounts.is_visible(mounts.follow(program.path)):
+            raise ConfigError(
+                f"program is outside the sandbox: {program.path}",
+                code="MX1060",
+                hint="move the program into the working directory, or mount its directory "
+                "with --dir DIR:ro",
+            )
+        mounts.mount(Path(__file__).with_name("init.py"), _INIT_SCRIPT)
+        if gateway_address is not None:
+            mounts.mount(gateway_address.socket, _SOCKET)
+        _support_exec(mounts, listeners)
+        expose_gpus(mounts, gpu_minors)
+        mask_env_files(mounts, self.env_files, gateway)
         seccomp_args = ("--seccomp", str(SECCOMP_FD)) if seccomp_filter() else ()
         gateway_port = gateway_address.port if gateway_address else 0
         proxy_ports, proxy = network.proxy_settings(gateway_port) if network else ((), None)
@@ -176,8 +176,8 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         if sockets:
             variables |= expose_guest_api(mounts, sockets, init_python.path, variables)
         command = (
-            CONFINED, *probe.bubblewrap, *seccomp_args,
-            *mounts.arguments(supports_size=probe.supports_size), "--",
+            CONFINED, *bubblewrap.command, *seccomp_args,
+            *mounts.arguments(supports_size=bubblewrap.supports_size), "--",
             str(init_python.path), "-I", "-S", str(_INIT_SCRIPT),
             str(gateway_port), str(_SOCKET), ",".join(map(str, proxy_ports)),
             str(LAUNCHER if is_guest_cli else program.path), *argv[1:],
@@ -239,7 +239,7 @@ def _support_exec(mounts: MountPlan, listeners: ListenerSpec) -> None:
 def _protect_own_data(mounts: MountPlan) -> None:
     """Makes Maxwell's price list read-only, and its cache of compiled code and calibrations."""
     for directory in (cache_dir(os.environ), price_directory()):
-        real = Path(os.path.realpath(directory))
+        real = as_path(real_path(directory))
         if mounts.is_writable(real):
             with suppress(OSError):  # Create it first, so that the command cannot.
                 real.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -24,9 +24,10 @@ from maxwell.gateway.engine.bypass.bypass_detection import (
     read_regular_file,
 )
 from maxwell.gateway.shared.providers import SERVERS_VARIABLE, server_variables
+from maxwell.util.path_text import parents_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from maxwell.config.env_file import Assignment
 
@@ -214,9 +215,9 @@ def _alias_key(name: str) -> tuple[str, bool]:
 
 def _find_env_files(cwd: Path) -> Iterator[Path]:
     """Yields `.env` and settings files in and around a directory, nearest first."""
-    for directory in (cwd, *cwd.parents):
+    for directory in (str(cwd), *parents_of(str(cwd))):
         yield from _common_env_files(directory)
-    yield from map(Path, filter(os.path.exists, (f"{cwd}{end}" for end in _SETTINGS)))
+    yield from _existing(f"{cwd}{end}" for end in _SETTINGS)
     remaining = ENTRIES_MAX
     queue = [str(cwd)]
     for directory in islice(queue, DIRECTORIES_MAX):  # grows as subdirectories are found
@@ -229,8 +230,12 @@ def _find_env_files(cwd: Path) -> Iterator[Path]:
                 elif ENV_FILE_NAME.fullmatch(entry.name) or entry.path.endswith(_SETTINGS_SUFFIXES):
                     yield Path(entry.path)
             if next(entries, None) is not None:
-                yield from _common_env_files(Path(directory))
+                yield from _common_env_files(directory)
 
 
-def _common_env_files(directory: Path) -> Iterator[Path]:
-    return filter(os.path.exists, (directory / name for name in COMMON_ENV_FILES))
+def _common_env_files(directory: str) -> Iterator[Path]:
+    return _existing(f"{directory.rstrip('/')}/{name}" for name in COMMON_ENV_FILES)
+
+
+def _existing(paths: Iterable[str]) -> Iterator[Path]:
+    return (Path(path) for path in paths if os.access(path, os.F_OK))

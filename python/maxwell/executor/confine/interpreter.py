@@ -14,11 +14,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from maxwell.util.path_text import as_path, resolve_links
+
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-_SYMLINKS_MAX: Final = 40
-"""The kernel's limit on symlinks in one path lookup."""
 _SCRIPTS_MAX: Final = 4
 """The kernel's limit on nested shebang interpreters."""
 _FIRST_LINE_BYTES: Final = 256
@@ -43,51 +43,36 @@ def find_program(name: str, environ: Mapping[str, str], cwd: Path) -> Program | 
 
     A name containing a slash is relative to `cwd`. Other names are looked up in PATH.
     """
-    path = _which(name, environ, cwd)
+    path = program_path(name, environ, cwd)
     if path is None:
         return None
-    needs: dict[Path, None] = {}
+    needs: dict[str, None] = {}
     current: Path | None = path
     for _ in range(1 + _SCRIPTS_MAX):
         if current is not None:
-            needs.update(dict.fromkeys(_installation_paths(current)))
+            needs.update(dict.fromkeys(_installation_paths(str(current))))
             current = _interpreter(current, environ, cwd)
-    return Program(path, tuple(needs))
+    return Program(path, tuple(map(as_path, needs)))
 
 
 def resolve_symlinks(path: Path) -> tuple[Path, dict[Path, str]]:
     """Resolves a path; also returns each traversed symlink and its target."""
-    links: dict[Path, str] = {}
-    current = Path("/")
-    remaining = list(reversed(path.parts[1:]))
-    followed = 0
-    while remaining:
-        part = remaining.pop()
-        if part == "..":
-            current = current.parent
-            continue
-        current /= part
-        if followed < _SYMLINKS_MAX and current.is_symlink():
-            followed += 1
-            links[current] = str(current.readlink())
-            target = Path(links[current])
-            remaining += reversed(target.parts[1:] if target.is_absolute() else target.parts)
-            current = Path("/") if target.is_absolute() else current.parent
-    return current, links
+    real, links = resolve_links(str(path))
+    return as_path(real), {as_path(link): target for link, target in links.items()}
 
 
-def _which(name: str, environ: Mapping[str, str], cwd: Path) -> Path | None:
+def program_path(name: str, environ: Mapping[str, str], cwd: Path) -> Path | None:
     """Finds an executable by name, resolving pyenv shims."""
     if "/" in name:
-        return cwd / name if (cwd / name).exists() else None
-    directories = [str(cwd / directory) for directory in environ.get("PATH", os.defpath).split(":")]
-    found = shutil.which(name, path=":".join(directories))
-    if found is None:
-        return None
-    path = Path(found)
-    if path.parent.name == "shims" and (path.parent.parent / "versions").is_dir():
-        return _resolve_shim(path, environ, cwd)
-    return path
+        path = as_path(os.path.join(cwd, name))
+        return path if path.exists() else None
+    for directory in environ.get("PATH", os.defpath).split(":"):
+        found = os.path.join(cwd, directory, name)
+        if os.access(found, os.X_OK) and not os.path.isdir(found):
+            path = as_path(found)
+            is_shim = path.parts[-2] == "shims" and (path.parent.parent / "versions").is_dir()
+            return _resolve_shim(path, environ, cwd) if is_shim else path
+    return None
 
 
 def _resolve_shim(shim: Path, environ: Mapping[str, str], cwd: Path) -> Path | None:
@@ -147,29 +132,37 @@ def _interpreter(path: Path, environ: Mapping[str, str], cwd: Path) -> Path | No
     if len(words) > 1 and Path(words[0]).name == "env":
         with suppress(ValueError):
             words = [w for w in shlex.split(words[1]) if not w.startswith("-") and "=" not in w]
-    return _which(words[0], environ, cwd) if words else None
+    return program_path(words[0], environ, cwd) if words else None
 
 
-def _installation_paths(path: Path, seen: frozenset[Path] = frozenset()) -> Iterator[Path]:
+def _installation_paths(path: str, seen: frozenset[str] = frozenset()) -> Iterator[str]:
     """Yields the installation paths of an interpreter and of each symlink leading to it."""
-    real, links = resolve_symlinks(path)
+    real, links = resolve_links(path)
     for file in (path, *links, real):
-        prefix = file.parent.parent
-        if file.parent.name != "bin" or prefix in seen:
+        prefix, _, directory = file.rpartition("/")[0].rpartition("/")
+        if directory != "bin" or prefix in seen:
             continue
         seen |= {prefix}
-        settings = prefix / "pyvenv.cfg"
-        versions = [library.parent.name for library in prefix.glob("lib/python3*/os.py")]
-        if (prefix / "conda-meta").is_dir():
-            yield prefix
-        elif settings.is_file() or versions or (prefix / "lib" / "node_modules").is_dir():
-            yield from (prefix / part for part in _PARTS if (prefix / part).exists())
+        settings = f"{prefix}/pyvenv.cfg"
+        is_venv, versions = os.path.isfile(settings), _python_versions(prefix)
+        if os.path.isdir(f"{prefix}/conda-meta"):
+            yield prefix or "/"
+        elif is_venv or versions or os.path.isdir(f"{prefix}/lib/node_modules"):
+            yield from filter(os.path.exists, (f"{prefix}/{part}" for part in _PARTS))
         for version in versions:
-            packages = passwd_home() / ".local" / "lib" / version / "site-packages"
-            if packages.is_dir():
+            if os.path.isdir(packages := f"{passwd_home()}/.local/lib/{version}/site-packages"):
                 yield packages
-        if settings.is_file():
-            yield from _installation_paths(_base_interpreter_dir(settings) / "python3", seen)
+        if is_venv:
+            base = _base_interpreter_dir(as_path(settings))
+            yield from _installation_paths(os.path.join(base, "python3"), seen)
+
+
+def _python_versions(prefix: str) -> list[str]:
+    """Returns the names of an installation's standard libraries, such as `python3.12`."""
+    with suppress(OSError):
+        names = (name for name in os.listdir(f"{prefix}/lib") if name.startswith("python3"))
+        return [name for name in names if os.path.exists(f"{prefix}/lib/{name}/os.py")]
+    return []
 
 
 def _base_interpreter_dir(settings: Path) -> Path:
@@ -178,13 +171,13 @@ def _base_interpreter_dir(settings: Path) -> Path:
         for line in _read_head(settings).decode().splitlines():
             key, _, value = line.partition("=")
             if key.strip() == "home" and value.strip().startswith("/"):
-                return Path(value.strip())
+                return as_path(value.strip())
     return settings.parent
 
 
 def passwd_home() -> Path:
     """Returns the home directory from the password database, ignoring HOME."""
     try:
-        return Path(pwd.getpwuid(os.getuid()).pw_dir)
+        return as_path(pwd.getpwuid(os.getuid()).pw_dir)
     except KeyError:
         return Path("/nonexistent")

@@ -8,17 +8,17 @@ The most specific rule for a path wins.
 from __future__ import annotations
 
 import os
-import stat
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError
-from maxwell.executor.confine.interpreter import passwd_home, resolve_symlinks
+from maxwell.executor.confine.interpreter import passwd_home
+from maxwell.executor.confine.private_paths import SYSTEM_SECRETS, host_sockets
 from maxwell.executor.confine.signal_proxy import FIRST_FILE_FD
+from maxwell.util.path_text import as_path, is_within, parents_of, real_path, resolve_links
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
     from maxwell.config.schema import DirConfig
 
@@ -27,7 +27,7 @@ _SYSTEM: Final = (
     "/libx32", "/nix", "/opt", "/run/current-system", "/sbin", "/sys/devices/system/cpu",
 )  # fmt: skip
 """System programs, libraries and configuration. Other paths may hold private data."""
-_PLACEHOLDER_HOMES: Final = frozenset(map(Path, (*_SYSTEM, "/", "/usr/bin", "/usr/sbin")))
+_PLACEHOLDER_HOMES: Final = frozenset((*_SYSTEM, "/", "/usr/bin", "/usr/sbin"))
 """Placeholder home directories of system accounts, which must not be hidden."""
 _RESERVED: Final = ("/boot", "/dev", "/etc", "/proc", "/run", "/sys")
 """The working directory may not be inside these, except under `_RESERVED_EXCEPTIONS`."""
@@ -37,19 +37,16 @@ _SHARED: Final = (
     *_RESERVED_EXCEPTIONS,
 )  # fmt: skip
 """The working directory may not be one of these or an ancestor of one."""
-_SECRET_SCAN_ROOTS: Final = ("/etc", "/opt", "/usr/local")
-"""Directories scanned for non-world-readable files to hide; packages install none elsewhere."""
-_ENTRIES_MAX: Final = 50_000
-"""The scan limit, about 0.1 s. When running as root, unscanned directories are hidden."""
-_SCRATCH: Final = (Path("/tmp"), Path("/dev/shm"))  # noqa: S108 - confined code gets its own
+_OF_OTHERS: Final = frozenset(
+    path for name in (*_SYSTEM, *_RESERVED, *_SHARED) for path in (name, *parents_of(name))
+)
+_SCRATCH: Final = ("/tmp", "/dev/shm")  # noqa: S108 - confined code gets its own
 HOME: Final = Path("/run/home")
 """The private home directory. It is outside /home, where host paths and symlinks may be mounted."""
 DIRECTORIES_MAX: Final = 32
 """Limit on requested directories, since each is searched for `.env` files."""
 SCRATCH_BYTES: Final = 1 << 30
 """The size limit of each writable tmpfs."""
-_SOCKETS: Final = Path("/proc/net/unix")
-"""Lists the Unix sockets of all users."""
 
 
 class MountPlan:
@@ -77,60 +74,65 @@ class MountPlan:
         shown_as: Path | None = None,
     ) -> None:
         self.cwd = cwd
-        self._shown_as = shown_as or cwd
+        self._shown_as = str(shown_as or cwd)
         self.files: list[bytes] = []
         check_working_directory(cwd, environ)
         check_directories(dirs, cwd, environ)
-        self._requested = {Path(os.path.realpath(entry.host)): entry.read_only for entry in dirs}
-        self.directories = tuple(dict.fromkeys([cwd, *self._requested]))
-        self._links = {Path(e.guest): e.host for e in dirs if Path(e.guest) != e.host}
-        self._rules: dict[Path, tuple[str, ...]] = {}
-        self._read_only = [Path("/dev"), Path("/proc")]
+        self._requested = {real_path(entry.host): entry.read_only for entry in dirs}
+        self.directories = tuple(dict.fromkeys([cwd, *map(as_path, self._requested)]))
+        self._links = {as_path(e.guest): e.host for e in dirs if as_path(e.guest) != e.host}
+        self._rules: dict[str, tuple[str, ...]] = {}
+        self._installations: set[Path] = set()
+        self._read_only = ["/dev", "/proc"]
         for name in _SYSTEM:
-            self.expose(Path(name))
-        self._rules[Path("/proc")] = ("--proc", "/proc")
-        self._rules[Path("/dev")] = ("--dev", "/dev")
-        for scratch in (*_SCRATCH, HOME):
-            self._rules[scratch] = ("--size", str(SCRATCH_BYTES), "--tmpfs", str(scratch))
-        self._rules[Path("/var/tmp")] = ("--symlink", "/tmp", "/var/tmp")  # noqa: S108
-        for secret in (*_secrets(), *_homes(environ)):
+            self.expose(name)
+        self._rules["/proc"] = ("--proc", "/proc")
+        self._rules["/dev"] = ("--dev", "/dev")
+        for scratch in (*_SCRATCH, str(HOME)):
+            self._rules[scratch] = ("--size", str(SCRATCH_BYTES), "--tmpfs", scratch)
+        self._rules["/var/tmp"] = ("--symlink", "/tmp", "/var/tmp")  # noqa: S108
+        for secret in (*SYSTEM_SECRETS.paths(), *_homes(environ)):
             if self.is_visible(secret) and secret not in _PLACEHOLDER_HOMES:
                 self._hide(secret)
-        self._rules[self._shown_as] = ("--bind", str(cwd), str(self._shown_as))
-        own = {} if shown_as else {cwd: False}
+        self._rules[self._shown_as] = ("--bind", str(cwd), self._shown_as)
+        own = {} if shown_as else {str(cwd): False}
         for path, is_read_only in sorted((own | self._requested).items()):
             self._pin(path)
-            self._rules[path] = ("--ro-bind" if is_read_only else "--bind", str(path), str(path))
+            self._rules[path] = ("--ro-bind" if is_read_only else "--bind", path, path)
             if path in self._read_only:
                 self._read_only.remove(path)
         for entry in dirs:
             self.follow(entry.host)
         for path in self.directories:
             # Users can review other output before running it, but git runs hooks automatically.
-            self.protect(path / ".git")
+            self.protect(f"{path}/.git")
 
-    def expose(self, path: Path) -> None:
+    def expose(self, path: str | Path) -> None:
         """Mounts a path read-only, along with the symlinks leading to it.
 
         If the user already mounted this path with `--dir`, its access mode is unchanged.
         """
-        real = self.follow(path)
-        if real in self._requested or not real.exists():
+        real = self._follow(str(path))
+        if real in self._requested or not as_path(real).exists():
             return
         if self.is_writable(real) or not self.is_visible(real):
             self._pin(real)
-            self._rules[real] = ("--ro-bind", str(real), str(real))
+            self._rules[real] = ("--ro-bind", real, real)
 
     def expose_installation(self, path: Path) -> None:
         """Mounts part of an interpreter's installation, such as its `lib` directory."""
-        prefix = Path(os.path.realpath(path.parent))
-        is_conda = os.path.isdir(path / "conda-meta")
+        if path in self._installations:
+            return
+        self._installations.add(path)
+        parent = os.path.dirname(path)
+        prefix = real_path(parent)
+        is_conda = os.path.isdir(f"{path}/conda-meta")
         # An earlier command could have replaced `.venv/lib` with a link to any directory.
-        is_untrusted = path.is_symlink() and self.is_untrusted(prefix)
+        is_untrusted = self.is_untrusted(prefix) and path.is_symlink()
         if is_conda or not (is_untrusted or prefix in self._requested):
             self.expose(path)
         else:
-            self.follow(path.parent)
+            self._follow(parent)
 
     def link_into_home(self, path: Path) -> None:
         """Symlinks a path in the real home directory into the sandbox's home directory.
@@ -143,35 +145,38 @@ class MountPlan:
 
     def follow(self, path: Path) -> Path:
         """Recreates a path's symlinks in the sandbox and returns the resolved path."""
-        real, links = resolve_symlinks(path)
+        return as_path(self._follow(str(path)))
+
+    def _follow(self, path: str) -> str:
+        real, links = resolve_links(path)
         for link, target in links.items():
             if not self.is_visible(link):
-                self._rules[link] = ("--symlink", target, str(link))
+                self._rules[link] = ("--symlink", target, link)
         return real
 
-    def protect(self, path: Path) -> None:
+    def protect(self, path: str | Path) -> None:
         """Makes a path read-only if it is inside a writable directory."""
-        real = Path(os.path.realpath(path))
-        if real != self.cwd and self.is_writable(real):
+        real = real_path(path)
+        if real != str(self.cwd) and self.is_writable(real):
             self.expose(real)
 
     def conceal(self, path: Path) -> None:
         """Hides a private directory if it is inside a mounted one."""
-        if self.is_visible(real := Path(os.path.realpath(path))):
+        if self.is_visible(real := real_path(path)):
             self._pin(real)
             self._hide(real)
 
     def mount(self, source: Path, target: Path) -> None:
         """Mounts a file or directory read-only at a different path."""
-        self._rules[target] = ("--ro-bind", str(source), str(target))
+        self._rules[str(target)] = ("--ro-bind", str(source), str(target))
 
     def mount_device(self, path: Path) -> None:
         """Lets the command open one of the host's devices, if it exists."""
-        self._rules[path] = ("--dev-bind-try", str(path), str(path))
+        self._rules[str(path)] = ("--dev-bind-try", str(path), str(path))
 
     def keep_writable(self, path: Path) -> None:
         """Leaves one of the sandbox's own file systems writable."""
-        self._read_only.remove(path)
+        self._read_only.remove(str(path))
 
     def mount_executable(self, source: Path, target: Path) -> None:
         """Mounts a script read-only, or an executable copy if it lacks execute permission."""
@@ -179,22 +184,22 @@ class MountPlan:
             self.mount(source, target)
         else:
             self.replace(target, source.read_bytes())
-            self._rules[target] = ("--perms", "0555", *self._rules[target])
+            self._rules[str(target)] = ("--perms", "0555", *self._rules[str(target)])
 
     def link(self, path: Path, target: Path) -> None:
         """Creates a symlink in the sandbox."""
-        self._rules[path] = ("--symlink", str(target), str(path))
+        self._rules[str(path)] = ("--symlink", str(target), str(path))
 
     def replace(self, path: Path, content: bytes) -> None:
         """Covers a resolved path in the sandbox with a read-only file holding `content`.
 
         The command cannot rename the file or its parent directories.
         """
-        self._pin(path)
-        self._rules[path] = ("--ro-bind-data", str(FIRST_FILE_FD + len(self.files)), str(path))
+        self._pin(name := str(path))
+        self._rules[name] = ("--ro-bind-data", str(FIRST_FILE_FD + len(self.files)), name)
         self.files.append(content)
 
-    def is_visible(self, path: Path) -> bool:
+    def is_visible(self, path: str | Path) -> bool:
         """Returns whether a resolved path is visible in the sandbox."""
         rule = self._rule(path)
         return rule is not None and rule[0] in {"--bind", "--ro-bind"} and rule[1] == rule[2]
@@ -206,68 +211,68 @@ class MountPlan:
             ConfigError: MX1060 if a requested guest path is already in use.
         """
         if HOME in self._links:
-            del self._rules[HOME]
+            del self._rules[str(HOME)]
         for link, target in self._links.items():
             rule = self._rule(link)
-            if (rule and "--tmpfs" not in rule) or any(p.is_relative_to(link) for p in self._rules):
+            if (rule and "--tmpfs" not in rule) or any(is_within(p, link) for p in self._rules):
                 raise _guest_path_error(link)
-            self._rules[link] = ("--symlink", os.path.realpath(target), str(link))
-        for socket in _sockets():
+            self._rules[str(link)] = ("--symlink", real_path(target), str(link))
+        for socket in host_sockets():
             if self.is_visible(socket):
                 self._hide(socket)
         for scratch in _SCRATCH:
             self._protect_mount_parents(scratch)
         parts: list[str] = []
-        for _, rule in sorted(self._rules.items(), key=lambda rule: rule[0].parts):
+        for _, rule in sorted(self._rules.items(), key=lambda rule: rule[0].split("/")):
             # Every bubblewrap that supports --size also supports --perms.
             parts += rule[2:] if rule[0] in {"--size", "--perms"} and not supports_size else rule
-        for directory in (*self._read_only, Path("/")):
-            parts += ("--remount-ro", str(directory))
-        return [*parts, "--chdir", str(self._shown_as)]
+        for directory in (*self._read_only, "/"):
+            parts += ("--remount-ro", directory)
+        return [*parts, "--chdir", self._shown_as]
 
-    def _rule(self, path: Path) -> tuple[str, ...] | None:
-        for directory in (path, *path.parents):
-            if directory in self._rules:
-                return self._rules[directory]
-        return None
+    def _rule(self, path: str | Path) -> tuple[str, ...] | None:
+        directory = str(path)
+        while directory and directory not in self._rules:
+            directory = directory.rpartition("/")[0]
+        return self._rules.get(directory)
 
-    def is_writable(self, path: Path) -> bool:
+    def is_writable(self, path: str | Path) -> bool:
         """Returns whether the command can modify a resolved host path."""
         rule = self._rule(path)
         return rule is not None and rule[0] == "--bind"
 
-    def is_untrusted(self, path: Path) -> bool:
+    def is_untrusted(self, path: str | Path) -> bool:
         """Returns whether an earlier sandboxed command could have written to a path.
 
         This includes paths that are read-only in this sandbox.
         """
         writable = (root for root, is_read_only in self._requested.items() if not is_read_only)
-        return any(map(path.is_relative_to, (self.cwd, *writable)))
+        return any(is_within(path, root) for root in (self.cwd, *writable))
 
-    def _pin(self, path: Path) -> None:
+    def _pin(self, path: str) -> None:
         """Bind-mounts the writable parents of a path, so that the command cannot rename them."""
-        for directory in path.parents:
+        for directory in parents_of(path):
             if directory in self._rules or not self.is_writable(directory):
                 return
-            self._rules[directory] = ("--bind", str(directory), str(directory))
+            self._rules[directory] = ("--bind", directory, directory)
 
-    def _protect_mount_parents(self, scratch: Path) -> None:
+    def _protect_mount_parents(self, scratch: str) -> None:
         """Makes the directories between `scratch` and its nested mounts read-only.
 
         `scratch` is a tmpfs, so files written to those directories would be silently lost.
         """
         for path in list(self._rules):
-            if scratch in path.parents:
-                top = scratch / path.relative_to(scratch).parts[0]
+            if path.startswith(below := f"{scratch}/"):
+                top = below + path.removeprefix(below).partition("/")[0]
                 if top not in self._rules:
                     self._hide(top)
 
-    def _hide(self, path: Path) -> None:
-        if path.is_dir():  # Cover it with an empty directory.
-            self._rules[path] = ("--tmpfs", str(path))
+    def _hide(self, path: str) -> None:
+        if as_path(path).is_dir():  # Cover it with an empty directory.
+            self._rules[path] = ("--tmpfs", path)
             self._read_only.append(path)
         else:
-            self._rules[path] = ("--ro-bind", os.devnull, str(path))
+            self._rules[path] = ("--ro-bind", os.devnull, path)
 
 
 def check_working_directory(cwd: Path, environ: Mapping[str, str]) -> None:
@@ -297,7 +302,7 @@ def check_directories(dirs: Sequence[DirConfig], cwd: Path, environ: Mapping[str
             code="MX1060",
             hint="mount a common parent directory",
         )
-    hosts = {entry: Path(os.path.realpath(entry.host)) for entry in dirs}
+    hosts = {entry: as_path(real_path(entry.host)) for entry in dirs}
     writable = [real for entry, real in hosts.items() if not entry.read_only]
     used = [cwd, *hosts.values()]
     for entry, real in hosts.items():
@@ -306,7 +311,7 @@ def check_directories(dirs: Sequence[DirConfig], cwd: Path, environ: Mapping[str
             reason, hint = "no such directory", "create the directory"
         if entry.read_only and real in writable:
             reason, hint = "it is listed as both read-only and writable", "remove one entry"
-        for link in resolve_symlinks(entry.host)[1]:
+        for link in resolve_links(str(entry.host))[1]:
             if _is_in(link, (cwd, *writable)):
                 reason = f"{link} is a symlink that sandboxed code can modify"
                 hint = f"if you trust its target, mount {real} instead"
@@ -314,13 +319,13 @@ def check_directories(dirs: Sequence[DirConfig], cwd: Path, environ: Mapping[str
             raise ConfigError(
                 f"dirs: cannot mount {entry.host}: {reason}", code="MX1060", hint=hint
             )
-        guest = Path(entry.guest)
+        guest = as_path(entry.guest)
         if guest == entry.host:
             continue
-        system = () if guest.is_relative_to(HOME) else map(Path, (*_SYSTEM, *_RESERVED))
+        system = () if guest.is_relative_to(HOME) else map(as_path, (*_SYSTEM, *_RESERVED))
         if (
             guest.root != "/"
-            or guest in _SCRATCH
+            or str(guest) in _SCRATCH
             or any(_overlap(guest, p) for p in (*used, *system))
         ):
             raise _guest_path_error(guest)
@@ -329,9 +334,9 @@ def check_directories(dirs: Sequence[DirConfig], cwd: Path, environ: Mapping[str
 
 def unsafe_directory_reason(path: Path, environ: Mapping[str, str]) -> str | None:
     """Returns why a resolved directory must not be mounted, or None if it is safe."""
-    if any(home.is_relative_to(path) for home in _homes(environ)):
+    if any(is_within(home, path) for home in _homes(environ)):
         return "it contains your home directory"
-    if any(Path(name).is_relative_to(path) for name in (*_SYSTEM, *_RESERVED, *_SHARED)):
+    if str(path) in _OF_OTHERS:
         return "it contains system files or files of other users"
     if _is_in(path, _RESERVED) and not _is_in(path, _RESERVED_EXCEPTIONS):
         return "it is a system directory"
@@ -352,55 +357,16 @@ def _guest_path_error(guest: Path) -> ConfigError:
 
 
 def _overlap(first: Path, second: Path) -> bool:
-    return first.is_relative_to(second) or second.is_relative_to(first)
+    return is_within(first, second) or is_within(second, first)
 
 
-def _homes(environ: Mapping[str, str]) -> set[Path]:
+def _homes(environ: Mapping[str, str]) -> set[str]:
     """Returns the home directories from the password database and from `HOME`.
 
     The home directory of a service account may be under a system path.
     """
-    return {Path(os.path.realpath(home)) for home in (passwd_home(), environ.get("HOME") or "/")}
+    return {real_path(home) for home in (passwd_home(), environ.get("HOME") or "/")}
 
 
-def _secrets() -> Iterator[Path]:
-    """Yields system paths that this user can read but that are not world-readable."""
-    scanned = 0
-    queue: list[str] = list(_SECRET_SCAN_ROOTS)
-    for directory in queue:  # Grows as subdirectories are found.
-        if scanned > _ENTRIES_MAX:
-            if os.getuid() == 0:
-                yield Path(directory)
-            continue
-        # Skip directories that have disappeared.
-        with suppress(OSError), os.scandir(directory) as entries:
-            for entry in entries:
-                scanned += 1
-                if entry.is_symlink():
-                    continue
-                mode = entry.stat(follow_symlinks=False).st_mode
-                is_directory = stat.S_ISDIR(mode)
-                needed = 0o005 if is_directory else 0o004
-                if mode & needed != needed:
-                    if os.access(entry.path, os.R_OK):
-                        yield Path(entry.path)
-                elif is_directory:
-                    queue.append(entry.path)
-
-
-def _sockets() -> Iterable[Path]:
-    """Returns the host's Unix socket paths, each of which could bypass the sandbox."""
-    found: set[Path] = set()
-    with suppress(OSError):
-        for line in _SOCKETS.read_bytes().splitlines()[1:]:
-            parts = line.split(None, 7)
-            # Exec sockets, one for each sandboxed job, are bound through /proc; see `conceal`.
-            if len(parts) == 8 and not parts[7].startswith((b"@", b"/proc/self/fd/")):
-                path = Path(os.path.realpath(os.fsdecode(parts[7])))
-                if path.is_socket():
-                    found.add(path)
-    return found
-
-
-def _is_in(path: Path, directories: Iterable[str | Path]) -> bool:
-    return any(Path(directory) in path.parents for directory in directories)
+def _is_in(path: str | Path, directories: Iterable[str | Path]) -> bool:
+    return not {*map(str, directories)}.isdisjoint(parents_of(str(path)))

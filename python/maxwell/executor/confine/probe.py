@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
+import time
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
-from typing import Final, Self
+from typing import Final, NamedTuple
 
 from maxwell.errors import ConfigError
 
@@ -34,77 +37,29 @@ _BLOCKING_SYSCTLS: Final = {
     ),
 }
 """Maps each sysctl to the value that blocks namespaces and a suggested fix."""
+_RESULT_AGE_MAX_S: Final = 5
+"""How long a success stands for later sandboxes. A probe costs as much as a sandbox."""
 
 
-class SandboxProbe:
-    """Tests sandbox creation in the background.
+class Bubblewrap(NamedTuple):
+    """A bubblewrap that can create a sandbox.
 
     Attributes:
-        bubblewrap: the executable's path and isolation options.
-        supports_size: whether bubblewrap can limit the size of a tmpfs; valid after `check`.
-
-    Raises:
-        ConfigError: MX1061 if bubblewrap is not installed.
+        command: the executable's path and isolation options.
+        supports_size: whether it can limit the size of a tmpfs.
     """
 
-    def __init__(self) -> None:
-        path = shutil.which("bwrap")
-        if path is None:
-            raise ConfigError(
-                "failed to create the sandbox: bubblewrap is not installed",
-                code="MX1061",
-                hint="install the bubblewrap package, for example with `apt install bubblewrap`",
-            )
-        self.bubblewrap = (path, *_ISOLATION_FLAGS, _DISABLE_USERNS)
-        self.supports_size = True
-        self._process = self._spawn()
+    command: tuple[str, ...]
+    supports_size: bool
 
-    def __enter__(self) -> Self:
-        return self
 
-    def __exit__(self, *_: object) -> None:
-        with self._process:  # closes its pipe and waits
-            pass
+def recent_bubblewrap() -> Bubblewrap:
+    """Returns the installed bubblewrap, which has passed a probe in the last few seconds.
 
-    def check(self) -> None:
-        """Waits for the probe to finish.
-
-        Raises:
-            ConfigError: MX1061 with the cause, if the sandbox cannot be created.
-        """
-        output = self._error_output()
-        if _DISABLE_USERNS in output:
-            # Before 0.8, bubblewrap cannot disable nested user namespaces.
-            self.bubblewrap = self.bubblewrap[:-1]
-            self._process = self._spawn()
-            output = self._error_output()
-        if "--size" in output:  # Added in bubblewrap 0.7.
-            self.supports_size = False
-            self._process = self._spawn()
-            output = self._error_output()
-        if output:
-            reason, hint = _diagnose(output)
-            raise ConfigError(
-                f"failed to create the sandbox: {reason} (bwrap: {output[:200]})",
-                code="MX1061",
-                hint=hint,
-            )
-
-    def _spawn(self) -> subprocess.Popen[bytes]:
-        mounts = (*_PROBE_MOUNTS, *(_SIZED_TMPFS if self.supports_size else ()))
-        return subprocess.Popen(  # noqa: S603 - found in PATH
-            [*self.bubblewrap, *mounts, "--", self.bubblewrap[0], "--version"],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.PIPE,
-            env={"LC_ALL": "C"},
-        )
-
-    def _error_output(self) -> str:
-        output = self._process.communicate()[1].decode(errors="replace").strip()
-        if self._process.returncode == 0:
-            return ""
-        return output.removeprefix("bwrap: ") or f"exit code {self._process.returncode}"
+    Raises:
+        ConfigError: MX1061 with the cause, if a sandbox cannot be created.
+    """
+    return _probe_once(os.environ.get("PATH"), time.monotonic() // _RESULT_AGE_MAX_S)
 
 
 def checked_bubblewrap() -> tuple[str, ...]:
@@ -113,9 +68,54 @@ def checked_bubblewrap() -> tuple[str, ...]:
     Raises:
         ConfigError: MX1061 with the cause, if a sandbox cannot be created.
     """
-    with SandboxProbe() as probe:
-        probe.check()
-        return probe.bubblewrap
+    return _probe().command
+
+
+@lru_cache(maxsize=1)
+def _probe_once(_search_path: str | None, _period: float) -> Bubblewrap:
+    return _probe()
+
+
+def _probe() -> Bubblewrap:
+    path = shutil.which("bwrap")
+    if path is None:
+        raise ConfigError(
+            "failed to create the sandbox: bubblewrap is not installed",
+            code="MX1061",
+            hint="install the bubblewrap package, for example with `apt install bubblewrap`",
+        )
+    found = Bubblewrap((path, *_ISOLATION_FLAGS, _DISABLE_USERNS), supports_size=True)
+    output = _error_output(found)
+    if _DISABLE_USERNS in output:  # Before 0.8, bubblewrap cannot disable nested user namespaces.
+        found = found._replace(command=found.command[:-1])
+        output = _error_output(found)
+    if "--size" in output:  # Added in bubblewrap 0.7.
+        found = found._replace(supports_size=False)
+        output = _error_output(found)
+    if output:
+        reason, hint = _diagnose(output)
+        raise ConfigError(
+            f"failed to create the sandbox: {reason} (bwrap: {output[:200]})",
+            code="MX1061",
+            hint=hint,
+        )
+    return found
+
+
+def _error_output(bubblewrap: Bubblewrap) -> str:
+    mounts = (*_PROBE_MOUNTS, *(_SIZED_TMPFS if bubblewrap.supports_size else ()))
+    done = subprocess.run(  # noqa: S603 - found in PATH
+        [*bubblewrap.command, *mounts, "--", bubblewrap.command[0], "--version"],
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.PIPE,
+        env={"LC_ALL": "C"},
+        check=False,
+    )
+    if done.returncode == 0:
+        return ""
+    output = done.stderr.decode(errors="replace").strip()
+    return output.removeprefix("bwrap: ") or f"exit code {done.returncode}"
 
 
 def _diagnose(output: str) -> tuple[str, str]:

@@ -24,6 +24,7 @@ from maxwell.executor.own_files.file_sets import (
     with_parents,
 )
 from maxwell.executor.own_files.named_paths import FILE_NAME, UNKNOWN, NamedPaths, shape
+from maxwell.util.path_text import is_within, parents_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -111,7 +112,7 @@ class Ownership:
 
     def is_writable(self, path: Path) -> bool:
         """Returns whether a sandboxed job can change a path."""
-        return any(map(path.is_relative_to, self._writable_roots))
+        return any(is_within(path, root) for root in self._writable_roots)
 
     @cached_property
     def _writable_roots(self) -> list[Path]:
@@ -212,5 +213,5 @@ def _in_real_directories(files: Sequence[Path]) -> Files:
 
 def outermost(paths: Iterable[Path]) -> list[Path]:
     """Sorts paths, and drops those that are inside another."""
-    given = set(paths)
-    return sorted(path for path in given if given.isdisjoint(path.parents))
+    given = {str(path): path for path in paths}
+    return sorted(path for name, path in given.items() if given.keys().isdisjoint(parents_of(name)))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import glob
-import os
 import re
 from itertools import takewhile
 from pathlib import Path
@@ -11,7 +10,13 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.executor.confine.project_view import ProjectView
 from maxwell.executor.javascript_modules import JAVASCRIPT_SUFFIXES
-from maxwell.executor.judge_only import find_records, list_files, real, tracking_repositories
+from maxwell.executor.judge_only import (
+    find_records,
+    has_git_entry,
+    list_files,
+    real,
+    tracking_repositories,
+)
 from maxwell.executor.own_files.file_sets import (
     directories_of,
     matching,
@@ -21,6 +26,7 @@ from maxwell.executor.own_files.file_sets import (
 )
 from maxwell.executor.own_files.named_paths import NamedPaths
 from maxwell.executor.own_files.ownership import TEST_RUNNER, outermost, tests_in
+from maxwell.util.path_text import is_within, parents_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -81,10 +87,11 @@ def judge_view(files: Ownership) -> ProjectView:
 
 def _needs_repository(files: Ownership) -> bool:
     """The project's repository has all of its files, so an attempt gets it only to work in it."""
-    if not files.job.batch or files.project not in files.folder.parents:
+    folder = str(files.folder)
+    if not files.job.batch or (project := str(files.project)) not in parents_of(folder):
         return True
-    below = takewhile(lambda path: path != files.project, (files.folder, *files.folder.parents))
-    has_own = any(os.path.lexists(path / ".git") for path in below)
+    below = takewhile(lambda path: path != project, (folder, *parents_of(folder)))
+    has_own = any(map(has_git_entry, below))
     return not files.job.attempts_folder and (
         has_own or bool(tracking_repositories([files.folder]))
     )
@@ -93,10 +100,10 @@ def _needs_repository(files: Ownership) -> bool:
 def judge_secrets(files: Ownership) -> set[Path]:
     """Returns the judge's files and the tests, apart from those that the job is meant to have."""
     given = [real(entry.host) for entry in files.job.dirs]
-    given = [path for path in given if not files.project.is_relative_to(path)]
+    given = [path for path in given if not is_within(files.project, path)]
     packages = directories_of(matching(files.command_code, files.project, _PACKAGE_FILE))
     tests = files.tests.union(*map(tests_in, packages))
-    data = (p for p in files.judge_data | tests if not any(map(p.is_relative_to, given)))
+    data = (p for p in files.judge_data | tests if not any(is_within(p, one) for one in given))
     needed = with_parents(files.command_code + tuple(given))
     secrets = {*data, *files.own_judge_code} - needed
     for source in [path for path in secrets if path.suffix == ".py"]:
@@ -105,16 +112,15 @@ def judge_secrets(files: Ownership) -> set[Path]:
 
 
 def top_names(paths: Iterable[Path], home: Path) -> set[str]:
-    return {path.relative_to(home).parts[0] for path in paths if home in path.parents}
+    below = (path for path in paths if path != home and is_within(path, home))
+    return {path.parts[len(home.parts)] for path in below}
 
 
 def _with_packages(code: Files, home: Path) -> set[Path]:
     """A package may load any of its modules and data files, so it stands for them."""
     packages: set[Path] = set()
     for directory in directories_of(code):
-        inside = takewhile(
-            lambda one: not home.is_relative_to(one), (directory, *directory.parents)
-        )
+        inside = takewhile(lambda one: not is_within(home, one), (directory, *directory.parents))
         packages.update(takewhile(lambda one: (one / "__init__.py").is_file(), inside))
     found = {*packages, *outside(code, frozenset(packages))}
     if matching(code, home, _JAVASCRIPT_FILE):
