@@ -91,7 +91,7 @@ def batch_services(crowd: Crowd, agents: list[Agent], store: Store) -> BatchServ
         model_calls=Stub(
             refused_batches=list,
             weighted_starts=lambda *_: None,
-            may_start=lambda name, active: scheduler.may_start(name, active, crowd.now_ns),
+            paced_starts=lambda name, active, **_: scheduler.starts(name, active, crowd.now_ns),
         ),
         economy=Stub(
             ledger=Stub(grants=(), batch_totals=BatchTotals(), balance=lambda _: 1),

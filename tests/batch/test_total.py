@@ -9,20 +9,21 @@ from batch.driver import CENT, SOLVED, WRONG, billed, new_batch
 from maxwell.batch.core.total import Spending
 
 
-def simulate(steps, total, *, spend_max=None, free_exit=SOLVED, starts_per_round=sys.maxsize):
+def simulate(steps, total, *, free_exit=SOLVED, starts_per_round=sys.maxsize, **options):
     """Runs tasks that pay a cent per step, with no other bound on how many run at once.
 
     Returns the share of the total that finished tasks spent, and the active jobs in each round.
     """
-    batch = new_batch(len(steps), total=total, spend_max=spend_max, parallel=len(steps))
+    batch = new_batch(len(steps), total=total, parallel=len(steps), **options)
     cursor = batch.cursor
     left = [0, *steps]
     spent = useful = 0
     rounds = []
     while True:
         last_index = min(len(steps), cursor.last_index + starts_per_round)
-        while cursor.last_index < last_index and batch.total_has_room(Spending(spent)):
-            batch.start_attempt(Spending(spent))
+        spending = Spending(spent, call_microusd=CENT if spent else 0)
+        while cursor.last_index < last_index and batch.total_has_room(spending):
+            batch.start_attempt(spending)
         if not cursor.active:
             return useful / total, rounds
         rounds.append(len(cursor.active))
@@ -57,7 +58,7 @@ def test_first_calls_of_a_wide_batch_do_not_stop_its_starts(active, cents, spend
     for _ in range(active):
         batch.start_attempt(Spending())
     assert batch.total_has_room(Spending(active * CENT))
-    assert not batch.total_has_room(Spending(total * 3 // 200))
+    assert not batch.total_has_room(Spending(total // 4))
 
 
 @pytest.mark.parametrize("cents", [200, 300])
@@ -65,9 +66,16 @@ def test_wide_batch_of_costly_tasks_starts_only_what_half_a_total_finishes(cents
     assert simulate([cents] * 400, 200 * cents * CENT, starts_per_round=100)[0] >= 0.95
 
 
-def test_sufficient_total_starts_the_rest_after_the_first_tasks():
-    useful, rounds = simulate([6] * 150, 2 * 150 * 6 * CENT)
-    assert (useful, rounds) == (0.5, [18] * 7 + [132] * 7)
+@pytest.mark.parametrize("options", [{}, {"escalate": "m=a,b"}])
+@pytest.mark.parametrize(("steps", "first"), [(6, 18), (3, 9)])
+def test_sufficient_total_starts_the_rest_after_the_first_tasks(steps, first, options):
+    useful, rounds = simulate([steps] * 150, 2 * 150 * steps * CENT, **options)
+    assert (useful, rounds) == (0.5, [first] * (steps + 1) + [150 - first] * (steps + 1))
+
+
+@pytest.mark.parametrize("steps", [30, 90, 250, 450])
+def test_long_tasks_of_equal_cost_finish_with_a_third_of_their_total(steps):
+    assert simulate([steps] * 90, 30 * steps * CENT, starts_per_round=4)[0] >= 0.95
 
 
 @pytest.mark.parametrize("percent", [50, 80, 95])

@@ -87,24 +87,42 @@ def test_unconfirmed_cost_that_the_ledger_has_refunded_gives_no_negative_estimat
     )
 
 
-@pytest.mark.parametrize(("count", "parallel"), [(65, 1_000), (1_000, 65), (65, 0)])
-def test_ample_total_spreads_the_spending_of_running_tasks(count, parallel):
-    batch = batch_with([], 64, count=count, parallel=parallel)
-    assert needed(batch, 2 * USD) == 65 * 5 * USD - 2 * USD
+def test_first_task_to_end_is_not_charged_with_the_spending_of_a_wide_batch():
+    assert needed(batch_with([PAID], 64), 2 * USD) == 65 * USD
+
+
+@pytest.mark.parametrize(
+    ("call_microusd", "count", "jobs"),
+    [
+        pytest.param(0, 1_000, 20, id="no call yet"),
+        pytest.param(1_000, 1_000, 100, id="cheap calls"),
+        pytest.param(1_000, 200, 50, id="a quarter of the list"),
+        pytest.param(20_000, 1_000, 20, id="costly calls"),
+        pytest.param(20_000, 8, 4, id="costly calls beyond a quarter"),
+    ],
+)
+def test_first_calls_set_the_first_jobs(call_microusd, count, jobs):
+    batch, calls = new_batch(count, total=20 * USD), Spending(call_microusd=call_microusd)
+    assert total.early_jobs(batch.config, batch.cursor, calls, 20 * USD) == jobs
 
 
 @pytest.mark.parametrize(
     ("samples", "running", "running_microusd", "left"),
     [
-        pytest.param(4, 39, 0, 2 * 40 * 100 + 1, id="mean of the samples"),
-        pytest.param(4, 39, 39 * 200, 2 * 40 * 200 + 1, id="mean of the running tasks"),
-        pytest.param(4, 40, 0, 37 * USD, id="too many tasks per sample"),
+        pytest.param(4, 39, 0, 40 * 189, id="mean of the samples"),
+        pytest.param(99, 39, 0, 40 * 120, id="many equal samples"),
+        pytest.param(4, 39, 39 * 200, 40 * 378, id="mean of the running tasks"),
+        pytest.param(4, 64, 0, 61 * USD, id="too many tasks per sample"),
         pytest.param(3, 9, 0, 7 * USD, id="too few samples"),
     ],
 )
-def test_no_task_waits_if_the_total_covers_all(samples, running, running_microusd, left):
-    batch = batch_with([PAID] * samples, running, count=samples + running + 1)
-    assert needed(batch, running_microusd) == left
+def test_samples_start_what_the_total_can_finish(samples, running, running_microusd, left):
+    assert needed(batch_with([PAID] * samples, running), running_microusd) == left
+
+
+def test_uneven_samples_keep_more_for_each_running_task():
+    uneven = [billed(SOLVED, 10), billed(SOLVED, 190)] * 50
+    assert needed(batch_with(uneven, 39)) > 2 * needed(batch_with([PAID] * 100, 39))
 
 
 @pytest.mark.parametrize(
@@ -214,17 +232,6 @@ def overtaken_batch(slow, samples, running):
     return batch
 
 
-@pytest.mark.parametrize(
-    ("slow", "samples", "running", "running_microusd", "left"),
-    [
-        pytest.param(0, 4, 9, 0, 10 * 250 * 100, id="long list"),
-        pytest.param(1, 4, 39, 0, 40 * 250 * 100, id="one slow task"),
-        pytest.param(1, 4, 9, 400, 10 * 250 * 200, id="running tasks have paid as much"),
-        pytest.param(1, 4, 9, 401, 6 * USD, id="running tasks have paid more"),
-        pytest.param(2, 4, 9, 0, 6 * USD, id="two slow tasks"),
-        pytest.param(1, 3, 9, 0, 7 * USD, id="too few samples"),
-        pytest.param(1, 4, 40, 0, 37 * USD, id="too many tasks per sample"),
-    ],
-)
-def test_cheap_tasks_start_after_the_first_samples(slow, samples, running, running_microusd, left):
-    assert needed(overtaken_batch(slow, samples, running), running_microusd) == left
+@pytest.mark.parametrize(("slow", "left"), [(0, 10 * 189), (1, 10 * 189), (2, 6 * USD)])
+def test_tasks_that_overtake_several_others_are_no_samples(slow, left):
+    assert needed(overtaken_batch(slow, 4, 9)) == left

@@ -18,7 +18,13 @@ from maxwell.cluster.core.state_schema import JobRow, VmJob
 from maxwell.cluster.http.batches.jobs import PortableBatch
 from maxwell.cluster.http.batches.window import WINDOW_MIN, BatchWindow
 from maxwell.config import ProcessConfig
-from maxwell.daemon.rpc.batch_messages import BatchJobExit, ClusterBatch, MachineStarts, SyncBatches
+from maxwell.daemon.rpc.batch_messages import (
+    BatchJobExit,
+    BatchRoom,
+    ClusterBatch,
+    Room,
+    SyncBatches,
+)
 from maxwell.daemon.services.batches.status import batch_status
 from support.money_services import MoneyServices
 from support.program import await_true
@@ -89,7 +95,7 @@ def test_many_batches_take_turns_and_unplaceable_ones_block_no_others() -> None:
 
 
 @pytest.mark.parametrize(("starts", "wanted"), [(0, {}), (1, {0: 1}), (30, {0: 4})])
-@pytest.mark.parametrize("limit", ["provider", "machine"])
+@pytest.mark.parametrize("limit", ["provider", "memory"])
 def test_paced_vms_that_start_at_home_get_rows_as_it_has_room(
     limit: str, starts: int, wanted: dict
 ) -> None:
@@ -97,11 +103,9 @@ def test_paced_vms_that_start_at_home_get_rows_as_it_has_room(
     row = JobRow(name="w", id="w", home="a", work="{}", batch="w", vm=vm, is_paced=True)
     state = ClusterBatch("w", 0, "", "", [], 0, 9, startable=True, cancellation=None)
     pacing = BatchPacing(lambda: [row])
-    assert pacing.question() == {"w": 1}
+    assert pacing.question().batches["w"].active == 1
     pacing.on_claim(row)  # The answer does not include this one.
-    room = {"provider": 99, "machine": 99, limit: starts + 1}
-    pacing.on_answer({"w": room["provider"]})
-    pacing.on_machine_answer({"w": MachineStarts(room["machine"], "memory")})
+    pacing.on_answer(BatchRoom({"w": Room(starts + 1, limit)}))
     window = BatchWindow(pacing)
     window.resize(2, 8, [PortableBatch(state, row)])
     assert window.take_turns() == wanted

@@ -35,8 +35,8 @@ def test_window_grows_while_the_total_holds_a_batch_back(requests, has_room):
     node, queued = crowd.node(), endless(18, batch="b")
 
     def start_jobs():
-        while node.may_start("b", len(crowd.running), crowd.now_ns) and queued:
+        while node.starts("b", len(crowd.running), crowd.now_ns) and queued:
             crowd.start([queued.pop()])
 
     crowd.run_batch(start_jobs, lambda: True, 12)
-    assert node.may_start("b", 140 if has_room else 30, crowd.now_ns) == has_room
+    assert bool(node.starts("b", 140 if has_room else 30, crowd.now_ns)) == has_room

@@ -34,7 +34,7 @@ def run_batch(crowd, agents, parallel=None, until_s=10**6):
     node, queued = crowd.node(), agents[::-1]
 
     def has_room(active):
-        return active < parallel if parallel else node.may_start("b", active, crowd.now_ns)
+        return active < parallel if parallel else node.starts("b", active, crowd.now_ns)
 
     def start_jobs():
         while queued and has_room(len(crowd.running)):
@@ -286,12 +286,28 @@ def test_batch_starts_as_many_jobs_as_the_limit_carries(style, limits):
 
 @pytest.mark.parametrize(
     ("limits", "tokens", "within_s"),
-    [({"tokens": 10**8}, 2_000, 15), ({}, 50, 15), ({}, 2_000, 240)],
+    [({"tokens": 10**8}, 2_000, 15), ({}, 50, 15), ({}, 2_000, 15)],
 )
 def test_batch_without_contention_starts_all_of_its_jobs(limits, tokens, within_s):
     crowd = Crowd(Limiter("openai", **limits))
     run_batch(crowd, endless(200, tokens), until_s=within_s)
     assert len(crowd.running) == 200
+
+
+@pytest.mark.parametrize("limits", [{"tokens": 10**8}, {}])
+def test_first_reply_without_a_shortage_starts_many_jobs(limits):
+    crowd = Crowd(Limiter("openai", **limits))
+    run_batch(crowd, endless(150, 5_000), until_s=3)
+    assert len(crowd.running) == 150
+
+
+def test_batch_without_a_dollar_limit_is_paced_from_its_first_call():
+    crowd = Crowd(Limiter("openai", requests=10))
+    node = crowd.node()
+    assert node.starts("b", 500, crowd.now_ns, expects_calls=False) is None
+    crowd.start(endless(20, batch="b"))
+    crowd.run(5)
+    assert node.starts("b", 20, crowd.now_ns, expects_calls=False) == 0
 
 
 @pytest.mark.parametrize("limits", [{"tokens": 10**8}, {}])

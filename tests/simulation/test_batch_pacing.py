@@ -1,4 +1,4 @@
-"""A batch with a dollar limit and no `--parallel` starts jobs as the call scheduler allows."""
+"""A batch without `--parallel` starts jobs as the call scheduler allows."""
 
 import asyncio
 from collections import Counter
@@ -21,9 +21,13 @@ TERMS = {"count": 12, "parallel": 12, "has_default_parallel": True, "funds": "10
 CARRIED = {**TERMS, "kind": "carried", "spend_max": "1 USD"}
 
 
-def allow(node, window):
+def allow(node, window, *, has_called=False):
     """Replaces a node's policy with a fixed window."""
-    node.daemon.engine.model_calls.may_start = lambda _, active: active < window
+
+    def starts(_, active, *, expects_calls):
+        return max(0, window - active) if expects_calls or has_called else None
+
+    node.daemon.engine.model_calls.paced_starts = starts
 
 
 def per_node(world):
@@ -76,6 +80,18 @@ async def test_other_batches_start_at_once(world, terms):
     batch = await world.submit(a, "j", AGENT, **TERMS | terms)
     await asyncio.sleep(10)
     assert len(running(world)) == 12
+    await world.kill(batch)
+
+
+@pytest.mark.parametrize("kind", ["command", "carried"])
+@simulated
+async def test_batch_without_a_dollar_limit_follows_the_window_once_it_calls(world, kind):
+    (a,) = await funded_cluster(world, "a", is_member=kind == "carried")
+    allow(a, 20, has_called=True)
+    terms = TERMS | {"kind": kind, "count": 60, "parallel": 60}
+    batch = await world.submit(a, "j", AGENT, **terms)
+    await asyncio.sleep(30)
+    assert len(running(world)) == 20
     await world.kill(batch)
 
 

@@ -43,6 +43,10 @@ class CostMeter:
     def cost_microusd(self) -> int:
         return self.earlier_microusd + self.paid_microusd
 
+    @property
+    def call_microusd(self) -> int:
+        return self.paid_microusd // max(1, self.payments)
+
     def include(self, ended_microusd: int) -> None:
         """Catches up with the batch's bill, which gains the tasks that a crash has interrupted."""
         self.earlier_microusd = max(self.earlier_microusd, ended_microusd - self.paid_microusd)

@@ -14,6 +14,7 @@ from collections import Counter
 from heapq import heappop, heappush
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from maxwell.batch.core.cost_samples import CostSamples
 from maxwell.batch.core.total import (
     ASSUMED_COST_MICROUSD,
     RUNNING_FACTOR,
@@ -52,6 +53,7 @@ class StepQueues:
         """A heap for each step. The tasks after the cursor's `last_index` are not in the first."""
         self._running = Counter[int]()
         self._running_steps: dict[int, int] = {}
+        self._first_step = CostSamples(*self._first_step_ended())
 
     def add_running(self, index: int, result: TaskResult) -> None:
         self._start(index, result.next_step)
@@ -59,6 +61,12 @@ class StepQueues:
     def _start(self, index: int, step: int) -> None:
         self._running_steps[index] = step
         self._running[step] += 1
+        if not step:
+            self._first_step.on_start(index)
+
+    def _first_step_ended(self) -> tuple[int, int]:
+        first = self._cursor.steps[0]
+        return first.paying_attempts, first.paid_microusd
 
     def has_attempt(self, count: int) -> bool:
         return bool(self._cursor.untouched(count)) or any(self._waiting)
@@ -89,7 +97,10 @@ class StepQueues:
         return index
 
     def finish(self, index: int) -> None:
-        self._running[self._running_steps.pop(index)] -= 1
+        step = self._running_steps.pop(index)
+        self._running[step] -= 1
+        if not step:
+            self._first_step.on_end(index, *self._first_step_ended())
 
     def describe_cost(self, config: ProcessConfig, spending: Spending) -> str:
         del spending
@@ -111,6 +122,10 @@ class StepQueues:
             if not has_soft_room(self._cursor, spending, left, expected):
                 return None
             return ranked[0] if step is None else step
+        if ranked == [0] and self._running[0] == self._running.total():
+            running_microusd = spending.spent_microusd - total(self._cursor.models).cost_microusd
+            if self._first_step.has_room(*self._first_step_ended(), running_microusd, left):
+                return 0
         reserve = RUNNING_FACTOR * sum(costs[n] * count for n, count in self._running.items())
         if step is None or costs[step] + reserve > left:
             return None

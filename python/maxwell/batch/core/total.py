@@ -20,6 +20,13 @@ ASSUMED_COST_MICROUSD: Final = 1_000_000
 RUNNING_FACTOR: Final = 3
 """The mean costs kept for a running task. Long tasks accumulate among those that are running."""
 _FIRST_JOBS_MIN: Final = 2
+_USUAL_CALLS: Final = 200
+"""A recorded run costs about this many of its first calls, if no prompt is cached."""
+_LIST_DIVISOR: Final = 4
+"""Only this part of a list starts on that assumption. A total for as many tasks finishes them."""
+_COSTLY_CALLS: Final = 1_000
+_COSTLY_MICROUSD_MAX: Final = 5 * ASSUMED_COST_MICROUSD
+"""Further tasks are assumed to cost that many calls, up to this amount."""
 
 
 class Spending(NamedTuple):
@@ -29,6 +36,8 @@ class Spending(NamedTuple):
     """The cost of all settled calls, including those of running jobs."""
     withheld_microusd: int = 0
     """The part that an adopted batch leaves for calls that only its home knows of."""
+    call_microusd: int = 0
+    """The mean cost of a call, or 0 before the first."""
 
     def left_microusd(self, limit_microusd: int) -> int:
         return limit_microusd - self.spent_microusd - self.withheld_microusd
@@ -40,13 +49,28 @@ def first_jobs(config: ProcessConfig, left_microusd: int, assumed_microusd: int)
     return max(_FIRST_JOBS_MIN, left_microusd // cost)
 
 
-def trusted_jobs(config: ProcessConfig, cursor: BatchCursor, left_microusd: int) -> int:
+def early_jobs(
+    config: ProcessConfig, cursor: BatchCursor, spending: Spending, left_microusd: int
+) -> int:
+    """Like `first_jobs`, with what the first calls suggest. They cannot show a task's length."""
+    if not (call_microusd := spending.call_microusd):
+        return first_jobs(config, left_microusd, ASSUMED_COST_MICROUSD)
+    usual = min(_USUAL_CALLS * call_microusd, ASSUMED_COST_MICROUSD)
+    costly = min(max(_COSTLY_CALLS * call_microusd, ASSUMED_COST_MICROUSD), _COSTLY_MICROUSD_MAX)
+    tasks = len(cursor.active) + cursor.unstarted(config.count)
+    part = min(tasks // _LIST_DIVISOR, first_jobs(config, left_microusd, usual))
+    return max(part, first_jobs(config, left_microusd, costly))
+
+
+def trusted_jobs(
+    config: ProcessConfig, cursor: BatchCursor, spending: Spending, left_microusd: int
+) -> int:
     """Returns how many jobs may run, given that an estimate from few tasks can be far too low.
 
     Each task that runs to its end adds a job. Failures that cost nothing say little about the rest.
     """
     known = max(cursor.succeeded, cursor.paying_tasks) + cursor.failed // FAILURES_PER_JOB
-    return first_jobs(config, left_microusd, ASSUMED_COST_MICROUSD) + known
+    return early_jobs(config, cursor, spending, left_microusd) + known
 
 
 def has_soft_room(
@@ -64,7 +88,7 @@ def has_soft_room(
 
 
 def has_pacing_limit(config: ProcessConfig) -> bool:
-    """Returns whether a batch's dollar limits make it start gradually. A soft total does not."""
+    """Returns whether a batch's dollar limits pace it before any call. A soft total does not."""
     limit = config.own_spend_max_microusd if config.has_soft_limit else config.spend_max_microusd
     return limit is not None
 
@@ -72,7 +96,7 @@ def has_pacing_limit(config: ProcessConfig) -> bool:
 def describe_wait(config: ProcessConfig, cursor: BatchCursor, spending: Spending) -> str:
     """Explains why the next job waits although the total is not spent."""
     left = (config.total_spend_max_microusd or 0) - spending.spent_microusd
-    if config.has_soft_limit or len(cursor.active) < trusted_jobs(config, cursor, left):
+    if config.has_soft_limit or len(cursor.active) < trusted_jobs(config, cursor, spending, left):
         return (
             "waiting for running jobs to end before it starts more, because they may need what is "
             "left of --total-spend-max; this needs no action"

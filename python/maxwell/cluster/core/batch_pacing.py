@@ -1,15 +1,16 @@
-"""Limits this node's claims on batches to the room at its model provider and on its machine."""
+"""Limits this node's claims on batches to the room that its engine reports; see `start_room`."""
 
 from __future__ import annotations
 
 from collections import Counter
 from typing import TYPE_CHECKING
 
+from maxwell.daemon.rpc.batch_messages import BatchJobs, BatchRoom, GetBatchRoom
+
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Iterable
 
     from maxwell.cluster.core.state_schema import JobRow
-    from maxwell.daemon.rpc.batch_messages import MachineStarts
     from maxwell.records.batch_holds import Hold
 
 
@@ -18,78 +19,64 @@ class BatchPacing:
 
     def __init__(self, local_jobs: Callable[[], Iterable[JobRow]]) -> None:
         self._local_jobs = local_jobs
-        self._starts: dict[str, int] = {}
+        self._answer = BatchRoom()
         self._claims = Counter[str]()
-        """The claims since the latest question, which its answer does not include."""
-        self._wanted: set[str] = set()
-        self._refused: set[str] = set()
-        self._machine_starts: dict[str, int] = {}
-        self._machine_limits: dict[str, Hold] = {}
+        """The claims that the answer does not include."""
+        self._asked_claims = Counter[str]()
+        """Those among them that the next answer will include."""
+        self._wanted: dict[str, JobRow] = {}
+        """A row of each paced batch that has been looked at since the latest question."""
 
     @property
-    def may_be_refused(self) -> bool:
-        """Whether the engine may be holding back a batch, even one that is not paced."""
-        return bool(self._refused) or any(row.batch for row in self._local_jobs())
+    def is_holding(self) -> bool:
+        """Whether some batch has no room."""
+        return bool(self._answer.refused) or not all(map(self._answered_starts, self._answer.rooms))
 
-    def starts(self, batch: str) -> int:
-        """Returns how many more of a batch's jobs this node may claim. The first needs no room."""
-        self._wanted.add(batch)
-        if batch in self._refused:
+    def starts(self, batch: str, row: JobRow) -> int:
+        """Returns how many more jobs like `row` this node may claim. The first needs no room."""
+        if row.is_paced:
+            self._wanted[batch] = row
+        if batch in self._answer.refused:
             return 0
-        if (starts := self._starts.get(batch, 0)) > 0:
-            return starts
-        return int(not self._has_job(batch))
+        return self._answered_starts(batch) or int(
+            not any(local.batch == batch for local in self._local_jobs())
+        )
 
-    def machine_starts(self, batch: str) -> int:
-        """Like `starts`, for the machine's room."""
-        if (starts := self._machine_starts.get(batch, 0)) > 0:
-            return starts
-        return int(not self._has_job(batch))
+    def _answered_starts(self, batch: str) -> int:
+        room = self._answer.rooms.get(batch)
+        return 0 if room is None else max(0, room.starts - self._claims[batch])
 
-    def machine_hold(self, batch: str) -> Hold | None:
-        """Returns what the machine lacks for a batch's next job; nothing before an answer."""
-        return None if self.machine_starts(batch) else self._machine_limits.get(batch)
-
-    @property
-    def is_machine_full(self) -> bool:
-        return any(starts <= 0 for starts in self._machine_starts.values())
-
-    def _has_job(self, batch: str) -> bool:
-        return any(row.batch == batch for row in self._local_jobs())
+    def hold(self, batch: str, row: JobRow) -> Hold | None:
+        """Returns what the next job like `row` lacks. Only a paced one waits for an answer."""
+        if self.starts(batch, row):
+            return None
+        if batch in self._answer.refused:
+            return "provider"
+        if (room := self._answer.rooms.get(batch)) is not None:
+            return room.limit
+        return "provider" if row.is_paced else None
 
     def has_room(self, row: JobRow) -> bool:
         """Returns whether a job's batch lets this node claim it."""
-        if row.batch and self.machine_hold(row.batch):
-            return False
-        return self.starts(row.batch) > 0 if row.is_paced else row.batch not in self._refused
+        return not (row.batch and self.hold(row.batch, row))
 
     def on_claim(self, row: JobRow) -> None:
         """Counts a claim, even if it fails later."""
         self._claims[row.batch] += 1
-        if row.batch in self._machine_starts:
-            self._machine_starts[row.batch] -= 1
-        if row.is_paced:
-            self._starts[row.batch] = self._starts.get(row.batch, 0) - 1
 
-    def question(self) -> dict[str, int]:
-        """Returns the number of local jobs of each batch that the engine should be asked about."""
-        active = Counter(row.batch for row in self._local_jobs() if row.is_paced)
-        wanted, self._wanted = self._wanted, set()
-        self._claims.clear()
-        return dict.fromkeys(sorted(wanted), 0) | active
-
-    def claimed(self) -> dict[str, int]:
-        """Returns the number of local jobs of each batch, paced or not."""
-        return dict(Counter(row.batch for row in self._local_jobs() if row.batch))
-
-    def on_machine_answer(self, rooms: Mapping[str, MachineStarts]) -> None:
-        """Like `on_answer`, for the machine's room."""
-        self._machine_limits = {batch: room.limit for batch, room in rooms.items()}
-        self._machine_starts = {
-            batch: room.starts - self._claims[batch] for batch, room in rooms.items()
+    def question(self) -> GetBatchRoom | None:
+        """Returns the request for the next answer, or None if no batch needs one."""
+        rows = [row for row in self._local_jobs() if row.batch]
+        active = Counter(row.batch for row in rows)
+        wanted, self._wanted = self._wanted | {row.batch: row for row in rows}, {}
+        self._asked_claims = self._claims.copy()
+        batches = {
+            batch: BatchJobs(active[batch], row.is_paced or row.has_default_parallel, row.is_paced)
+            for batch, row in sorted(wanted.items())
         }
+        return GetBatchRoom(batches) if batches or self._answer.refused else None
 
-    def on_answer(self, starts: Mapping[str, int], refused: Iterable[str] = ()) -> None:
-        """Records how many jobs each batch could start at the time of `question`."""
-        self._refused = set(refused)
-        self._starts = {batch: count - self._claims[batch] for batch, count in starts.items()}
+    def on_answer(self, answer: BatchRoom) -> None:
+        """Records the room at the time of `question`."""
+        self._answer = answer
+        self._claims -= self._asked_claims

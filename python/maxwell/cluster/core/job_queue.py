@@ -99,7 +99,7 @@ class JobQueue:
             # Peers get one chance, so that the jobs behind it do not wait long.
             has_peers = len(self._members.ring.up) > 1
             # Yielding idles this node, whose cores a batch that is behind must leave to its rivals.
-            is_behind = self._capacity.pacing.machine_hold(row.batch) == "weight"
+            is_behind = self._capacity.pacing.hold(row.batch, row) == "weight"
             self.is_yielding = deliveries == 1 and has_peers and not is_behind
             return None if self.is_yielding else []
         if may_pass:

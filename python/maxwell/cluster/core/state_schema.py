@@ -364,6 +364,8 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """Whether `maxwell pause` applies, so that the next attempt starts paused."""
     is_paced: bool = False
     """Whether a node takes the batch's jobs only as its provider has room."""
+    has_default_parallel: bool = False
+    """Whether that applies at least once one of them has called a model there."""
     is_task: bool = False
     """Whether its batch has a task list, so that conflicting results fail it."""
     task_directory: TaskDirectory | None = None

@@ -399,6 +399,7 @@ class SubmissionRouter:
             else 0,
             is_urgent=has_bid and not config.is_template,
             is_paced=config.has_default_parallel and (is_limited or has_pacing_limit(config)),
+            has_default_parallel=config.has_default_parallel,
             has_daily_limit=is_limited,
             providers=providers,
             restart=config.restart,

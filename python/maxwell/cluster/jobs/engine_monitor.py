@@ -14,7 +14,7 @@ from maxwell.cluster.jobs.error_boundary import log
 from maxwell.cluster.jobs.kept_results import STORE_FULL
 from maxwell.cluster.jobs.pauses import store_pause
 from maxwell.daemon.rpc import messages
-from maxwell.daemon.rpc.batch_messages import BatchRoom, GetBatchRoom
+from maxwell.daemon.rpc.batch_messages import BatchRoom
 from maxwell.errors import MaxwellError
 from maxwell.util.ticks import until_tick_s
 
@@ -183,13 +183,13 @@ class EngineMonitor:
     async def _poll_batch_room(self) -> bool:
         """Returns whether the provider or the machine decides when some batch's jobs start."""
         pacing = self._member.reconciler.capacity.pacing
-        room = BatchRoom({})
-        if (active := pacing.question()) or pacing.may_be_refused:
+        room = BatchRoom()
+        if question := pacing.question():
             with suppress(MaxwellError):
-                room = await self._engine.request(GetBatchRoom(active, pacing.claimed()), BatchRoom)
-        pacing.on_answer(room.starts, room.refused)
-        pacing.on_machine_answer(room.machine)
-        return bool(active or room.refused) or pacing.is_machine_full
+                room = await self._engine.request(question, BatchRoom)
+        pacing.on_answer(room)
+        batches = question.batches.values() if question else ()
+        return pacing.is_holding or any(jobs.expects_calls for jobs in batches)
 
     def _with_metrics(self, before: NodeRow, info: messages.NodeInfo) -> NodeRow:
         node, headroom_mw = info.node, self._config.full_mw - info.cpu_power_mw

@@ -194,17 +194,24 @@ class ClusterBatches(msgspec.Struct, frozen=True, tag="batches"):
     """`BatchRecord.carried` of each batch that may be retried; None if unchanged."""
 
 
+class BatchJobs(msgspec.Struct, frozen=True):
+    """The jobs that a node has of one batch."""
+
+    active: int
+    is_paced: bool
+    """Whether they start only as their providers have room, once one has called a model."""
+    expects_calls: bool
+    """Whether that applies from the start, because a dollar limit shows that they will."""
+
+
 class GetBatchRoom(msgspec.Struct, frozen=True, tag="get_batch_room"):
     """Asks how many more jobs of some batches may start on this node."""
 
-    active: dict[str, int]
-    """The number of each paced batch's jobs that this node has."""
-    claimed: dict[str, int] = {}
-    """The same for every batch, paced or not."""
+    batches: dict[str, BatchJobs]
 
 
-class MachineStarts(msgspec.Struct, frozen=True):
-    """How many more of a batch's jobs the machine can run, and what limits that."""
+class Room(msgspec.Struct, frozen=True):
+    """How many more of a batch's jobs may start, and what limits that."""
 
     starts: int
     limit: Hold
@@ -213,10 +220,9 @@ class MachineStarts(msgspec.Struct, frozen=True):
 class BatchRoom(msgspec.Struct, frozen=True, tag="batch_room"):
     """The response to `GetBatchRoom`, by batch name."""
 
-    starts: dict[str, int]
+    rooms: dict[str, Room] = {}
     refused: list[str] = []
-    """The batches, paced or not, that must start no job because their credit may be exhausted."""
-    machine: dict[str, MachineStarts] = {}
+    """The batches that must start no job, because their credit may be exhausted."""
 
 
 class GetTasks(msgspec.Struct, frozen=True, tag="get_tasks"):

@@ -302,9 +302,7 @@ class BatchSubmitter:
         if not (batch.waiting or batch.state.startable):
             return None
         capacity = self._member.reconciler.capacity
-        if batch.template.is_paced and not capacity.pacing.starts(batch.state.name):
-            return "provider"
-        if hold := capacity.pacing.machine_hold(batch.state.name):
+        if hold := capacity.pacing.hold(batch.state.name, batch.template):
             return hold
         free = capacity.free()
         if not capacity.fits(0, batch.template.memory_bytes, free):

@@ -50,9 +50,7 @@ class BatchWindow:
         is_paced = batch.template.is_paced
         rows_max = min(self._each, PACED_ROWS_PER_NODE * self._nodes) if is_paced else self._each
         if _starts_here(batch):
-            rows_max = min(rows_max, self._pacing.machine_starts(batch.state.name))
-            if is_paced:
-                rows_max = min(rows_max, self._pacing.starts(batch.state.name))
+            return min(rows_max, self._pacing.starts(batch.state.name, batch.template))
         return rows_max
 
     def request(self, batch: PortableBatch) -> None:

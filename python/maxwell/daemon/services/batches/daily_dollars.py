@@ -10,9 +10,9 @@ import math
 from collections import defaultdict
 from typing import TYPE_CHECKING, Final
 
+from maxwell.batch.core.cost_samples import CostSpread
 from maxwell.batch.core.total import ASSUMED_COST_MICROUSD
 from maxwell.daemon.services.batches.batch_pace import BatchPace
-from maxwell.daemon.services.batches.cost_spread import CostSpread
 from maxwell.market.batch_weights import Evidence
 from maxwell.market.daily_limits import DAY_S
 from maxwell.market.daily_plan import Claim, plan_day, task_microusd
@@ -194,10 +194,7 @@ class DailyDollars:
         return tasks if in_time > tasks else math.ceil(in_time)
 
     def _assumed_microusd(self, batch: ActiveBatch) -> int:
-        meter = self._meters[batch.name]
-        assumed = ASSUMED_COST_MICROUSD
-        if meter.payments:
-            assumed = _ASSUMED_CALLS * meter.paid_microusd // meter.payments
+        assumed = _ASSUMED_CALLS * self._meters[batch.name].call_microusd or ASSUMED_COST_MICROUSD
         return max(1, min(assumed, batch.core.config.spend_max_microusd or assumed))
 
     def _stalled(self, batches: list[ActiveBatch], now_s: float) -> list[str]:

@@ -23,9 +23,9 @@ if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
     from maxwell.daemon.services.batches.active_batch import ActiveBatch
     from maxwell.daemon.services.batches.machine_room import MachineRoom
-    from maxwell.daemon.services.batches.pacing import ProviderPacing
     from maxwell.daemon.services.batches.registry import BatchRegistry
     from maxwell.daemon.services.batches.start_gate import BatchGate
+    from maxwell.daemon.services.batches.start_room import StartRoom
     from maxwell.daemon.storage.state import PersistentState
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.prepared_workload import PreparedWorkload
@@ -63,7 +63,7 @@ class LocalStarts:
         *,
         registry: BatchRegistry,
         gate: BatchGate,
-        pacing: ProviderPacing,
+        room: StartRoom,
         machine: MachineRoom | None,
         publish_job: Callable[[api.What, ProcessEntry], None],
         find_kept: Callable[[str, TaskAttempt], KeptAttempt | None],
@@ -72,7 +72,7 @@ class LocalStarts:
         self._persistent = persistent
         self._registry = registry
         self._gate = gate
-        self._pacing = pacing
+        self._room = room
         self._machine = machine
         self._publish_job = publish_job
         self._find_kept = find_kept
@@ -126,32 +126,16 @@ class LocalStarts:
 
     def _try_start(self, batch: ActiveBatch) -> bool:
         """Starts a batch's next job, or records why it has to wait and returns False."""
-        if (
-            batch.admitted is None
-            or not self._host_has_room(batch)
-            or self._hold_for_machine(batch)
-        ):
-            batch.wait = None
-            return False
-        config = batch.core.config
-        active = len(batch.core.cursor.active)
-        is_held = False
-        if self._pacing.is_paced(config):  # Its window must also grow while the total binds.
-            is_held = not self._pacing.request_start(batch.name, active)
-        if batch.name in self._pacing.refused_batches():
+        if batch.name in self._room.refused_batches():
             batch.wait = _REFUSED
+            return False
+        if batch.admitted is None or not self._host_has_room(batch) or self._hold(batch):
+            batch.wait = None
             return False
         if not self._gate.total_has_room(batch):
             self._gate.wait_or_stop_at_total(batch)
             return False
-        if self._pacing.weighted_starts(batch.name, active) == 0:
-            batch.wait = None
-            batch.hold("weight")
-            return False
-        if is_held:
-            batch.wait = None
-            batch.hold("provider")
-            return False
+        config, active = batch.core.config, len(batch.core.cursor.active)
         credits = self._engine.start_credits(config, batch.admitted)
         if active and not self._try_cover(batch, credits):
             if batch.wait is None or batch.wait.kind != "credits":
@@ -173,21 +157,17 @@ class LocalStarts:
         newest = self.waiting_job(batch.name)
         return newest is None or not (newest.waits.shortage or newest.waits.for_gpus)
 
-    def _hold_for_machine(self, batch: ActiveBatch) -> bool:
-        """Holds a batch and returns True if its next job lacks memory or cores."""
-        if (machine := self._machine) is None:
-            return False
-        if not batch.core.cursor.position:
+    def _hold(self, batch: ActiveBatch) -> bool:
+        """Holds a batch and returns True if this node has no room for its next job."""
+        machine = self._machine
+        if machine is not None and not batch.core.cursor.position:
             machine.forget(batch.name)
-        machine.refresh()
-        if not machine.starts_within_memory(batch.name):
-            batch.hold("memory")
-            return True
-        if batch.waits_for_cores and not machine.starts_within_cores(batch.name):
-            batch.hold("cores")
+        if (room := self._room.for_local(batch)) is None or room.starts > 0:
+            return False
+        batch.hold(room.limit)
+        if machine is not None and room.limit == "cores":
             self.awaits_sleep |= machine.has_just_started(batch.name)
-            return True
-        return False
+        return True
 
     def _try_cover(self, batch: ActiveBatch, credits: int) -> bool:
         """Tops up a dollar-only account; returns whether each unfunded job can get `credits`."""

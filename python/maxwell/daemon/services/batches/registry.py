@@ -85,7 +85,9 @@ class BatchRegistry:
     def spending(self, batch: ActiveBatch) -> Spending:
         """Returns what the ledger counts against a batch's total."""
         withheld_microusd = self._totals.withheld_microusd.get(batch.name, 0)
-        return Spending(self._totals.spent_microusd(batch.name), withheld_microusd)
+        meter = self._totals.meters.get(batch.name)
+        call_microusd = 0 if meter is None else meter.call_microusd
+        return Spending(self._totals.spent_microusd(batch.name), withheld_microusd, call_microusd)
 
     def insert(
         self, template: BatchTemplate, cursor: BatchCursor, admitted: PreparedWorkload | None = None

@@ -8,16 +8,15 @@ from maxwell.api import models as api
 from maxwell.daemon.rpc.messages import ProcessChanged
 from maxwell.daemon.services.batches.archive import BatchArchive
 from maxwell.daemon.services.batches.charges import TaskCharges
-from maxwell.daemon.services.batches.cluster_room import ClusterRoom
 from maxwell.daemon.services.batches.cluster_sync import ClusterSync
 from maxwell.daemon.services.batches.control import BatchControl
 from maxwell.daemon.services.batches.local_exits import LocalExits
 from maxwell.daemon.services.batches.local_starts import LocalStarts
-from maxwell.daemon.services.batches.pacing import ProviderPacing
 from maxwell.daemon.services.batches.queries import BatchQueries
 from maxwell.daemon.services.batches.registry import BatchRegistry
 from maxwell.daemon.services.batches.retries import RetryChecks
 from maxwell.daemon.services.batches.start_gate import BatchGate
+from maxwell.daemon.services.batches.start_room import StartRoom
 from maxwell.daemon.services.batches.takeover import BatchTakeover
 
 if TYPE_CHECKING:
@@ -53,12 +52,11 @@ class BatchServices:
         retries: checks a retry.
         control: adds and cancels batches, and raises their totals.
         gate: decides whether a batch's next job is due.
-        pacing: asks the call scheduler for room.
+        room: decides how many more of its jobs this node has room for.
         starts: starts the jobs that run on this node alone.
         exits: counts them.
         cluster: does both for the cluster's jobs.
         charges: takes the cost of those from the ledger.
-        cluster_room: limits how many of those this node claims.
         takeover: moves batches between nodes.
     """
 
@@ -87,20 +85,19 @@ class BatchServices:
         self.retries: Final = RetryChecks(archive.statuses, tasks, find_lost)
         self.control: Final = BatchControl(engine, persistent, registry, kill)
         self.gate: Final = BatchGate(engine, persistent, registry)
-        self.pacing: Final = ProviderPacing(engine)
+        self.room: Final = StartRoom(engine, registry.active, machine)
         self.starts: Final = LocalStarts(
             engine,
             persistent,
             registry=registry,
             gate=self.gate,
-            pacing=self.pacing,
+            room=self.room,
             machine=machine,
             publish_job=publish_job,
             find_kept=find_kept,
         )
         self.exits: Final = LocalExits(registry)
         self.cluster: Final = ClusterSync(engine, tasks, registry, archive, self.gate)
-        self.cluster_room: Final = ClusterRoom(registry.active, self.pacing, machine)
         self.charges: Final = TaskCharges(
             tasks, registry, archive, engine.economy.ledger.batch_totals
         )

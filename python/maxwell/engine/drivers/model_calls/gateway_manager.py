@@ -169,11 +169,10 @@ class GatewayManager(Subsystem):
         """
         return self._callers.get(job_prefix(gateway_key(environ)))
 
-    def may_start(self, batch: str, active: int) -> bool:
-        """Returns whether the providers have room for one more of a batch's jobs on this node."""
-        return self.scheduler.rates.may_start(
-            batch, active, self.gateway_process.clock.monotonic_ns()
-        )
+    def paced_starts(self, batch: str, active: int, *, expects_calls: bool) -> int | None:
+        """Returns how many more of a batch's jobs the providers have room for on this node."""
+        now_ns = self.gateway_process.clock.monotonic_ns()
+        return self.scheduler.rates.starts(batch, active, now_ns, expects_calls=expects_calls)
 
     def weighted_starts(self, batch: str, active: int) -> int | None:
         """Returns how many more jobs a batch's weight lets it start; None if it sets no limit."""

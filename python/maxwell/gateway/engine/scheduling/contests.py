@@ -124,9 +124,9 @@ class BatchContests:
         jobs_max = self._jobs_max.get(batch)
         return None if jobs_max is None else max(0, jobs_max - active)
 
-    def needs_job(self, batch: str, active: int) -> bool:
-        """Returns whether a batch with the full weight has too few jobs to use its share."""
-        return active < self._jobs_min.get(batch, 0)
+    def starts_min(self, batch: str, active: int) -> int:
+        """Returns how many more jobs a batch with the full weight needs to use its share."""
+        return max(0, self._jobs_min.get(batch, 0) - active)
 
     def update(self, limits: Iterable[ModelLimit], now_ns: int) -> None:
         """Weighs the rivals again, given the limits that have waiting calls."""

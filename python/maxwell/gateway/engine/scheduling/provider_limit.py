@@ -163,6 +163,17 @@ class ProviderLimit:
         tokens = (self._accepted[TOKENS] - accepted[TOKENS]) * (now_ns - since_ns <= _RECENT_NS)
         return min(PPM - 1, tokens * MINUTE_NS * PPM // (_RECENT_NS * _GUESSED_TOKENS_PER_MINUTE))
 
+    def calls_per_minute(self, tokens_min: int) -> int:
+        """Returns how many usual calls of at least that size fit; 0 until one is accepted."""
+        if not self._largest_tokens:
+            return 0
+        sizes = [max(1, units // self._sent_count) for units in self._accepted]
+        sizes[TOKENS] = max(sizes[TOKENS], tokens_min)
+        return min(
+            (limit.per_minute // sizes[limit.dimension] for limit in self._reported.values()),
+            default=_GUESSED_TOKENS_PER_MINUTE // sizes[TOKENS],
+        )
+
     def on_sent(self, job: int, units: Units, now_ns: int, *, is_retry: bool) -> Sent:
         """Counts a call that starts."""
         self._sent_count += 1

@@ -133,13 +133,16 @@ class RateScheduler:
                 break
             self._offer(call.limit, self.power, now_ns)
 
-    def may_start(self, batch: str, active: int, now_ns: int) -> bool:
-        """Returns whether a batch with `active` jobs may start another."""
-        if batch not in self.windows:
-            self.windows[batch] = StartWindow(now_ns)
-        if self.windows[batch].allows(active, now_ns):
-            return True
-        return self.contests is not None and self.contests.needs_job(batch, active)
+    def starts(
+        self, batch: str, active: int, now_ns: int, *, expects_calls: bool = True
+    ) -> int | None:
+        """Returns how many more jobs a batch may start; None while it may not call a model."""
+        if (window := self.windows.get(batch)) is None:
+            window = self.windows[batch] = StartWindow(now_ns)
+        starts = window.starts(active, now_ns)
+        if not (expects_calls or window.has_calls):
+            return None
+        return max(starts, 0 if self.contests is None else self.contests.starts_min(batch, active))
 
     def on_credit_doubt(self, batch: str, limit: ModelLimit, now_ns: int) -> None:
         """Records a refusal that will end a batch if it lasts."""

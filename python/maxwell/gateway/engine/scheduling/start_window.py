@@ -2,6 +2,8 @@
 
 Once calls wait longer than prompt caches live, each pays for its whole history again, which uses
 up the limit and lengthens the wait. Jobs that have not started cost nothing.
+
+Until a limit pushes back, all the jobs start whose calls would wait only briefly if it did.
 """
 
 from __future__ import annotations
@@ -23,7 +25,13 @@ _CAUTIOUS_NS: Final = 120 * NS_PER_S
 """For this long after a limit has been busy, the window grows slowly."""
 _BUSY_PPM: Final = PPM // 4
 """Prompts grow, so jobs that use this much of a limit may soon use all of it."""
-_AHEAD_FACTOR_MAX: Final = 10
+_REPORTED_WAIT_S: Final = 15
+_GUESSED_WAIT_S: Final = 60
+"""The brief wait. A limit that is not reported may be far above the guess, or may not exist."""
+_GROWN_TOKENS: Final = 20_000
+"""The size of a recorded agent's call in the middle of its run."""
+_JOBS_PER_ENDED: Final = 4
+"""Each job that ends shows that the prompts of this many grow no further."""
 _LIMITS_MAX: Final = 8
 _SCALE: Final = 1 << 20
 
@@ -42,8 +50,14 @@ class StartWindow:
         self._jobs = FIRST_JOBS * _SCALE
         self._active = 0
         """The jobs that were active at `asked_ns`."""
-        self._cautious_until_ns = 0
+        self._ended = self._cautious_until_ns = 0
+        self._was_pushed_back = False
         self._limits: dict[ModelLimit, None] = {}
+
+    @property
+    def has_calls(self) -> bool:
+        """Whether a call of the batch has been sent, or is waiting."""
+        return bool(self._limits or self.held_calls)
 
     def on_call(self, limit: ModelLimit) -> None:
         """Notes a limit that the batch uses."""
@@ -51,36 +65,41 @@ class StartWindow:
         if len(self._limits) > _LIMITS_MAX:
             del self._limits[next(iter(self._limits))]
 
-    def allows(self, active: int, now_ns: int) -> bool:
-        """Returns whether a job may start beside `active` others."""
+    def starts(self, active: int, now_ns: int) -> int:
+        """Returns how many jobs may start beside `active` others."""
         elapsed_ns, self.asked_ns = min(NS_PER_S, now_ns - self.asked_ns), now_ns
-        ended, self._active = max(0, self._active - active), active
+        self._ended, self._active = self._ended + max(0, self._active - active), active
         # If only other jobs' calls wait, the batch has less than its share.
         loads_ppm = (limit.room.load_ppm(now_ns) for limit in self._limits if not limit.queue.calls)
         load_ppm = PPM if self.held_calls else max(loads_ppm, default=0)
         if load_ppm >= _BUSY_PPM:
             self._cautious_until_ns = now_ns + _CAUTIOUS_NS
         if load_ppm >= PPM:
+            self._was_pushed_back = True
             self._jobs = min(self._jobs, max(1, active) * _SCALE)
-            return not active
-        is_cautious = now_ns < self._cautious_until_ns
-        is_blind = not all(limit.room.is_reported for limit in self._limits)
-        if ended and load_ppm and not is_cautious:
-            self._widen(active + ended, ended, load_ppm)
-        wanted = active + 1
-        if load_ppm and not (is_cautious or is_blind):
-            # While its total holds a batch back, the jobs that run show how many more would fit.
-            wanted += min(active * _BUSY_PPM // load_ppm, active * _AHEAD_FACTOR_MAX)
-        if wanted * _SCALE > self._jobs:
-            cautious_ns = _BLIND_DOUBLING_NS if is_blind else _CAUTIOUS_DOUBLING_NS
-            doubling_ns = cautious_ns if is_cautious else _DOUBLING_NS
-            jobs = max(self._jobs, FIRST_JOBS * _SCALE // 2)
-            per_s = min(jobs * NS_PER_S // doubling_ns, _JOBS_PER_S_MAX * _SCALE)
-            self._jobs += per_s * elapsed_ns // NS_PER_S
-        return (active + 1) * _SCALE <= self._jobs
+            return int(not active)
+        safe_jobs = 0
+        if not self._was_pushed_back:
+            safe_jobs = min(map(self._safe_jobs, self._limits), default=0)
+        if now_ns >= self._cautious_until_ns:
+            self._jobs = max(self._jobs, min(active, safe_jobs) * _SCALE)
+        if (active + 1) * _SCALE > self._jobs:
+            self._jobs += self._growth_per_s(now_ns) * elapsed_ns // NS_PER_S
+        return max(0, max(self._jobs // _SCALE, safe_jobs) - active)
 
-    def _widen(self, jobs: int, ended: int, load_ppm: int) -> None:
-        """Adds room for jobs like those that have just `ended`, whose prompts grow no further."""
-        fitting = min(jobs * _BUSY_PPM // load_ppm, jobs * _AHEAD_FACTOR_MAX)
-        widened = min(self._jobs + ended * _AHEAD_FACTOR_MAX * _SCALE, fitting * _SCALE)
-        self._jobs = max(self._jobs, widened)
+    def _safe_jobs(self, limit: ModelLimit) -> int:
+        """Returns the number of jobs whose calls a limit could serve after a brief wait."""
+        if limit.queue.calls:
+            return 0
+        room = limit.room
+        wait_s = _REPORTED_WAIT_S if room.is_reported else _GUESSED_WAIT_S
+        grown, present = (room.calls_per_minute(size) * wait_s // 60 for size in (_GROWN_TOKENS, 1))
+        return min(grown + _JOBS_PER_ENDED * self._ended, present)
+
+    def _growth_per_s(self, now_ns: int) -> int:
+        doubling_ns = _DOUBLING_NS
+        if now_ns < self._cautious_until_ns:
+            is_blind = not all(limit.room.is_reported for limit in self._limits)
+            doubling_ns = _BLIND_DOUBLING_NS if is_blind else _CAUTIOUS_DOUBLING_NS
+        jobs = max(self._jobs, FIRST_JOBS * _SCALE // 2)
+        return min(jobs * NS_PER_S // doubling_ns, _JOBS_PER_S_MAX * _SCALE)
