@@ -260,7 +260,7 @@ def env_files(cwd: Path, argv: Sequence[str]) -> Iterator[Path]:
 
 def _env_files(cwd: Path, argv: Sequence[str]) -> Iterator[Path]:
     starts = dict.fromkeys(_start_directories(cwd, argv))
-    parents = dict.fromkeys(up for at in starts for up in islice(at.parents, _DIRECTORIES_MAX))
+    parents = dict.fromkeys(up for at in starts for up in islice(_parents(at), _DIRECTORIES_MAX))
     seen: set[tuple[int, int]] = set()
     for directory in islice(starts | parents, _DIRECTORIES_MAX):
         names: set[str] = set(COMMON_ENV_FILES)
@@ -269,19 +269,29 @@ def _env_files(cwd: Path, argv: Sequence[str]) -> Iterator[Path]:
                 listed = (entry.name for entry in islice(entries, _ENTRIES_MAX))
                 names.update(filter(ENV_FILE_NAME.fullmatch, listed))
         for name in sorted(names)[:_FILES_MAX]:
+            if not os.access(path := os.path.join(directory, name), os.F_OK):
+                continue  # This is several times as fast as an exception.
             with suppress(OSError):
-                status = (directory / name).stat()
+                status = os.stat(path)
                 identity = status.st_dev, status.st_ino
                 is_loadable = stat.S_IFMT(status.st_mode) in {stat.S_IFREG, stat.S_IFIFO}
                 if is_loadable and identity not in seen and not _NOT_LOADED.search(name):
                     seen.add(identity)
-                    yield directory / name
+                    yield Path(path)
 
 
-def _start_directories(cwd: Path, argv: Sequence[str]) -> Iterator[Path]:
+def _parents(directory: str) -> Iterator[str]:
+    """Yields the ancestors of a real path, nearest first."""
+    while directory != (directory := os.path.dirname(directory)):
+        yield directory
+
+
+def _start_directories(cwd: Path, argv: Sequence[str]) -> Iterator[str]:
     """Yields the working directory and the directories of the scripts and modules in `argv`."""
     words = ["."]
     for argument in argv[:_ARGUMENTS_MAX]:
+        if argument == "/bin/sh":  # It starts every judge, and its directory is slow to list.
+            continue
         words += argument.split(maxsplit=_ARGUMENTS_MAX) if words[-1] == "-c" else [argument]
     for previous, word in zip(["", *words], words, strict=False):
         module = word.replace(".", "/")
@@ -289,7 +299,7 @@ def _start_directories(cwd: Path, argv: Sequence[str]) -> Iterator[Path]:
             with suppress(OSError, ValueError):  # most arguments are not paths
                 path = os.path.join(cwd, name)
                 is_directory = stat.S_ISDIR(os.stat(path).st_mode)
-                yield Path(os.path.realpath(path if is_directory else os.path.dirname(path)))
+                yield os.path.realpath(path if is_directory else os.path.dirname(path))
 
 
 def join_names(names: Iterable[str]) -> str:

@@ -19,6 +19,9 @@ _TIME: Final = re.compile(
     r"|(?<=1)(?<![\w.]1)[6-9]\d{8}(?:\d{3}){0,3}(?:\.\d+)?\b"  # Unix time.
     r"|\d{0,9}(?:\.\d{1,9})? ?(?:ms|s|secs?|seconds)\b)"  # Duration.
 )
+_TIME_SHAPES: Final = (b"0:00", b"0" * 10, b"0s", b"0 s", b"0ms", b"0 ms")
+"""Every time has one of these, if its digits are zeros."""
+_DIGITS_TO_ZERO: Final = bytes.maketrans(string.digits.encode(), b"0" * len(string.digits))
 _ID: Final = re.compile(
     r"(?<![0-9a-f])(?:[0-9a-f]{8}(?:-?[0-9a-f]{4}){3}-?[0-9a-f]{12}|0x[0-9a-f]{12})(?![0-9a-f])",
     re.IGNORECASE | re.ASCII,
@@ -123,7 +126,7 @@ def of_result(text: str) -> Fingerprint:
     edges, middle = _split(text)
     may_have_id = b"0" * 12 in edges.encode(errors="replace").translate(_HEX_TO_ZERO)
     edges, id_count = _ID.subn(_mask_if_noise, edges) if may_have_id else (edges, 0)
-    edges = _mask_call_ids(_mask_attempts(_TIME.sub("#", edges)))
+    edges = _mask_call_ids(_mask_attempts(_mask_times(edges)))
     similar = _ID.sub("#", edges) if 0 < id_count <= _NOISY_IDS_MAX else edges
     return msgspec.structs.replace(
         _fingerprint(edges, similar, middle),
@@ -180,6 +183,15 @@ def failure_hash(result: Fingerprint) -> int | None:
         if masked.count("\0") - masks <= _FAILURE_NOISE_MAX:
             ends, masks = masked, masked.count("\0")
     return hash((ends, middle, result.unsampled))
+
+
+def _mask_times(text: str) -> str:
+    """Rules times out first, because a search for `_TIME` is slow at every digit."""
+    if text.isascii():  # Other scripts have digits too.
+        shape = text.encode().translate(_DIGITS_TO_ZERO)
+        if not any(map(shape.__contains__, _TIME_SHAPES)):
+            return text
+    return _TIME.sub("#", text)
 
 
 def _mask_call_ids(text: str) -> str:
