@@ -41,9 +41,15 @@ def run_task(directory, script, *flags):
 
 
 def test_plots_are_imported_while_tasks_run_and_the_async_client_never(tmp_path):
-    run_task(tmp_path, "until [ -e matplotlib ]; do sleep 0.1; done")
-    assert list(tmp_path.glob("runs/*/solved.svg"))
+    run_task(tmp_path, "until [ -e matplotlib ]; do sleep 0.1; done; echo {x}", "--vary=x=a,b")
+    assert list(tmp_path.glob("runs/*/comparison.svg"))
     assert not (tmp_path / "aiohttp").exists()
+
+
+def test_batch_without_variants_never_imports_matplotlib(tmp_path):
+    run_task(tmp_path, "true")
+    assert list(tmp_path.glob("runs/*/solved.svg"))
+    assert not (tmp_path / "matplotlib").exists()
 
 
 @pytest.mark.parametrize("flags", [(), ("--total-spend-max", "5USD")], ids=["plain", "total"])

@@ -146,8 +146,8 @@ def test_quiet_run_warns_of_unscored_tasks(capsys):
 def test_plot_settings_of_the_caller_neither_apply_nor_change(monkeypatch):
     monkeypatch.setitem(mpl.rcParams, "text.usetex", True)
     monkeypatch.setitem(mpl.rcParams, "figure.facecolor", "#123456")
-    run = maxwell.run_batch("echo {task}", ["a"])
-    assert "#123456" not in (run.path / "solved.svg").read_text()
+    run = maxwell.run_batch("echo {task} {x}", ["a"], vary={"x": ["1", "2"]})
+    assert "#123456" not in (run.path / "comparison.svg").read_text()
     assert mpl.rcParams["text.usetex"]
 
 

@@ -6,15 +6,19 @@
 from __future__ import annotations
 
 import textwrap
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias
+from io import BytesIO
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, cast
+from warnings import catch_warnings
 
+import matplotlib as mpl
 import msgspec
+from matplotlib.backends.backend_svg import FigureCanvasSVG
+from matplotlib.figure import Figure
 from matplotlib.ticker import NullFormatter, PercentFormatter, StrMethodFormatter
 
 from maxwell.observe.call_table import escaped
 from maxwell.observe.comparison_format import group_labels
-from maxwell.observe.price_plot import COLOURS, GRID
-from maxwell.observe.solved_plot import render_svg
+from maxwell.observe.price_plot import COLOURS, GRID, STYLE
 from maxwell.records.comparison import Estimate
 from maxwell.units import format_count
 
@@ -75,7 +79,15 @@ class _Cluster(msgspec.Struct, frozen=True):
 
 def comparison_svg(comparison: Comparison, *, size_in: tuple[float, float] = (8.0, 5.2)) -> bytes:
     """Renders a point for each value, numbered by rank. Without dollars, the cost is energy."""
-    return render_svg(lambda axes: _draw(axes, comparison), size_in=size_in, has_outside_text=True)
+    style = cast("dict[Any, Any]", {**STYLE, "text.parse_math": False})  # User text stays text.
+    with mpl.rc_context(style), catch_warnings(action="ignore"):  # The font may lack a glyph.
+        figure = Figure(figsize=size_in)
+        FigureCanvasSVG(figure)
+        _draw(figure.subplots(), comparison)
+        buffer, metadata = BytesIO(), {"Date": None, "Creator": "Maxwell"}
+        # The image grows to hold the text around the axes, which keep their size.
+        figure.savefig(buffer, format="svg", bbox_inches="tight", metadata=metadata)
+    return buffer.getvalue()
 
 
 def _draw(axes: Axes, comparison: Comparison) -> None:

@@ -13,7 +13,7 @@ import shlex
 import shutil
 import threading
 import time
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final, NoReturn
 
 import msgspec
@@ -248,7 +248,7 @@ class BatchRun:
                     self._is_converting = False
                 may_be_active = True
                 try:
-                    with nullcontext() if self._file.is_single else _importing_plots():
+                    with _importing_plots(node):
                         yield node
                 except NodeError as error:
                     if error.code != "MX2001":
@@ -491,9 +491,9 @@ def _require_own_results(files: RunFiles) -> None:
 
 
 @contextmanager
-def _importing_plots() -> Generator[None]:
-    """Imports Matplotlib while the batch runs. Afterwards, that would double the time to stop."""
-    timer = threading.Timer(_PLOT_IMPORT_DELAY_S, _import_plots)
+def _importing_plots(node: RecordingNode) -> Generator[None]:
+    """Imports Matplotlib while variants run. Afterwards, that would double the time to stop."""
+    timer = threading.Timer(_PLOT_IMPORT_DELAY_S, _import_plots, [node])
     timer.daemon = True
     with suppress(RuntimeError):  # At the process limit, the export imports it.
         timer.start()
@@ -505,6 +505,7 @@ def _importing_plots() -> Generator[None]:
         timer.join()
 
 
-def _import_plots() -> None:
+def _import_plots(node: RecordingNode) -> None:
     with suppress(Exception):  # The export reports a failure.
-        import maxwell.observe.comparison_plot as _  # noqa: F401
+        if node.has_variants:
+            import maxwell.observe.comparison_plot as _  # noqa: F401

@@ -198,8 +198,6 @@ def _empty(folder: Path) -> None:
 def _write_batch(source: ExportSource, progress: BatchProgress, staged: StagedFiles) -> BatchTotals:
     """Writes the tasks, their table and the plots."""
     from maxwell.observe.batch_comparison import ComparisonBuilder
-    from maxwell.observe.comparison_plot import comparison_svg
-    from maxwell.observe.plot_settings import default_plot_settings
     from maxwell.observe.solved_plot import solved_svg
     from maxwell.observe.task_table import TaskTable
 
@@ -220,10 +218,13 @@ def _write_batch(source: ExportSource, progress: BatchProgress, staged: StagedFi
 
     task_list = describe_tasks(progress.columns, written_rows())
     whole_sha256 = status.withheld and status.withheld.list_sha256
-    with default_plot_settings():
-        staged.write(SOLVED_PLOT_FILE, solved_svg(progress))
-        if variants is not None:
-            comparison = variants.comparison(has_energy_meter=status.has_energy_meter)
+    staged.write(SOLVED_PLOT_FILE, solved_svg(progress))
+    if variants is not None:
+        from maxwell.observe.comparison_plot import comparison_svg
+        from maxwell.observe.plot_settings import default_plot_settings
+
+        comparison = variants.comparison(has_energy_meter=status.has_energy_meter)
+        with default_plot_settings():
             staged.write(COMPARISON_PLOT_FILE, comparison_svg(comparison))
     return batch_totals(status.process, whole_sha256 or str(task_list["sha256"]))
 

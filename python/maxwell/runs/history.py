@@ -44,6 +44,11 @@ class RecordingNode(SyncNode):
         self._run = state.path.parent
         self.functions = RunFunctions(state.path, self)
 
+    @property
+    def has_variants(self) -> bool:
+        """Whether the batch has been submitted with `vary` or `repeat`."""
+        return any({"vary", "repeat"} & run["options"].keys() for run in self._runs)
+
     def send(self, work: Submission) -> list[SyncProcess]:
         """Records a run before its first job can start, and takes that back if none will."""
         work = self.functions.attach(work)
