@@ -21,9 +21,6 @@ METERING_TOLERANCE = 0.02
 """SPECIFICATION.md, L9."""
 UNJOURNALED_CPU_NS = 250_000_000
 """Allowance for CPU time that the workload cannot see: its launch and its own exit."""
-SANDBOX_INTERPRETERS = 2
-"""A confined job also pays for starting its signal proxy and its init process. Each is allowed the
-CPU time of the workload's own start, which shows how slow the processor is."""
 UNJOURNALED_VM_CPU_NS = 600_000_000
 """The allowance for a VM, whose journal includes its start: copying files back, and shutting down.
 The CPU time of the start is added once."""
@@ -194,7 +191,5 @@ class Result:
         if self.run.job.vm:
             allowance_ns = UNJOURNALED_VM_CPU_NS + start_ns
             low_uj = self.cpu_uj(total_ns) * (1 - METERING_TOLERANCE)
-        elif self.run.job.confine:
-            allowance_ns += SANDBOX_INTERPRETERS * start_ns
         high_uj = self.cpu_uj(total_ns + allowance_ns) * (1 + METERING_TOLERANCE)
         assert low_uj <= int(self.record["energy_uj"]) <= high_uj

@@ -12,7 +12,7 @@ import pytest
 from maxwell.executor.confine.engine_link import EngineLink
 from maxwell.executor.confine.http_proxy import HttpProxy
 from maxwell.executor.confine.network import NetworkPolicy
-from maxwell.executor.confine.signal_proxy import NETWORK_VARIABLE
+from maxwell.executor.supervisor_protocol import NETWORK_VARIABLE
 from maxwell.outbound import address_filter
 from maxwell.outbound.egress_rules import EgressRules
 from support.certificates import server_tls_context

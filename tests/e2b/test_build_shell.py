@@ -6,7 +6,7 @@ import pytest
 
 from maxwell.daemon.e2b.build_plan import Settings, Step
 from maxwell.executor.confine.network import NetworkPolicy
-from maxwell.executor.confine.signal_proxy import NETWORK_VARIABLE
+from maxwell.executor.supervisor_protocol import NETWORK_VARIABLE
 from maxwell.gateway.shared.environment import key_variables, new_key, variables
 from maxwell.gateway.shared.providers import PROVIDERS
 

@@ -135,7 +135,7 @@ def test_all_gateway_variables_pass_and_arguments_hold_no_secret(workspace):
     (workspace.work / ".env").write_text(f"{CONTENT}GEMINI_API_KEY={SECRET}\n")
     key, address = new_key(), "http://127.0.0.1:4000"
     routed = {"MAXWELL_GATEWAY": address, "GEMINI_API_KEY": key, "OLLAMA_HOST": f"{address}/ollama"}
-    argv, environ = Confinement().wrap(
+    argv, environ, _ = Confinement().wrap(
         [sys.executable],
         environ={**routed, "HF_TOKEN": SECRET, "OTHER": f"{address}1"},
         cwd=workspace.work,

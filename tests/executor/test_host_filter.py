@@ -13,7 +13,7 @@ from maxwell.daemon.e2b.network import NetworkRules, read_rules
 from maxwell.executor.confine.engine_link import EngineLink
 from maxwell.executor.confine.http_proxy import HttpProxy
 from maxwell.executor.confine.network import NetworkPolicy
-from maxwell.executor.confine.signal_proxy import NETWORK_VARIABLE
+from maxwell.executor.supervisor_protocol import NETWORK_VARIABLE
 from maxwell.outbound import address_filter
 from maxwell.outbound.egress_rules import EgressRules, parse_rule
 from maxwell.util.host_port import PROVIDER_DOMAINS, narrow_allowlist, parse_allowlist

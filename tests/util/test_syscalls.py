@@ -49,8 +49,7 @@ def test_memfd_is_closed_on_exec_and_failures_have_an_errno():
 
 def test_helpers_get_a_pidfd_and_a_memfd_from_a_python_without_them():
     code = """
-from maxwell.executor.confine.signal_proxy import memory_file
-from maxwell.util.syscalls import pidfd_open
+from maxwell.util.syscalls import memory_file, pidfd_open
 for descriptor in (pidfd_open(os.getpid()), memory_file(b"")):
     print(os.readlink(f"/proc/self/fd/{descriptor}"))
 """
@@ -60,7 +59,7 @@ for descriptor in (pidfd_open(os.getpid()), memory_file(b"")):
 
 
 @pytest.mark.parametrize("kernel", ["", OLD_KERNEL], ids=["close_range", "no close_range"])
-def test_signal_proxy_closes_the_open_descriptors_and_not_a_range_up_to_the_limit(kernel):
+def test_helper_closes_the_open_descriptors_and_not_a_range_up_to_the_limit(kernel):
     code = """
 import os, resource
 from maxwell.util.syscalls import close_all_except

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from maxwell.executor.confine.network import NetworkPolicy
-from maxwell.executor.confine.signal_proxy import NETWORK_VARIABLE
+from maxwell.executor.supervisor_protocol import NETWORK_VARIABLE
 from maxwell.vm import services
 from maxwell.vm.endpoints import Connection
 from maxwell.vm.spec import GuestCommand, Services

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from maxwell.executor.confine.init import wait_for_events
+from maxwell.executor.confine.relay import wait_for_events
 from support.program import (
     CODE,
     HANG_S,

@@ -9,6 +9,7 @@ use std::io::ErrorKind;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
 use crate::protocol::{Field, Request, Settings, encode_report};
+use crate::sockets;
 use crate::sys;
 
 /// The size of the largest packet in either direction.
@@ -62,7 +63,7 @@ impl Channel {
 
     /// Blocks until a packet arrives. `next_request` returns its contents.
     pub(crate) fn receive(&mut self) {
-        let locks = sys::receive(&self.socket, &mut self.received, PACKET_BYTES_MAX);
+        let locks = sockets::receive(&self.socket, &mut self.received, PACKET_BYTES_MAX);
         self.is_closed = locks.is_none();
         self.locks.extend(locks.into_iter().flatten());
     }
@@ -120,7 +121,7 @@ impl Channel {
     /// Sends as many queued reports as Maxwell has room for.
     pub(crate) fn flush(&mut self) {
         while let Some(packet) = self.unsent.front() {
-            if sys::send(&self.socket, packet)
+            if sockets::send(&self.socket, packet)
                 .is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
             {
                 return;
@@ -134,7 +135,8 @@ impl Channel {
         self.locks.clear();
         self.flush();
         while !self.unsent.is_empty() {
-            sys::stop_receiving(&self.socket); // Maxwell must not wait for us meanwhile.
+            // Maxwell must not wait for us meanwhile.
+            let _ = sockets::shut_down(&self.socket, libc::SHUT_RD);
             let writable = libc::pollfd { events: libc::POLLOUT, ..self.poll_entry() };
             if sys::poll([writable, sys::readable(maxwell)], None)[1] != 0 {
                 return;

@@ -21,7 +21,8 @@ use crate::launch::Forked;
 use crate::process_tree::kill_each;
 use crate::protocol::Field;
 use crate::shared_process::SharedProcesses;
-use crate::signals::{self, ChildEvents, SignalSet};
+use crate::signals::{self, SignalEvents, SignalSet};
+use crate::sockets;
 use crate::supervisor::{self, Inheritance, append_usage};
 use crate::sys::{self, Pid, Resource, readable};
 use crate::tree::Tree;
@@ -46,7 +47,7 @@ pub(crate) fn run(control: OwnedFd, meter: &str, usage_prefix: &OsStr) -> io::Re
         .for_each(signals::restore_default);
     sys::set_soft_limit(sys::SELF, Resource::Files, |_| u64::MAX);
     sys::become_subreaper();
-    let (maxwell, events) = (sys::pidfd(sys::parent_pid()), ChildEvents::open()?);
+    let (maxwell, events) = (sys::pidfd(sys::parent_pid()), SignalEvents::of_children()?);
     let mut server = Server {
         maxwell,
         parents: Parents::find(meter),
@@ -67,7 +68,7 @@ pub(crate) fn run(control: OwnedFd, meter: &str, usage_prefix: &OsStr) -> io::Re
         }
         if request != 0 {
             let mut request = Vec::new();
-            let Some(descriptors) = sys::receive(&control, &mut request, 16) else { break };
+            let Some(descriptors) = sockets::receive(&control, &mut request, 16) else { break };
             if request != START_SHARED {
                 server.accept(descriptors, String::from_utf8_lossy(&request).parse().ok());
             } else if let Ok([socket, directory]) = <[OwnedFd; 2]>::try_from(descriptors) {

@@ -12,7 +12,9 @@ use crate::cgroup::Cgroup;
 use crate::process_tree::user_thread_count;
 use crate::protocol::{Program, Settings, Strings};
 use crate::runner_link::WARNING_SIGNAL;
+use crate::sandbox::signal_proxy;
 use crate::signals::{SignalSet, restore_default};
+use crate::sockets;
 use crate::sys::{self, Pid, Resource};
 
 /// Room for 1,024 default thread stacks, which `RLIMIT_DATA` counts even if they are untouched.
@@ -115,7 +117,7 @@ impl Launch<'_> {
         steps.extend(entry_files.map(OsString::from));
         let spec = spec_file(&self.settings.spec)?;
         let request = steps.join(OsStr::new("\0"));
-        sys::send_descriptors(&link, request.as_bytes(), &[1, 2, spec.as_raw_fd()])?;
+        sockets::send_descriptors(&link, request.as_bytes(), &[1, 2, spec.as_raw_fd()])?;
         let mut replies = PipeReader::from(link.try_clone()?);
         let mut reply = [0; 9];
         replies.read_exact(&mut reply)?;
@@ -141,12 +143,8 @@ impl Launch<'_> {
         }
         let mut argv = c_strings(&settings.argv)?;
         let environ = settings.environ.as_ref().map_or_else(own_environment, c_strings)?;
-        // A signal proxy or runner receives a descriptor to reply on, and one with its input.
-        let link = match settings.program {
-            Program::Command => None,
-            Program::SignalProxy => Some(replies.as_raw_fd()),
-            Program::Runner => self.runner_socket.as_ref().map(AsRawFd::as_raw_fd),
-        };
+        // A runner receives a descriptor to reply on, and one with its input.
+        let link = self.runner_socket.as_ref().map(AsRawFd::as_raw_fd);
         let spec = link.map(|_| spec_file(&settings.spec)).transpose()?;
         for descriptor in link.into_iter().chain(spec.as_ref().map(AsRawFd::as_raw_fd)) {
             sys::pass_on(&descriptor)?;
@@ -162,12 +160,16 @@ impl Launch<'_> {
         start.read_exact(&mut [0])?;
         // Until now the child could run on any CPU, so a busy one did not delay its setup.
         set_cpus(sys::SELF, settings)?;
+        if let Some(sandbox) = &settings.sandbox {
+            let launch = Launch { cgroup, runner_socket: None, ..*self };
+            return signal_proxy::run(&launch, sandbox, (&argv, &environ), replies.as_raw_fd());
+        }
         self.release_signals();
         Err(execute(&argv, &environ))
     }
 
     /// Sets resource limits to catch growth that sampling would detect too late.
-    fn set_limits(&self, pid: Pid, cgroup: Option<&Cgroup>) {
+    pub(crate) fn set_limits(&self, pid: Pid, cgroup: Option<&Cgroup>) {
         let (settings, memory) = (self.settings, cgroup.and_then(|cgroup| cgroup.memory.as_ref()));
         if let (Some(bytes), None) = (settings.memory_max, memory) {
             // Allow for untouched allocations; resident memory is sampled separately.
@@ -185,7 +187,7 @@ impl Launch<'_> {
     }
 
     /// Only cgroup v2 counts huge page faults, and a tax must not rest on an estimate.
-    fn allows_huge_pages(&self, cgroup: Option<&Cgroup>) -> bool {
+    pub(crate) fn allows_huge_pages(&self, cgroup: Option<&Cgroup>) -> bool {
         let taxes_faults = self.settings.erasure_tax && self.settings.program != Program::Runner;
         let memory = cgroup.and_then(|cgroup| cgroup.memory.as_ref());
         !taxes_faults || memory.is_some_and(|memory| memory.is_v2)
@@ -201,7 +203,6 @@ impl Launch<'_> {
         }
         let mask = match self.settings.program {
             Program::Command => self.mask.without(libc::SIGTERM).without(libc::SIGCHLD),
-            Program::SignalProxy => SignalSet::for_command(),
             Program::Runner => {
                 restore_default(WARNING_SIGNAL);
                 SignalSet::for_command().with(WARNING_SIGNAL)
@@ -212,16 +213,20 @@ impl Launch<'_> {
 }
 
 /// Executes a shared process, with the numbers of `descriptors` as its last arguments.
+///
+/// The files of its sandbox follow those descriptors.
 pub(crate) fn execute_shared_process(
     settings: &Settings,
     descriptors: [RawFd; 2],
 ) -> io::Result<Infallible> {
     let mut argv = c_strings(&settings.argv)?;
     let environ = settings.environ.as_ref().map_or_else(own_environment, c_strings)?;
-    for descriptor in descriptors {
-        sys::pass_on(&descriptor)?;
-        argv.push(CString::new(descriptor.to_string())?);
-    }
+    argv.extend([c"3".into(), c"4".into()]);
+    let contents = settings.sandbox.iter().flat_map(|sandbox| &sandbox.files);
+    let files = contents.map(|data| spec_file(data)).collect::<io::Result<Vec<_>>>()?;
+    let mut passed = [[0, 1, 2].as_slice(), &descriptors].concat();
+    passed.extend(files.iter().map(AsRawFd::as_raw_fd));
+    sys::renumber(&passed)?;
     if let Some(mask) = settings.umask {
         sys::set_umask(mask);
     }
@@ -230,7 +235,7 @@ pub(crate) fn execute_shared_process(
     Err(execute(&argv, &environ))
 }
 
-fn set_cpus(pid: Pid, settings: &Settings) -> io::Result<()> {
+pub(crate) fn set_cpus(pid: Pid, settings: &Settings) -> io::Result<()> {
     if settings.cpus.is_empty() {
         return Ok(());
     }
@@ -245,13 +250,13 @@ fn choose_cpus(cpus: &[u32], cores: Option<u32>, current: Option<u32>) -> Vec<u3
     cpus.iter().cycle().skip(first).take(count).copied().collect()
 }
 
-fn spec_file(spec: &[u8]) -> io::Result<File> {
+pub(crate) fn spec_file(spec: &[u8]) -> io::Result<File> {
     let file = sys::memory_file()?;
     file.write_all_at(spec, 0)?;
     Ok(file)
 }
 
-fn c_strings(strings: &Strings) -> io::Result<Vec<CString>> {
+pub(crate) fn c_strings(strings: &Strings) -> io::Result<Vec<CString>> {
     let parts = strings.bytes.split_inclusive(|&byte| byte == 0);
     let found: Vec<_> = parts.flat_map(CStr::from_bytes_with_nul).map(CStr::to_owned).collect();
     if found.len() == strings.count {
@@ -261,14 +266,14 @@ fn c_strings(strings: &Strings) -> io::Result<Vec<CString>> {
     }
 }
 
-fn own_environment() -> io::Result<Vec<CString>> {
+pub(crate) fn own_environment() -> io::Result<Vec<CString>> {
     let entries =
         std::env::vars_os().map(|(name, value)| [name.as_bytes(), value.as_bytes()].join(&b'='));
     entries.map(|entry| Ok(CString::new(entry)?)).collect()
 }
 
 /// Executes a command, searching `PATH` as a shell does; returns only on failure.
-fn execute(argv: &[CString], environ: &[CString]) -> io::Error {
+pub(crate) fn execute(argv: &[CString], environ: &[CString]) -> io::Error {
     let mut last_error = io::Error::from_raw_os_error(libc::ENOENT);
     let Some((name, arguments)) = argv.split_first() else { return last_error };
     let name = name.as_bytes();

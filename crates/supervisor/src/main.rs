@@ -3,6 +3,7 @@
 //!     maxwell-supervisor command CHANNEL_FD
 //!     maxwell-supervisor fork-server CONTROL_FD METER USAGE_PREFIX
 //!     maxwell-supervisor forked CHANNEL_FD PID LINK_FD MAXWELL_PID USAGE_PREFIX [CGROUP...]
+//!     maxwell-supervisor init CONTROL_FD PORT SOCKET PROXY_PORTS COMMAND...
 //!
 //! Each command has its own supervisor process, which adopts the command's orphans. Its parent
 //! cleans up if it crashes: a watchdog for a standalone command, or the fork server of a fleet or
@@ -27,8 +28,10 @@ mod process_tree;
 mod protocol;
 mod runner_link;
 mod sampler;
+mod sandbox;
 mod shared_process;
 mod signals;
+mod sockets;
 mod supervisor;
 mod sys;
 mod systemd_scope;
@@ -50,6 +53,7 @@ fn run(arguments: &[OsString]) -> io::Result<()> {
             fork_server::run(socket, &meter.to_string_lossy(), usage_prefix)
         }
         (Some("forked"), _) => shared_process::supervise_fork(socket, rest).ok_or_else(usage),
+        (Some("init"), _) => sandbox::init::run(socket, rest),
         _ => Err(usage()),
     }
 }

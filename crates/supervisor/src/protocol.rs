@@ -2,8 +2,9 @@
 //!
 //! `maxwell.executor.supervisor_protocol` documents their meaning.
 
+use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rmp::{Marker, decode, encode};
 
@@ -14,8 +15,6 @@ use crate::sys::Pid;
 pub(crate) enum Program {
     #[default]
     Command,
-    /// The sandbox's signal proxy, which reports the command's start itself.
-    SignalProxy,
     /// A VM's runner.
     Runner,
 }
@@ -27,14 +26,26 @@ pub(crate) struct Strings {
     pub(crate) bytes: Vec<u8>,
 }
 
+/// See `maxwell.executor.supervisor_protocol.Sandbox`.
+#[derive(Debug)]
+pub(crate) struct Sandbox {
+    pub(crate) files: Vec<Vec<u8>>,
+    pub(crate) exec_socket: Option<PathBuf>,
+    pub(crate) services_argv: Strings,
+    pub(crate) services_input: Vec<u8>,
+    pub(crate) fork_socket: Option<PathBuf>,
+}
+
 /// The arguments of `SupervisorChannel.prepare`.
 #[derive(Debug, Default)]
 pub(crate) struct Settings {
     pub(crate) program: Program,
     pub(crate) argv: Strings,
     pub(crate) environ: Option<Strings>,
-    /// The input of a signal proxy, a runner or a shared process's fork.
+    /// The input of a runner, or of a shared process's fork.
     pub(crate) spec: Vec<u8>,
+    /// Set if `argv` runs bubblewrap.
+    pub(crate) sandbox: Option<Sandbox>,
     pub(crate) process_group: Pid,
     pub(crate) cpus: Vec<u32>,
     /// How many of `cpus` the command starts on; `None` means all.
@@ -124,10 +135,26 @@ impl<'a> Decoder<'a> {
         Some(Strings { count: self.int()?, bytes: self.bytes()?.to_vec() })
     }
 
+    fn path(&mut self) -> Option<PathBuf> {
+        Some(OsStr::from_bytes(self.bytes()?).into())
+    }
+
+    fn sandbox(&mut self) -> Option<Sandbox> {
+        self.array()?;
+        Some(Sandbox {
+            files: (0..self.array()?)
+                .map(|_| Some(self.bytes()?.to_vec()))
+                .collect::<Option<_>>()?,
+            exec_socket: self.optional(Self::path)?,
+            services_argv: self.strings()?,
+            services_input: self.bytes()?.to_vec(),
+            fork_socket: self.optional(Self::path)?,
+        })
+    }
+
     fn program(&mut self) -> Option<Program> {
         match self.text()? {
             "command" => Some(Program::Command),
-            "signal_proxy" => Some(Program::SignalProxy),
             "runner" => Some(Program::Runner),
             _ => None,
         }
@@ -141,6 +168,7 @@ impl<'a> Decoder<'a> {
                 "argv" => settings.argv = self.strings()?,
                 "environ" => settings.environ = self.optional(Self::strings)?,
                 "spec" => settings.spec = self.bytes()?.to_vec(),
+                "sandbox" => settings.sandbox = self.optional(Self::sandbox)?,
                 "process_group" => settings.process_group = self.int()?,
                 "cpus" => {
                     settings.cpus =

@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use crate::channel::{Channel, REPORT_BYTES_MAX};
 use crate::erasure::{ErasureMeter, Method};
 use crate::protocol::runner_event;
+use crate::sockets;
 use crate::sys;
 
 /// Tells the runner to send SIGTERM to every process in the guest. The monitor receives nothing.
@@ -18,7 +19,7 @@ pub(crate) struct RunnerLink(Option<OwnedFd>);
 impl RunnerLink {
     /// Returns the link and the runner's end of it.
     pub(crate) fn open() -> io::Result<(Self, OwnedFd)> {
-        let (own, runner) = sys::packet_socket_pair()?;
+        let (own, runner) = sockets::packet_pair()?;
         sys::set_nonblocking(&own)?;
         Ok((Self(Some(own)), runner))
     }
@@ -29,7 +30,7 @@ impl RunnerLink {
 
     pub(crate) fn send(&self, request: &[u8]) {
         if let Some(socket) = &self.0 {
-            let _ = sys::send(socket, request); // The supervisor reports the runner's exit.
+            let _ = sockets::send(socket, request); // The supervisor reports the runner's exit.
         }
     }
 

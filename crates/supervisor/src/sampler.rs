@@ -6,7 +6,7 @@ use crate::host_kills::HostKills;
 use crate::memory::{self, MemorySample};
 use crate::pacing::{INTERVAL_NS, Pacing};
 use crate::process_tree::descendants;
-use crate::protocol::{Program, Settings};
+use crate::protocol::Settings;
 use crate::sys::{self, Pid};
 use crate::tree::Tree;
 
@@ -61,7 +61,7 @@ pub(crate) struct Sampler {
 impl Sampler {
     /// Takes on the limits, and hands the memory limit to the kernel if possible.
     pub(crate) fn set_limits(&mut self, settings: &Settings, tree: &Tree) {
-        self.is_enterable = settings.program == Program::SignalProxy;
+        self.is_enterable = settings.sandbox.is_some();
         self.host_kills = HostKills::new(tree, sys::now_ns());
         let kills_all = !self.is_enterable;
         let is_accepted =

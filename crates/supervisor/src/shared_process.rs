@@ -19,10 +19,11 @@ use crate::channel::Channel;
 use crate::fork_server::supervise_job;
 use crate::launch::{Forked, execute_shared_process};
 use crate::signals;
+use crate::sockets;
 use crate::sys::{self, Pid, readable};
 
 /// How long all starts may wait for a shared process, which needs milliseconds, before it is killed.
-const REPLY_TIMEOUT_NS: u64 = 10_000_000_000;
+pub(crate) const REPLY_TIMEOUT_NS: u64 = 10_000_000_000;
 
 /// The fork server's link to each of its shared processes.
 #[derive(Default)]
@@ -40,7 +41,7 @@ impl SharedProcesses {
 
     /// Starts a shared process, which reads its command from `socket`. A failure closes that.
     pub(crate) fn start(&mut self, socket: OwnedFd, directory: &OwnedFd) -> io::Result<()> {
-        let (link, remote) = sys::packet_socket_pair()?;
+        let (link, remote) = sockets::packet_pair()?;
         let pid = sys::fork()?;
         if pid != 0 {
             self.0.insert(pid, link);
@@ -73,13 +74,13 @@ impl SharedProcesses {
             vec![program, sys::parent_pid().to_string().into(), usage_prefix.into()];
         arguments.extend(cgroup.into_iter().flat_map(cgroup_arguments));
         let request = arguments.join(OsStr::new("\0"));
-        sys::send_descriptors(link, request.as_bytes(), &descriptors).ok()?;
+        sockets::send_descriptors(link, request.as_bytes(), &descriptors).ok()?;
         if sys::poll([readable(Some(link))], Some(REPLY_TIMEOUT_NS)) == [0] {
-            sys::stop_receiving(link); // A clone that cannot reply exits.
+            let _ = sockets::shut_down(link, libc::SHUT_RD); // A clone that cannot reply exits.
             let _ = sys::kill(shared, libc::SIGKILL);
         }
         let mut reply = Vec::new();
-        sys::receive(link, &mut reply, 16)?;
+        sockets::receive(link, &mut reply, 16)?;
         str::from_utf8(&reply).ok()?.parse().ok().filter(|&pid| pid > 0)
     }
 }

@@ -25,7 +25,7 @@ use crate::protocol::Field::{Count, Signed, Text};
 use crate::protocol::{Program, Request, Settings};
 use crate::runner_link::{RunnerLink, WARNING_SIGNAL};
 use crate::sampler::{Conditions, Excess, Sampler};
-use crate::signals::{ChildEvents, SignalSet};
+use crate::signals::{SignalEvents, SignalSet};
 use crate::sys::{self, Pid, Usage, readable};
 use crate::tree::Tree;
 use crate::watchdog::SignalProbe;
@@ -172,7 +172,7 @@ impl Supervisor {
 
     /// Fails only if the command cannot start.
     fn supervise(&mut self) -> io::Result<()> {
-        let events = ChildEvents::open()?;
+        let events = SignalEvents::of_children()?;
         let child = self.prepare(&events)?;
         let Some(request @ Request::Allow { .. }) = self.inherited.channel.await_request() else {
             self.kill(); // Maxwell has given up on the command.
@@ -200,7 +200,7 @@ impl Supervisor {
     }
 
     /// Forks the command's process, and reports that it is ready.
-    fn prepare(&mut self, events: &ChildEvents) -> io::Result<Child> {
+    fn prepare(&mut self, events: &SignalEvents) -> io::Result<Child> {
         self.output =
             self.inherited.relays_output.then(|| Output::capture(self.settings.tty)).transpose()?;
         let mut runner_socket = None;
@@ -242,8 +242,13 @@ impl Supervisor {
             self.take_precedence();
         }
         child.start()?;
-        if self.settings.program == Program::SignalProxy {
-            self.sandbox_pids = descendants().take(SANDBOX_PROCESSES).collect();
+        if let Some(sandbox) = &self.settings.sandbox {
+            let count = SANDBOX_PROCESSES + usize::from(sandbox.services_argv.count > 0);
+            let mut pids = descendants();
+            self.sandbox_pids = pids.by_ref().take(count).collect();
+            if sandbox.fork_socket.is_some() {
+                self.sampler.inherited_bytes = pids.next().map_or(0, anonymous_bytes);
+            }
         }
         self.inherited.channel.report("started", &[]);
         let is_vm = self.settings.program == Program::Runner;
@@ -277,7 +282,7 @@ impl Supervisor {
     }
 
     /// Waits for events or the next sample; returns false if Maxwell or the watchdog has exited.
-    fn handle_events(&mut self, events: &ChildEvents) -> bool {
+    fn handle_events(&mut self, events: &SignalEvents) -> bool {
         let inherited = &mut self.inherited;
         inherited.channel.flush();
         let entries = [

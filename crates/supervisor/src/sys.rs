@@ -14,18 +14,18 @@ pub(crate) type Pid = libc::pid_t;
 /// Stands for the calling process.
 pub(crate) const SELF: Pid = 0;
 
-fn check<T: Default + PartialOrd>(result: T) -> io::Result<T> {
+pub(crate) fn check<T: Default + PartialOrd>(result: T) -> io::Result<T> {
     if result < T::default() { Err(io::Error::last_os_error()) } else { Ok(result) }
 }
 
 /// Takes ownership of the descriptor that a system call has just returned.
-fn own(result: impl TryInto<RawFd>) -> io::Result<OwnedFd> {
+pub(crate) fn own(result: impl TryInto<RawFd>) -> io::Result<OwnedFd> {
     let descriptor = check(result.try_into().unwrap_or(-1))?;
     // SAFETY: the descriptor is open, and nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(descriptor) })
 }
 
-fn unsigned(value: impl TryInto<u64>) -> u64 {
+pub(crate) fn unsigned(value: impl TryInto<u64>) -> u64 {
     value.try_into().unwrap_or(0)
 }
 
@@ -83,6 +83,25 @@ pub(crate) fn close_all_except(kept: &[RawFd]) {
             }
         }
     }
+}
+
+/// Makes `files` the descriptors from 0 on, and closes all others. Only `execute` may follow.
+pub(crate) fn renumber(files: &[RawFd]) -> io::Result<()> {
+    let count = RawFd::try_from(files.len()).map_err(io::Error::other)?;
+    // SAFETY: takes only integers.
+    let copy = |&file: &RawFd| check(unsafe { libc::fcntl(file, libc::F_DUPFD, count) });
+    let copies = files.iter().map(copy).collect::<io::Result<Vec<_>>>()?;
+    for (number, copy) in (0..).zip(copies) {
+        // SAFETY: takes only integers, and no owner of a replaced descriptor is used again.
+        check(unsafe { libc::dup2(copy, number) })?;
+    }
+    close_all_except(&Vec::from_iter(3..count));
+    Ok(())
+}
+
+pub(crate) fn enter_namespace(namespace: &OwnedFd) -> io::Result<()> {
+    // SAFETY: takes only integers.
+    check(unsafe { libc::setns(namespace.as_raw_fd(), 0) }).map(drop)
 }
 
 pub(crate) fn change_directory(directory: &OwnedFd) -> io::Result<()> {
@@ -144,80 +163,6 @@ pub(crate) fn has_attribute(path: &CStr, name: &CStr) -> bool {
     unsafe { libc::getxattr(path.as_ptr(), name.as_ptr(), null_mut(), 0) >= 0 }
 }
 
-// Sockets.
-
-pub(crate) fn packet_socket_pair() -> io::Result<(OwnedFd, OwnedFd)> {
-    let (mut ends, kind) = ([-1; 2], libc::SOCK_SEQPACKET | libc::SOCK_CLOEXEC);
-    // SAFETY: the array has room for both descriptors.
-    check(unsafe { libc::socketpair(libc::AF_UNIX, kind, 0, ends.as_mut_ptr()) })?;
-    Ok((own(ends[0])?, own(ends[1])?))
-}
-
-/// Sends one packet without blocking.
-pub(crate) fn send(socket: &OwnedFd, packet: &[u8]) -> io::Result<()> {
-    let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
-    // SAFETY: the pointer and length describe a slice.
-    check(unsafe { libc::send(socket.as_raw_fd(), packet.as_ptr().cast(), packet.len(), flags) })
-        .map(drop)
-}
-
-/// Sends one packet with up to four descriptors.
-pub(crate) fn send_descriptors(socket: &OwnedFd, packet: &[u8], files: &[RawFd]) -> io::Result<()> {
-    assert!(files.len() <= 4);
-    let files_bytes = u32::try_from(size_of_val(files)).expect("checked above");
-    let mut control = [0_u64; 4];
-    let mut data =
-        libc::iovec { iov_base: packet.as_ptr().cast_mut().cast(), iov_len: packet.len() };
-    // SAFETY: the header points to live buffers, which the kernel only reads. `control` is aligned,
-    // and has room for a control message with four descriptors.
-    unsafe {
-        let mut header: libc::msghdr = zeroed();
-        (header.msg_iov, header.msg_iovlen) = (&raw mut data, 1);
-        header.msg_control = control.as_mut_ptr().cast();
-        header.msg_controllen = libc::CMSG_SPACE(files_bytes) as _;
-        let message = libc::CMSG_FIRSTHDR(&header);
-        (*message).cmsg_level = libc::SOL_SOCKET;
-        (*message).cmsg_type = libc::SCM_RIGHTS;
-        (*message).cmsg_len = libc::CMSG_LEN(files_bytes) as _;
-        libc::CMSG_DATA(message).cast::<RawFd>().copy_from(files.as_ptr(), files.len());
-        check(libc::sendmsg(socket.as_raw_fd(), &header, libc::MSG_NOSIGNAL)).map(drop)
-    }
-}
-
-/// Makes the peer's further writes fail.
-pub(crate) fn stop_receiving(socket: &OwnedFd) {
-    // SAFETY: takes only integers.
-    unsafe { libc::shutdown(socket.as_raw_fd(), libc::SHUT_RD) };
-}
-
-/// Appends a packet of up to `size` bytes to `buffer` and returns its descriptors, at most 68.
-/// Returns `None` if the peer has disconnected.
-pub(crate) fn receive(socket: &OwnedFd, buffer: &mut Vec<u8>, size: usize) -> Option<Vec<OwnedFd>> {
-    buffer.reserve(size);
-    let (spare, mut control) = (buffer.spare_capacity_mut().as_mut_ptr().cast(), [0_u64; 36]);
-    let mut data = libc::iovec { iov_base: spare, iov_len: size };
-    // SAFETY: the header points to live, aligned buffers of the stated sizes, and the kernel writes
-    // `length` bytes, and a well-formed control message or none.
-    unsafe {
-        let mut header: libc::msghdr = zeroed();
-        (header.msg_iov, header.msg_iovlen) = (&raw mut data, 1);
-        (header.msg_control, header.msg_controllen) = (control.as_mut_ptr().cast(), 36 * 8);
-        let length = libc::recvmsg(socket.as_raw_fd(), &mut header, libc::MSG_CMSG_CLOEXEC);
-        if length <= 0 {
-            return None;
-        }
-        buffer.set_len(buffer.len() + length.unsigned_abs());
-        let message = libc::CMSG_FIRSTHDR(&header);
-        if message.is_null() {
-            return Some(Vec::new());
-        }
-        let count = (unsigned((*message).cmsg_len) - unsigned(libc::CMSG_LEN(0))) / 4;
-        let first = libc::CMSG_DATA(message).cast::<RawFd>();
-        let numbers = std::slice::from_raw_parts(first, count.try_into().ok()?);
-        Some(numbers.iter().flat_map(|&number| own(number)).collect())
-    }
-}
-
 // Waiting.
 
 /// Returns a `poll` entry that waits for input. `None` gives an entry that is never ready.
@@ -230,11 +175,16 @@ pub(crate) fn poll<const N: usize>(
     mut entries: [libc::pollfd; N],
     timeout_ns: Option<u64>,
 ) -> [i16; N] {
+    poll_all(&mut entries, timeout_ns);
+    entries.map(|entry| entry.revents)
+}
+
+/// Like `poll`, but leaves the events in the entries.
+pub(crate) fn poll_all(entries: &mut [libc::pollfd], timeout_ns: Option<u64>) {
     let timeout_ms =
         timeout_ns.map_or(-1, |ns| ns.div_ceil(1_000_000).try_into().unwrap_or(c_int::MAX));
-    // SAFETY: the pointer and count describe the array.
-    unsafe { libc::poll(entries.as_mut_ptr(), N as libc::nfds_t, timeout_ms) };
-    entries.map(|entry| entry.revents)
+    // SAFETY: the pointer and count describe the slice.
+    unsafe { libc::poll(entries.as_mut_ptr(), entries.len() as libc::nfds_t, timeout_ms) };
 }
 
 pub(crate) fn epoll() -> io::Result<OwnedFd> {
@@ -414,6 +364,13 @@ pub(crate) fn kill(pid: Pid, signal: c_int) -> io::Result<()> {
     check(unsafe { libc::kill(pid, signal) }).map(drop)
 }
 
+pub(crate) fn kill_group(leader: Pid, signal: c_int) {
+    if leader > 1 {
+        // SAFETY: takes only integers.
+        unsafe { libc::killpg(leader, signal) };
+    }
+}
+
 fn prctl(option: c_int, value: c_int) {
     let (value, unused) = (c_ulong::from(value.unsigned_abs()), 0 as c_ulong);
     // SAFETY: the callers' options take one integer.
@@ -451,6 +408,7 @@ pub(crate) fn set_umask(mask: u32) {
 
 #[derive(Clone, Copy)]
 pub(crate) enum Resource {
+    Core,
     Data,
     Files,
     Processes,
@@ -459,6 +417,7 @@ pub(crate) enum Resource {
 /// Sets a soft limit to `choose(current)`, or to the hard limit if that is lower.
 pub(crate) fn set_soft_limit(pid: Pid, resource: Resource, choose: impl FnOnce(u64) -> u64) {
     let resource = match resource {
+        Resource::Core => libc::RLIMIT_CORE,
         Resource::Data => libc::RLIMIT_DATA,
         Resource::Files => libc::RLIMIT_NOFILE,
         Resource::Processes => libc::RLIMIT_NPROC,

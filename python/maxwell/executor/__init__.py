@@ -1,5 +1,5 @@
 """Supervises and sandboxes Linux process trees. This package does no accounting.
 
-The supervisor itself is a Rust program, `crates/supervisor`. The sandbox's signal proxy imports
-this package under `python -I -S`, so this file must import nothing.
+The supervisor itself is a Rust program, `crates/supervisor`. A sandbox's network services
+import this package under `python -I -S`, so this file must import nothing.
 """

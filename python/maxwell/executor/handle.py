@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import _socket as socket  # The public module is slow to import.
-import marshal
+import json
 import os
 import select
 import signal
@@ -17,7 +17,14 @@ from typing import IO, TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, cast
 from maxwell.errors import ConfigError, MaxwellError, choices_hint
 from maxwell.executor.cgroups import KILL_TIMEOUT_S, METERS, Cgroup
 from maxwell.executor.process_tree import HAS_CHILDREN, TICK_NS, has_exited
-from maxwell.executor.supervisor_protocol import CONFINED, MessageReader, encode, send
+from maxwell.executor.supervisor_protocol import (
+    CONFINED,
+    SANDBOX_VARIABLES,
+    MessageReader,
+    Sandbox,
+    encode,
+    send,
+)
 from maxwell.util.descriptor_limit import INHERITED_DESCRIPTOR_LIMIT
 
 if TYPE_CHECKING:
@@ -36,9 +43,9 @@ RUNNABLE_PER_CORE_MAX: Final = 8
 _DIRECTORY: Final = Path(__file__).resolve().parent
 SUPERVISOR_PATH: Final = str(_DIRECTORY / "bin" / "maxwell-supervisor")
 """The executable that `tools/build_supervisor.py` compiles."""
-_SIGNAL_PROXY: Final = (
+_NETWORK_SERVICES: Final = (
     "import sys; sys.path.insert(0, sys.argv[1]); "
-    "from maxwell.executor.confine.signal_proxy import main; main()"
+    "from maxwell.executor.confine.network_services import main; main()"
 )
 
 
@@ -107,17 +114,16 @@ class SupervisorChannel:
             locks: descriptors that the supervisor keeps open until the last process is dead.
         """
         program, spec = ("command", fork_spec) if runner_spec is None else ("runner", runner_spec)
+        sandbox = None
         if argv[0] == CONFINED:
-            # The proxy runs outside the sandbox, so the command's variables must not affect it.
-            variables = dict(os.environ if environ is None else environ)
-            program, spec = "signal_proxy", marshal.dumps((list(argv[1:]), variables))
-            argv = (sys.executable, "-I", "-S", "-c", _SIGNAL_PROXY, str(_DIRECTORY.parents[1]))
-            environ = None
+            argv, environ = argv[1:], dict(os.environ if environ is None else environ)
+            sandbox = _sandbox(*(environ.pop(name, "") for name in SANDBOX_VARIABLES))
         settings = {
             "program": program,
             "argv": _c_strings(argv),
             "environ": None if environ is None else _c_strings([*map("=".join, environ.items())]),
             "spec": spec,
+            "sandbox": sandbox,
             # Only a standalone command receives terminal signals.
             "process_group": 0 if is_held else os.getpgrp(),
             "cpus": list(cpus) or sorted(os.sched_getaffinity(0) if cores else ()),
@@ -341,6 +347,17 @@ def channel_pair() -> tuple[int, int]:
         own.setblocking(True)
         remote.setblocking(True)
     return own.detach(), remote.detach()
+
+
+def _sandbox(files: str, network: str, exec_socket: str, ports: str, fork_socket: str) -> Sandbox:
+    services = (sys.executable, "-I", "-S", "-c", _NETWORK_SERVICES, str(_DIRECTORY.parents[1]))
+    return Sandbox(
+        files=[*map(bytes.fromhex, files.split(","))],
+        exec_socket=os.fsencode(exec_socket) or None,
+        services_argv=_c_strings(services if network or ports else ()),
+        services_input=json.dumps([network, ports]).encode(),
+        fork_socket=os.fsencode(fork_socket) or None,
+    )
 
 
 def _c_strings(strings: Collection[str]) -> tuple[int, bytes]:

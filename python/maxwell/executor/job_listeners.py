@@ -1,7 +1,7 @@
 """The host's listening sockets that lead into a VM or a confined command.
 
 Each listener has a service number: `EXEC_SERVICE`, or a TCP port on the sandbox's loopback. The
-job's host process (a VM's runner, or the signal proxy) accepts the connections, so that the work is
+job's host process (a VM's runner, or a sandbox's) accepts the connections, so that the work is
 billed and paused with the job. It binds the exec socket itself, and receives the published ports
 from the engine, which binds them before the job is funded.
 """

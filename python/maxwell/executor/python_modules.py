@@ -202,6 +202,12 @@ class _SiteAdditions(NamedTuple):
 _sites: Final[dict[Path, _SiteAdditions]] = {}
 
 
+def added_directories(prefix: Path, env: Mapping[str, str]) -> Iterator[Path]:
+    """Yields the directories that an installation's `.pth` files add to the search path."""
+    for site in _site_directories(prefix, env):
+        yield from _site_additions(site).roots
+
+
 def _site_additions(site: Path) -> _SiteAdditions:
     if (known := _sites.get(site)) and known.snapshot.is_current():
         return known

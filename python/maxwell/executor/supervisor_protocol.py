@@ -23,7 +23,7 @@ from __future__ import annotations
 import _socket as socket  # The public module is slow to import.
 import os
 import sys
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
@@ -36,11 +36,32 @@ Message = tuple[object, ...]
 
 CONFINED: Final = "maxwell:confined"
 """A marker in `argv[0]` that runs the command through the sandbox's signal proxy."""
+FILES_VARIABLE: Final = "maxwell:files"
+"""Carries the files that bubblewrap reads from descriptor 7 on, as comma-separated hex."""
+NETWORK_VARIABLE: Final = "maxwell:network"
+"""Carries the HTTP proxy's settings."""
+LISTENER_VARIABLES: Final = ("maxwell:exec", "maxwell:ports")
+"""Carry the fields of the `ListenerSpec`."""
+FORK_VARIABLE: Final = "maxwell:fork"
+"""Carries the socket of the shared process whose fork replaces the command."""
+SANDBOX_VARIABLES: Final = (FILES_VARIABLE, NETWORK_VARIABLE, *LISTENER_VARIABLES, FORK_VARIABLE)
+"""The variables of a `CONFINED` command that become its `Sandbox`, and that it never sees."""
 PACKET_BYTES_MAX: Final = 64 << 10
 """The size of the largest packet in either direction."""
 
 encode: Final[Callable[[Message], bytes]] = msgspec.msgpack.encode
 decode: Final[Callable[[bytes | bytearray], Message]] = msgspec.msgpack.Decoder(Message).decode
+
+
+class Sandbox(NamedTuple):
+    """The settings of a confined command's signal proxy; see `crates/supervisor/src/sandbox`."""
+
+    files: list[bytes]
+    exec_socket: bytes | None
+    services_argv: tuple[int, bytes]
+    """The count and the C strings of the command that runs `network_services`, if any."""
+    services_input: bytes
+    fork_socket: bytes | None
 
 
 def send(descriptor: int, *message: object, locks: Sequence[int] = ()) -> None:

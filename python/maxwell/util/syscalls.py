@@ -2,8 +2,6 @@
 
 conda-forge builds Python against glibc 2.17, so it lacks these calls even where the kernel has
 them. They go through the C library on every build, so that all builds run the same code.
-
-The sandbox's signal proxy imports this module, so it must need only the standard library.
 """
 
 from __future__ import annotations
@@ -49,6 +47,13 @@ def pidfd_send_signal(pidfd: int, number: int) -> None:
 def memfd_create(name: str) -> int:
     """Returns a close-on-exec descriptor of a new, empty file in memory."""
     return _checked(_libc().memfd_create(os.fsencode(name), _MFD_CLOEXEC))
+
+
+def memory_file(content: bytes) -> int:
+    """Returns the descriptor of an unnamed file with the given content."""
+    descriptor = memfd_create("maxwell-file")
+    os.pwrite(descriptor, content, 0)
+    return descriptor
 
 
 def syncfs(descriptor: int) -> None:

@@ -13,9 +13,9 @@ from maxwell.cgroup_limits import physical_memory_bytes
 from maxwell.errors import VmError
 from maxwell.executor.confine.bubblewrap_sandbox import VARIABLES, Confinement
 from maxwell.executor.confine.probe import checked_bubblewrap
-from maxwell.executor.confine.signal_proxy import NETWORK_VARIABLE
 from maxwell.executor.guest_environment import API_VARIABLE, PACKAGE_DIRECTORY, REPORT_VARIABLE
 from maxwell.executor.job_listeners import NO_LISTENERS
+from maxwell.executor.supervisor_protocol import NETWORK_VARIABLE
 from maxwell.file_trees.write_back.git.active_paths import GIT_VARIABLES
 from maxwell.gateway.engine.bypass.bypass_detection import gateway_variables, retained_keys
 from maxwell.gateway.shared.environment import TOOL_SEARCH_VARIABLE

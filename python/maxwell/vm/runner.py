@@ -26,6 +26,7 @@ from __future__ import annotations
 import errno
 import json
 import os
+import resource
 import shutil
 import signal
 import sys
@@ -37,12 +38,12 @@ from typing import TYPE_CHECKING, Final, NoReturn
 import msgspec
 
 from maxwell.errors import GuestError, MaxwellError, ModuleError, VmError
-from maxwell.executor.confine.signal_proxy import exit_with_signal, memory_file
 from maxwell.executor.exit_status import orphan_warning
 from maxwell.executor.job_listeners import open_listeners
 from maxwell.executor.supervisor_protocol import PACKET_BYTES_MAX, decode, encode
 from maxwell.util.durability import sync_path
 from maxwell.util.raw_terminal import raw_terminal
+from maxwell.util.syscalls import memory_file
 from maxwell.vm import checkpoint
 from maxwell.vm.disk.directory import link_drives, prepare_disk, restarts_from_disk
 from maxwell.vm.images.usage import hold_image, pin_image
@@ -472,5 +473,15 @@ def main() -> NoReturn:
     if status < 0:
         # A stop signal would leave this process running, and a guest can claim any signal.
         stops = {signal.SIGSTOP, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU}
-        exit_with_signal(signal.SIGKILL if -status in stops else -status)
+        _exit_with_signal(signal.SIGKILL if -status in stops else -status)
     os._exit(status)
+
+
+def _exit_with_signal(number: int) -> NoReturn:
+    """Terminates this process with a signal, without dumping core."""
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    with suppress(OSError, ValueError):
+        signal.signal(number, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [number])
+    os.kill(os.getpid(), number)
+    os._exit(128 + number)

@@ -58,7 +58,7 @@ fn set_oom_score() -> nix::Result<()> {
     nix::unistd::write(file, OOM_SCORE_ADJ).map(drop)
 }
 
-/// Waits for a confined command's signal proxy to set the score; see `confine/oom_score.py`.
+/// Waits for a confined command's signal proxy to set the score; see `exec_commands::mark`.
 fn request_oom_score(control: &OwnedFd) -> io::Result<()> {
     let (mut kept, sent) = UnixStream::pair()?;
     let rights = [ControlMessage::ScmRights(&[sent.as_raw_fd()])];

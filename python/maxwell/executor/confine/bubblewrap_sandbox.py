@@ -20,9 +20,8 @@ from maxwell.executor.confine.env_secret_masking import mask_env_files
 from maxwell.executor.confine.git_repository import expose_repository
 from maxwell.executor.confine.gpu_access import expose_gpus
 from maxwell.executor.confine.guest_access import LAUNCHER, expose_guest_api
-from maxwell.executor.confine.init import AGENT
 from maxwell.executor.confine.interpreter import find_program, passwd_home, resolve_symlinks
-from maxwell.executor.confine.mounts import HOME, MountPlan, unsafe_directory_reason
+from maxwell.executor.confine.mounts import HOME, SECCOMP_FD, MountPlan, unsafe_directory_reason
 from maxwell.executor.confine.probe import recent_bubblewrap
 from maxwell.executor.confine.project_view import (
     ProjectView,
@@ -32,15 +31,16 @@ from maxwell.executor.confine.project_view import (
     view_programs,
 )
 from maxwell.executor.confine.seccomp import seccomp_filter
-from maxwell.executor.confine.signal_proxy import (
+from maxwell.executor.guest_environment import AGENT_PROGRAM
+from maxwell.executor.handle import SUPERVISOR_PATH
+from maxwell.executor.job_listeners import NO_LISTENERS, ListenerSpec
+from maxwell.executor.supervisor_protocol import (
+    CONFINED,
     FILES_VARIABLE,
     LISTENER_VARIABLES,
     NETWORK_VARIABLE,
-    SECCOMP_FD,
+    SANDBOX_VARIABLES,
 )
-from maxwell.executor.guest_environment import AGENT_PROGRAM
-from maxwell.executor.job_listeners import NO_LISTENERS, ListenerSpec
-from maxwell.executor.supervisor_protocol import CONFINED
 from maxwell.gateway.engine.bypass.bypass_detection import (
     gateway_variables,
     is_provider_key,
@@ -59,7 +59,9 @@ if TYPE_CHECKING:
 
 VARIABLES: Final = ("PATH", "LANG", "TERM", "PYTHONUNBUFFERED")
 """Environment variables passed by default, in addition to the gateway's."""
-_INIT_SCRIPT: Final = Path("/run/maxwell/inside.py")
+_INIT: Final = Path("/run/maxwell/init")
+_AGENT: Final = Path("/run/maxwell/maxwell-vm-agent")
+_CONTROL_FD: Final = 3
 _SOCKET: Final = Path("/run/maxwell/gateway")
 
 
@@ -70,6 +72,14 @@ class GatewayAddress(NamedTuple):
     """The port on 127.0.0.1, both inside and outside the sandbox."""
     socket: Path
     """The gateway's Unix socket."""
+
+
+class SandboxedCommand(NamedTuple):
+    """A command as its sandbox's init starts it, and the files that it sees."""
+
+    argv: Sequence[str]
+    environ: Mapping[str, str]
+    mounts: MountPlan
 
 
 class Confinement(msgspec.Struct, frozen=True, kw_only=True):
@@ -101,8 +111,8 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         sockets: Mapping[str, str] | None = None,
         listeners: ListenerSpec = NO_LISTENERS,
         gpu_minors: Sequence[int] = (),
-    ) -> tuple[tuple[str, ...], dict[str, str]]:
-        """Returns the arguments and environment that run a command in the sandbox.
+    ) -> tuple[tuple[str, ...], dict[str, str], SandboxedCommand]:
+        """Returns the arguments and environment that run a command in the sandbox, and its view.
 
         Args:
             argv: the command.
@@ -128,16 +138,15 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         view = self.view or ProjectView(directory)
         mounts = MountPlan(directory, environ, dirs, view.cwd)
         show_project(mounts, view, environ)
-        init_python = find_program(_base_python(), environ, directory)
-        assert init_python is not None, "BUG: Python interpreter not found; please report"
-        is_guest_cli = bool(sockets) and tuple(argv[:2]) == ("maxwell", "guest")
-        program = init_python if is_guest_cli else find_program(argv[0], environ, directory)
+        guest_python = find_program(_base_python(), environ, directory) if sockets else None
+        is_guest_cli = guest_python is not None and tuple(argv[:2]) == ("maxwell", "guest")
+        program = guest_python if is_guest_cli else find_program(argv[0], environ, directory)
         if program is None:
             raise ModuleError(f"command not found: {argv[0]}", code="MX1105")
         python = find_program("python3", environ, view.home)
         tools = list(view_programs(view, environ))
-        for found in filter(None, (init_python, python, program, *tools)):
-            _expose_installation(mounts, found)
+        for found in filter(None, (guest_python, python, program, *tools)):
+            expose_program(mounts, found)
         for tool in tools:
             _expose_tool(mounts, tool.path)
         defaults = {"HOME": str(HOME)}
@@ -161,7 +170,7 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
                 hint="move the program into the working directory, or mount its directory "
                 "with --dir DIR:ro",
             )
-        mounts.mount(Path(__file__).with_name("init.py"), _INIT_SCRIPT)
+        mounts.mount(Path(SUPERVISOR_PATH), _INIT)
         if gateway_address is not None:
             mounts.mount(gateway_address.socket, _SOCKET)
         _support_exec(mounts, listeners)
@@ -173,19 +182,21 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         environ = self.blank_keys(environ, network)
         passed = self._variables(environ, gateway, program.path, python and python.path)
         variables = defaults | passed | (proxy or {})
-        if sockets:
-            variables |= expose_guest_api(mounts, sockets, init_python.path, variables)
+        if sockets and guest_python:
+            variables |= expose_guest_api(mounts, sockets, guest_python.path, variables)
+        inner = (str(LAUNCHER if is_guest_cli else program.path), *argv[1:])
         command = (
             CONFINED, *bubblewrap.command, *seccomp_args,
             *mounts.arguments(supports_size=bubblewrap.supports_size), "--",
-            str(init_python.path), "-I", "-S", str(_INIT_SCRIPT),
-            str(gateway_port), str(_SOCKET), ",".join(map(str, proxy_ports)),
-            str(LAUNCHER if is_guest_cli else program.path), *argv[1:],
+            str(_INIT), "init", str(_CONTROL_FD),
+            str(gateway_port), str(_SOCKET), ",".join(map(str, proxy_ports)), *inner,
         )  # fmt: skip
-        if mounts.files:
-            variables[FILES_VARIABLE] = ",".join(content.hex() for content in mounts.files)
-        named = zip(LISTENER_VARIABLES, listeners, strict=True)
-        return command, variables | {name: value for name, value in named if value}
+        settings = {
+            FILES_VARIABLE: ",".join(data.hex() for data in (seccomp_filter(), *mounts.files)),
+            NETWORK_VARIABLE: variables.pop(NETWORK_VARIABLE, ""),
+            **dict(zip(LISTENER_VARIABLES, listeners, strict=True)),
+        }
+        return command, variables | settings, SandboxedCommand(inner, variables, mounts)
 
     def blank_keys(
         self, environ: Mapping[str, str], network: NetworkPolicy | None
@@ -198,7 +209,7 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
     def _variables(
         self, environ: Mapping[str, str], gateway: Mapping[str, str], *programs: Path | None
     ) -> dict[str, str]:
-        names = {*VARIABLES, *self.env} - {FILES_VARIABLE, NETWORK_VARIABLE, *LISTENER_VARIABLES}
+        names = {*VARIABLES, *self.env}.difference(SANDBOX_VARIABLES)
         found = {name: value for name, value in environ.items() if name in names}
         found |= gateway
         directories = found.get("PATH", os.defpath).split(":")
@@ -211,7 +222,8 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         return found | {"PATH": ":".join(directories)}
 
 
-def _expose_installation(mounts: MountPlan, program: Program) -> None:
+def expose_program(mounts: MountPlan, program: Program) -> None:
+    """Mounts a program's installation read-only."""
     for path in program.needs:
         mounts.expose_installation(path)
         if path.name == "site-packages" and path.is_relative_to(passwd_home()):
@@ -233,7 +245,7 @@ def _support_exec(mounts: MountPlan, listeners: ListenerSpec) -> None:
     if listeners.exec_socket:
         mounts.conceal(Path(listeners.exec_socket).parent)
         if os.path.isfile(AGENT_PROGRAM):
-            mounts.mount(Path(AGENT_PROGRAM), Path(AGENT))
+            mounts.mount(Path(AGENT_PROGRAM), _AGENT)
 
 
 def _protect_own_data(mounts: MountPlan) -> None:
@@ -273,7 +285,7 @@ def _expose_uv(mounts: MountPlan, environ: Mapping[str, str]) -> dict[str, str]:
 def _base_python() -> str:
     """Returns the base Python interpreter, outside any virtual environment.
 
-    The sandbox's init process needs no packages, so Maxwell's own packages need not be mounted.
+    `maxwell guest` gets its few packages separately, so Maxwell's own need not be mounted.
     """
     version = f"python{sys.version_info.major}.{sys.version_info.minor}"
     base = Path(sys.base_exec_prefix, "bin", version)

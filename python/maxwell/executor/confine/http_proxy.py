@@ -1,6 +1,6 @@
 """An HTTP and CONNECT proxy that connects a sandbox to its allowed hosts.
 
-The HTTP proxy runs as threads in the `signal_proxy` process. That process is outside the sandbox,
+The HTTP proxy runs as threads in `network_services`. That process is outside the sandbox,
 but is billed, paused and killed with the command. It has no site-packages, so this module may use
 only the standard library. The listening sockets belong to the sandbox's network namespace, so other
 users cannot reach them.
@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.executor.confine.engine_link import EngineLink
 from maxwell.executor.confine.host_filter import ClosedByClientError, HostFilter
-from maxwell.executor.confine.init import Flow
 from maxwell.executor.confine.own_names import connect_inside, own_addresses
+from maxwell.executor.confine.relay import Flow
 from maxwell.executor.confine.upstream_proxy import UpstreamError, UpstreamProxy, UpstreamSettings
 from maxwell.executor.confine.upstream_request import UpstreamRequest
 from maxwell.outbound.address_filter import is_local, is_same_host

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Final
 from maxwell.errors import ConfigError
 from maxwell.executor.confine.interpreter import passwd_home
 from maxwell.executor.confine.private_paths import SYSTEM_SECRETS, host_sockets
-from maxwell.executor.confine.signal_proxy import FIRST_FILE_FD
 from maxwell.util.path_text import as_path, is_within, parents_of, real_path, resolve_links
 
 if TYPE_CHECKING:
@@ -43,6 +42,8 @@ _OF_OTHERS: Final = frozenset(
 _SCRATCH: Final = ("/tmp", "/dev/shm")  # noqa: S108 - confined code gets its own
 HOME: Final = Path("/run/home")
 """The private home directory. It is outside /home, where host paths and symlinks may be mounted."""
+SECCOMP_FD: Final = 7
+"""The descriptor from which bubblewrap reads the seccomp filter. The replaced files follow it."""
 DIRECTORIES_MAX: Final = 32
 """Limit on requested directories, since each is searched for `.env` files."""
 SCRATCH_BYTES: Final = 1 << 30
@@ -166,6 +167,10 @@ class MountPlan:
             self._pin(real)
             self._hide(real)
 
+    def show_empty(self, directory: Path) -> None:
+        """Makes a resolved directory exist in the sandbox, without its contents."""
+        self._hide(str(directory))
+
     def mount(self, source: Path, target: Path) -> None:
         """Mounts a file or directory read-only at a different path."""
         self._rules[str(target)] = ("--ro-bind", str(source), str(target))
@@ -196,8 +201,21 @@ class MountPlan:
         The command cannot rename the file or its parent directories.
         """
         self._pin(name := str(path))
-        self._rules[name] = ("--ro-bind-data", str(FIRST_FILE_FD + len(self.files)), name)
+        self._rules[name] = ("--ro-bind-data", str(SECCOMP_FD + 1 + len(self.files)), name)
         self.files.append(content)
+
+    @property
+    def writable(self) -> list[str]:
+        """The host's directories that the command can modify."""
+        return [rule[1] for rule in self._rules.values() if rule[0] == "--bind"]
+
+    @property
+    def covered(self) -> list[str]:
+        """The host's paths that are hidden or replaced."""
+        covers = ("--tmpfs", "--ro-bind-data", os.devnull)
+        return [
+            path for path, rule in self._rules.items() if rule[0] in covers or rule[1] in covers
+        ]
 
     def is_visible(self, path: str | Path) -> bool:
         """Returns whether a resolved path is visible in the sandbox."""

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from maxwell.errors import ConfigError
-from maxwell.executor.confine.signal_proxy import NETWORK_VARIABLE
 from maxwell.executor.confine.upstream_proxy import PROXY_VARIABLES, UpstreamSettings
+from maxwell.executor.supervisor_protocol import NETWORK_VARIABLE
 from maxwell.gateway.shared.providers import OLLAMA, OLLAMA_PORT, PROVIDERS, known_providers
 from maxwell.util.host_port import SANDBOX_LOOPBACK, Endpoint, parse_allowlist, parse_endpoint
 from maxwell.util.ip_classification import is_loopback

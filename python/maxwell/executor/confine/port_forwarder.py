@@ -1,6 +1,6 @@
 """Forwards the host's published ports to the sandbox's loopback.
 
-This runs as one thread in the `signal_proxy` process. The sandbox never gets a TCP socket of the
+This runs as one thread in `network_services`. The sandbox never gets a TCP socket of the
 host, which it could reconnect to any address. Instead, its init process supplies sockets of its own
 network namespace, and this thread connects them and copies the data.
 """
@@ -16,11 +16,15 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from maxwell.executor.confine.init import CONNECTIONS_MAX, SOCKET_REQUEST, Relay, wait_for_events
+from maxwell.executor.confine.relay import Relay, wait_for_events
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+CONNECTIONS_MAX: Final = 256
+"""Further connections wait in the listen backlog."""
+_SOCKET_REQUEST: Final = 3
+"""`CREATE_SOCKET` in `crates/supervisor/src/sandbox`."""
 _LOOPBACK: Final = ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"))
 """A server that binds `localhost` may listen on either address."""
 _ACCEPT_RETRY_S: Final = 0.1
@@ -112,7 +116,7 @@ def sandbox_socket(family: int, ask_init: Callable[[bytes, int], None]) -> socke
     own, remote = socket.socketpair()
     with own:
         with remote:
-            ask_init(bytes([SOCKET_REQUEST, family]), remote.fileno())
+            ask_init(bytes([_SOCKET_REQUEST, family]), remote.fileno())
         descriptors = socket.recv_fds(own, 1, 1)[1]
     if not descriptors:
         raise ConnectionRefusedError

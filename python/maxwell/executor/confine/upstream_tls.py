@@ -14,7 +14,7 @@ from contextlib import ExitStack, suppress
 from functools import cache
 from typing import Final
 
-from maxwell.executor.confine.init import READ_BYTES
+from maxwell.executor.confine.relay import READ_BYTES
 from maxwell.util.tls_context import trusting_context
 
 _WOULD_BLOCK: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)

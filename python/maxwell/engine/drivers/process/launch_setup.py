@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.drivers.model_calls.gateway_manager import GatewayManager
-    from maxwell.executor.confine.bubblewrap_sandbox import Confinement
+    from maxwell.executor.confine.bubblewrap_sandbox import Confinement, SandboxedCommand
     from maxwell.executor.confine.network import NetworkPolicy
     from maxwell.executor.job_listeners import ListenerSpec
 
@@ -50,6 +50,8 @@ class LaunchSpec(NamedTuple):
     shared_pid: int = 0
     """The shared process that forks the program under `--preload`; 0 for an ordinary start."""
     fork_spec: bytes = b""
+    sandboxed: SandboxedCommand | None = None
+    """The command inside the sandbox that `argv` builds."""
 
 
 class HostServices(NamedTuple):
@@ -142,10 +144,10 @@ def prepare_launch(
 
         keys = RealKeys(environ.items(), environ)
         argv = [keys.replaced_in(word, entry.calls.gateway.key) for word in argv]
-    environ = host_environ
+    environ, sandboxed = host_environ, None
     if confinement is not None:
         address = None if entry.calls is None else entry.calls.address
-        argv, environ = confinement.wrap(
+        argv, environ, sandboxed = confinement.wrap(
             argv,
             environ=environ,
             cwd=cwd,
@@ -159,10 +161,11 @@ def prepare_launch(
         _warn_of_missing_devices(entry)
     if entry.cards.uuids:
         uuids = ",".join(entry.cards.uuids)
-        environ = {**environ, GPUS_VARIABLE: uuids, HELD_GPUS_VARIABLE: uuids}
-    return LaunchSpec(
-        argv, environ, host_environ, limit if limit < COMMAND_MEMORY_MAX_BYTES else None
-    )
+        cards = {GPUS_VARIABLE: uuids, HELD_GPUS_VARIABLE: uuids}
+        environ = {**environ, **cards}
+        sandboxed = sandboxed and sandboxed._replace(environ={**sandboxed.environ, **cards})
+    memory_max = limit if limit < COMMAND_MEMORY_MAX_BYTES else None
+    return LaunchSpec(argv, environ, host_environ, memory_max, sandboxed=sandboxed)
 
 
 def _with_own_files(

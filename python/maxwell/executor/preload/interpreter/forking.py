@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import marshal
 import os
 import resource
 from _socket import AF_UNIX, SOCK_SEQPACKET, socket, socketpair
 from contextlib import closing, suppress
 
 from . import system
-from .messages import Task
+from .messages import Task, read_task
 
 
 def fork_task(fork_server: socket, engine: socket) -> Task | None:
@@ -63,8 +62,7 @@ def _await_start(link: socket) -> Task:
     (huge_pages, *cgroup_files), (stdout, stderr, spec) = system.receive_request(link)
     system.move_descriptor(stdout, 1)
     system.move_descriptor(stderr, 2)
-    with open(spec, "rb", buffering=0) as file:
-        task = Task(*marshal.loads(file.readall()))  # noqa: S302 - the engine wrote it
+    task = read_task(spec)
     if huge_pages == b"-":
         system.disable_huge_pages()
     outcome = b"+" if cgroup_files and _enter_cgroups(cgroup_files) else b"-"

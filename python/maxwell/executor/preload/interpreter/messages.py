@@ -1,6 +1,7 @@
 """The messages between the engine, a shared process and its tasks. Each packet is a JSON array.
 
-The engine sends a shared process its `Settings`, and then lists of `Import`. The replies are:
+The engine sends a shared process its `Settings`, and then lists of `Import`. A confined one gets a
+listener with its settings, on which signal proxies ask for forks. The replies are:
 
     ["started", pid]
     ["ready"]                        it has handled the last packet
@@ -20,9 +21,12 @@ A task sends datagrams to `Settings.report_path`:
 
 from __future__ import annotations
 
+import marshal
 from typing import Final, NamedTuple
 
 PACKET_BYTES_MAX: Final = 64 << 10
+SANDBOX_REPORT_PATH: Final = "/run/maxwell/imports"
+"""The `Settings.report_path` of a confined task."""
 
 
 class Settings(NamedTuple):
@@ -67,3 +71,9 @@ class Task(NamedTuple):
     argv: list[bytes]
     environ: dict[bytes, bytes]
     joins_output: bool
+
+
+def read_task(descriptor: int) -> Task:
+    """Reads and closes the file that a supervisor has sent."""
+    with open(descriptor, "rb", buffering=0) as file:
+        return Task(*marshal.loads(file.readall()))  # noqa: S302 - the engine wrote it

@@ -18,13 +18,14 @@ from .forking import fork_task
 from .known_libraries import fill_caches
 from .learning import TaskImports
 from .libraries import STANDARD_LIBRARY, LibraryFiles, file_of
-from .messages import PACKET_BYTES_MAX, Import, Settings, Task
+from .messages import Import, Settings, Task
 from .recording.identity import Arguments
 from .recording.importer import Importer
 from .recording.loggers import LogHandlers
 from .recording.outside import install_audit_hook
 from .recording.process_state import has_threads
 from .recording.record import Recording
+from .sandbox_entry import fork_into_sandbox, give_up_other_processes
 from .shared_imports import SharedImports
 from .snapshot import ModuleSnapshot
 from .task import FreshInterpreter
@@ -44,7 +45,7 @@ def main(startup_modules: frozenset[str]) -> NoReturn:
 
 
 class Server:
-    """Answers the engine and the fork server.
+    """Answers the engine, and the fork server or the signal proxies.
 
     Attributes:
         snapshot: the libraries' attributes after the latest import.
@@ -55,7 +56,13 @@ class Server:
         self._engine = engine
         self._fork_server = fork_server
         self._send("started", os.getpid())
-        self._settings = Settings(*self._receive())
+        settings, listeners = system.receive_packet(engine)
+        self._settings = Settings(*json.loads(settings))
+        self._fork = fork_task
+        for listener in listeners:
+            fork_server.close()
+            self._fork_server, self._fork = socket(fileno=listener), fork_into_sandbox
+            give_up_other_processes()
         self._left_out = set(self._settings.left_out)
         self._shared = SharedImports()
         self.snapshot = ModuleSnapshot()
@@ -68,9 +75,7 @@ class Server:
         self._engine.send(json.dumps(message).encode())
 
     def _receive(self) -> list[Any]:
-        if not (packet := self._engine.recv(PACKET_BYTES_MAX)):
-            os._exit(0)
-        return json.loads(packet)
+        return json.loads(system.receive_packet(self._engine)[0])
 
     def _retire(self, *message: object) -> NoReturn:
         """Sends a last message, and waits while the engine reads this process's usage."""
@@ -97,7 +102,7 @@ class Server:
                 self._load([Import(*fields) for fields in self._receive()])
             elif self._files.have_changed():
                 self._retire("outdated")
-            elif (task := fork_task(self._fork_server, self._engine)) is not None:
+            elif (task := self._fork(self._fork_server, self._engine)) is not None:
                 return task
 
     def task_imports(self) -> TaskImports:

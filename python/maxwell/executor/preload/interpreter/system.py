@@ -5,8 +5,8 @@ from __future__ import annotations
 import ctypes
 import os
 import signal
-import struct
-from _socket import CMSG_SPACE, socket
+import sys
+from _socket import CMSG_SPACE, SCM_RIGHTS, SOL_SOCKET, socket
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
@@ -23,7 +23,7 @@ _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_THP_DISABLE: Final = 41
 _ARGUMENT_ADDRESSES: Final = slice(45, 47)
 """`arg_start` and `arg_end`, among the fields of `/proc/self/stat` that follow the name."""
-_DESCRIPTORS: Final = struct.Struct("3i")
+_DESCRIPTORS_MAX: Final = 12
 
 
 def clone_sibling() -> int:
@@ -35,12 +35,16 @@ def clone_sibling() -> int:
     return LIBC.syscall(*map(ctypes.c_long, arguments))
 
 
+def prctl(option: int, value: int) -> int:
+    return LIBC.prctl(*map(ctypes.c_long, (option, value, 0, 0, 0)))
+
+
 def die_with_parent() -> None:
-    LIBC.prctl(*map(ctypes.c_long, (_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)))
+    prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 def disable_huge_pages() -> None:
-    LIBC.prctl(*map(ctypes.c_long, (_PR_SET_THP_DISABLE, 1, 0, 0, 0)))
+    prctl(_PR_SET_THP_DISABLE, 1)
 
 
 @contextmanager
@@ -72,9 +76,21 @@ def open_descriptors() -> set[int]:
     return {int(name) for name in names if os.path.lexists(f"/proc/self/fd/{name}")}
 
 
-def receive_request(link: socket) -> tuple[list[bytes], tuple[int, int, int]]:
-    """Returns the strings and descriptors that the supervisor's program has sent, or exits."""
-    data, control, _, _ = link.recvmsg(PACKET_BYTES_MAX, CMSG_SPACE(_DESCRIPTORS.size))
-    if not control:
+def send_descriptor(link: socket, packet: bytes, descriptor: int) -> None:
+    link.sendmsg([packet], [(SOL_SOCKET, SCM_RIGHTS, descriptor.to_bytes(4, sys.byteorder))])
+
+
+def receive_packet(link: socket) -> tuple[bytes, tuple[int, ...]]:
+    """Returns a packet and its descriptors, or exits if the peer has."""
+    data, control, _, _ = link.recvmsg(PACKET_BYTES_MAX, CMSG_SPACE(4 * _DESCRIPTORS_MAX))
+    if not (data or control):
         os._exit(0)
-    return data.split(b"\0"), _DESCRIPTORS.unpack(control[0][2])
+    return data, tuple(memoryview(control[0][2]).cast("i")) if control else ()
+
+
+def receive_request(link: socket) -> tuple[list[bytes], tuple[int, ...]]:
+    """Returns the strings and descriptors that the supervisor's program has sent, or exits."""
+    data, descriptors = receive_packet(link)
+    if not descriptors:
+        os._exit(0)
+    return data.split(b"\0"), descriptors

@@ -17,11 +17,16 @@ import msgspec
 
 from maxwell.engine.drivers.process.preload.shared_process import SharedProcess, decode_message
 from maxwell.executor.preload.interpreter.known_libraries import PATCHING_MODULES
-from maxwell.executor.preload.interpreter.messages import PACKET_BYTES_MAX, Import, Settings
+from maxwell.executor.preload.interpreter.messages import (
+    PACKET_BYTES_MAX,
+    SANDBOX_REPORT_PATH,
+    Import,
+    Settings,
+)
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
     from pathlib import Path
 
     from maxwell.engine.core.clock import RunClock
@@ -62,12 +67,26 @@ def ordinary_start_warning(reason: str, *, is_judge: bool) -> str:
 
 
 class Preloader:
-    """Keeps a shared process for one profile. Raises `OSError` if `report_path` cannot be bound."""
+    """Keeps a shared process for one profile.
 
-    def __init__(self, owner: Owner, profile: Profile, report_path: Path) -> None:
+    Args:
+        sandbox: the words that confine the shared process, if its tasks are confined.
+
+    Attributes:
+        fork_path: the socket on which a confined one is asked for forks.
+
+    Raises:
+        OSError: `report_path` cannot be bound.
+    """
+
+    def __init__(
+        self, owner: Owner, profile: Profile, report_path: Path, sandbox: Sequence[str] = ()
+    ) -> None:
+        self._sandbox = sandbox
+        self.fork_path: Final = report_path.with_suffix(".f")
         self._owner = owner
         self._profile = profile
-        self._report_path = report_path
+        self.report_path: Final = report_path
         self._reports = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         try:
             self._reports.bind(str(report_path))
@@ -199,7 +218,9 @@ class Preloader:
         directory = profile.directory or str(owner.empty_directory)
         try:
             owner.empty_directory.mkdir(exist_ok=True)
-            self._process = SharedProcess(owner.forks, profile, directory, self._now_ns)
+            self._process = SharedProcess(
+                owner.forks, profile, self._sandbox, directory, self._now_ns
+            )
         except OSError as error:
             self._turn_off(f"its shared process could not start: {error.strerror}")
             return
@@ -222,7 +243,7 @@ class Preloader:
         while self._process is not None and (reply := self._process.receive()):
             match reply:
                 case ["started", _]:
-                    self._process.send(self._settings())
+                    self._send_settings(self._process)
                 case ["ready"]:
                     self._reply_due_ns = None
                     self.measure()
@@ -238,9 +259,18 @@ class Preloader:
                 case _:
                     self._lose_process("its shared process keeps exiting")
 
-    def _settings(self) -> Settings:
+    def _send_settings(self, process: SharedProcess) -> None:
+        if not self._sandbox:
+            process.send(self._settings(str(self.report_path)))
+            return
+        try:
+            process.send_with_listener(self._settings(SANDBOX_REPORT_PATH), self.fork_path)
+        except OSError as error:
+            self._turn_off(f"its shared process could not start: {error}")
+
+    def _settings(self, report_path: str) -> Settings:
         return Settings(
-            report_path=str(self._report_path),
+            report_path=report_path,
             withheld=sorted(name for name in self._profile.withheld if name.isprintable()),
             has_task_directory=bool(self._profile.directory),
             cores=self._profile.cores,
@@ -286,7 +316,8 @@ class Preloader:
         self._close_process()
         self._owner.selector.unregister(self._reports)
         self._reports.close()
-        self._report_path.unlink(missing_ok=True)
+        self.report_path.unlink(missing_ok=True)
+        self.fork_path.unlink(missing_ok=True)
 
 
 def _awaits_fork(entry: ProcessEntry) -> bool:

@@ -31,7 +31,7 @@ class Profile(NamedTuple):
     variables: frozenset[tuple[str, str]]
     withheld: frozenset[str]
     directory: str
-    """Empty if each task has its own."""
+    """Empty if each task has its own, or is confined."""
     umask: int | None
     cores: int
     shares_untested: bool
@@ -59,7 +59,7 @@ def profile_of(entry: ProcessEntry, command: PythonCommand, cwd: str, cores: int
         argv=(command.interpreter, *command.options),
         variables=frozenset(item for item in command.environ.items() if item[0] not in withheld),
         withheld=withheld,
-        directory="" if has_own_directory else cwd,
+        directory="" if has_own_directory or config.confine else cwd,
         umask=config.umask,
         cores=cores,
         shares_untested=config.preload,

@@ -10,14 +10,19 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from maxwell.executor.confine.seccomp import seccomp_filter
 from maxwell.executor.kernel_files import read_kernel_file
 from maxwell.executor.preload.interpreter import boot
 from maxwell.executor.preload.interpreter.messages import PACKET_BYTES_MAX
 from maxwell.executor.process_tree import TICK_NS, stat_fields
+from maxwell.executor.supervisor_protocol import FILES_VARIABLE
 from maxwell.rent import rent_per_second
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from pathlib import Path
+
     from maxwell.engine.drivers.process.preload.profile import Profile
     from maxwell.executor.fork_client import ForkClient
 
@@ -30,6 +35,9 @@ _CPU_FIELDS: Final = slice(11, 15)
 class SharedProcess:
     """Starts a shared process, exchanges its messages and measures it.
 
+    Args:
+        sandbox: the words that confine it, if its tasks are confined.
+
     Attributes:
         pid: its Linux PID while it is known to run, and otherwise 0.
 
@@ -37,9 +45,18 @@ class SharedProcess:
         OSError: the fork server is unavailable, or the directory is gone.
     """
 
-    def __init__(self, forks: ForkClient, profile: Profile, directory: str, now_ns: int) -> None:
-        argv = (*profile.argv, boot.__file__)
-        descriptor = forks.start_shared(argv, dict(profile.variables), directory, profile.umask)
+    def __init__(
+        self,
+        forks: ForkClient,
+        profile: Profile,
+        sandbox: Sequence[str],
+        directory: str,
+        now_ns: int,
+    ) -> None:
+        argv, variables = (*sandbox, *profile.argv, boot.__file__), dict(profile.variables)
+        if sandbox:
+            variables[FILES_VARIABLE] = seccomp_filter().hex()
+        descriptor = forks.start_shared(argv, variables, directory, profile.umask)
         self._socket = socket.socket(fileno=descriptor)
         self._socket.setblocking(False)
         self.pid = 0
@@ -51,9 +68,17 @@ class SharedProcess:
     def fileno(self) -> int:
         return self._socket.fileno()
 
-    def send(self, message: object) -> None:
+    def send(self, message: object, descriptors: Sequence[int] = ()) -> None:
         with suppress(OSError):  # `receive` reports an exit.
-            self._socket.send(msgspec.json.encode(message))
+            socket.send_fds(self._socket, [msgspec.json.encode(message)], descriptors)
+
+    def send_with_listener(self, message: object, path: Path) -> None:
+        """Also gives it the only descriptor of a socket, which thus closes when it exits."""
+        path.unlink(missing_ok=True)
+        with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
+            listener.bind(str(path))
+            listener.listen(socket.SOMAXCONN)
+            self.send(message, [listener.fileno()])
 
     def receive(self) -> list[object] | None:
         """Returns the next message, if there is one. An exit reads as `["exited"]`."""

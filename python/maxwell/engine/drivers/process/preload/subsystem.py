@@ -16,6 +16,8 @@ from maxwell.engine.drivers.process.preload.preloader import (
     ordinary_start_warning,
 )
 from maxwell.engine.drivers.process.preload.profile import Profile, profile_of
+from maxwell.errors import ConfigError
+from maxwell.executor.confine.shared_sandbox import shared_sandbox, sharing_obstacle, with_fork
 from maxwell.executor.preload.command import NOT_PYTHON, PythonCommand, python_command
 from maxwell.executor.preload.import_scan import import_weight
 from maxwell.records.function_command import function_of
@@ -29,6 +31,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.drivers.process.launch_setup import LaunchSpec
+    from maxwell.executor.confine.bubblewrap_sandbox import SandboxedCommand
     from maxwell.executor.fork_client import ForkClient
 
 PROFILES_MAX: Final = 16
@@ -121,25 +124,30 @@ class PreloadSubsystem(Subsystem):
                 batch.warn(ordinary_start_warning(reason, is_judge=is_judge))
             start(launch)
 
-        if entry.config.confine:
-            start(launch)
-            return
-        command = python_command(launch.argv, launch.environ, cwd)
+        program = launch.sandboxed or launch
+        command = python_command(program.argv, program.environ, cwd)
         if isinstance(command, str):
             start_ordinarily(command)
             return
         if not (entry.config.preload or batch.would_gain(command, cwd)):
             start(launch)
             return
-        preloader = self._preloader(batch, entry, command, cwd)
+        preloader = self._preloader(batch, entry, command, cwd, launch.sandboxed)
         if isinstance(preloader, str):
             start_ordinarily(preloader)
             return
         spec = command.fork_spec()
-        preloader.add(entry, lambda pid: start(launch._replace(shared_pid=pid, fork_spec=spec)))
+        preloader.add(
+            entry, lambda pid: start(_forked(launch, spec, preloader, pid) if pid else launch)
+        )
 
     def _preloader(
-        self, batch: _Batch, entry: ProcessEntry, command: PythonCommand, cwd: str
+        self,
+        batch: _Batch,
+        entry: ProcessEntry,
+        command: PythonCommand,
+        cwd: str,
+        sandboxed: SandboxedCommand | None,
     ) -> Preloader | str:
         """Returns the preloader of a job's profile, or why it has none."""
         node, cores = self._engine.config, entry.config.cores
@@ -148,6 +156,8 @@ class PreloadSubsystem(Subsystem):
         profile = profile_of(entry, command, cwd, cores)
         if isinstance(profile, str):
             return profile
+        if sandboxed and (obstacle := sharing_obstacle(sandboxed, command.interpreter)):
+            return obstacle
         if profile in batch.preloaders:
             return batch.preloaders[profile]
         if len(batch.preloaders) == PROFILES_MAX:
@@ -162,8 +172,9 @@ class PreloadSubsystem(Subsystem):
         )
         report_path = self._directory / f"preload-{next(self._socket_numbers)}"
         try:
-            batch.preloaders[profile] = Preloader(owner, profile, report_path)
-        except OSError as error:
+            sandbox = shared_sandbox(sandboxed, command.interpreter) if sandboxed else ()
+            batch.preloaders[profile] = Preloader(owner, profile, report_path, sandbox)
+        except (OSError, ConfigError) as error:
             return f"its shared process could not start: {error}"
         return batch.preloaders[profile]
 
@@ -213,6 +224,14 @@ class PreloadSubsystem(Subsystem):
             batch.pids.clear()
             self.end_batch(name)
         self._selector.close()
+
+
+def _forked(launch: LaunchSpec, spec: bytes, preloader: Preloader, shared_pid: int) -> LaunchSpec:
+    if launch.sandboxed is None:
+        return launch._replace(shared_pid=shared_pid, fork_spec=spec)
+    sockets = preloader.fork_path, preloader.report_path
+    argv, environ = with_fork(launch.argv, launch.environ, *sockets)
+    return launch._replace(argv=argv, environ=environ, fork_spec=spec)
 
 
 def _is_meant_to_fork(config: ProcessConfig, *, is_judge: bool) -> bool:

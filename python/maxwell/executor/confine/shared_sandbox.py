@@ -1,0 +1,87 @@
+"""Builds the sandbox of a confined batch's shared process, which tasks tell what to import.
+
+It shows the system's files and the interpreter's installation, all read-only, and has no network.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from maxwell.config.schema import DirConfig
+from maxwell.executor.confine.bubblewrap_sandbox import expose_program
+from maxwell.executor.confine.interpreter import find_program
+from maxwell.executor.confine.mounts import HOME, MountPlan
+from maxwell.executor.confine.probe import recent_bubblewrap
+from maxwell.executor.confine.seccomp import seccomp_filter
+from maxwell.executor.preload.interpreter import boot
+from maxwell.executor.preload.interpreter.messages import SANDBOX_REPORT_PATH
+from maxwell.executor.python_modules import added_directories
+from maxwell.executor.supervisor_protocol import CONFINED, FORK_VARIABLE
+from maxwell.util.path_text import is_within, real_path
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from maxwell.executor.confine.bubblewrap_sandbox import SandboxedCommand
+
+_SYSTEM_LIBRARIES: Final = ("/usr/lib", "/usr/lib64", "/usr/local/lib")
+_LOADER_VARIABLES: Final = ("LD_LIBRARY_PATH", "LD_PRELOAD", "PYTHONHOME", "PYTHONUSERBASE")
+_TASKS_ONLY: Final = ("--unshare-pid", "--as-pid-1", "--unshare-cgroup-try", "--disable-userns")
+"""Its forks join namespaces of those kinds, which must lie below its own."""
+_SECCOMP_FD: Final = 5
+
+
+def sharing_obstacle(sandboxed: SandboxedCommand, interpreter: str) -> str:
+    """Returns why a shared process cannot safely load the libraries that a task would."""
+    mounts = sandboxed.mounts
+    for name in _LOADER_VARIABLES:
+        if name in sandboxed.environ:
+            return f"{name} may lead to files that only its own sandbox has"
+    program = find_program(interpreter, sandboxed.environ, mounts.cwd)
+    needs = [] if program is None else [real_path(path) for path in (interpreter, *program.needs)]
+    if not (needs and all(map(mounts.is_visible, needs))):
+        return "its interpreter is outside its sandbox"
+    libraries = (*needs, *_SYSTEM_LIBRARIES)
+    is_inside = any(is_within(one, path) for one in mounts.writable for path in libraries)
+    if is_inside or any(map(mounts.is_untrusted, (interpreter, *libraries))):
+        return "its interpreter is in a directory that tasks can write"
+    return ""
+
+
+def shared_sandbox(sandboxed: SandboxedCommand, interpreter: str) -> tuple[str, ...]:
+    """Returns the words that confine the shared process of tasks like this one."""
+    tasks, environ = sandboxed.mounts, sandboxed.environ
+    own = Path(real_path(boot.DIRECTORY))
+    mounts = MountPlan(own, environ, [DirConfig(guest=str(own), host=own, read_only=True)])
+    for path in (*tasks.writable, *tasks.covered):
+        mounts.conceal(Path(path))
+    mounts.follow(Path(boot.DIRECTORY))
+    program = find_program(interpreter, environ, tasks.cwd)
+    if program is not None:
+        expose_program(mounts, program)
+    for path in tasks.covered:
+        mounts.conceal(Path(path))
+    # `site` puts an editable install on the search path only if its directory exists.
+    for path in added_directories(Path(interpreter).parent.parent, environ):
+        if tasks.is_visible(real := real_path(path)) and not mounts.is_visible(real):
+            mounts.show_empty(mounts.follow(path))
+    bubblewrap = recent_bubblewrap()
+    return (
+        CONFINED,
+        *(word for word in bubblewrap.command if word not in _TASKS_ONLY),
+        "--die-with-parent",
+        *(("--seccomp", str(_SECCOMP_FD)) if seccomp_filter() else ()),
+        *mounts.arguments(supports_size=bubblewrap.supports_size),
+        *("--chdir", str(HOME), "--"),
+    )
+
+
+def with_fork(
+    argv: Sequence[str], environ: Mapping[str, str], forks: Path, reports: Path
+) -> tuple[tuple[str, ...], dict[str, str]]:
+    """Returns a task's launch with the sockets of its shared process."""
+    marker, bubblewrap, *rest = argv
+    mount = ("--ro-bind", os.fspath(reports), SANDBOX_REPORT_PATH)
+    return (marker, bubblewrap, *mount, *rest), {**environ, FORK_VARIABLE: os.fspath(forks)}

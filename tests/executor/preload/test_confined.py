@@ -1,0 +1,197 @@
+"""A confined task is a fork, in the same sandbox as an ordinary start, and so is its judge."""
+
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+from contextlib import ExitStack, suppress
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from threading import Thread
+
+import pytest
+
+import maxwell
+from executor.sandbox import skip_without_sandbox
+from executor.test_confine import ATTEMPTS, RUN_PROBES
+from support.program import CODE, HANG_S, await_true
+
+pytestmark = pytest.mark.slow
+
+STATE = """
+import os, resource, signal, socket, sys
+def lines(path, *starts):
+    return [line for line in open(path) if line.startswith(starts)]
+def is_private(name):
+    return os.readlink(f"/proc/self/ns/{name}") != os.environ[f"HOST_{name}"]
+print(lines("/proc/self/status", "Cap", "Seccomp", "NoNew", "Uid", "Gid", "Umask", "SigBlk", "THP"))
+print([line.split()[3:6] for line in open("/proc/self/mountinfo") if "/maxwell/" not in line])
+print([is_private(name) for name in "cgroup ipc mnt net pid user uts".split()])
+print(os.listdir("/proc/self/fd"), os.getppid(), os.getpgrp() == os.getpid(), os.getcwd())
+print(len([name for name in os.listdir("/proc") if name.isdigit()]), socket.if_nameindex())
+print(open("/proc/self/limits").read(), open("/proc/self/cgroup").read(), sys.path)
+print(sorted(os.environ), os.environ["PWD"], len(os.sched_getaffinity(0)))
+print(os.system("unshare --user true 2>/dev/null") != 0)
+"""
+
+
+@pytest.fixture(autouse=True)
+def library(project):
+    skip_without_sandbox()
+    (project.packages / "library.py").touch()
+
+
+def run(project, source, **terms):
+    """Runs a confined batch, and returns its results and whether each task was a fork."""
+    marker = "import sys, library; print('_maxwell_preload' in sys.modules, file=sys.stderr)\n"
+    project.write("agent.py", marker + source)
+    results = project.run(confine=True, **terms)
+    return results, [result.stderr.startswith("True") for result in results]
+
+
+def shared_processes(project):
+    found = []
+    for path in Path("/proc").glob("[0-9]*/cmdline"):
+        with suppress(OSError):
+            words = path.read_bytes().split(b"\0")
+            if words[0] == os.fsencode(project.venv / "bin/python") and b"boot.py" in words[1]:
+                found.append(path.parent)
+    return found
+
+
+def test_fork_has_the_state_of_an_ordinary_start(project):
+    names = ["cgroup", "ipc", "mnt", "net", "pid", "user", "uts"]
+    env = {f"HOST_{name}": os.readlink(f"/proc/self/ns/{name}") for name in names}
+    forked, are_forks = run(project, STATE, env=env)
+    ordinary, were_forks = run(project, STATE, env=env, preload=False)
+    assert (are_forks, were_forks) == ([True] * 4, [False] * 4), forked
+    assert [result[:2] for result in forked] == [result[:2] for result in ordinary]
+    assert forked[-1].code == 0, forked[-1].stderr
+    assert str([True] * len(names)) in forked[-1].stdout
+
+
+def test_every_probe_of_the_sandbox_fails_in_a_fork(project, tmp_path_factory):
+    home, work = project.directory.parent, project.directory
+    (work / ".git").mkdir()
+    for path in (work / ".git/config", home / "secret", home / "spare"):
+        path.touch()
+    (work / "link").symlink_to("../secret")
+    outside, abstract = str(tmp_path_factory.mktemp("s") / "s"), f"maxwell-{os.getpid()}"
+    with ExitStack() as stack:
+        port = stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
+        for address in (outside, f"\0{abstract}"):
+            stack.enter_context(socket.create_server(address, family=socket.AF_UNIX))
+        parameters = (str(home), outside, abstract, port, os.getpid(), 3, ATTEMPTS)
+        results, are_forks = run(project, RUN_PROBES.format(repr(parameters)))
+    assert all(are_forks)
+    assert json.loads(results[-1].stdout).keys() == ATTEMPTS.keys()
+
+
+@pytest.mark.parametrize(
+    ("source", "code"),
+    [
+        ("sys.exit(3)", 3),
+        ("import os; os.kill(os.getpid(), 11)", 139),
+        ("import subprocess; subprocess.Popen(['sleep', '1000'])", 0),
+    ],
+)
+def test_fork_ends_like_a_command(project, source, code):
+    results, are_forks = run(project, source, tasks=["a", "b"])
+    assert ([result.code for result in results], are_forks) == ([code] * 2, [True] * 2)
+
+
+@pytest.mark.parametrize(
+    ("source", "terms", "cause"),
+    [
+        ("held = b'x' * 400_000_000\nwhile True: pass", {"memory_max": "100MiB"}, "memory_max"),
+        ("while True: pass", {"energy_max": "1 J"}, "energy_max"),
+    ],
+)
+def test_limits_hold_for_a_fork(project, daemon, source, terms, cause):
+    _, are_forks = run(project, source, tasks=["a", "b"], **terms)
+    with maxwell.connect_sync(daemon.state) as node:
+        assert node.process(f"{project.status.name}-2").info().cause == cause
+    assert all(are_forks)
+
+
+def test_fork_reaches_an_allowed_host(project):
+    with ThreadingHTTPServer(("127.0.0.1", 0), SimpleHTTPRequestHandler) as server:
+        Thread(target=server.serve_forever, daemon=True).start()
+        host = f"127.0.0.1:{server.server_port}"
+        source = f"from urllib.request import urlopen; print(urlopen('http://{host}').status)"
+        results, are_forks = run(project, source, allow_hosts=[host])
+        server.shutdown()
+    assert ([result.stdout for result in results], are_forks) == (["200\n"] * 4, [True] * 4)
+
+
+def test_shared_process_is_confined_and_its_forks_outlive_it(project, daemon):
+    (project.directory.parent / "secret").touch()
+    source = "import library, os, sys, time\nopen(sys.argv[1], 'w').close()\n"
+    project.write("agent.py", source + "while not os.path.exists('go'): time.sleep(0.01)")
+    with maxwell.connect_sync(daemon.state) as node:
+        batch = project.submit(node, confine=True, env={"MY_TOKEN": "confidential"})
+        await_true("a task runs", (project.directory / "a").exists)
+        (shared,) = shared_processes(project)
+        root = shared / "root" / project.directory.parent.relative_to("/")
+        assert [path.name for path in root.iterdir()] == ["venv"]
+        assert not os.access(root / "venv/lib", os.W_OK)
+        assert (shared / "ns/net").readlink() != Path("/proc/self/ns/net").readlink()
+        assert b"confidential" not in (shared / "environ").read_bytes()
+        status = (shared / "status").read_text()
+        assert "CapEff:\t0000000000000000" in status
+        os.kill(int(shared.name), signal.SIGKILL)
+        (project.directory / "go").touch()
+        assert batch.wait().batch.succeeded == 4
+
+
+@pytest.mark.parametrize("is_in_directory", [True, False])
+def test_interpreter_that_tasks_can_write_is_not_shared(project, is_in_directory):
+    if is_in_directory:
+        project.environ["PATH"] = f"{project.venv.rename(project.directory / 'venv')}/bin:/bin"
+    dirs = {} if is_in_directory else {"dirs": [str(project.packages)]}
+    results, are_forks = run(project, "", **dirs)
+    assert ([result.code for result in results], are_forks) == ([0] * 4, [False] * 4)
+    assert "tasks can write" in project.warnings[0]
+
+
+def test_editable_install_is_found_and_not_shared(project):
+    (project.packages / "editable.pth").write_text(f"{project.directory}/src\n")
+    project.write("src/own.py", "print('loaded')")
+    results, are_forks = run(project, "import own")
+    assert ([result.stdout for result in results], are_forks) == (["loaded\n"] * 4, [True] * 4)
+
+
+def test_judge_is_a_fork_of_another_process(project, monkeypatch):
+    monkeypatch.chdir(project.directory)
+    source = "import sys, library\nprint(hash('seed'))\n"
+    project.write("agent.py", source)
+    project.write(
+        "judge.py",
+        """
+        import sys, library
+        sys.exit(not ('_maxwell_preload' in sys.modules and int(input()) != hash('seed')))
+        """,
+    )
+    project.run(confine=True, judge="python judge.py", cwd=None)
+    assert project.status.batch.succeeded == 4
+
+
+def test_unprivileged_user_gets_forks(project):
+    """When run as root, the test drops privileges in a user namespace."""
+    user = str(os.getuid() or 1000)
+    project.write("agent.py", "import sys; sys.exit('_maxwell_preload' not in sys.modules)")
+    project.write("tasks.csv", "task\na\nb\n")
+    wrapper = ["bwrap", "--unshare-user", "--uid", user, "--gid", user, "--dev-bind", "/", "/"]
+    options = ["--tasks", "tasks.csv", "--confine", "--preload", "--solved-min", "100%"]
+    done = subprocess.run(
+        [*wrapper, sys.executable, "-c", CODE, "run", *options, "--", "python", "agent.py"],
+        cwd=project.directory,
+        env=project.environ,
+        capture_output=True,
+        text=True,
+        timeout=HANG_S,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
