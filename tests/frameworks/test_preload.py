@@ -1,4 +1,4 @@
-"""Real agents send the same requests and get the same results with `--preload`, as forks."""
+"""Real agents send the same requests and get the same results as forks."""
 
 import json
 import re
@@ -92,9 +92,10 @@ def test_forks_have_the_ordinary_results(agent, installation, tmp_path):
 
     with deploy("node", tmp_path) as deployment:
         run = partial(run_batch, project, deployment.home)
-        expected, (ordinary_modules, *_) = run("ordinary", arguments, COMPARED_TASKS)
-        results, modules = run("forked", arguments, TASKS, "--preload")
-    assert results[:COMPARED_TASKS] == expected
+        expected, (ordinary_modules, *_) = run("alone", arguments, COMPARED_TASKS, "--no-preload")
+        results, modules = run("default", arguments, TASKS)
+        preloaded, _ = run("preloaded", arguments, COMPARED_TASKS, "--preload")
+    assert results[:COMPARED_TASKS] == preloaded == expected
     assert sum(count < ordinary_modules / 20 for count in modules) >= 0.9 * TASKS, modules
 
 

@@ -95,7 +95,10 @@ def _install_env_guard() -> None:
     """Does the work of the `sitecustomize` in the gateway's `env_guard`, if the task has that."""
     for directory in [entry for entry in sys.path if entry.endswith("/bypass/env_guard")]:
         sys.path.remove(directory)
-        runpy.run_path(os.path.join(directory, "maxwell_env_guard.py"))["install"]()
+        guard = ModuleType("maxwell_env_guard")
+        path = os.path.join(directory, f"{guard.__name__}.py")
+        SourceFileLoader(guard.__name__, path).exec_module(guard)
+        guard.install()
 
 
 def _reopen(stream: Any) -> None:  # noqa: ANN401

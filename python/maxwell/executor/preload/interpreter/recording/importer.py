@@ -16,6 +16,7 @@ from ..known_libraries import REPAIRS
 from ..libraries import attributes_of, is_users, package_of
 from ..shared_imports import Binding, SharedImport, SharedImports
 from ..snapshot import IMPORT_HOOKS
+from ..warm_up import warm_up
 from .identity import IdentityWatcher
 from .loggers import LoggerWatcher
 from .outside import OutsideWatcher
@@ -67,6 +68,7 @@ class Importer:
             intercept_imports(self._around)
             recording.finish.callback(intercept_imports, nullcontext)
             self._import()
+            warm_up(recording.older_modules)
             process.wait_for_threads()
         return self._result(lazy_modules)
 
