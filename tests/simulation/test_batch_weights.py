@@ -143,11 +143,14 @@ async def test_batch_with_few_calls_starts_all_its_jobs_beside_a_rival(world):
 
 
 @simulated
-async def test_batch_without_a_rival_starts_all_its_jobs(world):
+async def test_batch_without_a_rival_starts_only_the_jobs_that_keep_the_limit_busy(world):
     node = await one_node(world)
     alone = await submit_list(world, node, "alone", [call()] * 20, 9, count=40)
     await asyncio.sleep(15)
-    assert (await world.status(alone)).batch.active == 40
+    before = calls(alone)
+    await asyncio.sleep(15)
+    assert (await world.status(alone)).batch.active < 10
+    assert calls(alone) - before >= 0.95 * 4 * 15
 
 
 @simulated

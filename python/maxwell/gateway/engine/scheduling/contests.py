@@ -119,6 +119,9 @@ class BatchContests:
         """Whether `update` must be called even though no call waits."""
         return bool(self._seen_ns)
 
+    def has_rivals(self, batch: str) -> bool:
+        return any(batch in batches and len(batches) > 1 for batches in self._seen_ns.values())
+
     def starts_max(self, batch: str, active: int) -> int | None:
         """Returns how many more jobs a batch's weight lets it start; None if it sets no limit."""
         jobs_max = self._jobs_max.get(batch)

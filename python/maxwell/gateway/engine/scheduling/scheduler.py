@@ -136,13 +136,18 @@ class RateScheduler:
     def starts(
         self, batch: str, active: int, now_ns: int, *, expects_calls: bool = True
     ) -> int | None:
-        """Returns how many more jobs a batch may start; None while it may not call a model."""
+        """Returns how many more jobs a batch may start, or None if its window does not apply.
+
+        Without `expects_calls` or a power cap, that is before its first call and among rivals.
+        """
+        is_capped, contests = self.power is not None, self.contests
         if (window := self.windows.get(batch)) is None:
-            window = self.windows[batch] = StartWindow(now_ns)
+            window = self.windows[batch] = StartWindow(now_ns, is_capped=is_capped)
         starts = window.starts(active, now_ns)
-        if not (expects_calls or window.has_calls):
+        has_rivals = contests is not None and contests.has_rivals(batch)
+        if not (expects_calls or is_capped) and (has_rivals or not window.has_calls):
             return None
-        return max(starts, 0 if self.contests is None else self.contests.starts_min(batch, active))
+        return max(starts, 0 if contests is None else contests.starts_min(batch, active))
 
     def on_credit_doubt(self, batch: str, limit: ModelLimit, now_ns: int) -> None:
         """Records a refusal that will end a batch if it lasts."""

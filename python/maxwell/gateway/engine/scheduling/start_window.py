@@ -16,6 +16,8 @@ if TYPE_CHECKING:
     from maxwell.gateway.engine.scheduling.model_limit import ModelLimit
 
 FIRST_JOBS: Final = 16
+_FIRST_CAPPED_JOBS: Final = 4
+"""Under a power cap, which a few calls can fill."""
 _DOUBLING_NS: Final = 3 * NS_PER_S
 _JOBS_PER_S_MAX: Final = 16
 _CAUTIOUS_DOUBLING_NS: Final = 30 * NS_PER_S
@@ -44,10 +46,10 @@ class StartWindow:
         asked_ns: when the batch last wanted to start a job.
     """
 
-    def __init__(self, now_ns: int) -> None:
+    def __init__(self, now_ns: int, *, is_capped: bool) -> None:
         self.held_calls = 0
         self.asked_ns = now_ns
-        self._jobs = FIRST_JOBS * _SCALE
+        self._jobs = (_FIRST_CAPPED_JOBS if is_capped else FIRST_JOBS) * _SCALE
         self._active = 0
         """The jobs that were active at `asked_ns`."""
         self._ended = self._cautious_until_ns = 0
