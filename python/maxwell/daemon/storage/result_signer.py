@@ -96,6 +96,7 @@ class ResultSigner:
         self._new_history: bytes | None = None
         self._late_usage = usage_files(store.path.with_name(LATE_USAGE_DIR))
         self._extended: set[int] = set()
+        self._unflushed_directories: set[Path] = set()
         store.before_commit = self._sign
         store.after_commit(self._on_commit)
 
@@ -123,6 +124,9 @@ class ResultSigner:
         for entry in map(msgspec.msgpack.encode, changes):
             entries, digest = entries + 1, extend_chain(digest, entry)
             _put(database, JOURNAL_TABLE, entries, entry)
+        while self._unflushed_directories:  # Once for all the exits of a commit.
+            with suppress(OSError):
+                sync_path(self._unflushed_directories.pop())
         self._next = replace(
             self._next,
             signed_unix_ns=self._store.clock.wall_ns(),
@@ -207,9 +211,10 @@ class ResultSigner:
         for directory, digest in zip(self._log_directories, digests.logs, strict=True):
             if digest.size_bytes:
                 log = log_path(directory, pid)
-                for path in (rotated_path(log), log, directory):
+                for path in (rotated_path(log), log):
                     with suppress(OSError):
                         sync_path(path)
+                self._unflushed_directories.add(directory)
         return digests.encoded()
 
 

@@ -184,6 +184,8 @@ def _settings_files(
     seen: set[tuple[int, int]] = set()
     for path, file in _candidates(environ, cwd, home):
         try:
+            if not os.access(path, os.F_OK):  # This is several times as fast as an exception.
+                continue
             status = os.stat(path)
         except (OSError, ValueError):
             continue

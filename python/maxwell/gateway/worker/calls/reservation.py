@@ -166,7 +166,8 @@ class Reserver:
         if self._parsed.allowance_tokens:
             record = replace(record, uncapped=self._parsed.uncapped)
         # A generator that has begun and is dropped would need a task and a wake-up to close it.
-        first, later = self._first_offers(conversation), self._later_offers()
+        first = self._first_offers(conversation)
+        later = self._later_offers(first[-1])
         self._cost_left = None
         while offer := first.pop(0) if first else await anext(later, None):
             if (offer := self._priced(offer, cut_tokens)) is None:
@@ -292,7 +293,7 @@ class Reserver:
             return [offer]
         return [_Offer(whole, whole.longest, "immediate", is_optional=True), offer]
 
-    async def _later_offers(self) -> AsyncIterator[_Offer]:
+    async def _later_offers(self, denied: _Offer) -> AsyncIterator[_Offer]:
         """Yields successively tighter cost bounds to try to reserve.
 
         A denial is recorded only for the last bound.
@@ -301,7 +302,8 @@ class Reserver:
             offer = self._offer("immediate")
             base, most = offer.bound.amount(0), offer.bound.amount(offer.bound.longest)
             ample = Amount(most.energy_uj, base.cost_microusd * _INPUT_SHARE_DIVISOR)
-            yield replace(offer, shortest=offer.bound.affordable(ample))
+            if (offer := replace(offer, shortest=offer.bound.affordable(ample))) != denied:
+                yield offer
             await self._bounds.tighten_input()
         if self._parsed.open_setting and self._bounds.account_default() is None:
             # A call that finishes in the meantime may reveal the default.
