@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 from maxwell.executor.handle import encode_text
 from maxwell.executor.judge_script import JOIN_OUTPUT
 from maxwell.executor.preload.interpreter.messages import Task
+from maxwell.executor.preload.launchers import PYTHON, LaunchedCommand, shim_command, uv_command
 from maxwell.executor.preload.simple_shell import simple_command
 
 if TYPE_CHECKING:
@@ -20,7 +21,6 @@ _NOT_FOUND: Final = "its program was not found"
 _OTHER_PROGRAM: Final = "its program is not Python or a Python script; run Python directly"
 NOT_PYTHON: Final = (_NEEDS_SHELL, _NOT_FOUND, _OTHER_PROGRAM)
 """The results of `python_command` for a command that may have nothing to do with Python."""
-_PYTHON: Final = re.compile(r"python[\d.]*t?")
 _SHELLS: Final = ("sh", "/bin/sh", "/usr/bin/sh")
 _HEAD_BYTES: Final = 4_096
 _SHEBANG: Final = re.compile(r"#![ \t]*(\S+)[ \t]*(\S*)[ \t]*\n")
@@ -65,7 +65,7 @@ class PythonCommand(NamedTuple):
 
 def python_command(
     argv: Sequence[str], environ: Mapping[str, str], cwd: str
-) -> PythonCommand | str:
+) -> PythonCommand | LaunchedCommand | str:
     """Returns the Python program that a command runs, or why it cannot be forked."""
     if argv[0] not in _SHELLS or len(argv) < 3 or argv[1] != "-c":
         return _program(argv, environ, cwd)
@@ -79,11 +79,28 @@ def python_command(
     return command._replace(derived_variables=frozenset(simple.derived), joins_output=is_judge)
 
 
-def _program(argv: Sequence[str], environ: Mapping[str, str], cwd: str) -> PythonCommand | str:
+def launched_program(
+    command: LaunchedCommand, interpreter: str, environ: Mapping[str, str], cwd: str
+) -> PythonCommand | str:
+    """Returns what a launcher would run, given the interpreter and variables that it chooses."""
+    found = _program([command.program or interpreter, *command.arguments], environ, cwd)
+    if isinstance(found, PythonCommand):
+        derived, joins_output = command.derived_variables, command.joins_output
+        return found._replace(derived_variables=derived, joins_output=joins_output)
+    return found if isinstance(found, str) else "its launcher runs another launcher"
+
+
+def _program(
+    argv: Sequence[str], environ: Mapping[str, str], cwd: str
+) -> PythonCommand | LaunchedCommand | str:
     path = _find(argv[0], environ, cwd)
     if path is None:
         return _NOT_FOUND
+    if os.path.basename(path) == "uv":
+        return uv_command(os.path.join(cwd, path), argv[1:], environ, cwd)
     if not _is_named_python(path):
+        if shim := _as_shim(os.path.join(cwd, path), argv, environ):
+            return shim
         interpreter = _interpreter_of(os.path.join(cwd, path))
         if not interpreter or not _is_named_python(interpreter[0]):
             return _OTHER_PROGRAM
@@ -94,12 +111,17 @@ def _program(argv: Sequence[str], environ: Mapping[str, str], cwd: str) -> Pytho
     if not os.path.isabs(path):
         path = os.path.join(os.path.realpath(cwd), path)
     if not _head(path).startswith("\x7fELF"):
-        return f"{path} is a wrapper; name the interpreter that `sys.executable` shows"
+        reason = f"{path} is a wrapper; name the interpreter that `sys.executable` shows"
+        return _as_shim(path, argv, environ) or reason
     return _read_options(os.path.normpath(path), argv, environ)
 
 
+def _as_shim(path: str, argv: Sequence[str], environ: Mapping[str, str]) -> LaunchedCommand | None:
+    return shim_command(path, _head(path), argv[1:], environ)
+
+
 def _is_named_python(path: str) -> bool:
-    return _PYTHON.fullmatch(os.path.basename(path)) is not None
+    return PYTHON.fullmatch(os.path.basename(path)) is not None
 
 
 def _find(name: str, environ: Mapping[str, str], cwd: str) -> str | None:

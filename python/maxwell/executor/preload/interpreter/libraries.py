@@ -17,7 +17,12 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 STANDARD_LIBRARY: Final = os.path.dirname(os.__file__)
-SITE_DIRECTORIES: Final = (*site.getsitepackages(), site.getusersitepackages())
+SITE_DIRECTORIES: Final = (
+    *site.getsitepackages(),
+    site.getusersitepackages(),
+    # `uv run --with` lays an empty environment over those that have the libraries.
+    *(entry for entry in sys.path if entry.endswith("/site-packages")),
+)
 _ROOTS: Final = tuple(
     os.path.join(path, "")
     for path in (

@@ -32,7 +32,7 @@ class _Api(NamedTuple):
 _FUNCTION: Final = {"name": "", "arguments": ""}
 _TOOL_CALLS: Final = [{"id": "", "type": "function", "function": _FUNCTION}]
 _TEXT: Final = {"type": "text", "text": ""}
-_BLOCKS: Final = [_TEXT, {"type": "tool_use", "id": "", "name": "", "input": {}}]
+_BLOCKS: Final[list[object]] = [_TEXT, {"type": "tool_use", "id": "", "name": "", "input": {}}]
 _APIS: Final = {
     "openai.resources.chat.completions.completions": _Api(
         "completion_create_params.CompletionCreateParamsNonStreaming",
@@ -108,6 +108,6 @@ def _build_schemas(value: Any, base: type) -> None:  # noqa: ANN401
     if isinstance(value, list):
         for item in cast("list[object]", value):
             _build_schemas(item, base)
-    elif issubclass(kind := cast("Any", type(value)), base):
-        _build_schemas(list(vars(value).values()), base)
-        kind.model_rebuild()
+    elif base in value.__class__.__mro__:
+        _build_schemas(list(value.__dict__.values()), base)
+        value.model_rebuild()

@@ -12,8 +12,12 @@ from maxwell.config.tasks import DIRECTORY_VARIABLE
 from maxwell.engine.core.temp_dirs import MARK_VARIABLE
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from maxwell.config import ProcessConfig
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.executor.preload.command import PythonCommand
+    from maxwell.executor.preload.launchers import LaunchedCommand
 
 _READ_AT_START: Final = re.compile(
     r"(?!PYTHONPATH$)(PYTHON|LD_|LC_|MALLOC_).*|LANG|LOCPATH|TZ|TZDIR|GLIBC_TUNABLES"
@@ -40,7 +44,7 @@ class Profile(NamedTuple):
 def profile_of(entry: ProcessEntry, command: PythonCommand, cwd: str, cores: int) -> Profile | str:
     """Returns a job's profile, or why no fork could run the job."""
     config = entry.config
-    varying = {*config.task_variables, *command.derived_variables}
+    varying = varying_variables(config, command)
     if config.tty:
         return "its output is a terminal"
     for name in sorted(filter(_READ_AT_START.fullmatch, varying)):
@@ -48,12 +52,7 @@ def profile_of(entry: ProcessEntry, command: PythonCommand, cwd: str, cores: int
     has_own_directory = DIRECTORY_VARIABLE in varying
     if has_own_directory and command.interpreter.startswith(os.path.join(cwd, "")):
         return "each task has its own interpreter"
-    varying.add("PYTHONPATH")  # Each task resolves it in its own directory.
-    withheld = frozenset(
-        name
-        for name, value in command.environ.items()
-        if name in varying or _is_private(name, value)
-    )
+    withheld = withheld_variables(command.environ, varying)
     return Profile(
         is_judge=entry.job.judged_exit is not None,
         argv=(command.interpreter, *command.options),
@@ -63,6 +62,20 @@ def profile_of(entry: ProcessEntry, command: PythonCommand, cwd: str, cores: int
         umask=config.umask,
         cores=cores,
         shares_untested=config.preload,
+    )
+
+
+def varying_variables(config: ProcessConfig, command: PythonCommand | LaunchedCommand) -> set[str]:
+    """Returns the variables whose values depend on the job's task."""
+    return {*config.task_variables, *command.derived_variables}
+
+
+def withheld_variables(environ: Mapping[str, str], varying: set[str]) -> frozenset[str]:
+    """Returns those that only the task may have. It resolves `PYTHONPATH` in its own directory."""
+    return frozenset(
+        name
+        for name, value in environ.items()
+        if name in varying or name == "PYTHONPATH" or _is_private(name, value)
     )
 
 

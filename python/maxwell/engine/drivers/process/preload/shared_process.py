@@ -107,7 +107,7 @@ class SharedProcess:
         if not self.pid:
             return 0, 0
         before_ns = self._cpu_ns
-        self._cpu_ns = max(before_ns, TICK_NS * sum(map(int, stat_fields(self.pid)[_CPU_FIELDS])))
+        self._cpu_ns = max(before_ns, cpu_ns_of(self.pid))
         if now_ns >= self._memory_due_ns:
             self._memory_due_ns = now_ns + _MEMORY_INTERVAL_NS
             with suppress(OSError, IndexError):
@@ -125,6 +125,11 @@ class SharedProcess:
             with suppress(OSError):
                 os.kill(self.pid, signal.SIGKILL)
         self._socket.close()
+
+
+def cpu_ns_of(pid: int) -> int:
+    """Returns the CPU time of a process and its reaped children, or 0 if it is gone."""
+    return TICK_NS * sum(map(int, stat_fields(pid)[_CPU_FIELDS]))
 
 
 def decode_message(packet: bytes) -> list[object]:

@@ -5,11 +5,17 @@ from __future__ import annotations
 import selectors
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.config.schema import ALL_CORES
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.drivers.process.preload.billing import SharedBill
+from maxwell.engine.drivers.process.preload.launcher import (
+    Choice,
+    Launcher,
+    LauncherProfile,
+    launcher_profile_of,
+)
 from maxwell.engine.drivers.process.preload.preloader import (
     Owner,
     Preloader,
@@ -18,8 +24,14 @@ from maxwell.engine.drivers.process.preload.preloader import (
 from maxwell.engine.drivers.process.preload.profile import Profile, profile_of
 from maxwell.errors import ConfigError
 from maxwell.executor.confine.shared_sandbox import shared_sandbox, sharing_obstacle, with_fork
-from maxwell.executor.preload.command import NOT_PYTHON, PythonCommand, python_command
+from maxwell.executor.preload.command import (
+    NOT_PYTHON,
+    PythonCommand,
+    launched_program,
+    python_command,
+)
 from maxwell.executor.preload.import_scan import import_weight
+from maxwell.executor.preload.launchers import LaunchedCommand
 from maxwell.records.function_command import function_of
 from maxwell.units import NS_PER_S, PPM
 
@@ -43,6 +55,9 @@ IDLE_NS_MAX: Final = 10 * NS_PER_S
 LIGHT_STARTS_MAX: Final = 32
 """The ordinary starts with light imports that cost about twice as much as a shared process."""
 _WARNING_LENGTH_MAX: Final = 400
+_TOO_MANY_PROFILES: Final = (
+    f"the tasks have more than {PROFILES_MAX} different interpreters or environments"
+)
 
 
 class _Batch:
@@ -51,6 +66,7 @@ class _Batch:
     def __init__(self, bill: SharedBill) -> None:
         self.bill: Final = bill
         self.preloaders: Final[dict[Profile, Preloader]] = {}
+        self.launchers: Final[dict[LauncherProfile, Launcher]] = {}
         self.pids: Final[set[int]] = set()
         """Its processes that have not exited."""
         self.last_exit_ns = 0
@@ -77,6 +93,22 @@ class _Batch:
         new = self._warnings[self._reported :]
         self._reported = len(self._warnings)
         return new
+
+
+class _Job(NamedTuple):
+    """A job that has yet to start, with the arguments of `PreloadSubsystem.launch`."""
+
+    batch: _Batch
+    entry: ProcessEntry
+    launch: LaunchSpec
+    cwd: str
+    start: Callable[[LaunchSpec], None]
+
+    def start_ordinarily(self, reason: str) -> None:
+        is_judge = self.entry.job.judged_exit is not None
+        if reason not in NOT_PYTHON or _is_meant_to_fork(self.entry.config, is_judge=is_judge):
+            self.batch.warn(ordinary_start_warning(reason, is_judge=is_judge))
+        self.start(self.launch)
 
 
 class PreloadSubsystem(Subsystem):
@@ -117,28 +149,63 @@ class PreloadSubsystem(Subsystem):
         batch = self._batches[name]
         batch.pids.add(entry.pid)
         batch.explains = entry.config.preload
-
-        def start_ordinarily(reason: str) -> None:
-            is_judge = entry.job.judged_exit is not None
-            if reason not in NOT_PYTHON or _is_meant_to_fork(entry.config, is_judge=is_judge):
-                batch.warn(ordinary_start_warning(reason, is_judge=is_judge))
-            start(launch)
-
+        job = _Job(batch, entry, launch, cwd, start)
         program = launch.sandboxed or launch
         command = python_command(program.argv, program.environ, cwd)
         if isinstance(command, str):
-            start_ordinarily(command)
-            return
-        if not (entry.config.preload or batch.would_gain(command, cwd)):
+            job.start_ordinarily(command)
+        elif isinstance(command, LaunchedCommand):
+            self._ask_launcher(job, command)
+        elif entry.config.preload or batch.would_gain(command, cwd):
+            self._fork(job, command)
+        else:
             start(launch)
-            return
-        preloader = self._preloader(batch, entry, command, cwd, launch.sandboxed)
+
+    def _ask_launcher(self, job: _Job, command: LaunchedCommand) -> None:
+        def resume(choice: Choice | str) -> None:
+            if isinstance(choice, str):
+                job.start_ordinarily(choice)
+                return
+            environ = choice.applied_to(command.environ)
+            program = launched_program(command, choice.program, environ, job.cwd)
+            if isinstance(program, str):
+                job.start_ordinarily(program)
+            else:
+                self._fork(job, program)
+
+        launcher = self._launcher(job, command)
+        if isinstance(launcher, str):
+            job.start_ordinarily(launcher)
+        else:
+            launcher.add(job.entry, resume)
+
+    def _launcher(self, job: _Job, command: LaunchedCommand) -> Launcher | str:
+        """Returns the launcher of a job's profile, or why it has none."""
+        if job.launch.sandboxed:
+            return "its launcher must run in its sandbox"
+        launchers = job.batch.launchers
+        profile = launcher_profile_of(job.entry, command, job.cwd)
+        if isinstance(profile, str):
+            return profile
+        if profile not in launchers:
+            if len(launchers) == PROFILES_MAX:
+                return _TOO_MANY_PROFILES
+            try:
+                launchers[profile] = Launcher(self._owner(job.batch), profile)
+            except OSError as error:
+                return f"its launcher could not start: {error}"
+        return launchers[profile]
+
+    def _fork(self, job: _Job, command: PythonCommand) -> None:
+        launch = job.launch
+        preloader = self._preloader(job.batch, job.entry, command, job.cwd, launch.sandboxed)
         if isinstance(preloader, str):
-            start_ordinarily(preloader)
+            job.start_ordinarily(preloader)
             return
         spec = command.fork_spec()
         preloader.add(
-            entry, lambda pid: start(_forked(launch, spec, preloader, pid) if pid else launch)
+            job.entry,
+            lambda pid: job.start(_forked(launch, spec, preloader, pid) if pid else launch),
         )
 
     def _preloader(
@@ -161,8 +228,17 @@ class PreloadSubsystem(Subsystem):
         if profile in batch.preloaders:
             return batch.preloaders[profile]
         if len(batch.preloaders) == PROFILES_MAX:
-            return f"the tasks have more than {PROFILES_MAX} different interpreters or environments"
-        owner = Owner(
+            return _TOO_MANY_PROFILES
+        report_path = self._directory / f"preload-{next(self._socket_numbers)}"
+        try:
+            sandbox = shared_sandbox(sandboxed, command.interpreter) if sandboxed else ()
+            batch.preloaders[profile] = Preloader(self._owner(batch), profile, report_path, sandbox)
+        except (OSError, ConfigError) as error:
+            return f"its shared process could not start: {error}"
+        return batch.preloaders[profile]
+
+    def _owner(self, batch: _Batch) -> Owner:
+        return Owner(
             clock=self._engine.clock,
             forks=self._forks,
             selector=self._selector,
@@ -170,13 +246,6 @@ class PreloadSubsystem(Subsystem):
             warn=batch.warn,
             charge=partial(self._charge, batch.bill),
         )
-        report_path = self._directory / f"preload-{next(self._socket_numbers)}"
-        try:
-            sandbox = shared_sandbox(sandboxed, command.interpreter) if sandboxed else ()
-            batch.preloaders[profile] = Preloader(owner, profile, report_path, sandbox)
-        except (OSError, ConfigError) as error:
-            return f"its shared process could not start: {error}"
-        return batch.preloaders[profile]
 
     def _charge(self, bill: SharedBill, cpu_ns: int, rent_credits: int) -> None:
         self.cpu_ns += cpu_ns
@@ -191,6 +260,8 @@ class PreloadSubsystem(Subsystem):
         if self._engine.stopping is not None:
             return
         for batch in list(self._batches.values()):
+            for launcher in list(batch.launchers.values()):
+                launcher.advance()
             for preloader in list(batch.preloaders.values()):
                 preloader.advance()
 
@@ -216,8 +287,9 @@ class PreloadSubsystem(Subsystem):
     def end_batch(self, name: str) -> None:
         """Ends a batch's shared processes, unless it still has a job on this node."""
         if name in self._batches and not self._batches[name].pids:
-            for preloader in self._batches.pop(name).preloaders.values():
-                preloader.close()
+            batch = self._batches.pop(name)
+            for process in (*batch.preloaders.values(), *batch.launchers.values()):
+                process.close()
 
     def close(self) -> None:
         for name, batch in list(self._batches.items()):
