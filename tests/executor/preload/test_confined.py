@@ -33,6 +33,7 @@ print(os.listdir("/proc/self/fd"), os.getppid(), os.getpgrp() == os.getpid(), os
 print(len([name for name in os.listdir("/proc") if name.isdigit()]), socket.if_nameindex())
 print(open("/proc/self/limits").read(), open("/proc/self/cgroup").read(), sys.path)
 print(sorted(os.environ), os.environ["PWD"], len(os.sched_getaffinity(0)))
+print(open("/proc/self/oom_score_adj").read(), os.setpgrp())
 print(os.system("unshare --user true 2>/dev/null") != 0)
 """
 
@@ -154,6 +155,25 @@ def test_interpreter_that_tasks_can_write_is_not_shared(project, is_in_directory
     results, are_forks = run(project, "", **dirs)
     assert ([result.code for result in results], are_forks) == ([0] * 4, [False] * 4)
     assert "tasks can write" in project.warnings[0]
+
+
+def test_key_that_appears_while_a_task_waits_is_masked(project, daemon):
+    go = project.packages / "go"
+    waits = f"[time.sleep(0.01) for _ in iter(lambda: os.path.exists({str(go)!r}), True)]"
+    (project.packages / "slow_start.pth").write_text(f"import os, time; {waits}")
+    project.write("agent.py", "import sys; sys.exit('0123456789' in open('.env').read())")
+    with maxwell.connect_sync(daemon.state) as node:
+        batch = project.submit(node, confine=True)
+        await_true("the shared process starts", lambda: shared_processes(project))
+        project.write(".env", "OPENAI_API_KEY=sk-0123456789abcdef0123")
+        go.touch()
+        assert batch.wait().batch.succeeded == 4
+
+
+def test_library_with_shared_memory_is_not_shared(project):
+    (project.packages / "library.py").write_text("import mmap\nCOUNT = mmap.mmap(-1, 1)")
+    results, _ = run(project, "library.COUNT[0] += 1; print(library.COUNT[0])")
+    assert [result.stdout for result in results] == ["1\n"] * 4
 
 
 def test_editable_install_is_found_and_not_shared(project):

@@ -13,8 +13,8 @@ use std::path::Path;
 use super::STREAMS;
 use crate::launch::{Launch, set_cpus, spec_file};
 use crate::shared_process::REPLY_TIMEOUT_NS;
-use crate::sockets;
 use crate::sys::{self, Pid, readable};
+use crate::{kernel_files, sockets};
 
 /// In the order in which the fork expects them.
 const NAMESPACES: [&str; 7] = ["user", "mnt", "pid", "net", "ipc", "uts", "cgroup"];
@@ -36,6 +36,9 @@ impl Fork {
         let user_namespace = files.pop().ok_or(io::ErrorKind::InvalidData)?;
         launch.set_limits(pid, launch.cgroup);
         set_cpus(pid, launch.settings)?;
+        if let Some(score) = kernel_files::read("/proc/self/oom_score_adj") {
+            let _ = kernel_files::write(format!("/proc/{pid}/oom_score_adj"), &score);
+        }
         let mut files = vec![spec_file(&launch.settings.spec)?];
         for path in launch.cgroup.into_iter().flat_map(|cgroup| cgroup.entry_files(false)) {
             files.push(File::options().write(true).open(path)?);

@@ -106,7 +106,7 @@ def _versions(directory: Path, version: str) -> list[Path]:
     )
 
 
-def _read_head(path: Path, size: int = 1 << 16) -> bytes:
+def read_head(path: Path, size: int = 1 << 16) -> bytes:
     """Reads the start of a file without blocking: sandboxed code may have left a FIFO there."""
     descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY)
     try:
@@ -117,7 +117,7 @@ def _read_head(path: Path, size: int = 1 << 16) -> bytes:
 
 def _read_version_file(path: Path) -> list[str]:
     with suppress(OSError, UnicodeError):
-        lines = _read_head(path).decode().splitlines()
+        lines = read_head(path).decode().splitlines()
         return [word for line in lines for word in line.partition("#")[0].split()]
     return []
 
@@ -125,7 +125,7 @@ def _read_version_file(path: Path) -> list[str]:
 def _interpreter(path: Path, environ: Mapping[str, str], cwd: Path) -> Path | None:
     """Returns the interpreter named in a script's shebang line."""
     try:
-        line = _read_head(path, _FIRST_LINE_BYTES).partition(b"\n")[0]
+        line = read_head(path, _FIRST_LINE_BYTES).partition(b"\n")[0]
     except OSError:
         return None
     words = os.fsdecode(line[2:]).split(None, 1) if line.startswith(b"#!") else []
@@ -168,7 +168,7 @@ def _python_versions(prefix: str) -> list[str]:
 def _base_interpreter_dir(settings: Path) -> Path:
     """Returns the directory of a virtual environment's base interpreter."""
     with suppress(OSError, UnicodeError):
-        for line in _read_head(settings).decode().splitlines():
+        for line in read_head(settings).decode().splitlines():
             key, _, value = line.partition("=")
             if key.strip() == "home" and value.strip().startswith("/"):
                 return as_path(value.strip())

@@ -31,6 +31,7 @@ _LOADER_VARIABLES: Final = ("LD_LIBRARY_PATH", "LD_PRELOAD", "PYTHONHOME", "PYTH
 _TASKS_ONLY: Final = ("--unshare-pid", "--as-pid-1", "--unshare-cgroup-try", "--disable-userns")
 """Its forks join namespaces of those kinds, which must lie below its own."""
 _SECCOMP_FD: Final = 5
+_WRITABLE: Final = "its interpreter or Maxwell is in a directory that tasks can write"
 
 
 def sharing_obstacle(sandboxed: SandboxedCommand, interpreter: str) -> str:
@@ -39,15 +40,18 @@ def sharing_obstacle(sandboxed: SandboxedCommand, interpreter: str) -> str:
     for name in _LOADER_VARIABLES:
         if name in sandboxed.environ:
             return f"{name} may lead to files that only its own sandbox has"
-    program = find_program(interpreter, sandboxed.environ, mounts.cwd)
+    if any(map(mounts.is_untrusted, (interpreter, real_path(interpreter)))):
+        return _WRITABLE  # Its settings cannot be trusted either.
+    try:
+        program = find_program(interpreter, sandboxed.environ, mounts.cwd)
+    except OSError:
+        program = None
     needs = [] if program is None else [real_path(path) for path in (interpreter, *program.needs)]
     if not (needs and all(map(mounts.is_visible, needs))):
         return "its interpreter is outside its sandbox"
-    libraries = (*needs, *_SYSTEM_LIBRARIES)
+    libraries = (*needs, *_SYSTEM_LIBRARIES, real_path(boot.DIRECTORY))
     is_inside = any(is_within(one, path) for one in mounts.writable for path in libraries)
-    if is_inside or any(map(mounts.is_untrusted, (interpreter, *libraries))):
-        return "its interpreter is in a directory that tasks can write"
-    return ""
+    return _WRITABLE if is_inside or any(map(mounts.is_untrusted, libraries)) else ""
 
 
 def shared_sandbox(sandboxed: SandboxedCommand, interpreter: str) -> tuple[str, ...]:

@@ -5,8 +5,10 @@ from __future__ import annotations
 import marshal
 import os
 import re
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
+from maxwell.executor.confine.interpreter import read_head
 from maxwell.executor.handle import encode_text
 from maxwell.executor.judge_script import JOIN_OUTPUT
 from maxwell.executor.preload.interpreter.messages import Task
@@ -136,8 +138,7 @@ def _find(name: str, environ: Mapping[str, str], cwd: str) -> str | None:
 
 def _head(path: str) -> str:
     try:
-        with open(path, "rb", buffering=0) as file:
-            return file.read(_HEAD_BYTES).decode(errors="replace")
+        return read_head(Path(path), _HEAD_BYTES).decode(errors="replace")
     except OSError:
         return ""
 

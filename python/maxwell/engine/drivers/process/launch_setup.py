@@ -26,7 +26,7 @@ from maxwell.gpu.variables import GPUS_VARIABLE, HELD_GPUS_VARIABLE
 from maxwell.records.states import exit_code
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from maxwell.config import ProcessConfig
     from maxwell.engine.core.prepared_workload import PreparedWorkload
@@ -52,6 +52,23 @@ class LaunchSpec(NamedTuple):
     fork_spec: bytes = b""
     sandboxed: SandboxedCommand | None = None
     """The command inside the sandbox that `argv` builds."""
+    plan_again: Callable[[], LaunchSpec] | None = None
+    """Plans that sandbox anew. Other tasks may create secrets or move directories during a wait."""
+    fork_sockets: tuple[Path, Path] | None = None
+    """Where that sandbox asks for its fork, and where the fork reports its imports."""
+
+    def command(self, *, is_delayed: bool) -> tuple[Sequence[str], Mapping[str, str]]:
+        """Returns the arguments and variables to start now.
+
+        Raises:
+            MaxwellError: the command can no longer be sandboxed.
+        """
+        current = self.plan_again() if is_delayed and self.plan_again else self
+        if self.fork_sockets is None:
+            return current.argv, current.environ
+        from maxwell.executor.confine.shared_sandbox import with_fork
+
+        return with_fork(current.argv, current.environ, *self.fork_sockets)
 
 
 class HostServices(NamedTuple):
@@ -144,28 +161,30 @@ def prepare_launch(
 
         keys = RealKeys(environ.items(), environ)
         argv = [keys.replaced_in(word, entry.calls.gateway.key) for word in argv]
-    environ, sandboxed = host_environ, None
-    if confinement is not None:
-        address = None if entry.calls is None else entry.calls.address
-        argv, environ, sandboxed = confinement.wrap(
+    uuids = ",".join(entry.cards.uuids)
+    cards = {GPUS_VARIABLE: uuids, HELD_GPUS_VARIABLE: uuids} if uuids else {}
+    memory_max = limit if limit < COMMAND_MEMORY_MAX_BYTES else None
+    if confinement is None:
+        return LaunchSpec(argv, {**host_environ, **cards}, host_environ, memory_max)
+    _warn_of_missing_devices(entry)
+
+    def plan() -> LaunchSpec:
+        command, variables, inner = confinement.wrap(
             argv,
-            environ=environ,
+            environ=host_environ,
             cwd=cwd,
-            gateway_address=address,
+            gateway_address=None if entry.calls is None else entry.calls.address,
             dirs=config.dirs,
             network=network,
             sockets=sockets,
             listeners=listeners_of(entry),
             gpu_minors=entry.cards.minors,
         )
-        _warn_of_missing_devices(entry)
-    if entry.cards.uuids:
-        uuids = ",".join(entry.cards.uuids)
-        cards = {GPUS_VARIABLE: uuids, HELD_GPUS_VARIABLE: uuids}
-        environ = {**environ, **cards}
-        sandboxed = sandboxed and sandboxed._replace(environ={**sandboxed.environ, **cards})
-    memory_max = limit if limit < COMMAND_MEMORY_MAX_BYTES else None
-    return LaunchSpec(argv, environ, host_environ, memory_max, sandboxed=sandboxed)
+        inner = inner._replace(environ={**inner.environ, **cards})
+        launch = LaunchSpec(command, variables | cards, host_environ, memory_max)
+        return launch._replace(sandboxed=inner, plan_again=plan)
+
+    return plan()
 
 
 def _with_own_files(

@@ -73,9 +73,12 @@ def _become_task(link: socket) -> Task:
     streams, namespaces = descriptors[:3], descriptors[3:]
     _join(namespaces, own)
     _drop_capabilities()
-    if (pid := system.clone_sibling()) != 0 or (pid := os.fork()) != 0:
-        os._exit(pid < 0)
+    if system.clone_sibling() != 0:
+        os._exit(0)
     os.setsid()
+    if os.fork() != 0:
+        os._exit(0)
+    os.setpgid(0, 0)
     os.chdir(directory)
     for number, stream in enumerate(streams):
         system.move_descriptor(stream, number)

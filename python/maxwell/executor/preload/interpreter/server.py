@@ -134,6 +134,8 @@ class Server:
         self._log_handlers.detach()
         self._shared.hide_all()
         self.has_finalizers |= shutdown.has_finalizers()
+        if system.has_shared_memory():
+            self._retire("refused", "a library keeps memory that all of its forks could write")
         gc.freeze()
         self._send("ready")
 

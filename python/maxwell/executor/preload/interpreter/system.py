@@ -66,6 +66,11 @@ def set_command_line(argv: list[bytes]) -> None:
         ctypes.memmove(start, b"\0".join(argv)[: size - 1].ljust(size, b"\0"), size)
 
 
+def has_shared_memory() -> bool:
+    with open("/proc/self/maps", "rb") as maps:
+        return any(line.split()[1] in (b"rw-s", b"rwxs") for line in maps)
+
+
 def move_descriptor(source: int, target: int) -> None:
     os.dup2(source, target)
     os.close(source)

@@ -23,7 +23,7 @@ from maxwell.engine.drivers.process.preload.preloader import (
 )
 from maxwell.engine.drivers.process.preload.profile import Profile, profile_of
 from maxwell.errors import ConfigError
-from maxwell.executor.confine.shared_sandbox import shared_sandbox, sharing_obstacle, with_fork
+from maxwell.executor.confine.shared_sandbox import shared_sandbox, sharing_obstacle
 from maxwell.executor.preload.command import (
     NOT_PYTHON,
     PythonCommand,
@@ -127,7 +127,7 @@ class PreloadSubsystem(Subsystem):
     def __init__(self, engine: EngineContext, forks: ForkClient, directory: Path) -> None:
         self._engine = engine
         self._forks = forks
-        self._directory = directory
+        self.directory: Final = directory
         self._selector = selectors.EpollSelector()
         self._batches: dict[str, _Batch] = {}
         self._socket_numbers = count()
@@ -229,7 +229,7 @@ class PreloadSubsystem(Subsystem):
             return batch.preloaders[profile]
         if len(batch.preloaders) == PROFILES_MAX:
             return _TOO_MANY_PROFILES
-        report_path = self._directory / f"preload-{next(self._socket_numbers)}"
+        report_path = self.directory / f"preload-{next(self._socket_numbers)}"
         try:
             sandbox = shared_sandbox(sandboxed, command.interpreter) if sandboxed else ()
             batch.preloaders[profile] = Preloader(self._owner(batch), profile, report_path, sandbox)
@@ -242,7 +242,7 @@ class PreloadSubsystem(Subsystem):
             clock=self._engine.clock,
             forks=self._forks,
             selector=self._selector,
-            empty_directory=self._directory / "empty",
+            empty_directory=self.directory / "empty",
             warn=batch.warn,
             charge=partial(self._charge, batch.bill),
         )
@@ -302,8 +302,7 @@ def _forked(launch: LaunchSpec, spec: bytes, preloader: Preloader, shared_pid: i
     if launch.sandboxed is None:
         return launch._replace(shared_pid=shared_pid, fork_spec=spec)
     sockets = preloader.fork_path, preloader.report_path
-    argv, environ = with_fork(launch.argv, launch.environ, *sockets)
-    return launch._replace(argv=argv, environ=environ, fork_spec=spec)
+    return launch._replace(fork_sockets=sockets, fork_spec=spec)
 
 
 def _is_meant_to_fork(config: ProcessConfig, *, is_judge: bool) -> bool:
