@@ -17,7 +17,8 @@ if TYPE_CHECKING:
 
 FIRST_JOBS: Final = 16
 _FIRST_CAPPED_JOBS: Final = 4
-"""Under a power cap, which a few calls can fill."""
+_FIRST_CALLS_NS: Final = 5 * NS_PER_S
+"""A few calls can fill a power cap, so only that many jobs get this long to make their first."""
 _DOUBLING_NS: Final = 3 * NS_PER_S
 _JOBS_PER_S_MAX: Final = 16
 _CAUTIOUS_DOUBLING_NS: Final = 30 * NS_PER_S
@@ -52,7 +53,8 @@ class StartWindow:
         self._jobs = (_FIRST_CAPPED_JOBS if is_capped else FIRST_JOBS) * _SCALE
         self._active = 0
         """The jobs that were active at `asked_ns`."""
-        self._ended = self._cautious_until_ns = 0
+        self._ended = 0
+        self._cautious_until_ns = now_ns + _FIRST_CALLS_NS if is_capped else 0
         self._was_pushed_back = False
         self._limits: dict[ModelLimit, None] = {}
 
