@@ -16,6 +16,8 @@ from maxwell.units import format_cost
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+_FIRST_PAYMENTS: Final = 32
+
 
 class TotalSpend(msgspec.Struct):
     """The cost of a batch's completed calls, plus the reservations of the others."""
@@ -31,21 +33,19 @@ class CostMeter:
         earlier_microusd: what the batch had cost when this node took it up, as far as is known.
         paid_microusd: the cost of the calls that were settled since, also by running tasks.
         payments: the number of those calls, or of the reports in which other nodes stated them.
+        first_call_microusd: the mean of the first payments, before prompts have grown.
         runaway_microusd: the cost from which a task's calls wait; see `daily_plan`.
     """
 
     earlier_microusd: int
     paid_microusd: int = 0
     payments: int = 0
+    first_call_microusd: int = 0
     runaway_microusd: int | None = None
 
     @property
     def cost_microusd(self) -> int:
         return self.earlier_microusd + self.paid_microusd
-
-    @property
-    def call_microusd(self) -> int:
-        return self.paid_microusd // max(1, self.payments)
 
     def include(self, ended_microusd: int) -> None:
         """Catches up with the batch's bill, which gains the tasks that a crash has interrupted."""
@@ -153,6 +153,8 @@ class BatchTotals:
         if microusd and (meter := self.meters.get(batch)) is not None:
             meter.paid_microusd += microusd
             meter.payments += 1
+            if meter.payments <= _FIRST_PAYMENTS:
+                meter.first_call_microusd = meter.paid_microusd // meter.payments
 
     def is_runaway(self, batch: str, task_microusd: int) -> bool:
         """Returns whether a task has cost so much that its calls wait for other batches."""

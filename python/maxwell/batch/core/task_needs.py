@@ -23,6 +23,8 @@ _SHORT_TASK_CPU_NS: Final = 20_000_000
 _SHORT_TASKS_PER_CORE: Final = 16
 _TIMED_SHORT_TASKS_PER_CORE: Final = 4
 """The next rows may be long ones, which time out without a verdict on a tenth of a core."""
+_ASLEEP_PER_WAKING: Final = 16
+"""Agents wake briefly for each reply, and then count as busy until their next sample."""
 _LONG_JUDGE_CPU_NS_MIN: Final = 2_000_000_000
 _LONG_JUDGES_PER_CORE: Final = 6
 """With more, they would get too little of a core for their timeouts to count."""
@@ -75,7 +77,9 @@ class TaskNeeds:
         ended_bytes = _typical_peak(self._peaks_bytes)
         return max(self._assumed_bytes, ended_bytes, _typical_peak(running_peaks_bytes))
 
-    def busy_tasks_max(self, cores: int, *, has_time_limit: bool, long_judges: int = 0) -> int:
+    def busy_tasks_max(
+        self, cores: int, *, has_time_limit: bool, long_judges: int = 0, asleep: int = 0
+    ) -> int:
         """Returns how many tasks may want a core at once, including those with `long_judges`.
 
         Without a time limit, one waits, so that no core falls idle. Long judges hold up no others.
@@ -83,7 +87,8 @@ class TaskNeeds:
         if has_time_limit:
             tasks = min(cores + self._short_in_row, _TIMED_SHORT_TASKS_PER_CORE * cores)
         else:
-            tasks = min(cores + 1 + self._short_in_row, _SHORT_TASKS_PER_CORE * cores)
+            waiting = 1 + self._short_in_row + asleep // _ASLEEP_PER_WAKING
+            tasks = min(cores + waiting, _SHORT_TASKS_PER_CORE * cores)
         return tasks + min(long_judges, _LONG_JUDGES_PER_CORE * cores)
 
 

@@ -37,7 +37,7 @@ class Spending(NamedTuple):
     withheld_microusd: int = 0
     """The part that an adopted batch leaves for calls that only its home knows of."""
     call_microusd: int = 0
-    """The mean cost of a call, or 0 before the first."""
+    """The mean cost of its first calls, or 0 before any."""
 
     def left_microusd(self, limit_microusd: int) -> int:
         return limit_microusd - self.spent_microusd - self.withheld_microusd

@@ -194,7 +194,10 @@ class DailyDollars:
         return tasks if in_time > tasks else math.ceil(in_time)
 
     def _assumed_microusd(self, batch: ActiveBatch) -> int:
-        assumed = _ASSUMED_CALLS * self._meters[batch.name].call_microusd or ASSUMED_COST_MICROUSD
+        meter = self._meters[batch.name]
+        assumed = ASSUMED_COST_MICROUSD
+        if meter.payments:
+            assumed = _ASSUMED_CALLS * meter.paid_microusd // meter.payments
         return max(1, min(assumed, batch.core.config.spend_max_microusd or assumed))
 
     def _stalled(self, batches: list[ActiveBatch], now_s: float) -> list[str]:

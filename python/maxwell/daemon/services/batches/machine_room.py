@@ -103,6 +103,7 @@ class MachineRoom:
             self._cores,
             has_time_limit=load.has_time_limit,
             long_judges=len(load.long_judges & load.busy),
+            asleep=max(0, len(load.tasks) - len(load.busy)),
         )
         if len(load.busy) >= busy_max and self._now_s() >= load.recount_due_s:
             load.busy = set(filter(self._is_busy, load.busy))

@@ -86,7 +86,7 @@ class BatchRegistry:
         """Returns what the ledger counts against a batch's total."""
         withheld_microusd = self._totals.withheld_microusd.get(batch.name, 0)
         meter = self._totals.meters.get(batch.name)
-        call_microusd = 0 if meter is None else meter.call_microusd
+        call_microusd = 0 if meter is None else meter.first_call_microusd
         return Spending(self._totals.spent_microusd(batch.name), withheld_microusd, call_microusd)
 
     def insert(
