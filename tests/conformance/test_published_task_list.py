@@ -32,7 +32,7 @@ def directory(tmp_path_factory):
     (directory / "judge.sh").write_text('test -n "$MAXWELL_TASK_ANSWER"\n')
     cli(
         directory,
-        "run --name=gsm --out=run --tasks=test.jsonl --tasks-max=2 --shuffle=1 --transcripts "
+        "run --name=gsm --out=run --tasks=test.jsonl --tasks-max=2 --shuffle=1 "
         "--vary=model=small,large --judge='sh judge.sh' -- echo {model} {question}",
     )
     assert cli(directory, "report --run=run --share=public").code == 0
@@ -48,13 +48,6 @@ def test_number_of_a_task_lists_its_job_for_each_model(directory):
     done = cli(directory, "why 2 --run=public")
     assert_refused(done, 1, "task 2 has 2 jobs", "gsm-3 (model=small), gsm-4 (model=large)")
     assert "has 2 jobs" not in cli(directory, "why 4 --run=public").err
-
-
-def test_explanation_names_the_command_for_the_transcript(directory):
-    rows = json.loads(cli(directory, "report --run=public --json").out)
-    name = next(row["name"] for row in rows if row["score"] == "solved")
-    text = cli(directory, f"why {name} --run=public").out.decode()
-    assert f"`maxwell calls {name} --transcript --run public`" in text
 
 
 def test_audit_confirms_the_list_in_any_format_and_names_added_columns(directory, tmp_path):

@@ -43,7 +43,7 @@ print({REMARK!r}, sys.argv[1])
 sys.exit(0 if "answer a " + os.environ["DB_PASSWORD"] in sys.stdin.read() else 1)
 """
 BATCH = (
-    f"--name=quiz --tasks=tasks.csv --transcripts --env=DB_PASSWORD "
+    f"--name=quiz --tasks=tasks.csv --env=DB_PASSWORD "
     f"--judge='{sys.executable} -S judge.py {{answer}}' -- {sys.executable} -S agent.py {{id}}"
 )
 PRIVATE = ("battery", quote(SECRET), KEY, REMARK)
@@ -94,6 +94,8 @@ def assert_is_public_copy(project, copy):
     calls = cli(project, f"calls --run={copy} --json")
     assert [json.loads(line)["job"] for line in calls.out.splitlines()] == ["quiz-1", "quiz-2"]
     assert "the judge's calls are withheld" in calls.err
+    hint = f"`maxwell calls quiz-1 --transcript --run {copy}`"
+    assert hint in text(project, f"why quiz-1 --run={copy}")
     return audit
 
 
@@ -207,7 +209,7 @@ def test_crashes_of_the_judge_are_not_quoted(tmp_path):
     rows = "".join(f"t{number},{KEY}\n" for number in range(8))
     (project / "tasks.csv").write_text(f"id,answer\n{rows}")
     (project / "judge.py").write_text("import sys; {}[sys.argv[1]]")
-    options = f"--parallel=1 --transcripts --judge='{sys.executable} -S judge.py {{answer}}'"
+    options = f"--parallel=1 --judge='{sys.executable} -S judge.py {{answer}}'"
     cli(
         project,
         f"run --name=quiz --out=run --tasks=tasks.csv {options} -- echo {{id}}",
@@ -227,7 +229,7 @@ def published(project, option=""):
     return json.loads(text(project, "report --run=copy --json")), content
 
 
-QUIZ = "run --name=quiz --out=run --tasks=tasks.csv --transcripts"
+QUIZ = "run --name=quiz --out=run --tasks=tasks.csv"
 
 
 def test_summary_does_not_show_which_tasks_have_the_same_key(tmp_path):
