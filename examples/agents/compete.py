@@ -89,7 +89,6 @@ class Contest:
                 judge="grep -qxF -- {answer}",
                 parallel=PARALLEL,
                 on_loop="warn",  # Only the verdicts are to hold the looping batch back.
-                preload=True,
             )
             for name, agent in AGENTS.items()
         }
