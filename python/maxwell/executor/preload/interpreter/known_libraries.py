@@ -70,8 +70,9 @@ QUIET_FINALIZERS: Final = (
     *("_socket", "anthropic", "asyncio.base_events", "httpcore", "httpx", "langchain_openai"),
     *("asyncio.selector_events", "httpcore2", "httpx2", "litellm", "openai"),
     *("importlib._common", "importlib.resources"),  # `certifi` leaves a generator of theirs open.
+    *("prompt_toolkit.input.vt100_parser", "prompt_toolkit.key_binding.key_processor"),
 )
-"""Modules whose finalizers only close connections, as the exit of the process does anyway."""
+"""Modules whose finalizers do nothing, or only close connections, as an exit does anyway."""
 
 NATIVE_GENERATORS: Final = {"fastuuid": ("uuid4", "uuid4_as_strings_bulk", "uuid4_bulk", "uuid7")}
 """Functions that seed their thread's generator on first use, and not again after a fork."""
