@@ -54,16 +54,17 @@ class LaunchSpec(NamedTuple):
     """The command inside the sandbox that `argv` builds."""
     plan_again: Callable[[], LaunchSpec] | None = None
     """Plans that sandbox anew. Other tasks may create secrets or move directories during a wait."""
+    is_delayed: bool = False
     fork_sockets: tuple[Path, Path] | None = None
     """Where that sandbox asks for its fork, and where the fork reports its imports."""
 
-    def command(self, *, is_delayed: bool) -> tuple[Sequence[str], Mapping[str, str]]:
+    def command(self) -> tuple[Sequence[str], Mapping[str, str]]:
         """Returns the arguments and variables to start now.
 
         Raises:
             MaxwellError: the command can no longer be sandboxed.
         """
-        current = self.plan_again() if is_delayed and self.plan_again else self
+        current = self.plan_again() if self.is_delayed and self.plan_again else self
         if self.fork_sockets is None:
             return current.argv, current.environ
         from maxwell.executor.confine.shared_sandbox import with_fork
