@@ -113,7 +113,7 @@ def test_untested_version_of_python_starts_the_ordinary_way(project):
     project.write("agent.py", "import lib")
     assert {result.code for result in project.run()} == {0}
     assert not any(project.shared("lib"))
-    assert "it needs Python 3.10 to" in project.warnings[0]
+    assert "it needs CPython 3.10 to" in project.warnings[0]
 
 
 def test_missing_script_has_the_interpreters_message(project):
