@@ -9,7 +9,7 @@ import pytest
 
 import maxwell
 from conformance.deployment import deploy
-from frameworks.project import Project
+from frameworks.project import NO_TELEMETRY, Project
 from frameworks.test_batch_recipes import FILES
 from support.provider import serving
 from support.sizes import sized
@@ -34,6 +34,7 @@ AGENTS = {
     "print(Agent('openai-chat:gpt-4.1').run_sync(sys.argv[1]).output)",
     "inspect": FILES["evaluate.py"],
 }
+MINI_SETTINGS = {"MSWEA_CONFIGURED": "1", "MSWEA_COST_TRACKING": "ignore_errors"}
 MINI_ARGUMENTS = "--model openai/gpt-4.1 --yolo --exit-immediately --output run.json"
 MINI_ARGUMENTS += " --config mini.yaml --config agent.step_limit=2 --agent-class default --task"
 COUNT_MODULES = """
@@ -81,7 +82,7 @@ def run_batch(project, node, name, arguments, count, *options):
 def test_forks_have_the_ordinary_results(agent, installation, tmp_path):
     venv = installation / ("harnesses" if agent in ("inspect", "mini-swe-agent") else "venv")
     project = Project(venv, tmp_path)
-    project.environ |= {"MSWEA_CONFIGURED": "1", "MSWEA_COST_TRACKING": "ignore_errors"}
+    project.environ |= MINI_SETTINGS
     source, arguments = AGENTS.get(agent), []
     if agent == "mini-swe-agent":
         source, arguments = (venv / "bin/mini").read_text(), MINI_ARGUMENTS.split()
@@ -89,13 +90,17 @@ def test_forks_have_the_ordinary_results(agent, installation, tmp_path):
     (project.directory / "agent").chmod(0o755)
     rows = "".join(f"{index},question {index}?,42\n" for index in range(1, TASKS + 1))
     (project.directory / "tasks.csv").write_text(f"id,prompt,answer\n{rows}")
+    passed = (f"--env={name}" for name in (*NO_TELEMETRY, *MINI_SETTINGS))
+    confinement = ("--confine", f"--dir={project.directory / 'agent'}:ro", *passed)
 
     with deploy("node", tmp_path) as deployment:
         run = partial(run_batch, project, deployment.home)
         expected, (ordinary_modules, *_) = run("alone", arguments, COMPARED_TASKS, "--no-preload")
         results, modules = run("default", arguments, TASKS)
         preloaded, _ = run("preloaded", arguments, COMPARED_TASKS, "--preload")
-    assert results[:COMPARED_TASKS] == preloaded == expected
+        confined, confined_modules = run("confined", arguments, COMPARED_TASKS, *confinement)
+    assert results[:COMPARED_TASKS] == preloaded == confined == expected
+    assert confined_modules[-1] < ordinary_modules / 2, confined_modules
     assert sum(count < ordinary_modules / 20 for count in modules) >= 0.9 * TASKS, modules
 
 
