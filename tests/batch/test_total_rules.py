@@ -95,7 +95,7 @@ def test_first_task_to_end_is_not_charged_with_the_spending_of_a_wide_batch():
     ("call_microusd", "count", "jobs"),
     [
         pytest.param(0, 1_000, 20, id="no call yet"),
-        pytest.param(1_000, 1_000, 100, id="cheap calls"),
+        pytest.param(1_000, 1_000, 20, id="a total for less than a quarter"),
         pytest.param(1_000, 200, 50, id="a quarter of the list"),
         pytest.param(20_000, 1_000, 20, id="costly calls"),
         pytest.param(20_000, 8, 4, id="costly calls beyond a quarter"),

@@ -37,6 +37,15 @@ def test_untested_library_finds_its_sdk_shared(project):
     assert project.shared("framework") == project.shared("framework.models") == NOT_SHARED
 
 
+def test_untested_library_in_the_namespace_of_a_dependency_is_not_shared(project):
+    project.install("openai.py", "import vendor.dependency")
+    project.install("vendor/dependency.py")
+    project.install("vendor/untested.py")
+    project.write("agent.py", "import openai, vendor.untested")
+    run(project)
+    assert (project.shared("openai"), project.shared("vendor.untested")) == (SHARED, NOT_SHARED)
+
+
 def test_untested_library_that_an_sdk_loads_on_use_is_not_shared(project):
     project.install("openai.py", "def load(name): __import__(name)")
     project.install("plugin.py")

@@ -23,7 +23,7 @@ _FIRST_JOBS_MIN: Final = 2
 _USUAL_CALLS: Final = 200
 """A recorded run costs about this many of its first calls, if no prompt is cached."""
 _LIST_DIVISOR: Final = 4
-"""Only this part of a list starts on that assumption. A total for as many tasks finishes them."""
+"""This part of a list starts on that assumption, if the total then covers all of it."""
 _COSTLY_CALLS: Final = 1_000
 _COSTLY_MICROUSD_MAX: Final = 5 * ASSUMED_COST_MICROUSD
 """Further tasks are assumed to cost that many calls, up to this amount."""
@@ -58,7 +58,9 @@ def early_jobs(
     usual = min(_USUAL_CALLS * call_microusd, ASSUMED_COST_MICROUSD)
     costly = min(max(_COSTLY_CALLS * call_microusd, ASSUMED_COST_MICROUSD), _COSTLY_MICROUSD_MAX)
     tasks = len(cursor.active) + cursor.unstarted(config.count)
-    part = min(tasks // _LIST_DIVISOR, first_jobs(config, left_microusd, usual))
+    part = tasks // _LIST_DIVISOR
+    if part > first_jobs(config, left_microusd, usual):
+        part = first_jobs(config, left_microusd, ASSUMED_COST_MICROUSD)  # The total is for a pilot.
     return max(part, first_jobs(config, left_microusd, costly))
 
 

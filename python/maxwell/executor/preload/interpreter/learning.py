@@ -68,7 +68,10 @@ class TaskImports:
             return nullcontext()
         if not self._may_share(name):
             # The other jobs wait for the first, which may import a tested library next.
-            return _Unshared(self.report) if self._is_first and "." not in name else nullcontext()
+            if not self._is_first or "." in name or name in self._shared.tried:
+                return nullcontext()
+            self._shared.tried.add(name)  # A failed import may be repeated for ever.
+            return _Unshared(self.report)
         # An import may start a thread that imports more of the same package.
         begun = [package_of(other.name) for other in self._unfinished.copy().values()]
         if name in self._shared.tried or package_of(name) in begun or not _is_library(name):
@@ -88,7 +91,9 @@ class TaskImports:
 
     def _may_share(self, name: str) -> bool:
         package = package_of(name)
-        is_tested = package in self._tested or package in self._shared.by_module
+        # A namespace, such as `google`, has no file, and also holds untested libraries.
+        is_loaded = package in self._shared.by_module and bool(file_of(sys.modules.get(package)))
+        is_tested = package in self._tested or is_loaded
         return is_tested or self._settings.shares_untested or name in PATCHING_MODULES
 
     def __enter__(self) -> None:
