@@ -35,13 +35,15 @@ def headline_figures() -> Iterator[str]:
 
 
 def _main_job() -> _Row:
-    script = _measurement("real_agents", "wall.thread_pool")
-    inspect = _measurement("real_agents", "wall.inspect_eval")
+    default = _measurement("real_agents", "wall.default")
+    confined = _measurement("real_agents", "wall.confine")
+    script = _measurement("real_agents", "wall.threads")
     return _Row(
-        "500 short tasks with OpenAI's SDK and `--preload`",
-        quantity(_value(script), script.unit) + _missed(script.ok and inspect.ok),
-        f"{_peer_figure(script)} with a plain script's threads; "
-        f"{_peer_figure(inspect)} with Inspect",
+        "500 tool-using agents of ten steps, with a judge and a hard total",
+        f"{quantity(_value(default), default.unit)}{_missed(default.ok)}; "
+        f"{quantity(_value(confined), confined.unit)} with `--confine`{_missed(confined.ok)}",
+        f"{_peer_figure(default)} with Inspect; "
+        f"{_peer_figure(script)} with a plain script's threads",
         "mocked",
         "agents-with-real-sdks",
     )
