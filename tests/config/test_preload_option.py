@@ -1,4 +1,4 @@
-"""`preload` applies only to batches of commands outside VMs, whose jobs name their own variables."""
+"""`preload` applies only to batches of commands outside VMs, whose jobs name their variables."""
 
 import pytest
 
