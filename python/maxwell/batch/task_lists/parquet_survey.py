@@ -81,19 +81,13 @@ def _judge_footer(file: Any, groups: list[Any], limits: Limits) -> Survey | None
         return Survey("large list")
     if any(group.total_byte_size > 4 * (group.num_rows + 1) * limits.row_bytes for group in groups):
         return Survey("large row")
-    text_bytes = sum(map(_least_text_bytes, groups))
+    if any(field.type.num_fields for field in file.schema_arrow):
+        return None  # A nested column has an unknown number of values.
+    page_bytes = sum(group.total_byte_size for group in groups) * 9 // 10  # Less their headers.
+    text_bytes = page_bytes - rows * len(file.schema_arrow) * _VALUE_OVERHEAD_BYTES
     if text_bytes > limits.list_bytes:
         return Survey("large list")
-    return Survey("large row") if text_bytes > rows * limits.row_bytes else None
-
-
-def _least_text_bytes(group: Any) -> int:
-    """Returns the size of a row group's strings, less an allowance for headers and lengths."""
-    return sum(
-        max(0, column.total_uncompressed_size * 9 // 10 - _VALUE_OVERHEAD_BYTES * column.num_values)
-        for column in map(group.column, range(group.num_columns))
-        if column.physical_type == "BYTE_ARRAY"
-    )
+    return Survey("large row") if text_bytes > (rows + 1) * limits.row_bytes else None
 
 
 def _measure_rows(arrow: Any, file: Any, limits: Limits, mean_row_bytes: int) -> Survey:
