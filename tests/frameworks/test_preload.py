@@ -35,6 +35,7 @@ AGENTS = {
     "inspect": FILES["evaluate.py"],
 }
 MINI_SETTINGS = {"MSWEA_CONFIGURED": "1", "MSWEA_COST_TRACKING": "ignore_errors"}
+MINI_SETTINGS |= {"MSWEA_SILENT_STARTUP": "1"}  # It would print HOME, which a sandbox changes.
 MINI_ARGUMENTS = "--model openai/gpt-4.1 --yolo --exit-immediately --output run.json"
 MINI_ARGUMENTS += " --config mini.yaml --config agent.step_limit=2 --agent-class default --task"
 COUNT_MODULES = """
