@@ -46,7 +46,7 @@ def test_fleet_table_has_dollars_and_no_empty_column(mode):
 
 
 @only(*DAEMON_MODES)
-def test_batch_ends_with_three_lines_and_counts_towards_the_charts(mode, tmp_path):
+def test_batch_ends_with_its_bill_and_counts_towards_the_charts(mode, tmp_path):
     with connect_sync(mode.worker.state) as node:
         before = node.info()
         terms = ("--name=ending", "--count=2", "--total-spend-max=1USD", "--wait")
@@ -55,6 +55,8 @@ def test_batch_ends_with_three_lines_and_counts_towards_the_charts(mode, tmp_pat
         after, (bill,) = node.info(), node.process("ending").info().models
     waited = mode.worker.cli("wait", "ending")
     for text in (done.err, waited.out.decode() + waited.err):
-        check_ending(text, "ending", "0.02 USD of 1.00 USD on 2 model calls")
+        own_lines, count = re.subn("maxwell: of that, shared imports used .*\n", "", text)
+        assert count == 1
+        check_ending(own_lines, "ending", "0.02 USD of 1.00 USD on 2 model calls")
     assert after.model_cost_microusd - before.model_cost_microusd == 20_000
     assert after.model_uj - before.model_uj == bill.energy_uj
