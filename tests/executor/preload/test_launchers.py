@@ -1,17 +1,16 @@
 """`uv run` and pyenv's shims run once for a batch, whose tasks get what they would have chosen."""
 
 import shutil
-import sys
 import zipfile
-from pathlib import Path
 
 import pytest
 
 from executor.preload.project import NOT_SHARED, PYTHON, SHARED, TASKS
+from support.guests import REPOSITORY
 
 pytestmark = pytest.mark.slow
 
-UV = Path(sys.executable).with_name("uv")
+UV = REPOSITORY / ".venv/bin/uv"  # The tests may run in another environment, which has none.
 AGENT = """
     import os, sys, openai
     names = "PATH", "VIRTUAL_ENV", "UV_RUN_RECURSION_DEPTH", "PYENV_VERSION", "API_KEY"
