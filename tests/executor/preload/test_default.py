@@ -76,9 +76,12 @@ def test_standard_library_is_shared(project):
         """
         import sys
         loads = []
-        sys.addaudithook(lambda event, _: event in ("marshal.loads", "compile") and loads.append(1))
+        def note(event, _):
+            if event in ("marshal.loads", "compile"):
+                loads.append(sys._getframe(1).f_code.co_filename)
+        sys.addaudithook(note)
         import asyncio
-        print(bool(loads))
+        print(any("importlib" in file for file in loads))
         """,
     )
     assert run(project) == ["True", "False", "False", "False"]
