@@ -1,4 +1,4 @@
-"""What appears on the host between two sandboxes of one engine is hidden from the second."""
+"""A secret or socket that appears between two sandboxes is hidden from the second."""
 
 import os
 import socket

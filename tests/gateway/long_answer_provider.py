@@ -24,7 +24,7 @@ CHECKPOINT_TOKENS = 20_000
 
 
 class Part(NamedTuple):
-    """What one request has yielded. `token` continues it."""
+    """The output of one request. `token` continues it."""
 
     maximum: int | None
     input_tokens: int

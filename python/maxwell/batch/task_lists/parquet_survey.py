@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
 _MEMORY_BYTES: Final = 160 << 20
-"""What the process may allocate: over twenty times a slice of the largest rows."""
+"""The memory limit of the process: over twenty times a slice of the largest rows."""
 _PAGE_COPIES: Final = 3
 """Large pages raise that. A dictionary is decompressed, decoded and copied into each slice."""
 _SLICE_ROWS: Final = (1_024, 64, 4)

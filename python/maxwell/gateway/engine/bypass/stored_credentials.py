@@ -62,7 +62,7 @@ class _Findings(NamedTuple):
 
 
 class StoredCredentials:
-    """What a command can find outside its provider variables. It is empty until `search`.
+    """The credentials outside a command's provider variables. It is empty until `search`.
 
     Attributes:
         env_files: the values in each `.env` file that the command is likely to load.

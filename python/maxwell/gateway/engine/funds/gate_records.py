@@ -1,4 +1,4 @@
-"""What the `gates` know of a call's limits, and what they decide."""
+"""The snapshot of a call's limits that the `gates` read, and their verdicts."""
 
 from __future__ import annotations
 
