@@ -447,6 +447,56 @@ def test_oversize_list_takes_a_few_times_its_size(monkeypatch):
         tracemalloc.stop()
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "start", "repeated", "end", "problem"),
+    [
+        ("t.txt", "😀", "{x}\r\n", "", "t.txt: a list is limited"),
+        ("t.csv", "a\n😀", "{x}\n", "", "t.csv: a list is limited"),
+        ("t.tsv", 'a\tb\n"😀"', "\t{x}\n", "", "t.tsv: a list is limited"),
+        ("t.jsonl", '"😀"\n', '"{x}"\n', "", "t.jsonl: a list is limited"),
+        ("t.json", '[{"a":"😀"}', ',{"a":"{x}"}', "]", "t.json: a list is limited"),
+        ("t.json", '["😀\\""', ',"{x}"', "]", "t.json: a list is limited"),
+        ("t.json", '{"t":[{"a":"😀"}', ',{"a":"{x}"}', "]}", "under the key 't'"),
+        ("t.txt", "😀", "{x}", "", "t.txt:1: a value exceeds"),
+        ("t.csv", "a\n😀", "{x}", "", "t.csv:2: the task exceeds"),
+        ("t.csv", "a\n😀", ',"{x}\n"', "", "t.csv:2: the task exceeds"),
+        ("t.jsonl", '"😀', "{x}", '"', "t.jsonl:1: the task exceeds"),
+        ("t.json", '["😀', "{x}", '"]', "t.json:1: invalid or large task"),
+    ],
+)
+def test_an_emoji_does_not_multiply_the_memory_of_a_refusal(name, start, repeated, end, problem):
+    size = Path(name).write_text(start + repeated.replace("{x}", "x" * 60) * 1_000_001 + end)
+    tracemalloc.start()
+    try:
+        with pytest.raises(ConfigError, match=problem):
+            read_task_list([], {"tasks": name}, pytest.fail)
+        assert tracemalloc.get_traced_memory()[1] < 3 * size
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+def test_rows_and_line_numbers_continue_across_the_pieces_of_a_file(encoding):
+    rows = [[f"{number}😀" + "x" * (number * 37 % 9_000)] for number in range(400)]
+    rows[200] = ["\1" * 120_000]  # As JSON, it exceeds the usual window.
+    for name, start, line, end in [
+        ("t.txt", "\n", "{}\r\n\r\n".format, ""),
+        ("t.csv", "task\n", '"{}"\r\n\r\n'.format, ""),
+        ("t.jsonl", "\n", lambda value: json.dumps(value) + "\r\n\r\n", ""),
+        ("t.json", "[\n", lambda value: json.dumps(value) + ",\r\n\r\n", "]"),
+    ]:
+        text = start + "".join(line(value) for (value,) in rows)
+        assert read(name, (text + end).encode(encoding)).rows == rows
+        with pytest.raises(ConfigError, match=f"{name}:802: a value exceeds"):
+            read(name, (text + line("x" * 130_000) + end).encode(encoding))
+
+
+def test_a_line_that_is_too_long_to_decode_does_not_become_two_tasks():
+    with pytest.raises(ConfigError, match=":2: the task exceeds"):
+        read("t.txt", "a\nb" + " " * (5 << 20) + "c")
+
+
 def test_written_tables_are_read_back():
     rng = random.Random(62)
     for _ in range(200):

@@ -49,13 +49,18 @@ def read_text(file: Path, *, what: str, such_as: str, too_long: str, streams: bo
     return decode_text(data, name=str(file))
 
 
+def find_encoding(data: bytes) -> tuple[bytes, str]:
+    """Returns the byte order mark, which may be empty, and the encoding that it stands for."""
+    return next((m for m in _BOMS if data.startswith(m[0])), (b"", "utf-8"))
+
+
 def decode_text(data: bytes, *, name: str) -> str:
     """Decodes bytes according to their byte order mark, defaulting to UTF-8.
 
     Raises:
         ConfigError: MX1002 for any other encoding; the message names the line.
     """
-    bom, encoding = next((m for m in _BOMS if data.startswith(m[0])), (b"", "utf-8"))
+    bom, encoding = find_encoding(data)
     try:
         text = _with_lf(data[len(bom) :].decode(encoding))
     except UnicodeDecodeError as error:

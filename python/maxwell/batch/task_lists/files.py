@@ -21,13 +21,14 @@ from maxwell.batch.task_lists.rows import (
     Row,
     check_array_count,
     check_count,
+    check_length,
     object_rows,
     size_error,
 )
 from maxwell.batch.task_lists.tables import SEPARATOR_LINE, find_separator, table_rows, text_records
+from maxwell.batch.task_lists.text import Text
 from maxwell.config.batches import BATCH_COUNT_MAX
 from maxwell.config.tasks import LIST_BYTES_MAX
-from maxwell.config.text_file import decode_text
 from maxwell.errors import ConfigError
 from maxwell.util.user_file_io import read_stream
 
@@ -46,7 +47,9 @@ _UNSUPPORTED_SIGNATURES: Final = {
 }
 _FILLED_LINE: Final = re.compile(r"\S[^\n]*")
 _TASK_LINE: Final = re.compile(r"[^\s\ufeff][^\n]*")
-_ARRAY: Final = re.compile(r"\s*\[")
+_TOO_MANY_STRINGS: Final = re.compile(
+    rb'\s*\[(?:\s*"(?:[^"\\]++|\\.)*+"\s*,){%d}+\s*"' % BATCH_COUNT_MAX
+)
 _SAMPLE_LENGTH: Final = 1 << 16
 _SAVE_HINT: Final = 'save it as UTF-8 text or .xlsx; in Excel, choose "CSV UTF-8"'
 
@@ -81,22 +84,26 @@ def read_rows(path: str, reading: Reading) -> Iterator[Row]:
             hint="convert it to a JSON array of objects, for example with `yq -o json`; "
             "to run each line as a task, use the suffix .txt",
         )
-    text = _decode(data, name).removesuffix("\x1a")  # DOS's end-of-file mark.
-    kind = _FORMATS.get(suffix) or _detect_format(text[:LINE_LENGTH_MAX], suffix, reading)
+    text = _decode(data, name)
+    kind = _FORMATS.get(suffix) or _detect_format(
+        text.open().read(LINE_LENGTH_MAX), suffix, reading
+    )
     if kind == "table":
         return table_rows(text_records(text, name, suffix, reading), reading)
     check_layout(text, name, reading, is_json=kind == "json")
-    is_array = kind == "json" and _ARRAY.match(text)
-    if is_array and text.count("{") > BATCH_COUNT_MAX:
-        check_array_count(name, text)
-    elif not is_array and text.count("\n") >= BATCH_COUNT_MAX:
-        check_count(name, _TASK_LINE.finditer(text))
+    is_array = kind == "json" and text.first_character == "["
+    if is_array and _TOO_MANY_STRINGS.match(text.json()):
+        raise size_error(name)
+    if is_array and sum(block.count("{") for block in text.blocks()) > BATCH_COUNT_MAX:
+        check_array_count(name, text.json())
+    elif not is_array and text.line_breaks >= BATCH_COUNT_MAX:
+        check_count(name, text.find_all(_TASK_LINE))
     if kind == "json":
-        items = array_items(text, name) if is_array else _lines(text, name)
+        items = array_items(text.open(), name) if is_array else _lines(text, name)
         return object_rows(((at, read_object(at, item)) for at, item in items), reading)
     from maxwell.inference.prompt_file_formats import describe_structure
 
-    if structure := describe_structure(text[:_SAMPLE_LENGTH], ""):
+    if structure := describe_structure(text.open().read(_SAMPLE_LENGTH), ""):
         reading.warn(
             f"{name} looks like {structure}, but each line is read as one {{{TEXT_COLUMN}}}; "
             "to read columns, use a .csv, .json or .jsonl file"
@@ -126,12 +133,12 @@ def _read_bytes(path: str) -> bytes:
     return data
 
 
-def _decode(data: bytes, name: str) -> str:
+def _decode(data: bytes, name: str) -> Text:
     for signature, kind in _UNSUPPORTED_SIGNATURES.items():
         if data.startswith(signature):
             raise ConfigError(f"{name} is {kind}, not text", code="MX1002", hint=_SAVE_HINT)
     try:
-        return decode_text(data, name=name)
+        return Text(data, name)
     except ConfigError as error:
         hint = f"the file does not state its encoding, so {_SAVE_HINT}"
         raise ConfigError(error.message, code="MX1002", hint=hint) from error
@@ -153,7 +160,7 @@ def _detect_format(text: str, suffix: str, reading: Reading) -> _Format:
         if first.startswith("{"):
             keys = read_object("", first)
         elif first.startswith("["):
-            _, item = next(array_items(text, ""))
+            _, item = next(array_items(io.StringIO(text), ""))
             is_named = item.startswith("{") and any(map(is_used, read_object("", item)))
             return "json" if is_named or first.rstrip() == "[" else "text"
     if keys is None:
@@ -175,12 +182,15 @@ def _possible_columns(line: str) -> set[str]:
     return names
 
 
-def _lines(text: str, name: str) -> Iterator[tuple[str, str]]:
+def _lines(text: Text, name: str) -> Iterator[tuple[str, str]]:
     """Yields the place and the stripped text of each line that is not blank."""
     number = 1
-    offset = 0
-    for found in _FILLED_LINE.finditer(text):
-        number += text.count("\n", offset, found.start())
-        offset = found.end()
-        if line := found[0].lstrip("\ufeff").strip():  # `cat` leaves each file's byte order mark.
-            yield f"{name}:{number}", line
+    for block in text.blocks():
+        offset = 0
+        for found in _FILLED_LINE.finditer(block):
+            number += block.count("\n", offset, found.start())
+            offset = found.end()
+            if line := found[0].lstrip("\ufeff").strip():  # `cat` leaves each byte order mark.
+                yield f"{name}:{number}", line
+        number += block.count("\n", offset)
+        check_length(f"{name}:{number}", len(block.rpartition("\n")[2]))  # It may have been cut.

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from maxwell.batch.task_lists.rows import Reading
+    from maxwell.batch.task_lists.text import Text
 
 _Json: TypeAlias = "dict[str, _Json] | list[_Json] | str | float | None"
 _DEPTH_MAX: Final = 3
@@ -34,7 +35,7 @@ class _Layout(NamedTuple):
     """Whether the object cannot be one task, whichever columns the job names."""
 
 
-def check_layout(text: str, name: str, reading: Reading, *, is_json: bool) -> None:
+def check_layout(text: Text, name: str, reading: Reading, *, is_json: bool) -> None:
     """Raises `ConfigError` if a file is a table in one object, or warns if it may be one task.
 
     Args:
@@ -44,14 +45,11 @@ def check_layout(text: str, name: str, reading: Reading, *, is_json: bool) -> No
         return
     layouts = list(_layouts(whole))
     layouts.sort(key=lambda one: not any(map(reading.is_used, one.columns[:COLUMNS_MAX])))
-    spans_lines = "\n" in text.strip()
-    is_too_large_for_task = len(text) > LINE_LENGTH_MAX
+    is_large_or_spans_lines = text.length > LINE_LENGTH_MAX or "\n" in text.open().read().strip()
     for layout in layouts:
         used = set(filter(reading.is_used, layout.columns[:COLUMNS_MAX])) - {*reading.provided}
         if is_json:
-            is_table = (
-                layout.is_certain or is_too_large_for_task or spans_lines or used - whole.keys()
-            )
+            is_table = layout.is_certain or is_large_or_spans_lines or used - whole.keys()
         else:
             is_table = used and not reading.is_used(TEXT_COLUMN)
         if is_table:
@@ -62,25 +60,26 @@ def check_layout(text: str, name: str, reading: Reading, *, is_json: bool) -> No
         reading.warn(f"the list has one task, with {description}; to run several, {hint}")
 
 
-def _only_object(text: str) -> dict[str, _Json] | None:
-    if not text.lstrip().startswith("{"):
+def _only_object(text: Text) -> dict[str, _Json] | None:
+    if text.first_character != "{":
         return None
     try:
-        if len(text) > LINE_LENGTH_MAX:
+        if text.length > LINE_LENGTH_MAX:
             return _outline(text)
-        return json.loads(text)
+        return json.load(text.open())
     except (ValueError, msgspec.DecodeError, RecursionError):
         return None
 
 
-def _outline(text: str) -> dict[str, _Json] | None:
+def _outline(text: Text) -> dict[str, _Json] | None:
     """Reduces an object that is too large to decode to the first item of its first array."""
-    found = _FIRST_ARRAY.search(text, 0, LINE_LENGTH_MAX)
+    found = _FIRST_ARRAY.search(text.open().read(LINE_LENGTH_MAX))
     if found is None:
         return None
-    msgspec.json.decode(text, type=msgspec.Raw)  # It builds nothing, and fails for several lines.
-    head = text[: found.end()]
-    item, _ = json.JSONDecoder().raw_decode(text[found.end() : found.end() + LINE_LENGTH_MAX])
+    msgspec.json.decode(text.json(), type=msgspec.Raw)  # It builds nothing; several lines fail.
+    stream = text.open()
+    head = stream.read(found.end())
+    item, _ = json.JSONDecoder().raw_decode(stream.read(LINE_LENGTH_MAX))
     for depth in range(1, _DEPTH_MAX + 1):
         with suppress(ValueError):
             return json.loads(f"{head}{json.dumps(item)}]{'}' * depth}")

@@ -13,9 +13,11 @@ from maxwell.batch.task_lists.rows import (
     check_length,
     task_error,
 )
+from maxwell.config.tasks import ROW_BYTES_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from typing import TextIO
 
 _DECODER: Final = json.JSONDecoder(parse_int=len, parse_float=len)
 """Does not convert numbers, because a task keeps their text."""
@@ -28,36 +30,43 @@ _HINT: Final = (
 )
 
 
-def array_items(text: str, name: str) -> Iterator[tuple[str, str]]:
+def array_items(stream: TextIO, name: str) -> Iterator[tuple[str, str]]:
     """Yields the place and the text of each item of an array, without decoding all of it."""
-    start = _find(_TOKEN, text, text.index("[") + 1)
-    line = 1
-    counted_to = 0
     # The decoder sees only a window of the text, which bounds the memory for an oversized item.
     window = ""
-    window_start = 0
-    while not text.startswith("]", start):
-        line += text.count("\n", counted_to, start)
-        counted_to = start
-        if not window or start - window_start > LINE_LENGTH_MAX:
-            window = text[start : start + 2 * LINE_LENGTH_MAX]
-            window_start = start
+    start = 0
+    line = 1
+
+    def next_token(offset: int) -> str:
+        """Moves `start` to the first character from an offset that is not white space."""
+        nonlocal window, start, line
+        while True:
+            found = _find(_TOKEN, window, offset)
+            line += window.count("\n", start, found)
+            start = found
+            if len(window) - start > ROW_BYTES_MAX or not (more := stream.read(ROW_BYTES_MAX)):
+                return window[start : start + 1]
+            window, start, offset = window[start:] + more, 0, 0
+
+    next_token(0)
+    mark = next_token(start + len("["))
+    while mark != "]":
         try:
-            _, end_in_window = _DECODER.raw_decode(window, start - window_start)
+            _, end = _DECODER.raw_decode(window, start)
         except (ValueError, RecursionError) as error:
-            is_last_window = window_start + len(window) == len(text)
-            problem = "invalid JSON" if is_last_window else "invalid or large task"
+            if more := stream.read(max(0, start + 2 * LINE_LENGTH_MAX - len(window))):
+                window += more
+                continue
+            problem = "invalid or large task" if stream.read(1) else "invalid JSON"
             reason = getattr(error, "msg", error)
             raise task_error(f"{name}:{line}", f"{problem}: {reason}", _HINT) from error
-        end = window_start + end_in_window
-        yield f"{name}:{line}", text[start:end]
-        start = _find(_TOKEN, text, end)
-        if not text.startswith(",", start):
+        yield f"{name}:{line}", window[start:end]
+        if (mark := next_token(end)) != ",":
             break
-        start = _find(_TOKEN, text, start + 1)
-    if text[start:].strip() != "]":
-        line += text.count("\n", counted_to, start)
-        raise task_error(f"{name}:{line}", "invalid JSON: expected a comma or a final ]", _HINT)
+        mark = next_token(start + 1)
+    place = f"{name}:{line}"
+    if mark != "]" or next_token(start + 1):
+        raise task_error(place, "invalid JSON: expected a comma or a final ]", _HINT)
 
 
 def read_object(place: str, text: str) -> dict[str, str]:

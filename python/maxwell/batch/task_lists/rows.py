@@ -88,7 +88,9 @@ def check_count(place: str, tasks: Iterable[object]) -> None:
         raise size_error(place)
 
 
-def check_array_count(place: str, array: str | msgspec.Raw, *, has_arrays: bool = False) -> None:
+def check_array_count(
+    place: str, array: memoryview | msgspec.Raw, *, has_arrays: bool = False
+) -> None:
     """Does the same for a JSON array of objects or arrays. It leaves other faults to its reader."""
     numbers = count(1)
 

@@ -18,10 +18,12 @@ from maxwell.batch.task_lists.rows import (
     task_error,
 )
 from maxwell.config.batches import BATCH_COUNT_MAX
-from maxwell.config.tasks import COLUMNS_MAX, VALUE_BYTES_MAX
+from maxwell.config.tasks import COLUMNS_MAX, VALUE_BYTES_MAX, check_columns
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
+
+    from maxwell.batch.task_lists.text import Text
 
 SEPARATOR_LINE: Final = re.compile(r'(?i)"?sep=([^\n"\w])"?[,;\t]*\n')
 _LINE: Final = re.compile(r"[^\n]+\n*|\n+")
@@ -50,10 +52,12 @@ def table_rows(records: Iterator[Row], reading: Reading) -> Iterator[Row]:
         return
     names = [cell.strip() for cell in header.values]
     names = [name if name.isprintable() else " ".join(name.split()) for name in names]
+    columns = list(filter(None, names))
+    if len(columns) > COLUMNS_MAX:  # Before further rows of that width are in memory.
+        check_columns(columns, header.place)
     named = [index for index, name in enumerate(names) if name]
     top = list(islice(records, _TITLE_ROWS_MAX))
     _check_title(header, top, reading)
-    columns = [names[index] for index in named]
     yield Row(header.place, _number_duplicates(header.place, columns, reading))
     for place, cells in chain(top, records):
         width = named[-1] + 1
@@ -107,28 +111,36 @@ def _number_duplicates(place: str, names: list[str], reading: Reading) -> list[s
     return names
 
 
-def text_records(text: str, name: str, suffix: str, reading: Reading) -> Iterator[Row]:
+def _declaration_and_header(text: Text) -> tuple[str, str]:
+    """Returns the separator that the first line declares and the header; either may be empty."""
+    head = text.open().read(LINE_LENGTH_MAX)
+    declared = SEPARATOR_LINE.match(head)
+    found = _LINE_WITH_VALUE.search(head, declared.end() if declared else 0)
+    return declared[1] if declared else "", found[0] if found else ""
+
+
+def text_records(text: Text, name: str, suffix: str, reading: Reading) -> Iterator[Row]:
     """Yields the CSV or TSV records that have a value."""
-    declared = SEPARATOR_LINE.match(text)
-    start = declared.end() if declared else 0
-    number = 2 if declared else 1
-    found = _LINE_WITH_VALUE.search(text, start, LINE_LENGTH_MAX)
-    header = found[0] if found else ""
+    declared, header = _declaration_and_header(text)
+    skipped = list(islice(text.find_all(_LINE), 1 if declared else 0))
+    number = 1 + "".join(skipped).count("\n")
     default = "\t" if suffix == ".tsv" else ","
-    separator = declared[1] if declared else find_separator(header, default)
+    separator = declared or find_separator(header, default)
     separators = header.count(separator)
     is_padded = separators > 0 and header.count(f"{separator} ") == separators
     is_tsv = separator == "\t" and suffix != ".csv" and not declared
-    may_be_plain = is_tsv and '"' in text
+    may_be_plain = is_tsv and any('"' in block for block in text.blocks())
     tabs = header.count("\t")
     place = f"{name}:{number}"
     pending: list[str] = []  # The lines of the record that is being read.
 
     def lines() -> Iterator[str]:
-        for line in _LINE.finditer(text, start):
-            check_length(place, len(line[0].rstrip("\n")))
-            pending.append(line[0])
-            yield line[0]
+        length = 0
+        for line in islice(text.find_all(_LINE), len(skipped), None):
+            length = len(line.rstrip("\n")) + (length if pending else 0)
+            check_length(place, length)
+            pending.append(line)
+            yield line
 
     read = partial(
         csv.reader,
@@ -138,9 +150,9 @@ def text_records(text: str, name: str, suffix: str, reading: Reading) -> Iterato
         strict=True,
     )
     try:
-        if text.count("\n") > BATCH_COUNT_MAX and _starts_with_short_records(text, read):
+        if text.line_breaks > BATCH_COUNT_MAX and _starts_with_short_records(text, read):
             with suppress(csv.Error):  # It is reported below, with its line.
-                records = read(line[0][:LINE_LENGTH_MAX] for line in _LINE.finditer(text, start))
+                records = read(islice(text.find_all(_LINE), len(skipped), None))
                 check_count(name, islice(filter(str.strip, map("".join, records)), 1, None))
         for cells in read(lines()):
             spans_lines = may_be_plain and len(pending) > 1
@@ -163,10 +175,10 @@ def text_records(text: str, name: str, suffix: str, reading: Reading) -> Iterato
 
 
 def _starts_with_short_records(
-    text: str, read: Callable[[Iterable[str]], Iterator[list[str]]]
+    text: Text, read: Callable[[Iterable[str]], Iterator[list[str]]]
 ) -> bool:
     """Returns whether a file may have too many records, and not only values with many lines."""
-    sample = text[: len(text) // _SAMPLE_DIVISOR]
+    sample = text.open().read(text.length // _SAMPLE_DIVISOR)
     count = 0
     with suppress(csv.Error):  # The sample may end inside quotes.
         for _ in islice(read(line[0] for line in _LINE.finditer(sample)), _SAMPLE_RECORDS):
@@ -174,16 +186,13 @@ def _starts_with_short_records(
     return count == _SAMPLE_RECORDS
 
 
-def _is_plain(text: str, tabs: int) -> bool:
+def _is_plain(text: Text, tabs: int) -> bool:
     """Returns whether a TSV file is a table only if its quotes are ordinary characters."""
-
-    def lines() -> Iterator[str]:
-        return (line[0][:LINE_LENGTH_MAX] for line in _LINE.finditer(text))
-
     try:
-        for _ in islice(csv.reader(lines(), delimiter="\t", strict=True), BATCH_COUNT_MAX + 1):
+        records = csv.reader(text.find_all(_LINE), delimiter="\t", strict=True)
+        for _ in islice(records, BATCH_COUNT_MAX + 1):
             pass
     except csv.Error:
-        first = islice(lines(), BATCH_COUNT_MAX + 1)
+        first = islice(text.find_all(_LINE), BATCH_COUNT_MAX + 1)
         return all(line.count("\t") == tabs or line.isspace() for line in first)
     return False
