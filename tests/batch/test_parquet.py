@@ -119,6 +119,32 @@ def test_an_expanding_cell_is_refused_before_this_process_decodes_it(read, monke
     assert caught.value.code == "MX1006"
 
 
+@pytest.mark.parametrize("value", [10**15, 1 / 7])
+def test_the_survey_counts_the_digits_of_numbers(value):
+    limits = parquet.LIMITS._replace(list_bytes=10_000)
+    assert survey(encoded({"a": [value] * 1_000}), limits, id).finding == "large list"
+
+
+@pytest.mark.parametrize("value", [10, -(10**15), 1e-6, 1.5e-6, 1e9, 1e15, 1e22, float("nan")])
+def test_numbers_that_fill_a_list_exactly_pass_the_survey(read, value):
+    data = encoded({"a": [value, None] * 1_000})
+    limits = parquet.LIMITS._replace(list_bytes=read(data).rows.size_bytes)
+    assert survey(data, limits, id).finding == "fits"
+
+
+def test_too_many_columns_are_refused_before_any_page_is_read(read):
+    data = encoded({f"c{number}": [1] for number in range(1_000)})
+    with pytest.raises(ConfigError, match="expected 1 to 256 columns, found 1,000"):
+        read(data[:5] + bytes(20) + data[25:])
+
+
+def test_pages_get_no_more_memory_than_those_of_a_valid_list():
+    limits, allowed = parquet.LIMITS._replace(list_bytes=1 << 20), []
+    data = encoded(one_list(pa.array(["x" * 2_000_000])))
+    assert survey(data, limits, allowed.append).finding == "large list"
+    assert allowed == [2 * limits.list_bytes]
+
+
 @pytest.mark.parametrize("use_dictionary", [False, True])
 def test_a_page_of_100_mb_is_read(read, use_dictionary):
     values = [f"{number:100000}" for number in range(1_100)]

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 _EXACT_INTEGER_MAX: Final = 2**53
 """A larger float may not be the integer that it was made from."""
+_NUMBERS: Final = (int, float, Real)
+"""`Real` includes the others, but is several times slower to test."""
 
 
 def is_frame(source: Any) -> bool:
@@ -111,7 +113,7 @@ def cell_text(value: object) -> str:
         return JsonText()
     if isinstance(value, str):
         return str.__str__(value)
-    if not isinstance(value, bool) and isinstance(value, Real):
+    if not isinstance(value, bool) and isinstance(value, _NUMBERS):
         return JsonText(value)
     text = json.dumps(value, ensure_ascii=False, default=_plain)
     return json.loads(text) if text.startswith('"') else JsonText(text)

@@ -17,14 +17,14 @@ from maxwell.batch.task_lists.data_frames import cell_text
 from maxwell.batch.task_lists.parquet_survey import Limits, Survey
 from maxwell.batch.task_lists.rows import Row, size_error, task_error
 from maxwell.config.batches import BATCH_COUNT_MAX
-from maxwell.config.tasks import LIST_BYTES_MAX, ROW_BYTES_MAX, check_columns
+from maxwell.config.tasks import COLUMNS_MAX, LIST_BYTES_MAX, ROW_BYTES_MAX, check_columns
 from maxwell.errors import ConfigError
 from maxwell.util.install_hints import extra_command
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-LIMITS: Final = Limits(BATCH_COUNT_MAX, LIST_BYTES_MAX, ROW_BYTES_MAX)
+LIMITS: Final = Limits(BATCH_COUNT_MAX, COLUMNS_MAX, LIST_BYTES_MAX, ROW_BYTES_MAX)
 _SURVEY_VARIABLES: Final = {"ARROW_DEFAULT_MEMORY_POOL": "system", "OPENBLAS_NUM_THREADS": "1"}
 """Arrow's own allocators reserve far more than they use, which would count against the limit."""
 
@@ -90,6 +90,8 @@ def _slice_rows(survey: Survey, name: str) -> int:
             raise size_error(name)
         case "large row":
             raise task_error(name, f"a task exceeds {ROW_BYTES_MAX >> 10} KiB", hint)
+        case "many columns":
+            raise task_error(name, f"expected 1 to {COLUMNS_MAX} columns, found {survey.columns:,}")
         case "damaged":
             raise ConfigError(f"{name} is a damaged Parquet file: {survey.damage}", code="MX1002")
 

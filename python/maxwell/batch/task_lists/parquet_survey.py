@@ -22,12 +22,14 @@ if TYPE_CHECKING:
 
 _MEMORY_BYTES: Final = 160 << 20
 """The memory limit of the process: over twenty times a slice of the largest rows."""
-_PAGE_COPIES: Final = 3
-"""Large pages raise that. A dictionary is decompressed, decoded and copied into each slice."""
+_PAGE_COPIES: Final = 2
+"""Large pages raise that. Each is decompressed and decoded; a dictionary type adds a copy."""
 _SLICE_ROWS: Final = (1_024, 64, 4)
 """The numbers of rows to decode at once. The next one is tried if a slice is too large."""
 _SEPARATOR_BYTES: Final = 3
 """The least that a value adds to a list as JSON: its quotes and a comma, or a digit and `, `."""
+_FLOAT_EXCESS_BYTES: Final = 4
+"""The digit counted above, and what Arrow's `0.000001` has more than Python's `1e-06`."""
 _VALUE_OVERHEAD_BYTES: Final = 64
 """Covers a string's length, index and levels, and the header of a page that has only that value."""
 _OUT_OF_MEMORY: Final = re.compile(r"bad_alloc|[Oo]ut of memory|alloc of size")
@@ -37,6 +39,7 @@ class Limits(NamedTuple):
     """The limits of a task list. They are arguments, so that the process imports little."""
 
     rows: int
+    columns: int
     list_bytes: int
     row_bytes: int
 
@@ -44,15 +47,16 @@ class Limits(NamedTuple):
 class Survey(NamedTuple):
     """Whether a file may be within the limits, and how many rows can be decoded at once if so."""
 
-    finding: Literal["fits", "large list", "large row", "damaged"]
+    finding: Literal["fits", "large list", "large row", "many columns", "damaged"]
     slice_rows: int = 0
     damage: str = ""
+    columns: int = 0
 
 
 def survey(data: bytes, limits: Limits, allow_pages: Callable[[int], None]) -> Survey:
     """Decodes a file without making Python objects of its values.
 
-    `allow_pages` gets the size of the pages that may be in memory at once.
+    `allow_pages` gets the memory that the pages of a valid list may need.
     """
     arrow: Any = import_module("pyarrow")
     parquet: Any = import_module("pyarrow.parquet")
@@ -61,9 +65,14 @@ def survey(data: bytes, limits: Limits, allow_pages: Callable[[int], None]) -> S
         groups = [file.metadata.row_group(n) for n in range(file.metadata.num_row_groups)]
         if finding := _judge_footer(file, groups, limits):
             return finding
-        allow_pages(max((group.total_byte_size for group in groups), default=0))
+        group_bytes = max((group.total_byte_size for group in groups), default=0)
+        has_dictionary_type = any("dictionary<" in str(field.type) for field in file.schema_arrow)
+        allow_pages((_PAGE_COPIES + has_dictionary_type) * min(group_bytes, limits.list_bytes))
         row_bytes = sum(group.total_byte_size for group in groups) // (file.metadata.num_rows or 1)
-        return _measure_rows(arrow, file, limits, row_bytes)
+        found = _measure_rows(arrow, file, limits, row_bytes)
+        # If the pages of such a group do not fit, its rows may still be small.
+        is_large = found.finding == "large row" and group_bytes > limits.list_bytes
+        return Survey("large list") if is_large else found
     except (MemoryError, OSError, ValueError, RecursionError, arrow.ArrowException) as error:
         return Survey("large row") if _lacks_memory(error) else Survey("damaged", 0, str(error))
 
@@ -74,6 +83,8 @@ def _lacks_memory(error: Exception) -> bool:
 
 def _judge_footer(file: Any, groups: list[Any], limits: Limits) -> Survey | None:
     rows = file.metadata.num_rows
+    if len(file.schema_arrow) > limits.columns:
+        return Survey("many columns", columns=len(file.schema_arrow))
     if rows > limits.rows or rows * len(file.schema_arrow) * _SEPARATOR_BYTES > limits.list_bytes:
         return Survey("large list")
     # A value takes more room in a page than in a list only by its length field, or as a number.
@@ -146,6 +157,11 @@ def _least_bytes(arrow: Any, array: Any) -> int:
         return size + _least_bytes(arrow, array.flatten())
     if "string" in str(kind) or "binary" in str(kind):
         return size + (compute.binary_length(array.cast("large_binary")).sum().as_py() or 0)
+    is_long_integer = arrow.types.is_integer(kind) and (compute.max(array).as_py() or 0) > 9
+    if is_long_integer or arrow.types.is_float64(kind):
+        digits = compute.binary_length(array.cast("large_string")).sum().as_py() or 0
+        excess = 1 if is_long_integer else _FLOAT_EXCESS_BYTES
+        return size + max(0, digits - excess * (len(array) - array.null_count))
     return size
 
 
@@ -160,7 +176,7 @@ def main() -> None:
     _, hard = resource.getrlimit(resource.RLIMIT_DATA)
 
     def allow_pages(page_bytes: int) -> None:
-        limit = used_bytes + max(_MEMORY_BYTES, _MEMORY_BYTES // 2 + _PAGE_COPIES * page_bytes)
+        limit = used_bytes + max(_MEMORY_BYTES, _MEMORY_BYTES // 2 + page_bytes)
         if hard == resource.RLIM_INFINITY or limit < hard:
             resource.setrlimit(resource.RLIMIT_DATA, (limit, hard))
 
