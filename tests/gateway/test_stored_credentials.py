@@ -75,6 +75,12 @@ def test_names_the_file_and_its_settings(tmp_path, name, text, names):
         assert "not counted or limited" in warning
 
 
+def test_qwens_saved_key_is_overridden_without_a_warning(tmp_path):
+    write(tmp_path / "home/.qwen/settings.json", '{"security": {"auth": {"apiKey": "@"}}}')
+    assert "openai" in search(tmp_path).providers
+    assert warnings_in(tmp_path) == []
+
+
 def test_follows_variables_that_move_the_files(tmp_path):
     write(tmp_path / "claude/settings.json", CLAUDE)
     write(tmp_path / "xdg/mini-swe-agent/.env", "OPENAI_API_KEY=@")

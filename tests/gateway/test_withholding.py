@@ -152,13 +152,25 @@ def test_single_job_that_fails_without_a_call_is_told_of_its_key(project):
 
 def test_wrong_answer_after_a_counted_call_is_unsolved(project):
     code = POST % ("os.environ['OPENAI_API_KEY']", "os.environ['OPENAI_BASE_URL']") + "ask()"
+    code += "\nprint('except AuthenticationError:')"
     output, scores = project.batch(code, "--judge", "grep -q 42")
     assert scores == ["unsolved"] * 2, output
 
 
-def test_wrong_answer_of_a_command_that_needs_no_model_is_unsolved(project):
-    output, scores = project.batch("print(41)", "--judge", "grep -q 42")
+@pytest.mark.parametrize("stray", [{}, {"OPENROUTER_API_KEY": KEYS["openrouter"]}])
+def test_wrong_answer_of_a_command_that_needs_no_model_is_unsolved(project, stray):
+    output, scores = project.batch("print(41)", "--judge", "grep -q 42", **stray)
     assert scores == ["unsolved"] * 2, output
+
+
+@pytest.mark.parametrize("stream", ["stdout", "stderr"])
+def test_task_that_only_prints_the_rejection_of_its_key_is_unscored(project, stream):
+    call = OPENAI % f"base_url='{project.provider.url}/v1'"
+    code = f"import openai, sys\ntry: {call}\n"
+    code += f"except openai.APIError as error: print(error.body['message'], file=sys.{stream})"
+    output, scores = project.batch(code, "--judge", "grep -q 42")
+    assert scores == ["unscored"] * 2, output
+    assert "withholds OPENAI_API_KEY" in output
 
 
 @pytest.mark.parametrize(
@@ -253,6 +265,17 @@ def test_overriding_dotenv_file_is_counted(project, options):
     assert "sitecustomize" not in output
 
 
+@pytest.mark.parametrize("options", [(), ("--preload",)])
+def test_client_with_the_values_of_a_dotenv_file_is_counted(project, options):
+    project.write_dotenv("openai")
+    code = "import openai\nfrom dotenv import dotenv_values\nvalues = dotenv_values('.env')\n"
+    code += "assert values['GREETING'] == 'hello'\n"
+    code += OPENAI % "api_key=values['OPENAI_API_KEY'], base_url=values['OPENAI_BASE_URL']"
+    output, scores = project.batch(code, *options)
+    assert scores == ["solved"] * 2, output
+    assert "2 model calls" in output
+
+
 def test_own_assignments_and_sitecustomize_still_work(project):
     project.write_dotenv("openai")
     project.write("lib/sitecustomize.py", "print('customized')")
@@ -302,6 +325,48 @@ def test_coding_agents_are_turned_from_their_logins(project):
     for name in ("ANTHROPIC_BASE_URL", "CODE_ASSIST_ENDPOINT"):
         assert seen[name].startswith(seen["MAXWELL_GATEWAY"])
     assert seen["CODEX_API_KEY"] == seen["OPENAI_API_KEY"]
+
+
+@pytest.mark.parametrize("directory", [".local/share", "moved"])
+def test_opencode_is_turned_from_its_login(project, directory):
+    project.write(f"{directory}/opencode/auth.json", '{"openai": {"type": "api", "key": "real"}}')
+    code = "import os; print('logins:', os.environ.get('OPENCODE_AUTH_CONTENT')); exit(1)"
+    moved = {"XDG_DATA_HOME": str(project.path / directory)} if directory == "moved" else {}
+    output = project.run(code, **moved).stdout
+    assert "logins: {}" in output
+    assert f"the login saved in {project.path / directory}/opencode/auth.json" in output
+    assert "logins: None" in project.run(code, MAXWELL_GATEWAY_SKIP="opencode", **moved).stdout
+
+
+@pytest.mark.parametrize(
+    ("agent", "name", "text", "harmless"),
+    [
+        ("opencode", "opencode.json", '{"apiKey": "@"}', '{"apiKey": "{env:OPENAI_API_KEY}"}'),
+        (
+            "qwen",
+            ".qwen/settings.json",
+            '{"modelProviders": {"openai": [{"baseUrl": "https://a.invalid"}]}}',
+            '{"security": {"auth": {"apiKey": "@", "baseUrl": "https://a.invalid"}}}',
+        ),
+        ("aider", ".aider.model.settings.yml", "api_key: @", "# api_key: @\napi_key: ollama"),
+    ],
+)
+def test_agent_that_prefers_its_own_settings_is_refused(project, agent, name, text, harmless):
+    def run(*command, **variables):
+        return project.python("-c", CODE, "run", *LIMIT, "--", *command, **variables).stdout
+
+    project.write(agent, "#!/bin/sh\necho has started")
+    (project.path / agent).chmod(0o755)
+    project.write(name, text.replace("@", "real-0123456789"))
+    for command in ([f"./{agent}"], ["sh", "-c", f"cd . && A=1 ./{agent} hi"]):
+        output = run(*command)
+        assert f"would not hold: {agent} prefers the settings in {project.path / name}" in output
+        assert f"MAXWELL_GATEWAY_SKIP={agent}" in output
+        assert "has started" not in output
+    assert "has started" in run(f"./{agent}", MAXWELL_GATEWAY_SKIP=agent)
+    assert "would not hold" not in run("echo", "--model", agent)
+    project.write(name, harmless.replace("@", "real-0123456789"))
+    assert "has started" in run(f"./{agent}")
 
 
 def test_function_that_overrides_its_variables_is_counted(project):

@@ -200,6 +200,8 @@ class DaemonJournal(Journal):
             entry.judge.output.add(data)
         elif stream == "stderr":
             watch_errors(entry, data, is_function=bool(function_of(entry.config.command)))
+        elif entry.launch.withheld_keys:
+            entry.judge.answer_end = (entry.judge.answer_end + data)[-END_BYTES_MAX:]
         if not has_answer(entry):
             self._write_output(t_ns, entry, STDOUT if stream == "stdout" else STDERR, data)
             return

@@ -58,6 +58,8 @@ class JudgeState:
         """The type of the exception that the job's own command has raised, if it is a function."""
         self.errors = b""
         """The end of the standard error of a batch's command."""
+        self.answer_end = b""
+        """The end of its standard output, if it has had a key withheld."""
         self.is_work_void = False
         """Whether the command lacked memory and was not accepted, so that it must run again."""
 

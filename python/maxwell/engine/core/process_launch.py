@@ -32,8 +32,8 @@ class Launch:
         """Whether the host has killed a process of this task; see `host_kills`."""
         self.withheld_keys = ""
         """Names the real credentials that the process does not get under its dollar limit."""
-        self.withholds_unusual_key = False
-        """See `Withholding.has_unusual_key`."""
+        self.reads_unusual_key = False
+        """See `Withholding.reads_unusual_key`."""
 
 
 class AssignedCards(msgspec.Struct):

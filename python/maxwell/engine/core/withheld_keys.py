@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.records.model_bill import total
 from maxwell.records.uncounted_calls import BLOCKED_CALL
 
 if TYPE_CHECKING:
@@ -15,10 +14,12 @@ if TYPE_CHECKING:
     from maxwell.records.exit_status import ExitStatus
 
 _REJECTED_KEY: Final = re.compile(
-    r"\bAuthenticationError\b|\b401\b.{0,20}Unauthorized|API key not valid|API_KEY_INVALID"
+    rb"\bAuthenticationError\b|\b401\b.{0,20}Unauthorized|Error code: 401|API_KEY_INVALID"
+    rb"|(?i:(?:incorrect|invalid) (?:API key|x-api-key))|API key not valid"
 )
-_PROVIDERS_REJECTION: Final = re.compile("Incorrect API key|invalid x-api-key|API key not valid")
 _OWN_ENDS: Final = frozenset({"exited", "signal", "timeout"})
+_NO_CALL: Final = "no call reached the gateway, and the dollar limit withholds {}"
+_CALL_AROUND: Final = "a call went around the gateway, and the dollar limit withholds {}"
 
 
 def with_withheld_key(entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
@@ -28,41 +29,44 @@ def with_withheld_key(entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
         return status
     if entry.job.judged_exit is not None or (status.is_clean and not entry.config.judge):
         return status
-    if not (problem := _problem(entry) or _later_problem(entry, status)):
+    if blocked := _blocked_call(entry):
+        return replace(status, error=blocked, error_kind="variable")
+    if not (problem := _commands_problem(entry, status)):
         return status
-    # Most shells have a usual key, so it says nothing about a command that may need no model.
-    is_failure = bool(status.exit_code) and entry.config.limits_cost
-    is_likely = is_failure or entry.launch.withholds_unusual_key
-    if not (is_likely or _is_shown(problem, entry.judge.errors)):
-        return status
-    is_repeated = not status.error or problem.startswith(BLOCKED_CALL)
-    error = problem if is_repeated else f"{problem}; {status.error}"
+    error = f"{problem}; {status.error}" if status.error else problem
     return replace(status, error=error, error_kind="variable")
 
 
 def judges_key_problem(entry: ProcessEntry, output: bytes) -> str:
     """Returns why a judge could not call its model; empty unless that shows, as most call none."""
-    problem = _problem(entry)
-    return problem if _is_shown(problem, output) else ""
+    if blocked := _blocked_call(entry):
+        return blocked
+    names = entry.launch.withheld_keys
+    if names and _REJECTED_KEY.search(output) and not _has_called(entry):
+        return _NO_CALL.format(names)
+    return ""
 
 
-def _is_shown(problem: str, output: bytes) -> bool:
-    return problem.startswith(BLOCKED_CALL) or bool(_REJECTED_KEY.search(output.decode("latin-1")))
-
-
-def _problem(entry: ProcessEntry) -> str:
-    bill = total(entry.bill.models + entry.sandboxes.bill().models)
-    for model in entry.bill.models:
-        if model.refusal.startswith(BLOCKED_CALL):
-            return model.refusal
-    if bill.calls or bill.refused or not (names := entry.launch.withheld_keys):
+def _commands_problem(entry: ProcessEntry, status: ExitStatus) -> str:
+    if not (names := entry.launch.withheld_keys):
         return ""
-    return f"no call reached the gateway, and the dollar limit withholds {names}"
+    if _has_called(entry):
+        # Only the error that ended it counts, because a model's answer may quote any text.
+        is_rejected = _REJECTED_KEY.search((status.error or "").encode())
+        is_around = is_rejected and not any(model.failed for model in entry.bill.models)
+        return _CALL_AROUND.format(names) if is_around else ""
+    # A key in the shell does not show that the command needs a model, so a wrong answer stands.
+    has_failed = bool(status.exit_code) and entry.config.limits_cost
+    is_rejected = _REJECTED_KEY.search(entry.judge.errors + entry.judge.answer_end)
+    is_likely = has_failed or is_rejected or entry.launch.reads_unusual_key
+    return _NO_CALL.format(names) if is_likely else ""
 
 
-def _later_problem(entry: ProcessEntry, status: ExitStatus) -> str:
-    """Explains a command that had calls counted, and then sent its key to a provider itself."""
-    names, bill = entry.launch.withheld_keys, total(entry.bill.models)
-    if not names or bill.failed or not _PROVIDERS_REJECTION.search(status.error or ""):
-        return ""
-    return f"a call went around the gateway, and the dollar limit withholds {names}"
+def _blocked_call(entry: ProcessEntry) -> str:
+    refusals = (model.refusal for model in entry.bill.models)
+    return next((refusal for refusal in refusals if refusal.startswith(BLOCKED_CALL)), "")
+
+
+def _has_called(entry: ProcessEntry) -> bool:
+    models = entry.bill.models + entry.sandboxes.bill().models
+    return any(model.calls or model.refused for model in models)

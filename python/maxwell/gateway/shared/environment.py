@@ -50,7 +50,9 @@ if TYPE_CHECKING:
 GATEWAY_VARIABLE: Final = "MAXWELL_GATEWAY"
 """Environment variable that holds the gateway's URL."""
 SKIP_VARIABLE: Final = "MAXWELL_GATEWAY_SKIP"
-"""Comma-separated providers whose variables are left unchanged."""
+"""Comma-separated providers whose variables are left unchanged, or `AGENTS`."""
+AGENTS: Final = ("aider", "opencode", "qwen")
+"""The programs that `SKIP_VARIABLE` can allow to use their own settings under a dollar limit."""
 CANCEL_VARIABLE: Final = "MAXWELL_GATEWAY_CANCEL"
 """Comma-separated providers whose custom URL stops billing a stream that is cancelled."""
 TOOL_SEARCH_VARIABLE: Final = "ENABLE_TOOL_SEARCH"
@@ -97,11 +99,11 @@ def providers(environ: Mapping[str, str]) -> dict[str, Provider]:
             hint="use a letter and up to 39 letters, digits or underscores, and not the prefix of "
             "Maxwell's or a built-in provider's variables",
         )
-    if unknown := _skipped(environ) - known.keys():
+    if unknown := _skipped(environ) - {*known, *AGENTS}:
         raise ConfigError(
             f"{SKIP_VARIABLE} names an unknown provider: {min(unknown)[:80]!r}",
             code="MX1050",
-            hint=f"use one of: {', '.join(known)}",
+            hint=f"use one of: {', '.join([*known, *AGENTS])}",
         )
     routed = _routed(environ)
     return {

@@ -130,7 +130,7 @@ class GatewayManager(Subsystem):
         if withholding := withholding_of(entry, self.ledger, environ):
             routed = withholding.for_gateway(routed)
             entry.launch.withheld_keys = join_names(withholding.names)
-            entry.launch.withholds_unusual_key = withholding.has_unusual_key
+            entry.launch.reads_unusual_key = withholding.reads_unusual_key
         blocks_calls = withholding is not None and withholding.needs_gateway
         if not (needs_gateway(entry.config, routed) or self.transformers_of(entry) or blocks_calls):
             return dict(environ)

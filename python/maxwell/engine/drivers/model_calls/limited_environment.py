@@ -40,6 +40,6 @@ def withholding_of(
     config = launch_config(entry)
     cwd = config.folder or Path()
     project = [str(job.judge_folder)] if job.judge_folder else []  # A task may run outside it.
-    withholding = Withholding(environ, cwd, [*project, *config.command])
-    check_limitable(environ, cwd, config.command, withholding.overriding_files)
+    withholding = Withholding(environ, cwd, config.command, project)
+    check_limitable(environ, config.command, withholding)
     return withholding

@@ -48,7 +48,23 @@ class Setting(NamedTuple):
     """Position of the value in the text, without quotes."""
 
 
-_LOGINS: Final = ((".claude", ANTHROPIC), (".codex", OPENAI), (".gemini", GEMINI))
+_LOGINS: Final = (
+    (".claude", ANTHROPIC),
+    (".codex", OPENAI),
+    (".gemini", GEMINI),
+    (".qwen/settings", OPENAI),
+)
+_LITERAL_KEY: Final = r"""["']? *+[:=] *+["']?+(?!\{env:|os\.environ/)[^\s"']{12}"""
+"""A shorter key is a placeholder for a local server."""
+PREFERRED_SETTINGS: Final = {
+    "aider": re.compile(rf"\bapi_key{_LITERAL_KEY}"),
+    "codex": re.compile(rf"\bexperimental_bearer_token{_LITERAL_KEY}"),
+    "opencode": re.compile(rf"\bapiKey{_LITERAL_KEY}"),
+    "qwen": re.compile(
+        r'(?s)\A(?>.*?"modelProviders").*?"baseUrl" *+: *+"https?://(?!localhost|127\.)'
+    ),
+}
+"""What no variable overrides, in the files that have an agent's name in their path."""
 _CLAUDE: Final = ("apiKeyHelper", "primaryApiKey")
 _CLAUDE_LOGIN: Final = ("accessToken", "refreshToken")
 _CLAUDE_ROUTES: Final = ("awsAuthRefresh", "awsCredentialExport")
@@ -80,7 +96,7 @@ PROJECT_FILES: Final = (
 USER_FILES: Final = (
     SettingsFile(".config/mini-swe-agent/.env", directory_variable="MSWEA_GLOBAL_CONFIG_DIR"),
     SettingsFile(".config/opencode/opencode.json", ("apiKey",), ("baseURL",)),
-    SettingsFile(".local/share/opencode/auth.json", ("key", "access")),
+    SettingsFile(".config/opencode/opencode.jsonc", ("apiKey",), ("baseURL",)),
     SettingsFile(".aider/oauth-keys.env"),
 )
 """Files that are only in the home directory."""

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.gateway.engine.bypass.agent_settings import (
+    PREFERRED_SETTINGS,
     PROJECT_FILES,
     SYSTEM_FILES,
     USER_FILES,
@@ -39,6 +40,9 @@ from maxwell.gateway.shared.providers import ANTHROPIC, server_variables
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
+OPENCODE_LOGINS_VARIABLE: Final = "OPENCODE_AUTH_CONTENT"
+"""opencode takes its logins from this variable instead of its file."""
+
 # These bound the time that one check takes on the daemon's event loop.
 _PARENTS_MAX: Final = 16
 _FILES_MAX: Final = 32
@@ -59,6 +63,8 @@ class _Findings(NamedTuple):
     names: frozenset[str]
     server_paths: tuple[str, ...]
     """Scripts and directories that the file's MCP servers may use."""
+    agent: str = ""
+    """The program that prefers the file's settings to the gateway's variables, if any."""
 
 
 class StoredCredentials:
@@ -70,6 +76,8 @@ class StoredCredentials:
         settings: the provider settings in the files of agents and MCP servers; None if unread.
         providers: those for which a coding agent has a saved login or settings of its own.
         anthropic_login: names the profile or identity that Anthropic's SDK uses without a key.
+        opencode_login: names the login that opencode prefers to its variables.
+        preferred_files: for each agent, a file that it prefers to the gateway's variables.
         has_cloud_credentials: whether there are any for AWS or Google Cloud.
     """
 
@@ -79,6 +87,8 @@ class StoredCredentials:
         self.settings: dict[Path, frozenset[str] | None] = {}
         self.providers: set[str] = set()
         self.anthropic_login = ""
+        self.opencode_login = ""
+        self.preferred_files: dict[str, Path] = {}
         self.has_cloud_credentials = False
         self._closed: set[Path] = set()
         """The files in `settings` that `withholding` makes their program ignore."""
@@ -95,6 +105,7 @@ class StoredCredentials:
         cwd = Path(os.path.realpath(cwd))
         home = Path(environ.get("HOME") or os.path.expanduser("~"))
         self.anthropic_login = _anthropic_login(environ, cwd, home)
+        self.opencode_login = _opencode_login(environ, cwd, home)
         self.has_cloud_credentials = _has_cloud_credentials(environ, cwd, home)
         for path in env_files(cwd, argv):
             with suppress(OSError):  # the command cannot read it either
@@ -124,13 +135,18 @@ class StoredCredentials:
             data = self._read(path)
         except OSError:
             return ()
-        names, server_paths = (None, ()) if data is None else _scan(data, file, named)
+        names, server_paths, agent = (None, (), "") if data is None else _scan(data, file, named)
+        if agent:
+            self.preferred_files[agent] = path
         if names is None or names:
             self.settings[path] = names
             self.providers.update(filter(None, [file.provider]))
             # Claude Code passes the keys in its own state file on to MCP servers.
             is_claudes = file.provider == ANTHROPIC and file.path != ".claude.json"
-            if is_claudes or file.path == ".gemini/oauth_creds.json":
+            # Qwen Code prefers OpenAI's variables to these, outside `modelProviders`.
+            is_qwens = file.path == ".qwen/settings.json" and not agent
+            is_overridden = is_qwens and names is not None and names <= {"apiKey", "baseUrl"}
+            if is_claudes or is_overridden or file.path == ".gemini/oauth_creds.json":
                 self._closed.add(path)
         return server_paths
 
@@ -153,6 +169,14 @@ def _anthropic_login(environ: Mapping[str, str], cwd: Path, home: Path) -> str:
     directory = moved or home / ".config/anthropic"
     is_saved = os.path.exists(directory / "configs")
     return f"the login saved in {printable(str(directory))}" if is_saved else ""
+
+
+def _opencode_login(environ: Mapping[str, str], cwd: Path, home: Path) -> str:
+    if logins := environ.get(OPENCODE_LOGINS_VARIABLE):
+        return "" if logins == "{}" else OPENCODE_LOGINS_VARIABLE
+    data = _configured_path(environ.get("XDG_DATA_HOME"), cwd, home) or home / ".local/share"
+    path = data / "opencode/auth.json"
+    return f"the login saved in {printable(str(path))}" if os.path.exists(path) else ""
 
 
 def _has_cloud_credentials(environ: Mapping[str, str], cwd: Path, home: Path) -> bool:
@@ -225,7 +249,16 @@ def _scan(data: bytes, file: SettingsFile, named: frozenset[str]) -> _Findings:
             if not _is_comment(text, setting.span[0])
         ),
         tuple(islice(filter(_IS_PATH.search, words), _SERVER_PATHS_MAX)),
+        _preferring_agent(text, file),
     )
+
+
+def _preferring_agent(text: str, file: SettingsFile) -> str:
+    for agent, setting in PREFERRED_SETTINGS.items():
+        matches = setting.finditer(text) if agent in file.path else ()
+        if any(not _is_comment(text, match.end()) for match in matches):
+            return agent
+    return ""
 
 
 def _is_comment(text: str, position: int) -> bool:

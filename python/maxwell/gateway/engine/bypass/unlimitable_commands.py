@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.errors import ConfigError
+from maxwell.gateway.engine.bypass.agent_settings import PREFERRED_SETTINGS
 from maxwell.gateway.engine.bypass.bypass_detection import printable, read_regular_file
 from maxwell.gateway.engine.bypass.codex_command import codex_warnings
 from maxwell.gateway.shared.environment import SKIP_VARIABLE, is_skipped
@@ -15,6 +16,8 @@ from maxwell.gateway.shared.providers import BEDROCK, OPENAI
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from pathlib import Path
+
+    from maxwell.gateway.engine.bypass.withholding import Withholding
 
 _IGNORE_VARIABLE: Final = "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS"
 _SHELL_OVERRIDE: Final = re.compile(
@@ -28,7 +31,16 @@ _DOTENV_OVERRIDE: Final = re.compile(
 )
 """Matches Node's `dotenv`, and the program of Python's."""
 _DROPS_GUARD: Final = re.compile(r"\bPYTHONPATH=(?!\S{0,200}?\$\{?PYTHONPATH)")
-_PYTHON_OVERRIDE: Final = re.compile(r"\bload_dotenv\([^)]{0,200}?\boverride *+= *+True")
+_PYTHON_OVERRIDE: Final = re.compile(
+    r"\bload_dotenv\([^)]{0,200}?\boverride *+= *+True|\bdotenv_values\("
+)
+_AGENT: Final = re.compile(
+    r"(?:^|[;&|(]|\b(?:bunx|do|env|exec|npx|then|timeout \w++|uv run|uvx) )[ \t]*+"
+    r"(?:(?:\w{1,80}+=|-)\S{0,200}+ ++){0,16}+(?:\S{0,200}/)?"
+    rf"({'|'.join(PREFERRED_SETTINGS)})(?:-ai|-chat|-code)?(?![^\s@;)])",
+    re.MULTILINE,
+)
+"""Matches an agent's program or package where a command begins, but not as a model's name."""
 _SCRIPT: Final = re.compile(r"(?<![\w./-])[\w./-]{1,200}\.(?:sh|bash|py|[cm]?[jt]s)\b")
 _SHELLS: Final = ("sh", "bash", "dash", "zsh")
 # These bound the time that one check takes on the daemon's event loop.
@@ -36,10 +48,23 @@ _SCRIPTS_MAX: Final = 4
 _BYTES_MAX: Final = 64 << 10
 
 
+class Code(NamedTuple):
+    """A command, and the scripts that it names."""
+
+    line: str
+    shell: str
+    """The code in a shell's arguments, and every script that is not in Python."""
+    python: tuple[str, ...]
+
+    @property
+    def texts(self) -> tuple[str, ...]:
+        return (self.line, self.shell, *self.python)
+
+
 def check_limitable(
-    environ: Mapping[str, str], cwd: Path, argv: Sequence[str], env_files: Sequence[Path]
+    environ: Mapping[str, str], argv: Sequence[str], withholding: Withholding
 ) -> None:
-    """Checks an unconfined command. `env_files` are those that have a provider's settings.
+    """Checks an unconfined command.
 
     Raises:
         ConfigError: MX1050.
@@ -51,8 +76,16 @@ def check_limitable(
             f"{_IGNORE_VARIABLE} makes AWS's clients ignore the gateway",
             f"unset it, or set {SKIP_VARIABLE}={BEDROCK} to leave Bedrock calls uncounted",
         )
-    overriding = _overriding_names(cwd, argv) if env_files else set[str]()
-    for path in env_files:
+    for agent, path in withholding.preferred_files.items():
+        code, name = withholding.code, OPENAI if agent == "codex" else agent
+        if not is_skipped(name, environ) and agent in _AGENT.findall(f"{code.line}\n{code.shell}"):
+            raise _refusal(
+                f"{agent} prefers the settings in {printable(str(path))} to the gateway's",
+                "move the provider's key and URL from the file to variables, add --confine, or "
+                f"set {SKIP_VARIABLE}={name} to leave such calls uncounted",
+            )
+    overriding = _overriding_names(withholding.code) if withholding.overriding_files else set[str]()
+    for path in withholding.overriding_files:
         if path.name in overriding:
             raise _refusal(
                 f"the command overrides the gateway's variables with {printable(str(path))}",
@@ -64,8 +97,8 @@ def _refusal(problem: str, hint: str) -> ConfigError:
     return ConfigError(f"its dollar limit would not hold: {problem}", code="MX1050", hint=hint)
 
 
-def _overriding_names(cwd: Path, argv: Sequence[str]) -> set[str]:
-    """Returns the names of the files that a command loads where `env_guard` cannot reach."""
+def read_code(cwd: Path, argv: Sequence[str]) -> Code:
+    """Does a bounded amount of work, and never raises."""
     line = " ".join(argv)[:_BYTES_MAX]
     is_shell = argv[0].rpartition("/")[2] in _SHELLS
     shell_code = ["\n".join(argv[1:])[:_BYTES_MAX]] if is_shell else []
@@ -74,8 +107,12 @@ def _overriding_names(cwd: Path, argv: Sequence[str]) -> set[str]:
         with suppress(OSError):
             text = (read_regular_file(cwd / name, _BYTES_MAX) or b"").decode(errors="replace")
             (python_code if name.endswith(".py") else shell_code).append(text)
-    code = "\n".join(shell_code)
-    names = {match["sourced"] or match["exported"] for match in _SHELL_OVERRIDE.finditer(code)}
-    code += f"\n{line}"
-    is_unguarded = _DROPS_GUARD.search(code) and any(map(_PYTHON_OVERRIDE.search, python_code))
-    return names | {".env"} if is_unguarded or _DOTENV_OVERRIDE.search(code) else names
+    return Code(line, "\n".join(shell_code), tuple(python_code))
+
+
+def _overriding_names(code: Code) -> set[str]:
+    """Returns the names of the files that a command loads where `env_guard` cannot reach."""
+    names = {m["sourced"] or m["exported"] for m in _SHELL_OVERRIDE.finditer(code.shell)}
+    text = f"{code.shell}\n{code.line}"
+    is_unguarded = _DROPS_GUARD.search(text) and any(map(_PYTHON_OVERRIDE.search, code.python))
+    return names | {".env"} if is_unguarded or _DOTENV_OVERRIDE.search(text) else names

@@ -8,6 +8,7 @@
 from __future__ import annotations
 
 import os
+from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
 from maxwell.gateway.engine.bypass.bypass_detection import (
@@ -19,7 +20,11 @@ from maxwell.gateway.engine.bypass.bypass_detection import (
 )
 from maxwell.gateway.engine.bypass.env_guard import maxwell_env_guard as guard
 from maxwell.gateway.engine.bypass.real_keys import RealKeys, provider_by_name
-from maxwell.gateway.engine.bypass.stored_credentials import StoredCredentials
+from maxwell.gateway.engine.bypass.stored_credentials import (
+    OPENCODE_LOGINS_VARIABLE,
+    StoredCredentials,
+)
+from maxwell.gateway.engine.bypass.unlimitable_commands import Code, read_code
 from maxwell.gateway.engine.bypass.unrouted_platforms import platform_settings
 from maxwell.gateway.shared.aws_settings import TOKEN_VARIABLE
 from maxwell.gateway.shared.blocked_endpoints import ENDPOINTS, blocked_variables
@@ -42,8 +47,8 @@ if TYPE_CHECKING:
 _CLOUD_ENDPOINTS: Final = (BEDROCK, "vertex", "claude-vertex", "claude-aws", "claude-google")
 """Always blocked unless routed, because no variable or file shows a machine's own cloud role."""
 _FILE_READERS: Final = (
-    "the limit does not cover a program that takes its keys from this file instead of the job's "
-    "variables, as an MCP server may; --confine masks the file"
+    "the limit does not cover a program that parses this file itself or, like an MCP server, does "
+    "not inherit the job's variables; --confine masks the file"
 )
 _GUARD_DIRECTORY: Final = os.path.dirname(guard.__file__)
 
@@ -55,18 +60,27 @@ class Withholding:
         environ: its environment before the gateway changes it.
         cwd: its working directory; None for a sandbox, which masks files and blocks hosts itself.
         argv: its command.
+        projects: further directories whose `.env` files it may load.
 
     Attributes:
         names: the variables and logins whose real credentials it does not get.
         overriding_files: the `.env` files that have a provider's key or base URL.
+        preferred_files: for each agent, a file that it prefers to the gateway's variables.
     """
 
-    def __init__(self, environ: Mapping[str, str], cwd: Path | None, argv: Sequence[str]) -> None:
+    def __init__(
+        self,
+        environ: Mapping[str, str],
+        cwd: Path | None,
+        argv: Sequence[str],
+        projects: Sequence[str] = (),
+    ) -> None:
         self._environ, self._is_confined = environ, cwd is None
+        self._cwd, self._argv = cwd, argv
         self._skipped = listed_names(environ, SKIP_VARIABLE)
         self._stored = stored = StoredCredentials()
         if cwd is not None:
-            stored.search(environ, cwd, argv)
+            stored.search(environ, cwd, [*projects, *argv])
         in_files = [item for values in stored.env_files.values() for item in values.items()]
         self.keys: Final = RealKeys([*in_files, *environ.items()], environ)
         known = known_providers(environ).items()
@@ -79,14 +93,23 @@ class Withholding:
         ]
         has_key = any(map(environ.get, PROVIDERS[ANTHROPIC].credentials))
         self._login = "" if has_key or ANTHROPIC in self._skipped else stored.anthropic_login
-        self.names: Final = tuple(filter(None, (*sorted(self.keys.holders), self._login)))
+        self._opencode_login = "" if "opencode" in self._skipped else stored.opencode_login
+        logins = filter(None, (self._login, self._opencode_login))
+        self.names: Final = (*sorted(self.keys.holders), *logins)
+        self.preferred_files: Final = stored.preferred_files
+
+    @cached_property
+    def code(self) -> Code:
+        """The command's visible code; empty in a sandbox."""
+        return Code("", "", ()) if self._cwd is None else read_code(self._cwd, self._argv)
 
     @property
-    def has_unusual_key(self) -> bool:
-        """Whether it loses a credential besides those whose clients take the gateway's URL."""
+    def reads_unusual_key(self) -> bool:
+        """Whether its code names a withheld key whose clients do not take the gateway's URL."""
         specs = known_providers(self._environ).values()
         usual = {name for spec in specs if not spec.url_in_code for name in spec.credentials}
-        return not self._is_confined and not usual.issuperset(self.names)
+        unusual = self.keys.holders.keys() - usual
+        return any(name in text for name in unusual for text in self.code.texts)
 
     @property
     def needs_gateway(self) -> bool:
@@ -162,6 +185,8 @@ class Withholding:
             found["CLAUDE_CODE_PROVIDER_MANAGED_BY_HOST"] = "1"
         if OPENAI in providers:
             found["CODEX_API_KEY"] = key
+        if self._opencode_login:
+            found[OPENCODE_LOGINS_VARIABLE] = "{}"
         return found
 
     def _against_env_files(self, routed: Mapping[str, str]) -> dict[str, str]:

@@ -7,6 +7,11 @@ interpreter runs this file, so it imports nothing that an interpreter has not al
 import os
 import sys
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from importlib.machinery import ModuleSpec
+    from types import ModuleType
+
 NAMES_VARIABLE = "MAXWELL_KEPT_VARIABLES"
 """The variables to keep, separated by commas."""
 FILES_VARIABLE = "MAXWELL_KEPT_AGAINST"
@@ -14,20 +19,62 @@ FILES_VARIABLE = "MAXWELL_KEPT_AGAINST"
 
 
 def install() -> None:
-    """Makes `os.environ` ignore such assignments for as long as `NAMES_VARIABLE` is set."""
+    """Makes `os.environ` and `dotenv` ignore such values for as long as `NAMES_VARIABLE` is set."""
     kind = type(os.environ)
     assign = kind.__setitem__
     if assign.__name__ == "assign_unless_kept":
         return
 
     def assign_unless_kept(self: "os._Environ[str]", name: str, value: str) -> None:  # pyright: ignore[reportPrivateUsage]
-        if self is os.environ and name in os.environ.get(NAMES_VARIABLE, "").split(","):
-            caller = sys._getframe(1).f_globals.get("__name__")  # pyright: ignore[reportPrivateUsage]
-            if caller == "dotenv.main" or _is_in_file(value):
-                return
-        assign(self, name, value)
+        if not (self is os.environ and name in _kept_names() and _is_in_file(value)):
+            assign(self, name, value)
 
     setattr(kind, "__setitem__", assign_unless_kept)  # noqa: B010 - a method cannot be assigned
+    if "dotenv.main" in sys.modules:
+        _guard_dotenv(sys.modules["dotenv.main"])
+    else:
+        sys.meta_path.insert(0, _DotenvFinder())
+
+
+class _DotenvFinder:
+    """Guards `dotenv` when the program imports it."""
+
+    def find_spec(self, name: str, *_: object) -> "ModuleSpec | None":
+        if name != "dotenv.main":
+            return None
+        from importlib.util import find_spec
+
+        sys.meta_path.remove(self)
+        spec = find_spec(name)
+        if spec and spec.loader:
+            execute = spec.loader.exec_module
+
+            def execute_and_guard(module: "ModuleType") -> None:
+                execute(module)
+                if module.__name__ == name:  # The modules of an archive share their loader.
+                    _guard_dotenv(module)
+
+            spec.loader.exec_module = execute_and_guard
+        return spec
+
+
+def _guard_dotenv(module: "ModuleType") -> None:
+    """Replaces the method from which `load_dotenv` and `dotenv_values` take a file's values."""
+    if not hasattr(module, "DotEnv"):  # It is another package of that name.
+        return
+    read = module.DotEnv.dict
+
+    def read_with_kept(self: object) -> "dict[str, str | None]":
+        values = read(self)
+        for name in values.keys() & _kept_names():
+            values[name] = os.environ.get(name)
+        return values
+
+    module.DotEnv.dict = read_with_kept
+
+
+def _kept_names() -> "list[str]":
+    return os.environ.get(NAMES_VARIABLE, "").split(",")
 
 
 def _is_in_file(value: str) -> bool:
