@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from maxwell.config.schema import SandboxConfig
 from maxwell.engine.direct.usage_counters import CommandSlot
 from maxwell.engine.drivers.model_calls.exhaustion import Exhaustion
 from maxwell.engine.drivers.model_calls.funds import CallDollars, CallEnergy
@@ -14,7 +15,7 @@ from maxwell.gateway.engine.funds.budget import Purse, Reservation
 from maxwell.market.payer_limits import RemoteLimits
 from maxwell.records.call_approvals import PayerLimit
 from maxwell.records.energy_cost_pair import NOTHING, Amount
-from maxwell.records.model_bill import UNCOUNTED, CallStep
+from maxwell.records.model_bill import UNCOUNTED, CallStep, Loop
 from spending.parts import CALL, ManualClock, cost, funded_ledger, job_entry, request
 
 LIMIT = 100
@@ -254,3 +255,39 @@ def test_raised_dollar_limit_keeps_a_refusal_for_energy():
     command.step("refused", Amount(500, 0), left=(0, None))
     command.state.on_limit_raised()
     assert command.stop_cause() == "budget_exhausted"
+
+
+# Loops.
+
+LOOPING = replace(
+    CALL, conversation=1, loop=Loop(tools=("bash",), steps=9, cost=cost(9), is_runaway=True)
+)
+
+
+def refuse_loop(command):
+    step = CallStep("refused", 0, 0, LOOPING, NOTHING)
+    command.state.on_step(step, None, 0, is_looping=True)
+
+
+@pytest.mark.parametrize(
+    ("options", "cause"),
+    [
+        ({}, "loop"),
+        ({"on_loop": "warn"}, None),
+        ({"is_key": True}, None),
+        ({"sandbox": SandboxConfig(timeout_ns=1)}, None),
+    ],
+    ids=["default", "warn", "key", "sandbox"],
+)
+def test_refused_loop_stops_only_a_command_that_drives_it(options, cause):
+    command = Command(**options)
+    refuse_loop(command)
+    assert command.stop_cause() == cause
+
+
+def test_sandbox_tells_its_job_of_a_refused_loop():
+    sandbox = Command(sandbox=SandboxConfig(timeout_ns=1))
+    job = sandbox.entry.owner = job_entry(2)
+    refuse_loop(sandbox)
+    sandbox.step("settled")
+    assert job.sandboxes.refusal.cause == "loop"
