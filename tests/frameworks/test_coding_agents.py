@@ -123,7 +123,7 @@ def test_transcript_of_100_steps(project, provider, use_tool, monkeypatch, agent
     text = project.execute(*view).stdout
     assert (text.count(f"\n  → {name} "), text.count("\ntool:\n")) == (99, 99)
 
-    (path,) = (done.directory / "transcripts").iterdir()
+    (path,) = (done.directory / "transcripts").glob("*.log")
     assert path.stat().st_size <= 2 * int(seen[-1].headers["content-length"])
 
 
