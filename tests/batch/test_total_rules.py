@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from batch.driver import LOST, SOLVED, WRONG, billed, new_batch, spending
 from maxwell.batch.core import total
 from maxwell.batch.core.agenda import Agenda
+from maxwell.batch.core.cost_samples import CostSamples, CostSpread
 from maxwell.batch.core.index_queue import IndexQueue
 from maxwell.batch.core.stop_rules import after_failure
 from maxwell.batch.core.total import Spending
@@ -97,7 +98,10 @@ def test_first_task_to_end_is_not_charged_with_the_spending_of_a_wide_batch():
         pytest.param(0, 1_000, 20, id="no call yet"),
         pytest.param(1_000, 1_000, 20, id="a total for less than a quarter"),
         pytest.param(1_000, 200, 50, id="a quarter of the list"),
+        pytest.param(1_000, 400, 100, id="a total for exactly a quarter"),
+        pytest.param(100, 8, 20, id="cheap calls beyond a quarter"),
         pytest.param(20_000, 1_000, 20, id="costly calls"),
+        pytest.param(20_000, 40, 10, id="costly calls within a quarter"),
         pytest.param(20_000, 8, 4, id="costly calls beyond a quarter"),
     ],
 )
@@ -123,6 +127,41 @@ def test_samples_start_what_the_total_can_finish(samples, running, running_micro
 def test_uneven_samples_keep_more_for_each_running_task():
     uneven = [billed(SOLVED, 10), billed(SOLVED, 190)] * 50
     assert needed(batch_with(uneven, 39)) > 2 * needed(batch_with([PAID] * 100, 39))
+
+
+@pytest.mark.parametrize(
+    ("readings", "variance_ppm"),
+    [
+        pytest.param([(1, 100)], 0, id="one sample"),
+        pytest.param([(1, 0), (2, 0)], 0, id="free tasks"),
+        pytest.param([(1, 100), (2, 100)], 2_000_000, id="a free task is a sample"),
+        pytest.param([(1, 100), (2, 50), (3, 150)], 0, id="a corrected bill is no sample"),
+        pytest.param([(3, 1), (6, 2)], 0, id="rounding"),
+    ],
+)
+def test_variance_of_few_samples(readings, variance_ppm):
+    spread = CostSpread()
+    for reading in (0, 0), *readings:
+        spread.observe(*reading)
+    assert spread.variance_ppm == variance_ppm
+
+
+@pytest.mark.parametrize(("left", "has_room"), [(0, False), (3, True)])
+def test_free_samples_start_nothing_under_a_spent_total(left, has_room):
+    samples = CostSamples(4, 0)
+    samples.on_start(5)
+    samples.on_start(6)
+    assert samples.has_room(4, 0, 0, left) == has_room
+
+
+def test_samples_of_the_first_step_do_not_start_a_later_one():
+    assert needed(batch_with([UNSOLVED] * 4, 2, count=6, **STEPS)) == 4_000
+
+
+def test_samples_of_the_first_step_do_not_spend_what_a_later_one_needs():
+    batch = batch_with([UNSOLVED] * 6, 5, count=10, **STEPS)
+    batch.end_attempt(10, LOST)
+    assert needed(batch) == 100 + 3 * 4 * 100
 
 
 @pytest.mark.parametrize(

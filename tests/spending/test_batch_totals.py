@@ -46,6 +46,15 @@ def test_meter_counts_the_paid_calls_of_a_batch_without_a_total():
     assert (meter.cost_microusd, meter.payments) == (150, 2)
 
 
+def test_only_the_first_payments_set_the_cost_of_a_first_call():
+    totals = BatchTotals()
+    meter = totals.meters["b"] = CostMeter(earlier_microusd=100)
+    for microusd in [10] * 31 + [42, 1_000]:
+        totals.reserve("b", microusd)
+        totals.spend("b", microusd)
+    assert meter.first_call_microusd == 11
+
+
 @pytest.mark.parametrize(("bill", "microusd"), [(170, 170), (120, 150)])
 def test_meter_catches_up_with_the_bill_but_keeps_the_cost_of_running_tasks(bill, microusd):
     meter = CostMeter(earlier_microusd=100, paid_microusd=50)
