@@ -31,6 +31,13 @@ def parent_pid(pid: int) -> int | None:
     return int(fields[1]) if fields else None
 
 
+def children_of(pid: int) -> list[int]:
+    """Returns the children of a process's first thread, if the kernel lists them."""
+    with suppress(OSError):
+        return [*map(int, read_kernel_file(f"/proc/{pid}/task/{pid}/children").split())]
+    return []
+
+
 def is_alive(pid: int) -> bool:
     """Returns whether a process exists and is not a zombie."""
     return stat_fields(pid)[:1] not in ([], [b"Z"], [b"X"])

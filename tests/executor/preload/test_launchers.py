@@ -1,11 +1,14 @@
 """`uv run` and pyenv's shims run once for a batch, whose tasks get what they would have chosen."""
 
+import os
 import shutil
 import zipfile
+from pathlib import Path
 
 import pytest
 
 from executor.preload.project import NOT_SHARED, PYTHON, SHARED, TASKS
+from executor.sandbox import skip_without_sandbox
 from support.guests import REPOSITORY
 
 pytestmark = pytest.mark.slow
@@ -16,6 +19,7 @@ AGENT = """
     names = "PATH", "VIRTUAL_ENV", "UV_RUN_RECURSION_DEPTH", "PYENV_VERSION", "API_KEY"
     print(sys.orig_argv, sys.executable, sys.path[-1], os.getcwd(), [*map(os.getenv, names)])
 """
+REPORT_FORK = "print('_maxwell_preload' in sys.modules, file=sys.stderr)"
 SCRIPT_METADATA = "# /// script\n# dependencies = []\n# ///\n"
 
 
@@ -98,8 +102,82 @@ def test_task_with_its_own_project_runs_uv_itself(uv_project):
     assert "each task has its own project" in uv_project.warnings[0]
 
 
-@pytest.mark.parametrize("command", ["python agent.py", "agent", "./executable"])
-def test_pyenv_shim(command, project, tmp_path):
+@pytest.fixture
+def confined_project(uv_project, monkeypatch):
+    """A uv project as the guide has it, whose environment is in its `.venv`."""
+    skip_without_sandbox()
+    monkeypatch.chdir(uv_project.directory)
+    uv_project.venv = uv_project.venv.rename(uv_project.directory / ".venv")
+    uv_project.environ = {"PATH": f"/usr/bin:/bin:{UV.parent}"}
+    (library,) = uv_project.venv.glob("lib/*/site-packages/openai.py")
+    library.write_text("")
+    uv_project.write("agent.py", f"{AGENT}    print(sorted(os.environ))\n    {REPORT_FORK}")
+    uv_project.write(
+        "judge.py", "import sys, openai; sys.exit('_maxwell_preload' not in sys.modules)"
+    )
+    return uv_project
+
+
+def are_forks(results):
+    return [result.stderr == "True\n" for result in results]
+
+
+@pytest.mark.parametrize("cwd", [None, "work/{task}"])
+def test_confined_command_and_judge_go_through_uv(cwd, confined_project):
+    terms = {"confine": True, "judge": "uv run judge.py", "cwd": cwd}
+    forked = confined_project.run("uv run agent.py {task}", **terms, preload=None)
+    assert are_forks(forked) == [True] * 4, forked
+    assert confined_project.status.batch.succeeded == 4
+    ordinary = confined_project.run("uv run agent.py {task}", **terms, preload=False)
+    assert are_forks(ordinary) == [False] * 4
+    assert [result.stdout for result in forked] == [result.stdout for result in ordinary]
+
+
+def test_confined_launcher_has_nothing_of_a_task(confined_project, tmp_path):
+    """A stand-in for uv describes its sandbox in a variable, which each fork receives."""
+    (tmp_path / "secret").touch()
+    kept = confined_project.write("out/kept", "")
+    paths = f"{tmp_path}/secret {kept} /run/maxwell/* ./* {confined_project.directory}/agent.py"
+    stand_in = confined_project.write(
+        "../tools/uv",
+        f"""\
+        #!/bin/sh
+        export SEEN="$(ls -d {paths}; echo "$MY_TOKEN"; touch new || echo read-only
+            grep -E '^(CapEff|Seccomp):' /proc/self/status; readlink /proc/self/ns/net)"
+        shift; exec {confined_project.venv}/bin/python "$@"
+        """,
+    )
+    stand_in.chmod(0o755)
+    confined_project.write("agent.py", f"import os, sys; print(os.environ['SEEN']); {REPORT_FORK}")
+    env = {"PATH": f"{stand_in.parent}:/usr/bin:/bin", "MY_TOKEN": "confidential"}
+    terms = {"confine": True, "judge": "true", "cwd": None, "dirs": [str(kept.parent)]}
+    results = confined_project.run("uv run agent.py", env=env, **terms)
+    assert all(are_forks(results)), (results, confined_project.warnings)
+    *seen, network = results[-1].stdout.split()
+    script = f"{confined_project.directory}/agent.py"
+    assert seen == [script, "read-only", "CapEff:", "0" * 16, "Seccomp:", "2"]
+    assert network != os.readlink("/proc/self/ns/net")
+
+
+@pytest.mark.parametrize(
+    "terms",
+    [
+        {"cwd": "."},
+        {"judge": "true", "cwd": None, "dirs": [".venv"]},
+        {"judge": "true", "cwd": None, "dirs": ["out:/run/home/.config"]},
+        {"judge": "true", "cwd": "out"},
+    ],
+    ids=["project", "environment", "home", "version"],
+)
+def test_confined_launcher_that_tasks_can_influence_runs_in_each(terms, confined_project):
+    confined_project.write("out/.python-version", "3")
+    results = confined_project.run("uv run agent.py", confine=True, tasks=["a", "b"], **terms)
+    assert [(result.code, result.stderr[-6:]) for result in results] == [(0, "False\n")] * 2
+    assert "files that tasks can write" in confined_project.warnings[0]
+
+
+@pytest.fixture
+def pyenv_project(project, tmp_path):
     if (pyenv := shutil.which("pyenv")) is None:
         pytest.skip("pyenv is not installed")
     with_console_script(project)
@@ -111,5 +189,22 @@ def test_pyenv_shim(command, project, tmp_path):
     (root / "versions/own").symlink_to(project.venv)
     project.environ |= {"PYENV_ROOT": str(root), "PATH": f"{root}/shims:/usr/bin:/bin"}
     assert project.run_plainly([pyenv, "rehash"], tasks=["a"])[0].code == 0
-    assert project.run_both(f"{command} {{task}}")[0].code == 0
-    assert (project.shared("openai"), project.warnings) == (SHARED, [])
+    return project
+
+
+@pytest.mark.parametrize("command", ["python agent.py", "agent", "./executable"])
+def test_pyenv_shim(command, pyenv_project):
+    assert pyenv_project.run_both(f"{command} {{task}}")[0].code == 0
+    assert (pyenv_project.shared("openai"), pyenv_project.warnings) == (SHARED, [])
+
+
+@pytest.mark.parametrize("command", ["python agent.py", "./executable"])
+def test_confined_pyenv_shim(command, pyenv_project, monkeypatch):
+    skip_without_sandbox()
+    monkeypatch.chdir(pyenv_project.directory)
+    for name in ("agent.py", "executable", "judge.py"):
+        Path(name).write_text(f"#!/usr/bin/env python\nimport sys; {REPORT_FORK}")
+    env = {"PYENV_VERSION": "own"}
+    results = pyenv_project.run(command, env=env, confine=True, judge="python judge.py", cwd=None)
+    assert [result.stderr[:5] for result in results] == ["True\n"] * 4, pyenv_project.warnings
+    assert (pyenv_project.status.batch.succeeded, pyenv_project.warnings) == (4, [])

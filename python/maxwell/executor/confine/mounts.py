@@ -7,6 +7,7 @@ The most specific rule for a path wins.
 
 from __future__ import annotations
 
+import copy
 import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -42,6 +43,8 @@ _OF_OTHERS: Final = frozenset(
 _SCRATCH: Final = ("/tmp", "/dev/shm")  # noqa: S108 - confined code gets its own
 HOME: Final = Path("/run/home")
 """The private home directory. It is outside /home, where host paths and symlinks may be mounted."""
+_SERVICES: Final = "/run/maxwell"
+"""Where a sandbox has Maxwell's own programs and sockets."""
 SECCOMP_FD: Final = 7
 """The descriptor from which bubblewrap reads the seccomp filter. The replaced files follow it."""
 DIRECTORIES_MAX: Final = 32
@@ -264,8 +267,41 @@ class MountPlan:
 
         This includes paths that are read-only in this sandbox.
         """
+        return any(is_within(path, root) for root in self.untrusted)
+
+    @property
+    def untrusted(self) -> list[str]:
+        """The host's paths that the user has let the command write."""
         writable = (root for root, is_read_only in self._requested.items() if not is_read_only)
-        return any(is_within(path, root) for root in (self.cwd, *writable))
+        return [str(self.cwd), *writable]
+
+    @property
+    def untrusted_aliases(self) -> list[str]:
+        """The other paths that those have in the sandbox."""
+        links = (link for link, host in self._links.items() if self.is_untrusted(real_path(host)))
+        return [*{self._shown_as} - {str(self.cwd)}, *map(str, links)]
+
+    def trusted_part(self) -> MountPlan:
+        """Returns a finished plan without its untrusted paths, devices and Maxwell's services.
+
+        The working directory is empty and read-only.
+        """
+        part = copy.copy(self)
+        part._rules, part._links, part._requested, part.files = {}, {}, {}, []
+        part._read_only = ["/dev", "/proc"]
+        left_out = (*self.untrusted, self._shown_as, _SERVICES)
+        for path, rule in self._rules.items():
+            if any(is_within(path, root) for root in left_out):
+                continue
+            if "--ro-bind-data" in rule or rule[0] == "--tmpfs":
+                part._hide(path)
+            elif rule[0] not in {"--bind", "--dev-bind-try"}:
+                part._rules[path] = rule
+        for path in self.untrusted:
+            part.conceal(as_path(path))
+        part._rules[self._shown_as] = ("--tmpfs", self._shown_as)
+        part._read_only.append(self._shown_as)
+        return part
 
     def _pin(self, path: str) -> None:
         """Bind-mounts the writable parents of a path, so that the command cannot rename them."""

@@ -34,12 +34,19 @@ _SECCOMP_FD: Final = 5
 _WRITABLE: Final = "its interpreter or Maxwell is in a directory that tasks can write"
 
 
+def loader_obstacle(environ: Mapping[str, str]) -> str:
+    """Returns why a program with these variables can run only in its own task's sandbox."""
+    for name in _LOADER_VARIABLES:
+        if name in environ:
+            return f"{name} may lead to files that only its own sandbox has"
+    return ""
+
+
 def sharing_obstacle(sandboxed: SandboxedCommand, interpreter: str) -> str:
     """Returns why a shared process cannot safely load the libraries that a task would."""
     mounts = sandboxed.mounts
-    for name in _LOADER_VARIABLES:
-        if name in sandboxed.environ:
-            return f"{name} may lead to files that only its own sandbox has"
+    if obstacle := loader_obstacle(sandboxed.environ):
+        return obstacle
     if any(map(mounts.is_untrusted, (interpreter, real_path(interpreter)))):
         return _WRITABLE  # Its settings cannot be trusted either.
     try:

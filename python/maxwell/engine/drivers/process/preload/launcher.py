@@ -6,21 +6,24 @@ import os
 import selectors
 import signal
 import subprocess
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.config.tasks import DIRECTORY_VARIABLE
 from maxwell.engine.drivers.process.preload.preloader import REPLY_NS_MAX
 from maxwell.engine.drivers.process.preload.profile import varying_variables, withheld_variables
 from maxwell.engine.drivers.process.preload.shared_process import cpu_ns_of
+from maxwell.executor.confine.launcher_sandbox import launcher_sandbox
 from maxwell.executor.preload.interpreter import boot
 from maxwell.executor.preload.launchers import LAUNCHER_VARIABLES
+from maxwell.executor.process_tree import children_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.drivers.process.preload.preloader import Owner
+    from maxwell.executor.confine.mounts import MountPlan
     from maxwell.executor.preload.launchers import LaunchedCommand
 
 _PROBE_DIRECTORY: Final = os.path.join(boot.DIRECTORY, "launcher_probe")
@@ -87,51 +90,64 @@ def _exists_within(path: str, directory: str) -> bool:
     return os.path.exists(path) and f"{os.path.realpath(path)}/".startswith(f"{directory}/")
 
 
-def start_launcher(
-    argv: Sequence[str], environ: Mapping[str, str], profile: LauncherProfile
+def _start(
+    profile: LauncherProfile, environ: Mapping[str, str], mounts: MountPlan | None
 ) -> subprocess.Popen[bytes]:
     """Starts a launcher in a new session, with pipes for its input and output."""
-    return subprocess.Popen(  # noqa: S603 - the job's own command
-        argv,
-        env=environ,
-        cwd=profile.directory,
-        umask=-1 if profile.umask is None else profile.umask,
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.DEVNULL,
-        start_new_session=True,
-    )
+    sandbox = launcher_sandbox(mounts, _PROBE_DIRECTORY) if mounts else nullcontext(((), ()))
+    with sandbox as (words, descriptors):
+        return subprocess.Popen(  # noqa: S603 - the job's own command
+            (*words, *profile.argv, _PROBE_ARGUMENT),
+            env=environ,
+            cwd="/" if mounts else profile.directory,
+            umask=-1 if profile.umask is None else profile.umask,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+            pass_fds=descriptors,
+            start_new_session=True,
+        )
 
 
 class Launcher:
-    """Holds a profile's jobs until its launcher has chosen. Raises `OSError` if it cannot start."""
+    """Holds a profile's jobs until its launcher has chosen.
 
-    def __init__(self, owner: Owner, profile: LauncherProfile) -> None:
+    Args:
+        mounts: what the sandbox of the profile's first job shows, if it is confined.
+
+    Attributes:
+        outcome: the launcher's choice, or why there is none; None while it runs.
+
+    Raises:
+        OSError: the launcher cannot start.
+        ConfigError: it cannot be confined.
+    """
+
+    def __init__(self, owner: Owner, profile: LauncherProfile, mounts: MountPlan | None) -> None:
         self._owner = owner
         self._environ = {**dict(profile.variables), "PYTHONPATH": _PROBE_DIRECTORY}
-        self._process = start_launcher((*profile.argv, _PROBE_ARGUMENT), self._environ, profile)
+        self._process = _start(profile, self._environ, mounts)
         assert self._process.stdout is not None, "BUG: the launcher has no pipe"
         self._output = self._process.stdout
         owner.selector.register(self._output, selectors.EVENT_READ, self._read)
         self._due_ns = owner.clock.elapsed_ns + REPLY_NS_MAX
         self._report = b""
-        self._outcome: Choice | str | None = None
+        self.outcome: Choice | str | None = None
         self._held: list[tuple[ProcessEntry, Callable[[Choice | str], None]]] = []
 
-    def add(self, entry: ProcessEntry, resume: Callable[[Choice | str], None]) -> None:
-        """Calls `resume` in time with the launcher's choice, or with why there is none."""
+    def hold(self, entry: ProcessEntry, resume: Callable[[Choice | str], None]) -> None:
+        """Calls `resume` with the outcome, once there is one."""
         entry.waits.for_libraries = True
         self._held.append((entry, resume))
-        self.advance()
 
     def advance(self) -> None:
-        if self._outcome is None and self._owner.clock.elapsed_ns > self._due_ns:
+        if self.outcome is None and self._owner.clock.elapsed_ns > self._due_ns:
             self._finish("its launcher does not respond")
-        while self._outcome is not None and self._held:
+        while self.outcome is not None and self._held:
             entry, resume = self._held.pop(0)
             entry.waits.for_libraries = False
             if entry.exit_status is None:
-                resume(self._outcome)
+                resume(self.outcome)
 
     def _read(self) -> None:
         data = os.read(self._output.fileno(), _REPORT_BYTES_MAX)
@@ -150,9 +166,10 @@ class Launcher:
         return Choice(program, {name: found.get(name) for name in sorted(changed)})
 
     def _finish(self, outcome: Choice | str) -> None:
-        self._outcome = outcome
+        self.outcome = outcome
         self._owner.selector.unregister(self._output)
-        self._owner.charge(cpu_ns_of(self._process.pid), 0)
+        pid = self._process.pid  # That of bubblewrap, if the launcher is confined.
+        self._owner.charge(sum(map(cpu_ns_of, (pid, *children_of(pid)))), 0)
         if isinstance(outcome, str):
             self._kill()
 
@@ -162,7 +179,7 @@ class Launcher:
 
     def close(self) -> None:
         """Lets the launcher exit, after which a temporary environment is gone."""
-        if self._outcome is None:
+        if self.outcome is None:
             self._finish("its batch has ended")
         assert self._process.stdin is not None, "BUG: the launcher has no pipe"
         self._process.stdin.close()

@@ -62,6 +62,14 @@ class Owner(NamedTuple):
     """Receives the CPU time in ns and the rent in credits."""
 
 
+class Turn(NamedTuple):
+    """How a job may start."""
+
+    shared_pid: int
+    """The process that forks it, or 0 for an ordinary start."""
+    is_delayed: bool
+
+
 def ordinary_start_warning(reason: str, *, is_judge: bool) -> str:
     return f"--preload starts the {'judge' if is_judge else 'command'} the ordinary way: {reason}"
 
@@ -96,7 +104,7 @@ class Preloader:
         owner.selector.register(self._reports, selectors.EVENT_READ, self._read_reports)
         self._is_off = False
 
-        self._held: deque[tuple[ProcessEntry, Callable[[int], None]]] = deque()
+        self._held: deque[tuple[ProcessEntry, Callable[[Turn], None]]] = deque()
         self._forking: list[ProcessEntry] = []
         self._first_job: ProcessEntry | None = None
         self._learns_until_ns: int | None = 0
@@ -118,13 +126,13 @@ class Preloader:
 
     # Jobs.
 
-    def add(self, entry: ProcessEntry, start: Callable[[int], None]) -> None:
-        """Calls `start` in time with the shared process's PID, or with 0 for an ordinary start."""
+    def add(self, entry: ProcessEntry, start: Callable[[Turn], None]) -> None:
+        """Calls `start` now or later, when it is the job's turn."""
         entry.waits.for_libraries = True
         self._held.append((entry, start))
-        self.advance()
+        self.advance(arrived=entry)
 
-    def advance(self) -> None:
+    def advance(self, arrived: ProcessEntry | None = None) -> None:
         """Takes the steps that are due. The shared process works only while a job waits for it."""
         while self._held:
             entry, start = self._held[0]
@@ -136,7 +144,7 @@ class Preloader:
                 return
             self._held.popleft()
             entry.waits.for_libraries = False
-            start(self._count_fork(entry) if is_ready else 0)
+            start(Turn(self._count_fork(entry) if is_ready else 0, entry is not arrived))
 
     def _prepare_fork(self) -> bool:
         """Returns whether a job can be forked now, or else works towards that."""

@@ -19,10 +19,12 @@ from maxwell.engine.drivers.process.preload.launcher import (
 from maxwell.engine.drivers.process.preload.preloader import (
     Owner,
     Preloader,
+    Turn,
     ordinary_start_warning,
 )
 from maxwell.engine.drivers.process.preload.profile import Profile, profile_of
 from maxwell.errors import ConfigError
+from maxwell.executor.confine.launcher_sandbox import launcher_obstacle
 from maxwell.executor.confine.shared_sandbox import shared_sandbox, sharing_obstacle
 from maxwell.executor.preload.command import (
     NOT_PYTHON,
@@ -104,6 +106,9 @@ class _Job(NamedTuple):
     cwd: str
     start: Callable[[LaunchSpec], None]
 
+    def delayed(self) -> _Job:
+        return self._replace(launch=self.launch._replace(is_delayed=True))
+
     def start_ordinarily(self, reason: str) -> None:
         is_judge = self.entry.job.judged_exit is not None
         if reason not in NOT_PYTHON or _is_meant_to_fork(self.entry.config, is_judge=is_judge):
@@ -162,27 +167,30 @@ class PreloadSubsystem(Subsystem):
             start(launch)
 
     def _ask_launcher(self, job: _Job, command: LaunchedCommand) -> None:
-        def resume(choice: Choice | str) -> None:
-            if isinstance(choice, str):
-                job.start_ordinarily(choice)
-                return
-            environ = choice.applied_to(command.environ)
-            program = launched_program(command, choice.program, environ, job.cwd)
-            if isinstance(program, str):
-                job.start_ordinarily(program)
-            else:
-                self._fork(job, program)
-
         launcher = self._launcher(job, command)
         if isinstance(launcher, str):
             job.start_ordinarily(launcher)
+        elif launcher.outcome is None:
+            launcher.hold(job.entry, partial(self._follow_launcher, job.delayed(), command))
         else:
-            launcher.add(job.entry, resume)
+            self._follow_launcher(job, command, launcher.outcome)
+
+    def _follow_launcher(self, job: _Job, command: LaunchedCommand, choice: Choice | str) -> None:
+        if isinstance(choice, str):
+            job.start_ordinarily(choice)
+            return
+        environ = choice.applied_to(command.environ)
+        program = launched_program(command, choice.program, environ, job.cwd)
+        if isinstance(program, str):
+            job.start_ordinarily(program)
+        else:
+            self._fork(job, program)
 
     def _launcher(self, job: _Job, command: LaunchedCommand) -> Launcher | str:
         """Returns the launcher of a job's profile, or why it has none."""
-        if job.launch.sandboxed:
-            return "its launcher must run in its sandbox"
+        mounts = job.launch.sandboxed.mounts if job.launch.sandboxed else None
+        if mounts and (obstacle := launcher_obstacle(mounts, command)):
+            return obstacle
         launchers = job.batch.launchers
         profile = launcher_profile_of(job.entry, command, job.cwd)
         if isinstance(profile, str):
@@ -191,8 +199,8 @@ class PreloadSubsystem(Subsystem):
             if len(launchers) == PROFILES_MAX:
                 return _TOO_MANY_PROFILES
             try:
-                launchers[profile] = Launcher(self._owner(job.batch), profile)
-            except OSError as error:
+                launchers[profile] = Launcher(self._owner(job.batch), profile, mounts)
+            except (OSError, ConfigError) as error:
                 return f"its launcher could not start: {error}"
         return launchers[profile]
 
@@ -203,10 +211,12 @@ class PreloadSubsystem(Subsystem):
             job.start_ordinarily(preloader)
             return
         spec = command.fork_spec()
-        preloader.add(
-            job.entry,
-            lambda pid: job.start(_forked(launch, spec, preloader, pid) if pid else launch),
-        )
+
+        def start(turn: Turn) -> None:
+            due = job.delayed().launch if turn.is_delayed else launch
+            job.start(_forked(due, spec, preloader, turn.shared_pid) if turn.shared_pid else due)
+
+        preloader.add(job.entry, start)
 
     def _preloader(
         self,
