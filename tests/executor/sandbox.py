@@ -11,6 +11,8 @@ from typing import Any, NamedTuple
 
 import pytest
 
+import maxwell
+from executor.forked_task import forked_task
 from maxwell.errors import ConfigError
 from maxwell.executor.confine.probe import checked_bubblewrap
 from support.program import HANG_S
@@ -38,6 +40,8 @@ class Workspace(NamedTuple):
 
     home: Path
     work: Path
+    is_forked: bool = False
+    """Whether `confined` runs its command as a batch's forked task."""
 
     def maxwell(
         self,
@@ -62,11 +66,44 @@ class Workspace(NamedTuple):
 
     def confined(self, *args: str, **options: Any) -> subprocess.CompletedProcess[str]:
         """Runs `maxwell run --confine`; if unsupported, checks the error and skips the test."""
-        return _skip_if_unsupported(self.maxwell("run", "--confine", *args, **options))
+        if not self.is_forked:
+            return _skip_if_unsupported(self.maxwell("run", "--confine", *args, **options))
+        skip_without_sandbox()
+        flags, argv = args[: args.index("--")], args[args.index("--") + 1 :]
+        flags = [flag.replace("--budget", "--energy-max") for flag in flags]
+        with forked_task(argv) as task:
+            batch = ("--tasks", str(task.tasks), "--out", str(task.out), "--preload", "--workdir=.")
+            done = self.maxwell("run", "--confine", *batch, *flags, "--", *task.command, **options)
+            return task.result(done.stderr)
 
     def script(self, *args: str, **options: Any) -> subprocess.CompletedProcess[str]:
         """Runs a script with `maxwell run`, skipping the test if sandboxes are unavailable."""
         return _skip_if_unsupported(self.maxwell("run", *args, **options))
+
+
+class Outcome(NamedTuple):
+    """How a confined command has ended."""
+
+    returncode: int
+    stdout: str
+    stderr: str
+    warnings: list[str]
+
+
+def run_confined(argv: list[str], *, is_forked: bool, cwd: Path | str, **options: Any) -> Outcome:
+    """Confines a command through the Python API, with `run` or as a forked task of `run_batch`."""
+    skip_without_sandbox()
+    if not is_forked:
+        run = maxwell.run(argv, confine=True, cwd=cwd, capture_output=True, text=True, **options)
+        return Outcome(run.returncode, run.stdout, run.stderr, run.report.warnings)
+    dirs = options.get("dirs", ())
+    dirs = [f"{host}:{guest}" for guest, host in dirs.items()] if isinstance(dirs, dict) else dirs
+    options["dirs"] = [f"{Path.cwd()}/{entry}" for entry in dirs]  # A batch starts from `workdir`.
+    with forked_task(argv) as task:
+        options |= {"confine": True, "preload": True, "workdir": str(cwd), "out": task.out}
+        batch = maxwell.run_batch(task.command, task.tasks, **options)
+        done = task.result()
+        return Outcome(done.returncode, done.stdout, done.stderr, batch.status.warnings)
 
 
 def _skip_if_unsupported(

@@ -58,7 +58,7 @@ print(json.dumps(failed))
 """
 
 
-def make_workspace(top: Path) -> Workspace:
+def make_workspace(top: Path, *, is_forked: bool = False) -> Workspace:
     """Creates a home directory with private files and a git repository."""
     work = top / "home" / "work"
     (work / ".git" / "hooks").mkdir(parents=True)
@@ -66,7 +66,7 @@ def make_workspace(top: Path) -> Workspace:
     (top / "home" / "secret").write_text("secret")
     (top / "home" / "spare").touch()
     (work / "link").symlink_to("../secret")
-    return Workspace(top / "home", work)
+    return Workspace(top / "home", work, is_forked)
 
 
 @pytest.fixture
@@ -74,12 +74,18 @@ def workspace(tmp_path: Path) -> Workspace:
     return make_workspace(tmp_path)
 
 
+@pytest.fixture
+def any_start(tmp_path: Path, is_forked: bool) -> Workspace:
+    return make_workspace(tmp_path, is_forked=is_forked)
+
+
 @pytest.fixture(scope="module")
 def probe_errors(
-    tmp_path_factory: pytest.TempPathFactory,
+    tmp_path_factory: pytest.TempPathFactory, is_forked: bool
 ) -> tuple[dict[str, str], dict[str, str]]:
     """The errors of failed probes, with and without the sandbox."""
-    workspace = make_workspace(tmp_path_factory.mktemp("c"))  # Socket paths have a length limit.
+    top = tmp_path_factory.mktemp("c")  # Socket paths have a length limit.
+    workspace = make_workspace(top, is_forked=is_forked)
     with ExitStack() as stack:
         outside = str(workspace.home.parent / "s")
         abstract = f"maxwell-{os.getpid()}"
@@ -122,22 +128,24 @@ def test_working_directory_is_writable(workspace: Workspace) -> None:
     assert "no network except model calls" in result.stderr
 
 
-def test_only_allowed_variables_are_passed(workspace: Workspace) -> None:
+def test_only_allowed_variables_are_passed(any_start: Workspace) -> None:
     program = "import json, os; print(json.dumps(sorted(os.environ)))"
     env = {"LANG": "C.UTF-8", "TERM": "dumb", "SECRET": "x", "WANTED": "y"}
     env["PYTHONUNBUFFERED"] = "1"
     env_options = ("--env", "WANTED", "--env", "MADE=z")
-    result = workspace.confined(*env_options, "--", sys.executable, "-c", program, env=env)
+    result = any_start.confined(*env_options, "--", sys.executable, "-c", program, env=env)
     names = "HOME LANG MADE MAXWELL_GUEST_API PATH PWD PYTHONPATH PYTHONUNBUFFERED TERM WANTED"
-    assert result.stdout == json.dumps(names.split()) + "\n", result.stderr
+    of_a_task = ("MAXWELL_TASK_", "MAXWELL_INDEX")
+    own = [name for name in json.loads(result.stdout) if not name.startswith(of_a_task)]
+    assert own == names.split(), result.stderr
 
 
-def test_home_exposes_only_interpreter(workspace: Workspace) -> None:
+def test_home_exposes_only_interpreter(any_start: Workspace) -> None:
     home = Path("~").expanduser()
     program = f"import os; print(os.path.exists({str(home)!r}) and os.listdir({str(home)!r}))"
     # The sandbox also provides the Python on PATH, which may be another installation.
     environ = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
-    result = workspace.confined("--", sys.executable, "-c", program, env=environ)
+    result = any_start.confined("--", sys.executable, "-c", program, env=environ)
     assert result.returncode == 0, result.stderr
     seen = set(eval(result.stdout) or ())
     needed = {Path(sys.base_prefix), Path(sys.prefix)}
@@ -145,7 +153,7 @@ def test_home_exposes_only_interpreter(workspace: Workspace) -> None:
     assert seen <= roots
 
 
-def test_private_files_are_hidden_from_root(workspace: Workspace) -> None:
+def test_private_files_are_hidden_from_root(any_start: Workspace) -> None:
     """This matters only for root, since other users cannot read these files anyway."""
     program = """
 import os
@@ -159,7 +167,7 @@ for directory, _, names in os.walk('/etc'):
         except OSError:
             pass
 """
-    result = workspace.confined("--", sys.executable, "-c", program)
+    result = any_start.confined("--", sys.executable, "-c", program)
     assert (result.returncode, result.stdout) == (0, ""), result.stderr
     if os.getuid() == 0:
         unconfined = subprocess.run(

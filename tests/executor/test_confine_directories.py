@@ -8,13 +8,14 @@ import shutil
 import socket
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 import maxwell
-from executor.sandbox import skip_without_sandbox
+from executor.sandbox import run_confined, skip_without_sandbox
 from maxwell.errors import ConfigError
 from maxwell.executor.confine.git_repository import find_repository
 
@@ -43,27 +44,32 @@ def host(script: str) -> None:
     subprocess.run(["sh", "-ec", script], check=True)
 
 
-def confined(script: str, cwd: str = "work", shell: str = "sh", **options) -> list[str]:
-    skip_without_sandbox()
-    result = maxwell.run(
-        [shell, "-ec", script], confine=True, cwd=cwd, capture_output=True, text=True, **options
-    )
+def start(
+    script: str, cwd: str = "work", shell: str = "sh", is_forked=False, **options
+) -> list[str]:
+    result = run_confined([shell, "-ec", script], is_forked=is_forked, cwd=cwd, **options)
     assert result.returncode == 0, result.stderr
     return result.stdout.splitlines()
 
 
-def test_home_is_writable_and_discarded() -> None:
+@pytest.fixture
+def confined(is_forked: bool):
+    """`start` alone is for errors of Maxwell, and for programs that are not Python's to start."""
+    return partial(start, is_forked=is_forked)
+
+
+def test_home_is_writable_and_discarded(confined) -> None:
     for _ in range(2):
         assert confined("mkdir ~/.cache; echo x > ~/.cache/x; cat ~/.cache/x") == ["x"]
 
 
 @pytest.mark.parametrize("guest", ["/run/home", "/run/home/.cache"])
-def test_home_can_persist(guest: str) -> None:
+def test_home_can_persist(confined, guest: str) -> None:
     confined("mkdir -p ~/.cache; touch ~/.cache/kept", dirs={guest: "out"})
     assert list(Path("out").rglob("kept"))
 
 
-def test_directories_get_the_working_directory_protections(tmp_path: Path) -> None:
+def test_directories_get_the_working_directory_protections(confined, tmp_path: Path) -> None:
     host("mkdir out/.git; echo OPENAI_API_KEY=fake > data/.env")
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind("data/socket")
@@ -93,7 +99,7 @@ def test_directories_get_the_working_directory_protections(tmp_path: Path) -> No
 def test_invalid_directories_are_rejected(dirs: list[str], message: str, tmp_path: Path) -> None:
     host("mkdir home; ln -s ../data work/link")
     with pytest.raises(ConfigError, match=message):
-        confined("true", dirs=dirs, env={"HOME": str(tmp_path / "home")})
+        start("true", dirs=dirs, env={"HOME": str(tmp_path / "home")})
 
 
 @pytest.mark.parametrize("option", ["dirs", "allow_hosts"])
@@ -105,18 +111,18 @@ def test_options_require_the_sandbox(option: str) -> None:
 def test_virtual_environment_is_writable_only_on_request() -> None:
     host("mkdir -p work/v/bin work/v/lib; cd work/v; touch pyvenv.cfg; ln -s /bin/sh bin/sh")
     host("ln -s ../../data work/v/include")
-    confined("test ! -w v/lib; test ! -e v/include/file", shell="v/bin/sh")
-    confined("test -w v/lib; test ! -e v/include/file", shell="v/bin/sh", dirs=["work/v"])
+    start("test ! -w v/lib; test ! -e v/include/file", shell="v/bin/sh")
+    start("test -w v/lib; test ! -e v/include/file", shell="v/bin/sh", dirs=["work/v"])
 
 
 def test_program_on_path_is_mounted_without_its_directory(tmp_path: Path) -> None:
     shutil.copy("/bin/sh", "data/tool")
     env = {"PATH": f"{tmp_path}/data:{os.defpath}"}
-    assert confined("ls ../data", shell="tool", env=env) == ["tool"]
+    assert start("ls ../data", shell="tool", env=env) == ["tool"]
 
 
 @pytest.mark.parametrize("cwd", ["repo/sub", "a trée", "a trée/sub"])
-def test_git_reads_the_repository(cwd: str, repository: Path) -> None:
+def test_git_reads_the_repository(confined, cwd: str, repository: Path) -> None:
     script = (
         "touch new; git status -s .; git log --format=%s; git remote get-url origin; "
         f"test ! -w {repository}/.git; test ! -w .git; test ! -e {repository}/untracked"
@@ -125,13 +131,13 @@ def test_git_reads_the_repository(cwd: str, repository: Path) -> None:
 
 
 @pytest.mark.usefixtures("repository")
-def test_git_reads_a_submodule() -> None:
+def test_git_reads_a_submodule(confined) -> None:
     host(f"cd work; git init -q; {GIT} submodule -q add ../repo module")
     assert confined("git status -s; git log --format=%s", "work/module") == ["first"]
 
 
 @pytest.mark.usefixtures("repository")
-def test_git_commits_if_the_repository_is_requested() -> None:
+def test_git_commits_if_the_repository_is_requested(confined) -> None:
     script = f"touch new; git add new; {GIT} commit -qm second; git log --format=%s"
     assert confined(script, "a trée", dirs=["repo/.git"]) == ["second", "first"]
 
@@ -152,12 +158,12 @@ def test_git_commits_if_the_repository_is_requested() -> None:
         ),
     ],
 )
-def test_forged_git_file_exposes_nothing(script: str) -> None:
+def test_forged_git_file_exposes_nothing(confined, script: str) -> None:
     host(f"cd work; {script}")
     assert confined("ls ..") == ["work"]
 
 
-def test_repository_at_the_home_directory_is_hidden(repository: Path) -> None:
+def test_repository_at_the_home_directory_is_hidden(confined, repository: Path) -> None:
     assert confined("ls -A ..", "repo/sub", env={"HOME": str(repository)}) == ["sub"]
 
 
@@ -171,7 +177,7 @@ def test_fuzzed_git_files_are_ignored(tmp_path: Path) -> None:
 
 
 def test_options_missing_from_bubblewrap_0_6_are_omitted(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    confined, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     skip_without_sandbox()
     Path("out/bwrap").write_text(
@@ -192,14 +198,14 @@ def test_user_site_packages_stay_importable(
     python = f"python3.{sys.version_info.minor}"
     packages = f"data/.local/lib/{python}/site-packages"
     host(f"mkdir -p {packages}; echo 'print(1)' > {packages}/installed.py")
-    assert confined(f"{sys.base_exec_prefix}/bin/{python} -m installed") == ["1"]
+    assert start(f"{sys.base_exec_prefix}/bin/{python} -m installed") == ["1"]
 
 
 def test_symlink_loop_does_not_hang_the_launch() -> None:
     host("ln -s .git work/.git; ln -s loop loop")
-    assert confined("echo started") == ["started"]
+    assert start("echo started") == ["started"]
     with pytest.raises(ConfigError, match="no such directory"):
-        confined("true", dirs=["loop"])
+        start("true", dirs=["loop"])
 
 
 def test_symlink_in_a_nested_environment_exposes_nothing(tmp_path: Path) -> None:
@@ -207,19 +213,19 @@ def test_symlink_in_a_nested_environment_exposes_nothing(tmp_path: Path) -> None
         "mkdir -p work/v/bin/inner/bin; cd work/v/bin; touch ../pyvenv.cfg inner/pyvenv.cfg; "
         f"ln -s inner/bin/sh sh; ln -s /bin/sh inner/bin/sh; ln -s {tmp_path}/data inner/lib"
     )
-    assert confined("ls ..", shell="v/bin/sh") == ["work"]
+    assert start("ls ..", shell="v/bin/sh") == ["work"]
 
 
 def test_symlink_in_an_environment_cannot_select_a_host_program(tmp_path: Path) -> None:
     shutil.copy("/bin/sh", "data/tool")
     host(f"mkdir -p work/v/bin; cd work/v; touch pyvenv.cfg; ln -s {tmp_path}/data/tool bin")
     with pytest.raises(ConfigError, match="program is outside the sandbox"):
-        confined("true", shell="tool", env={"PATH": f"{tmp_path}/work/v/bin:{os.defpath}"})
+        start("true", shell="tool", env={"PATH": f"{tmp_path}/work/v/bin:{os.defpath}"})
 
 
 @pytest.mark.parametrize("exists", [True, False])
 def test_module_cache_is_read_only(
-    exists: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    confined, exists: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cache = tmp_path / "out/maxwell"
     if exists:
@@ -228,7 +234,7 @@ def test_module_cache_is_read_only(
     confined(f"touch ../out/file; test -d {cache}; test ! -w {cache}", dirs=["out"])
 
 
-def test_price_list_is_read_only(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_price_list_is_read_only(confined, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     data = tmp_path / "out/data"
     monkeypatch.setenv("MAXWELL_DATA_DIR", str(data))
     confined(f"test -w {data}; test -d {data}/prices; test ! -w {data}/prices", dirs=["out"])

@@ -30,6 +30,11 @@ def workspace(tmp_path):
     return Workspace(tmp_path / "home", tmp_path / "home" / "work")
 
 
+@pytest.fixture
+def any_start(workspace, is_forked):
+    return workspace._replace(is_forked=is_forked)
+
+
 @pytest.mark.parametrize(
     ("before", "after"),
     [
@@ -66,39 +71,39 @@ def test_key_that_python_dotenv_reads_never_survives(before, inside, after):
         assert SECRET not in masked
 
 
-def test_files_are_masked_and_cannot_be_changed_or_moved(workspace):
+def test_files_are_masked_and_cannot_be_changed_or_moved(any_start):
     names = [".env.local", "prod.env", "a/b/c/.env", "keys.txt", *(f".env.{n}" for n in range(20))]
-    (workspace.work / "a/b/c").mkdir(parents=True)
+    (any_start.work / "a/b/c").mkdir(parents=True)
     for name in names:
-        (workspace.work / name).write_text(CONTENT)
-    (workspace.work / ".env").symlink_to("keys.txt")
-    (workspace.home / "private").write_text(CONTENT)
-    (workspace.work / ".env.outside").symlink_to(workspace.home / "private")
-    (workspace.work / ".env.plain").write_text("A=1\n")
-    os.mkfifo(workspace.work / ".env.pipe")
+        (any_start.work / name).write_text(CONTENT)
+    (any_start.work / ".env").symlink_to("keys.txt")
+    (any_start.home / "private").write_text(CONTENT)
+    (any_start.work / ".env.outside").symlink_to(any_start.home / "private")
+    (any_start.work / ".env.plain").write_text("A=1\n")
+    os.mkfifo(any_start.work / ".env.pipe")
     script = """cat .env "$@" .env.outside .env.pipe
         echo B=2 >>.env.plain; echo x >.env; rm prod.env; mv a z; mv a/b a/z
         grep -a maxwell:files /proc/1/environ"""
-    result = workspace.confined("--", "sh", "-c", script, "sh", *names)
+    result = any_start.confined("--", "sh", "-c", script, "sh", *names)
     *files, pipe = result.stdout.splitlines(keepends=True)
     assert "".join(files) == MASKED * (len(names) + 1), result.stderr
     assert pipe.startswith("# Hidden by maxwell")
-    assert {(workspace.work / name).read_text() for name in names} == {CONTENT}
-    assert (workspace.work / ".env.plain").read_text() == "A=1\nB=2\n"
+    assert {(any_start.work / name).read_text() for name in names} == {CONTENT}
+    assert (any_start.work / ".env.plain").read_text() == "A=1\nB=2\n"
 
 
-def test_every_routed_key_is_replaced_in_the_environment_and_the_file(workspace):
+def test_every_routed_key_is_replaced_in_the_environment_and_the_file(any_start):
     keys = {name: SECRET for spec in PROVIDERS.values() if spec.address for name in spec.keys}
-    (workspace.work / ".env").write_text("".join(f"{name}={SECRET}\n" for name in keys))
-    result = workspace.confined("--budget", "1kJ", "--", "sh", "-c", "env; cat .env", env=keys)
+    (any_start.work / ".env").write_text("".join(f"{name}={SECRET}\n" for name in keys))
+    result = any_start.confined("--budget", "1kJ", "--", "sh", "-c", "env; cat .env", env=keys)
     assert SECRET not in result.stdout
     assert [name for name in keys if result.stdout.count(f"{name}={KEY_PREFIX}") != 2] == []
 
 
-def test_env_file_does_not_pass_provider_keys_through_the_environment(workspace):
-    (workspace.work / "keys").write_text(CONTENT)
+def test_env_file_does_not_pass_provider_keys_through_the_environment(any_start):
+    (any_start.work / "keys").write_text(CONTENT)
     script = 'cat keys; echo "$COHERE_API_KEY,$DATABASE"'
-    result = workspace.confined("--env-file", "keys", "--", "sh", "-c", script)
+    result = any_start.confined("--env-file", "keys", "--", "sh", "-c", script)
     assert result.stdout == f"{MASKED},hunter2\n"
 
 

@@ -35,8 +35,13 @@ def workspace(
     return Workspace(tmp_path / "home", tmp_path / "home" / "work")
 
 
-def test_low_budget_sends_one_sigterm(workspace: Workspace) -> None:
-    result = workspace.confined(
+@pytest.fixture
+def any_start(workspace: Workspace, is_forked: bool) -> Workspace:
+    return workspace._replace(is_forked=is_forked)
+
+
+def test_low_budget_sends_one_sigterm(any_start: Workspace) -> None:
+    result = any_start.confined(
         "--budget", "3 J", "--", sys.executable, "-S", "-c", RECORD_SIGTERMS
     )
     assert result.stdout == "SIGTERM\n", result.stderr
@@ -50,8 +55,8 @@ def test_orphans_are_killed_and_reported(workspace: Workspace) -> None:
     assert "warning" not in workspace.confined("--", "sh", "-c", "exit 4").stderr
 
 
-def test_memory_limit_is_enforced(workspace: Workspace) -> None:
-    result = workspace.confined(
+def test_memory_limit_is_enforced(any_start: Workspace) -> None:
+    result = any_start.confined(
         "--memory-max", "200MiB", "--", sys.executable, "-S", "-c", ALLOCATE_MEMORY
     )
     assert result.returncode == 137, result.stderr

@@ -28,9 +28,9 @@ except ConnectionRefusedError:
 
 
 @pytest.fixture
-def workspace(tmp_path: Path) -> Workspace:
+def workspace(tmp_path: Path, is_forked: bool) -> Workspace:
     (tmp_path / "home" / "work").mkdir(parents=True)
-    return Workspace(tmp_path / "home", tmp_path / "home" / "work")
+    return Workspace(tmp_path / "home", tmp_path / "home" / "work", is_forked)
 
 
 @pytest.fixture

@@ -15,8 +15,7 @@ from pathlib import Path
 
 import pytest
 
-import maxwell
-from executor.sandbox import Workspace, skip_without_sandbox
+from executor.sandbox import Workspace, run_confined
 from maxwell.errors import ConfigError
 from maxwell.executor.confine.http_proxy import HEAD_BYTES_MAX, parse_request
 from maxwell.executor.confine.network import NetworkPolicy
@@ -45,18 +44,11 @@ print(proxy.recv(12).decode())
 """
 
 
-def test_only_allowed_hosts_are_reachable(tmp_path: Path) -> None:
-    skip_without_sandbox()
+def test_only_allowed_hosts_are_reachable(tmp_path: Path, is_forked: bool) -> None:
     with package_index() as allowed, package_index("localhost") as local, package_index() as denied:
-        result = maxwell.run(
-            [sys.executable, "-c", CLIENT, allowed, local, denied, str(HEAD_BYTES_MAX)],
-            confine=True,
-            allow_hosts=[allowed, local],
-            budget="1kJ",
-            cwd=tmp_path,
-            capture_output=True,
-            text=True,
-        )
+        command = [sys.executable, "-c", CLIENT, allowed, local, denied, str(HEAD_BYTES_MAX)]
+        options = {"allow_hosts": [allowed, local], "energy_max" if is_forked else "budget": "1kJ"}
+        result = run_confined(command, is_forked=is_forked, cwd=tmp_path, **options)
     reason = f"maxwell: blocked by the sandbox; add --allow-host {denied}"
     assert result.stdout.splitlines() == [
         "{True}",
@@ -65,7 +57,7 @@ def test_only_allowed_hosts_are_reachable(tmp_path: Path) -> None:
         "True",
         "HTTP/1.1 400",
     ], result.stderr
-    (warning,) = result.report.warnings
+    (warning,) = result.warnings
     assert warning.endswith(f"add --allow-host {denied}")
 
 
@@ -114,7 +106,6 @@ def test_package_is_installed(tool: str, scheme: str, tmp_path: Path) -> None:
 
 
 def test_refused_hosts_are_listed_up_to_a_limit(tmp_path: Path) -> None:
-    skip_without_sandbox()
     script = (
         "import contextlib, sys, urllib.request\n"
         "for host in sys.argv[1:]:\n"
@@ -124,8 +115,8 @@ def test_refused_hosts_are_listed_up_to_a_limit(tmp_path: Path) -> None:
         hosts = [stack.enter_context(package_index()) for _ in range(13)]
         allowed = ["*", hosts.pop()]
         command = [sys.executable, "-c", script, *hosts]
-        result = maxwell.run(command, confine=True, allow_hosts=allowed, cwd=tmp_path)
-    assert [text.split()[4] for text in result.report.warnings] == [
+        result = run_confined(command, is_forked=False, allow_hosts=allowed, cwd=tmp_path)
+    assert [text.split()[4] for text in result.warnings] == [
         *(f"{host}:" for host in hosts[:10]),
         "further",
     ]
@@ -177,16 +168,15 @@ def test_fuzzed_requests_are_parsed_or_rejected() -> None:
             assert request.lower().count(b"\nhost:") == bool(request)
 
 
-def test_provider_keys_are_withheld(tmp_path: Path) -> None:
-    skip_without_sandbox()
+def test_provider_keys_are_withheld(tmp_path: Path, is_forked: bool) -> None:
     env = {"REPLICATE_API_TOKEN": "fake-token", "OTHER": "kept"}
     with package_index() as host:
-        result = maxwell.run(
-            ["env"], confine=True, allow_hosts=[host], env=env, cwd=tmp_path, capture_output=True
+        result = run_confined(
+            ["env"], is_forked=is_forked, allow_hosts=[host], env=env, cwd=tmp_path
         )
-    assert {b"REPLICATE_API_TOKEN=", b"OTHER=kept"} <= set(result.stdout.splitlines())
-    assert b"maxwell:" not in result.stdout
-    assert "REPLICATE_API_TOKEN" in " ".join(result.report.warnings)
+    assert {"REPLICATE_API_TOKEN=", "OTHER=kept"} <= set(result.stdout.splitlines())
+    assert "maxwell:" not in result.stdout
+    assert "REPLICATE_API_TOKEN" in " ".join(result.warnings)
 
 
 CANCELLED_DOWNLOADS = """
@@ -197,9 +187,7 @@ for _ in range(3):
 """
 
 
-def test_command_survives_cancelling_a_download(tmp_path: Path) -> None:
-    skip_without_sandbox()
-
+def test_command_survives_cancelling_a_download(tmp_path: Path, is_forked: bool) -> None:
     class Download(socketserver.BaseRequestHandler):
         def handle(self) -> None:
             with suppress(OSError):
@@ -212,13 +200,12 @@ def test_command_survives_cancelling_a_download(tmp_path: Path) -> None:
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         port = server.server_address[1]
         try:
-            result = maxwell.run(
+            result = run_confined(
                 [sys.executable, "-c", CANCELLED_DOWNLOADS, str(port)],
-                confine=True,
+                is_forked=is_forked,
                 allow_hosts=[f"127.0.0.1:{port}"],
                 cwd=tmp_path,
-                capture_output=True,
             )
         finally:
             server.shutdown()
-    assert (result.returncode, result.stdout) == (0, b"x\n" * 3)
+    assert (result.returncode, result.stdout) == (0, "x\n" * 3)

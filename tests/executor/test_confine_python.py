@@ -21,8 +21,9 @@ def workspace(tmp_path: Path) -> Workspace:
     return Workspace(tmp_path / "home", work)
 
 
-def test_venv_with_symlinked_interpreter_runs(workspace: Workspace) -> None:
+def test_venv_with_symlinked_interpreter_runs(workspace: Workspace, is_forked: bool) -> None:
     """As with uv, the interpreter's directory is a symlink to the active version."""
+    workspace = workspace._replace(is_forked=is_forked)
     installed = workspace.home / "installed"
     installed.symlink_to(sys.base_prefix)
     (workspace.home / "secret").touch()

@@ -1,21 +1,19 @@
-"""A confined task is a fork, in the same sandbox as an ordinary start, and so is its judge."""
+"""A confined task is a fork, in the same sandbox as an ordinary start, and so is its judge.
 
-import json
+The tests of what a sandbox allows run with forks through the `is_forked` fixture.
+"""
+
 import os
 import signal
-import socket
 import subprocess
 import sys
-from contextlib import ExitStack, suppress
-from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from contextlib import suppress
 from pathlib import Path
-from threading import Thread
 
 import pytest
 
 import maxwell
 from executor.sandbox import skip_without_sandbox
-from executor.test_confine import ATTEMPTS, RUN_PROBES
 from support.program import CODE, HANG_S, await_true
 
 pytestmark = pytest.mark.slow
@@ -73,23 +71,6 @@ def test_fork_has_the_state_of_an_ordinary_start(project):
     assert str([True] * len(names)) in forked[-1].stdout
 
 
-def test_every_probe_of_the_sandbox_fails_in_a_fork(project, tmp_path_factory):
-    home, work = project.directory.parent, project.directory
-    (work / ".git").mkdir()
-    for path in (work / ".git/config", home / "secret", home / "spare"):
-        path.touch()
-    (work / "link").symlink_to("../secret")
-    outside, abstract = str(tmp_path_factory.mktemp("s") / "s"), f"maxwell-{os.getpid()}"
-    with ExitStack() as stack:
-        port = stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
-        for address in (outside, f"\0{abstract}"):
-            stack.enter_context(socket.create_server(address, family=socket.AF_UNIX))
-        parameters = (str(home), outside, abstract, port, os.getpid(), 3, ATTEMPTS)
-        results, are_forks = run(project, RUN_PROBES.format(repr(parameters)))
-    assert all(are_forks)
-    assert json.loads(results[-1].stdout).keys() == ATTEMPTS.keys()
-
-
 @pytest.mark.parametrize(
     ("source", "code"),
     [
@@ -101,30 +82,6 @@ def test_every_probe_of_the_sandbox_fails_in_a_fork(project, tmp_path_factory):
 def test_fork_ends_like_a_command(project, source, code):
     results, are_forks = run(project, source, tasks=["a", "b"])
     assert ([result.code for result in results], are_forks) == ([code] * 2, [True] * 2)
-
-
-@pytest.mark.parametrize(
-    ("source", "terms", "cause"),
-    [
-        ("held = b'x' * 400_000_000\nwhile True: pass", {"memory_max": "100MiB"}, "memory_max"),
-        ("while True: pass", {"energy_max": "1 J"}, "energy_max"),
-    ],
-)
-def test_limits_hold_for_a_fork(project, daemon, source, terms, cause):
-    _, are_forks = run(project, source, tasks=["a", "b"], **terms)
-    with maxwell.connect_sync(daemon.state) as node:
-        assert node.process(f"{project.status.name}-2").info().cause == cause
-    assert all(are_forks)
-
-
-def test_fork_reaches_an_allowed_host(project):
-    with ThreadingHTTPServer(("127.0.0.1", 0), SimpleHTTPRequestHandler) as server:
-        Thread(target=server.serve_forever, daemon=True).start()
-        host = f"127.0.0.1:{server.server_port}"
-        source = f"from urllib.request import urlopen; print(urlopen('http://{host}').status)"
-        results, are_forks = run(project, source, allow_hosts=[host])
-        server.shutdown()
-    assert ([result.stdout for result in results], are_forks) == (["200\n"] * 4, [True] * 4)
 
 
 def test_shared_process_is_confined_and_its_forks_outlive_it(project, daemon):
