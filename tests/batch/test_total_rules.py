@@ -93,21 +93,17 @@ def test_first_task_to_end_is_not_charged_with_the_spending_of_a_wide_batch():
 
 
 @pytest.mark.parametrize(
-    ("call_microusd", "count", "jobs"),
+    ("call_microusd", "jobs"),
     [
-        pytest.param(0, 1_000, 20, id="no call yet"),
-        pytest.param(1_000, 1_000, 20, id="a total for less than a quarter"),
-        pytest.param(1_000, 200, 50, id="a quarter of the list"),
-        pytest.param(1_000, 400, 100, id="a total for exactly a quarter"),
-        pytest.param(100, 8, 20, id="cheap calls beyond a quarter"),
-        pytest.param(20_000, 1_000, 20, id="costly calls"),
-        pytest.param(20_000, 40, 10, id="costly calls within a quarter"),
-        pytest.param(20_000, 8, 4, id="costly calls beyond a quarter"),
+        pytest.param(0, 20, id="no call yet"),
+        pytest.param(100, 20, id="cheap calls may begin a long task"),
+        pytest.param(2_000, 10, id="costly calls"),
+        pytest.param(20_000, 4, id="very costly calls"),
     ],
 )
-def test_first_calls_set_the_first_jobs(call_microusd, count, jobs):
-    batch, calls = new_batch(count, total=20 * USD), Spending(call_microusd=call_microusd)
-    assert total.early_jobs(batch.config, batch.cursor, calls, 20 * USD) == jobs
+def test_first_calls_set_the_first_jobs(call_microusd, jobs):
+    batch, calls = new_batch(200, total=20 * USD), Spending(call_microusd=call_microusd)
+    assert total.early_jobs(batch.config, calls, 20 * USD) == jobs
 
 
 @pytest.mark.parametrize(

@@ -86,7 +86,7 @@ class IndexQueue:
         running_microusd = spending.spent_microusd - ended_microusd
         if self._samples.has_room(ended, ended_microusd, running_microusd, left):
             return True
-        if running < early_jobs(config, self._cursor, spending, left):
+        if running < early_jobs(config, spending, left):
             # The first to end must not be expected to cost what thousands have spent together.
             ended_mean = self._expected_cost_microusd(ended_microusd)
             cost = max(ended_mean, running_microusd // max(1, running))

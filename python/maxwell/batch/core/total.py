@@ -20,13 +20,9 @@ ASSUMED_COST_MICROUSD: Final = 1_000_000
 RUNNING_FACTOR: Final = 3
 """The mean costs kept for a running task. Long tasks accumulate among those that are running."""
 _FIRST_JOBS_MIN: Final = 2
-_USUAL_CALLS: Final = 200
-"""A recorded run costs about this many of its first calls, if no prompt is cached."""
-_LIST_DIVISOR: Final = 4
-"""This part of a list starts on that assumption, if the total then covers all of it."""
 _COSTLY_CALLS: Final = 1_000
+"""A long task can cost this many of its first calls, because its prompt grows."""
 _COSTLY_MICROUSD_MAX: Final = 5 * ASSUMED_COST_MICROUSD
-"""Further tasks are assumed to cost that many calls, up to this amount."""
 
 
 class Spending(NamedTuple):
@@ -49,19 +45,10 @@ def first_jobs(config: ProcessConfig, left_microusd: int, assumed_microusd: int)
     return max(_FIRST_JOBS_MIN, left_microusd // cost)
 
 
-def early_jobs(
-    config: ProcessConfig, cursor: BatchCursor, spending: Spending, left_microusd: int
-) -> int:
-    """Like `first_jobs`, with what the first calls suggest. They cannot show a task's length."""
-    if not (call_microusd := spending.call_microusd):
-        return first_jobs(config, left_microusd, ASSUMED_COST_MICROUSD)
-    usual = min(_USUAL_CALLS * call_microusd, ASSUMED_COST_MICROUSD)
-    costly = min(max(_COSTLY_CALLS * call_microusd, ASSUMED_COST_MICROUSD), _COSTLY_MICROUSD_MAX)
-    tasks = len(cursor.active) + cursor.unstarted(config.count)
-    part = tasks // _LIST_DIVISOR
-    if part > first_jobs(config, left_microusd, usual):
-        part = first_jobs(config, left_microusd, ASSUMED_COST_MICROUSD)  # The total is for a pilot.
-    return max(part, first_jobs(config, left_microusd, costly))
+def early_jobs(config: ProcessConfig, spending: Spending, left_microusd: int) -> int:
+    """Like `first_jobs`, but fewer after costly calls. Cheap ones cannot show a task's length."""
+    costly = min(_COSTLY_CALLS * spending.call_microusd, _COSTLY_MICROUSD_MAX)
+    return first_jobs(config, left_microusd, max(costly, ASSUMED_COST_MICROUSD))
 
 
 def trusted_jobs(
@@ -72,7 +59,7 @@ def trusted_jobs(
     Each task that runs to its end adds a job. Failures that cost nothing say little about the rest.
     """
     known = max(cursor.succeeded, cursor.paying_tasks) + cursor.failed // FAILURES_PER_JOB
-    return early_jobs(config, cursor, spending, left_microusd) + known
+    return early_jobs(config, spending, left_microusd) + known
 
 
 def has_soft_room(
