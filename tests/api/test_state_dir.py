@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.api.log_files import STDOUT, LogWriter
 from maxwell.api.state_dir import ConnectionInfo, StateDirectory, read_connection_info
 from maxwell.errors import ConfigError
+from maxwell.records.log_files import STDOUT, LogWriter
 
 
 def test_shared_directory_with_unrelated_files_is_rejected(tmp_path: Path) -> None:

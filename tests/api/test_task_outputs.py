@@ -8,12 +8,12 @@ import tracemalloc
 
 import pytest
 
-from maxwell.api.log_files import NOTE, STDERR, STDOUT, LogWriter
 from maxwell.api.output_text import shortened
 from maxwell.api.task_outputs import LogSplitter, judging_notice, read_outputs, split_log
 from maxwell.errors import NodeError
 from maxwell.observe.task_table import TaskTable
 from maxwell.records.judging import AttemptWork
+from maxwell.records.log_files import NOTE, STDERR, STDOUT, LogWriter
 from maxwell.records.task_results import Task, TaskAttempt, TaskOutputs, TaskResult
 from maxwell.runs.exported_tasks import exported_tasks
 from observe.test_batch_views import batch

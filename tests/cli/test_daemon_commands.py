@@ -20,11 +20,11 @@ from cli.conftest import Maxwell, subprocess_maxwell
 from daemon.conftest import child, served
 from daemon.fake_engine import ApiFixture, FakeEngine, process
 from maxwell.api import models as api
-from maxwell.api.log_files import STDERR
 from maxwell.cli.ui.terminal_redraw import BEGIN
 from maxwell.cli.ui.top_view import TopView
 from maxwell.daemon.rpc import messages
 from maxwell.observe.report import Report
+from maxwell.records.log_files import STDERR
 from observe.synthetic_run import write_run
 from support.program import CODE, HANG_S, await_true, environment
 

@@ -23,12 +23,12 @@ import msgspec
 from maxwell.api import models as api
 from maxwell.api.call_log import CALLS_STREAM
 from maxwell.api.daily_usage import Used
-from maxwell.api.log_files import STDOUT, LogWriter
 from maxwell.api.metrics_snapshot import AccountMetrics, CommitMetrics, MetricsSnapshot
 from maxwell.daemon.http.listeners import Listeners
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.channel import RpcChannel
 from maxwell.records.ledger_types import Credits
+from maxwell.records.log_files import STDOUT, LogWriter
 
 TOKEN = "a-token-of-tests"
 SUPPLY = api.Supply(

@@ -14,8 +14,6 @@ from msgspec.structs import replace
 
 from daemon.daemon_process import DaemonProcess
 from maxwell import connect_sync
-from maxwell.api.log_files import STDOUT, LogWriter, frame, log_path
-from maxwell.api.log_packs import GROUP_SIZE
 from maxwell.api.models import NewGrant
 from maxwell.daemon.name_generator import NameGenerator
 from maxwell.daemon.services.batches.attempt_logs import find_kept_attempt
@@ -29,6 +27,8 @@ from maxwell.daemon.storage.process_status_views import ExitedProcess
 from maxwell.daemon.storage.state import PersistentState
 from maxwell.errors import NodeError
 from maxwell.records.judging import AttemptWork
+from maxwell.records.log_files import STDOUT, LogWriter, frame, log_path
+from maxwell.records.log_packs import GROUP_SIZE
 from maxwell.records.segments import RetentionPolicy
 from maxwell.records.task_results import TaskAttempt
 from support.program import await_true

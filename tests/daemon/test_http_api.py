@@ -13,10 +13,10 @@ import pytest
 
 from daemon.fake_engine import ApiFixture, Client, serving
 from maxwell.api import models as api
-from maxwell.api.log_files import STDERR, STDOUT, FrameDecoder, frame
 from maxwell.api.log_reader import READ_BYTES
 from maxwell.config import AccountConfig
 from maxwell.daemon.rpc import messages
+from maxwell.records.log_files import STDERR, STDOUT, FrameDecoder, frame
 
 
 def until(served: ApiFixture, happens: Callable[[], object]) -> None:

@@ -6,12 +6,12 @@ import sys
 
 import pytest
 
-from maxwell.api.log_files import NOTE, STDERR, STDOUT, LogWriter
 from maxwell.batch.core.judge import judged_task_status
 from maxwell.daemon.storage.judge_input import OutputLostError, copy_kept_stdout
 from maxwell.engine.core.judge_output import TAIL_LENGTH_MAX, JudgeOutput
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.judging import CLEAN_EXIT, KeptAttempt
+from maxwell.records.log_files import NOTE, STDERR, STDOUT, LogWriter
 from maxwell.records.model_bill import ModelBill
 
 SEGMENT = b"x" * 1_000

@@ -13,10 +13,10 @@ from prometheus_client.parser import text_string_to_metric_families
 from daemon.fake_engine import ApiFixture, Client
 from maxwell.api import models as api
 from maxwell.api.call_log import encode_step
-from maxwell.api.log_files import STDOUT
 from maxwell.daemon.http.routes import ROUTES, RUNNING_JOB_ROUTES
 from maxwell.daemon.rpc.messages import Sampled
 from maxwell.records.call_list import ModelCall
+from maxwell.records.log_files import STDOUT
 
 BODIES = {
     "submit": {"process": {"name": "new", "module": "x.wasm"}},

@@ -2,10 +2,10 @@
 
 import msgspec
 
-from maxwell.api.log_files import STDOUT, frame
-from maxwell.api.transcript_log import read_transcript
 from maxwell.gateway.engine.funds.budget_hooks import PurseOwner
+from maxwell.records.log_files import STDOUT, frame
 from maxwell.records.transcript_format import Entry
+from maxwell.records.transcript_log import read_transcript
 
 
 def frame_of(record):

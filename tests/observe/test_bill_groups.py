@@ -5,7 +5,6 @@ import pickle
 import pytest
 
 from maxwell.api.call_log import CallLogDecoder, encode_step
-from maxwell.api.log_files import STDOUT, frame
 from maxwell.engine.drivers.model_calls.conversation_bills import ConversationBills
 from maxwell.observe.call_spans import Caller, call_span
 from maxwell.observe.call_table import group_lines
@@ -13,6 +12,7 @@ from maxwell.observe.dollar_breakdown import batch_sections, break_down
 from maxwell.records.bill_groups import split_bill
 from maxwell.records.call_list import ModelCall
 from maxwell.records.energy_cost_pair import Amount
+from maxwell.records.log_files import STDOUT, frame
 from maxwell.records.model_bill import CallRecord, CallStep, ModelBill
 
 

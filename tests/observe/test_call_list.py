@@ -6,13 +6,13 @@ import random
 import pytest
 
 from maxwell.api.call_log import CallLogDecoder, encode_step
-from maxwell.api.log_files import STDOUT, LogWriter, frame, log_path
 from maxwell.api.log_reader import LogFormat, LogReader
 from maxwell.errors import ConfigError
 from maxwell.observe.call_table import call_cells
 from maxwell.observe.dollar_breakdown import PARTS_MAX, Part, break_down, breakdown_sections
 from maxwell.observe.saved_calls import read_calls
 from maxwell.records.call_list import CallGap, ModelCall
+from maxwell.records.log_files import STDOUT, LogWriter, frame, log_path
 
 
 def event_log(tmp_path, *events):

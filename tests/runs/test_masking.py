@@ -13,8 +13,8 @@ from urllib.parse import quote, quote_plus
 import msgspec
 import pytest
 
-from maxwell.api.log_files import NOTE, STDERR, STDOUT
 from maxwell.batch.private_terms import with_path, with_process, with_variables
+from maxwell.records.log_files import NOTE, STDERR, STDOUT
 from maxwell.records.private_terms import PrivateTerms
 from maxwell.records.withheld import Withheld
 from maxwell.runs.publishing.logs import published_output

@@ -18,10 +18,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from maxwell.api.log_files import NOTE, STDOUT, LogWriter, frame
 from maxwell.cli import main
 from maxwell.daemon.storage.process_status_views import ExitedProcess
 from maxwell.errors import ConfigError
+from maxwell.records.log_files import NOTE, STDOUT, LogWriter, frame
 from maxwell.records.run_directory import RunDirectory
 from maxwell.records.run_files import RunFiles
 from maxwell.records.task_results import Task

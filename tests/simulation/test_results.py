@@ -7,13 +7,13 @@ from unittest.mock import patch
 
 import pytest
 
-from maxwell.api.log_files import STDOUT, LogWriter
 from maxwell.api.state_dir import LOGS_DIR
 from maxwell.client import requests
 from maxwell.client.aio import AsyncProcess
 from maxwell.cluster.core import job_watch
 from maxwell.cluster.jobs import result_store
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.records.log_files import STDOUT, LogWriter
 from simulation.machine.programs import Script, Sleep, Write
 from simulation.scenario import simulated
 from simulation.steps import drain, drained, funded_cluster, join, status_when

@@ -7,7 +7,6 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from maxwell.api.call_log import encode_step
-from maxwell.api.log_files import STDOUT, LogWriter
 from maxwell.api.models import Account, Grant, UnreachedNode
 from maxwell.cluster.http.revocations import _describe_risk
 from maxwell.daemon.replication.key_handover import KeyHandover
@@ -23,6 +22,7 @@ from maxwell.gateway.shared.conversation_state import ConversationState, SavedCo
 from maxwell.market.grant_limits import Allowance
 from maxwell.records.call_list import ModelCall
 from maxwell.records.limit_pairs import UNLIMITED_UJ
+from maxwell.records.log_files import STDOUT, LogWriter
 from spending.frozen_node import frozen_node
 from spending.parts import (
     CALL,

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.api.log_files import NOTE, FrameDecoder
 from maxwell.config.job_names import unqualified_name
 from maxwell.records.call_list import CallGap, CallMerger, ModelCall, call_of_event
+from maxwell.records.log_files import NOTE, FrameDecoder
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

@@ -7,7 +7,7 @@ from contextlib import ExitStack, suppress
 from io import BytesIO
 from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
 
-from maxwell.api.log_files import (
+from maxwell.records.log_files import (
     HEADER_BYTES,
     NOTE,
     STDERR,

@@ -37,7 +37,7 @@ from maxwell.records.task_results import CurvePoint, Scores, StepResult, Task, T
 API: Final = "/v1"
 """Path prefix of the API."""
 LOGS_TYPE: Final = "application/vnd.maxwell.logs"
-"""Content type of the framed log format in `maxwell.api.log_files`."""
+"""Content type of the framed log format in `maxwell.records.log_files`."""
 TAR_TYPE: Final = "application/x-tar"
 DIRECTORY_BYTES_MAX: Final = 256 << 20
 """The size limit of an uploaded working directory, which the guest keeps in memory."""

@@ -11,9 +11,9 @@ import re
 from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
-from maxwell.api.log_files import NOTE, STDERR, STDOUT, FrameDecoder
 from maxwell.api.log_reader import LogFormat, LogReader
 from maxwell.api.output_text import OutputText, mark
+from maxwell.records.log_files import NOTE, STDERR, STDOUT, FrameDecoder
 from maxwell.records.old_scores import old_reason_names_judge
 from maxwell.records.task_results import TaskOutputs
 

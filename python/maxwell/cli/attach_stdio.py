@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.api.log_files import STDERR, STDOUT
 from maxwell.cli.ui.batch_progress import show_batch_progress
 from maxwell.cli.ui.console import print_maxwell_error, print_note, print_warning
 from maxwell.cli.ui.process_notices import announce, print_bill
@@ -22,6 +21,7 @@ from maxwell.cli.ui.vm_progress import show_vm_preparation
 from maxwell.config.job_rules import requests_vm
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.observe.batch_advice import cut_warning
+from maxwell.records.log_files import STDERR, STDOUT
 from maxwell.runs.pause_notices import warn_while_waiting
 from maxwell.util import fdio
 from maxwell.util.signal_wakeup import wake_on_signals

@@ -536,7 +536,7 @@ class AsyncProcess(Handle):
         attempt: int = 0,
     ) -> AsyncIterator[tuple[int, bytes]]:
         """Yields output as `(stream, bytes)`: 1 is stdout, 2 stderr and 0 a daemon message."""
-        from maxwell.api.log_files import FrameDecoder
+        from maxwell.records.log_files import FrameDecoder
 
         frames = FrameDecoder()
         path = requests.logs_path(

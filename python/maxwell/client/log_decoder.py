@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.api.log_files import STDERR, STDOUT, FrameDecoder
+from maxwell.records.log_files import STDERR, STDOUT, FrameDecoder
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

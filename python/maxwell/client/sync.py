@@ -516,7 +516,7 @@ class SyncProcess(Handle):
         attempt: int = 0,
     ) -> Iterator[tuple[int, bytes]]:
         """Yields output as `(stream, bytes)`: 1 is stdout, 2 stderr and 0 a daemon message."""
-        from maxwell.api.log_files import FrameDecoder
+        from maxwell.records.log_files import FrameDecoder
 
         frames = FrameDecoder()
         path = requests.logs_path(

@@ -5,11 +5,11 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from maxwell.api.transcript_log import TRANSCRIPTS_STREAM, read_transcript
 from maxwell.errors import ConfigError, choices_hint
 from maxwell.records.events import read_events
 from maxwell.records.run_files import RunFiles
 from maxwell.records.transcript_format import TRANSCRIPT_BYTES_MAX
+from maxwell.records.transcript_log import TRANSCRIPTS_STREAM, read_transcript
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

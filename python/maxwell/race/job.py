@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.api.log_files import STDERR, STDOUT
 from maxwell.client import requests
 from maxwell.client.submission import submission, with_caller_environment
 from maxwell.errors import NodeError
+from maxwell.records.log_files import STDERR, STDOUT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Sequence

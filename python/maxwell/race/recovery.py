@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.api.abridged_text import ELLIPSIS
-from maxwell.api.log_files import STDERR, STDOUT
 from maxwell.client.aio import connect
 from maxwell.client.temporary_node import stop_orphan
 from maxwell.errors import ConfigError, NodeError
@@ -26,6 +25,7 @@ from maxwell.race.cleanup import clean_up_after
 from maxwell.race.journal import Ended, Reported
 from maxwell.race.result import RaceResult
 from maxwell.race.store import STREAMS, SavedRace, output_sizes
+from maxwell.records.log_files import STDERR, STDOUT
 from maxwell.records.output_file_writer import OutputFiles
 from maxwell.records.run_directory import RunDirectory
 

@@ -8,13 +8,13 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from maxwell.api.log_files import STDOUT
 from maxwell.observe.status_text import exit_text
 from maxwell.race.config import BUDGET_UJ_MIN
 from maxwell.race.job import Job
 from maxwell.race.metric import MetricReader
 from maxwell.race.progress import Progress
 from maxwell.race.result import Pause, TrialResult, TrialState
+from maxwell.records.log_files import STDOUT
 from maxwell.units import format_cost, format_energy
 
 if TYPE_CHECKING:

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from maxwell.api.call_log import CALLS_STREAM, CallLogDecoder
-from maxwell.api.log_files import frame
 from maxwell.records.call_list import CallGap, ModelCall
+from maxwell.records.log_files import frame
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

@@ -7,9 +7,9 @@ from collections import defaultdict
 from io import BytesIO
 from typing import TYPE_CHECKING, BinaryIO, Final, Self
 
-from maxwell.api.log_files import HEADER_BYTES, NOTE, STDERR, LogPosition, frame, log_path
-from maxwell.api.log_packs import GROUP_SIZE, PACKED_BYTES_MAX, LogPacks, pack_name, read_packed
 from maxwell.api.state_dir import LOGS_DIR
+from maxwell.records.log_files import HEADER_BYTES, NOTE, STDERR, LogPosition, frame, log_path
+from maxwell.records.log_packs import GROUP_SIZE, PACKED_BYTES_MAX, LogPacks, pack_name, read_packed
 from maxwell.records.run_directory import NODE_DIR
 
 if TYPE_CHECKING:

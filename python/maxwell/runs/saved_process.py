@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.api.log_files import NOTE
 from maxwell.config.batches import member_name, split_member_name
 from maxwell.errors import CHOICES_MAX, ConfigError, NodeError, choices_hint, near_miss
+from maxwell.records.log_files import NOTE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

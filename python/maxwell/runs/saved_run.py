@@ -9,8 +9,8 @@ from __future__ import annotations
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Final, Self
 
-from maxwell.api.log_files import ATTACHED_BYTES_MAX
 from maxwell.records.batch_run import read_batch_run
+from maxwell.records.log_files import ATTACHED_BYTES_MAX
 from maxwell.records.run_directory import BATCH_FILE, NODE_DIR, STATUS_FILE
 from maxwell.records.run_files import RunFiles
 from maxwell.runs.result_files import ResultFiles

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from maxwell.api.log_files import frame
-from maxwell.api.transcript_log import TRANSCRIPTS_STREAM, read_transcript
 from maxwell.records.call_list import CallGap
+from maxwell.records.log_files import frame
+from maxwell.records.transcript_log import TRANSCRIPTS_STREAM, read_transcript
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

@@ -10,10 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import msgspec
 
 from maxwell.api.call_log import CALLS_STREAM
-from maxwell.api.log_files import ATTACHED_BYTES_MAX
-from maxwell.api.log_packs import PACKED_BYTES_MAX
 from maxwell.api.state_dir import DATABASE_FILE, LOGS_DIR
-from maxwell.api.transcript_log import TRANSCRIPTS_STREAM
 from maxwell.audit.signed_files import ChangedFile
 from maxwell.daemon.storage.exit_archive import ARCHIVE_FILE
 from maxwell.daemon.storage.exit_compression import expand_record
@@ -40,7 +37,10 @@ from maxwell.receipts.result_statement import (
     row_digest,
     set_digest,
 )
+from maxwell.records.log_files import ATTACHED_BYTES_MAX
+from maxwell.records.log_packs import PACKED_BYTES_MAX
 from maxwell.records.run_directory import NODE_DIR
+from maxwell.records.transcript_log import TRANSCRIPTS_STREAM
 from maxwell.runs.saved_logs import log_name, log_segments
 from maxwell.runs.temporary_space import writing_temporary_files
 from maxwell.runs.untrusted_database import UntrustedDatabase

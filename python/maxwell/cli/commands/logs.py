@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final, TextIO
 
 import click
 
-from maxwell.api.log_files import STDERR, STDOUT
 from maxwell.cli.commands.why import (
     chosen_run,
     complete_process,
@@ -19,6 +18,7 @@ from maxwell.cli.daemon_connection import node_option
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import printable
 from maxwell.errors import ConfigError, choices_hint
+from maxwell.records.log_files import STDERR, STDOUT
 from maxwell.util.signal_wakeup import wake_on_signals
 
 if TYPE_CHECKING:

@@ -9,7 +9,6 @@ from urllib.parse import urlencode
 
 from msgspec.structs import replace
 
-from maxwell.api.log_files import FrameDecoder, frame
 from maxwell.api.models import API
 from maxwell.cluster.core.job_status import exit_record_of
 from maxwell.cluster.http.results import ResultReader
@@ -17,6 +16,7 @@ from maxwell.cluster.jobs.result_search import Wanted
 from maxwell.daemon.http.job_logs import Attempt, LogQuery, stream_logs
 from maxwell.daemon.http.responses import ClosingStreamingResponse
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.records.log_files import FrameDecoder, frame
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from starlette.routing import Route
 
-from maxwell.api.log_files import NOTE, STDERR, STDOUT, FrameDecoder
 from maxwell.api.log_reader import LogFormat
 from maxwell.api.models import TAR_TYPE
 from maxwell.cluster.jobs.file_transfer import read_blocks
@@ -19,6 +18,7 @@ from maxwell.daemon.http.job_logs import LogQuery
 from maxwell.daemon.http.responses import ClosingStreamingResponse, json_response
 from maxwell.errors import NodeError
 from maxwell.file_trees.archive.directory_tarball import END_MARKER
+from maxwell.records.log_files import NOTE, STDERR, STDOUT, FrameDecoder
 from maxwell.records.run_directory import file_name
 from maxwell.records.task_results import RESULT_DAYS
 

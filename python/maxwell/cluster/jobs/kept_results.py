@@ -14,16 +14,16 @@ from msgspec.structs import replace
 
 from maxwell.api.abridged_text import BRIEF_BYTES_MAX
 from maxwell.api.call_log import CALLS_STREAM
-from maxwell.api.log_files import has_log, log_path
 from maxwell.api.state_dir import LOGS_DIR
-from maxwell.api.transcript_log import TRANSCRIPTS_STREAM
 from maxwell.cluster.core.job_status import encode_exit_record, listed_row
 from maxwell.cluster.jobs.error_boundary import as_job_error, log
 from maxwell.cluster.jobs.peer_files import UNREACHABLE, ReplicationRequest, Result, ResultKey
 from maxwell.cluster.jobs.result_store import ResultStore
 from maxwell.daemon.storage.uploads import InsufficientStorage
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.records.log_files import has_log, log_path
 from maxwell.records.task_results import EMPTY_RESULT, RESULT_DAYS
+from maxwell.records.transcript_log import TRANSCRIPTS_STREAM
 from maxwell.util.ticks import until_tick_s
 
 if TYPE_CHECKING:

@@ -15,7 +15,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from maxwell.api.log_files import (
+from maxwell.api.log_reader import LogReader
+from maxwell.cluster.jobs.peer_files import Result, ResultKey
+from maxwell.daemon.storage.stored_clock import read_clock
+from maxwell.daemon.storage.uploads import InsufficientStorage, UploadStore
+from maxwell.records.attempts import ATTEMPTS_MAX
+from maxwell.records.log_files import (
     HEADROOM_BYTES_MAX,
     HEADROOM_DIVISOR,
     FrameDecoder,
@@ -23,11 +28,6 @@ from maxwell.api.log_files import (
     open_segments,
     rotated_path,
 )
-from maxwell.api.log_reader import LogReader
-from maxwell.cluster.jobs.peer_files import Result, ResultKey
-from maxwell.daemon.storage.stored_clock import read_clock
-from maxwell.daemon.storage.uploads import InsufficientStorage, UploadStore
-from maxwell.records.attempts import ATTEMPTS_MAX
 from maxwell.records.task_results import RESULT_DAYS
 
 if TYPE_CHECKING:

@@ -15,15 +15,15 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api.call_log import CALLS_STREAM, CallLogDecoder
-from maxwell.api.log_files import has_log, log_path
 from maxwell.api.models import API, Process
-from maxwell.api.transcript_log import TRANSCRIPTS_STREAM, TranscriptDecoder
 from maxwell.client.task_decoder import TaskDecoder
 from maxwell.config.batches import member_name
 from maxwell.config.job_names import unqualified_name
 from maxwell.daemon.http.internal_request import internal_get
 from maxwell.errors import MaxwellError
 from maxwell.records.call_list import CallGap, ModelCall
+from maxwell.records.log_files import has_log, log_path
+from maxwell.records.transcript_log import TRANSCRIPTS_STREAM, TranscriptDecoder
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterator, Sequence

@@ -14,7 +14,6 @@ from starlette.responses import Response
 
 from maxwell.api import models as api
 from maxwell.api.daily_usage import read_daily_usage
-from maxwell.api.log_files import has_log, log_path
 from maxwell.api.metrics_snapshot import MetricsSnapshot
 from maxwell.api.state_dir import DATABASE_FILE
 from maxwell.batch.submission import with_total
@@ -73,6 +72,7 @@ from maxwell.daemon.storage.uploads import InsufficientStorage, UploadError
 from maxwell.errors import ConfigError, MaxwellError, NodeError
 from maxwell.file_trees.tenant_space import tenant_space
 from maxwell.grants.token import grant_of
+from maxwell.records.log_files import has_log, log_path
 from maxwell.records.private_terms import PrivateTerms
 
 if TYPE_CHECKING:

@@ -10,10 +10,10 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
 from maxwell.api.call_log import CALLS_STREAM, CallLogDecoder
-from maxwell.api.transcript_log import TRANSCRIPTS_STREAM, TranscriptDecoder
 from maxwell.daemon.http.batch_calls import BatchCalls
 from maxwell.daemon.http.query import Query
 from maxwell.daemon.http.routes import LINES_TYPE, ROUTES
+from maxwell.records.transcript_log import TRANSCRIPTS_STREAM, TranscriptDecoder
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable

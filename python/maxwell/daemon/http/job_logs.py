@@ -7,15 +7,15 @@ from contextlib import aclosing
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from maxwell.api.call_log import CALLS_STREAM
-from maxwell.api.log_files import log_path
 from maxwell.api.log_reader import LogFormat
 from maxwell.api.models import LOGS_TYPE
-from maxwell.api.transcript_log import TRANSCRIPTS_STREAM
 from maxwell.daemon.http.query import Query
 from maxwell.daemon.http.routes import ROUTES, TEXT_TYPE
 from maxwell.daemon.http.streams import STREAMS, read_log
 from maxwell.errors import ConfigError
 from maxwell.records.attempts import ATTEMPTS_MAX
+from maxwell.records.log_files import log_path
+from maxwell.records.transcript_log import TRANSCRIPTS_STREAM
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Mapping

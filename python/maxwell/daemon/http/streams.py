@@ -6,8 +6,8 @@ import asyncio
 from contextlib import closing, nullcontext
 from typing import TYPE_CHECKING, Final, Self
 
-from maxwell.api.log_files import STDERR, STDOUT
 from maxwell.api.log_reader import LogFormat, LogReader
+from maxwell.records.log_files import STDERR, STDOUT
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator

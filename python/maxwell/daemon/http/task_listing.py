@@ -13,7 +13,6 @@ from urllib.parse import urlencode
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.api.log_files import FrameDecoder, log_path
 from maxwell.api.models import API
 from maxwell.api.task_outputs import EXPIRED, LogSplitter, missing_outputs, read_outputs
 from maxwell.config.batches import member_name
@@ -21,6 +20,7 @@ from maxwell.daemon.http.internal_request import internal_get
 from maxwell.daemon.rpc.batch_messages import GetTasks, TaskPage
 from maxwell.errors import MaxwellError
 from maxwell.observe.output_text import CELL_LENGTH_MAX
+from maxwell.records.log_files import FrameDecoder, log_path
 from maxwell.records.task_results import TaskAttempt, TaskOutputs
 
 if TYPE_CHECKING:

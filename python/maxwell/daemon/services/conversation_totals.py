@@ -13,8 +13,8 @@ from maxwell.records.call_list import ModelCall
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from maxwell.api.log_files import LogWriter
     from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.records.log_files import LogWriter
 
 
 def restore_totals(entry: ProcessEntry, logs: LogWriter) -> None:

@@ -11,9 +11,7 @@ from tempfile import TemporaryFile
 from typing import IO, TYPE_CHECKING, Final
 
 from maxwell.api.call_log import CALL_LOG_BYTES_MAX, CALLS_STREAM, encode_event
-from maxwell.api.log_files import NOTE, STDERR, STDOUT, LogWriter
 from maxwell.api.task_outputs import JUDGE_START, judging_notice
-from maxwell.api.transcript_log import TRANSCRIPTS_STREAM
 from maxwell.daemon.rpc.messages import LogAppended
 from maxwell.daemon.storage.attempt_log import (
     ANSWER_BYTES_MAX,
@@ -34,7 +32,9 @@ from maxwell.engine.core.judge_output import END_BYTES_MAX, JudgeOutput
 from maxwell.engine.core.judged_exits import watch_errors
 from maxwell.engine.core.transcript_writer import TranscriptWriter
 from maxwell.records.function_command import function_of
+from maxwell.records.log_files import NOTE, STDERR, STDOUT, LogWriter
 from maxwell.records.segments import RetentionPolicy
+from maxwell.records.transcript_log import TRANSCRIPTS_STREAM
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -25,7 +25,6 @@ from maxwell.units import NS_PER_S
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from maxwell.api.log_files import LogWriter
     from maxwell.api.models import What
     from maxwell.daemon.replication.service import LedgerService
     from maxwell.daemon.rpc.messages import UseKey
@@ -34,6 +33,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.exit_history import ExitHistory
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.records.log_files import LogWriter
 
 OPEN_KEYS_MAX: Final = 256
 """The limit for one grant and its sub-grants. A further key closes the one idle for longest."""

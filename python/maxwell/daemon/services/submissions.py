@@ -49,7 +49,6 @@ from maxwell.records.exit_status import ExitStatus
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 
-    from maxwell.api.log_files import LogWriter
     from maxwell.api.models import What
     from maxwell.batch.core.next_run import NextRun
     from maxwell.config import ProcessConfig
@@ -67,6 +66,7 @@ if TYPE_CHECKING:
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.records.log_files import LogWriter
 
 IDS_MAX: Final = 10_000
 """Number of idempotency keys to retain."""

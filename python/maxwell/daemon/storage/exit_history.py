@@ -2,7 +2,7 @@
 
 An exit is committed to the state database together with its charges. Committed exits are copied
 in groups to the archive (`maxwell.daemon.storage.exit_archive`). Only the most recent ones stay in
-memory and in the state database. The logs of archived exits are packed (`maxwell.api.log_packs`).
+memory and in the state database. The logs of archived exits are packed (`records.log_packs`).
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ from maxwell.units import NS_PER_S
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
-    from maxwell.api.log_files import LogWriter
     from maxwell.api.models import Process
     from maxwell.daemon.storage.state import PersistentState
+    from maxwell.records.log_files import LogWriter
     from maxwell.records.segments import RetentionPolicy
 
 EXITED_HISTORY_MAX: Final = 1_000

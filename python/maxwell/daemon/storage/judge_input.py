@@ -7,7 +7,8 @@ import hashlib
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
-from maxwell.api.log_files import (
+from maxwell.engine.core.judge_output import DIGEST_LENGTH
+from maxwell.records.log_files import (
     NOTE,
     STDERR,
     STDOUT,
@@ -16,7 +17,6 @@ from maxwell.api.log_files import (
     open_segments,
     segment_frames,
 )
-from maxwell.engine.core.judge_output import DIGEST_LENGTH
 
 if TYPE_CHECKING:
     from maxwell.records.judging import KeptAttempt

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from maxwell.api.call_log import CALL_LOG_BYTES_MAX, CALLS_STREAM, encode_event
-from maxwell.api.log_files import STDOUT, LogWriter
 from maxwell.daemon.storage.audit_log import with_short_name
+from maxwell.records.log_files import STDOUT, LogWriter
 from maxwell.records.model_bill import worst_case
 
 if TYPE_CHECKING:

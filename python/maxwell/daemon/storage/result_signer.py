@@ -17,10 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api.call_log import CALLS_STREAM
-from maxwell.api.log_files import log_path, open_segments, rotated_path
-from maxwell.api.log_packs import PACKED_BYTES_MAX
 from maxwell.api.state_dir import LATE_USAGE_DIR, LOGS_DIR
-from maxwell.api.transcript_log import TRANSCRIPTS_STREAM
 from maxwell.daemon.storage.exit_archive import ARCHIVE_FILE, DAMAGE_CODES, ExitArchive
 from maxwell.daemon.storage.exit_compression import expand_record
 from maxwell.errors import ConfigError
@@ -44,8 +41,11 @@ from maxwell.receipts.result_statement import (
     row_digest,
     set_digest,
 )
+from maxwell.records.log_files import log_path, open_segments, rotated_path
+from maxwell.records.log_packs import PACKED_BYTES_MAX
 from maxwell.records.run_directory import HISTORY_FILE
 from maxwell.records.run_files import RunFiles
+from maxwell.records.transcript_log import TRANSCRIPTS_STREAM
 from maxwell.util.durability import sync_path
 from maxwell.version import __version__
 

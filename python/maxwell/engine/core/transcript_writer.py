@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 import msgspec
 
-from maxwell.api.log_files import NOTE, STDOUT, LogWriter
-from maxwell.api.transcript_log import TRANSCRIPTS_STREAM
 from maxwell.errors import ConfigError
+from maxwell.records.log_files import NOTE, STDOUT, LogWriter
 from maxwell.records.run_marks import hide_from_git
 from maxwell.records.transcript import INCOMPLETE
 from maxwell.records.transcript_format import TRANSCRIPT_BYTES_MAX
+from maxwell.records.transcript_log import TRANSCRIPTS_STREAM
 
 if TYPE_CHECKING:
     from pathlib import Path

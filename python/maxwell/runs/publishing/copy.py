@@ -11,13 +11,13 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api.call_log import CALLS_STREAM
-from maxwell.api.log_files import ATTACHED_BYTES_MAX, NOTE, frame
-from maxwell.api.transcript_log import TRANSCRIPTS_STREAM, read_transcript
 from maxwell.records.batch_run import BatchRunFile
 from maxwell.records.judging import KeptAttempt
 from maxwell.records.list_digest import describe_tasks
+from maxwell.records.log_files import ATTACHED_BYTES_MAX, NOTE, frame
 from maxwell.records.run_directory import BATCH_FILE, HISTORY_FILE
 from maxwell.records.run_files import RunFiles
+from maxwell.records.transcript_log import TRANSCRIPTS_STREAM, read_transcript
 from maxwell.runs.command_redaction import CommandRedaction
 from maxwell.runs.export import write_export
 from maxwell.runs.publishing.logs import (

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from maxwell.api.log_files import NOTE, STDERR, STDOUT, frame
 from maxwell.api.task_outputs import is_judge_start
-from maxwell.api.transcript_log import read_transcript
 from maxwell.batch.redaction import REDACTED
 from maxwell.records.call_list import CallGap
+from maxwell.records.log_files import NOTE, STDERR, STDOUT, frame
 from maxwell.records.model_bill import total
 from maxwell.records.transcript_encoder import TranscriptEncoder
 from maxwell.records.transcript_format import Entry, Facts
+from maxwell.records.transcript_log import read_transcript
 from maxwell.runs.publishing.withholding import (
     CALLS_WITHHELD,
     OUTPUT_WITHHELD,

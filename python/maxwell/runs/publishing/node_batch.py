@@ -15,17 +15,17 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api.call_log import CALLS_STREAM
-from maxwell.api.log_files import NOTE, FrameDecoder
 from maxwell.api.models import Process
-from maxwell.api.transcript_log import TRANSCRIPTS_STREAM
 from maxwell.client.requests import process_path
 from maxwell.config.batches import member_name
 from maxwell.config.job_names import unqualified_name
 from maxwell.errors import ConfigError, MaxwellError, NodeError
 from maxwell.records.attempts import NO_ATTEMPTS
 from maxwell.records.judging import Judging
+from maxwell.records.log_files import NOTE, FrameDecoder
 from maxwell.records.task_results import EMPTY_RESULT, Task, TaskOutputs
 from maxwell.records.transcript_format import Entry
+from maxwell.records.transcript_log import TRANSCRIPTS_STREAM
 from maxwell.runs.history import describe_run, history_text
 from maxwell.runs.publishing.sources import has_energy_meter
 from maxwell.runs.publishing.terms import kept_submission

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from maxwell.api.log_files import NOTE, STDERR, STDOUT
 from maxwell.api.task_outputs import JUDGE_START, is_judge_start
+from maxwell.records.log_files import NOTE, STDERR, STDOUT
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -5,7 +5,7 @@ from __future__ import annotations
 import resource
 from pathlib import Path
 
-from maxwell.api.log_files import NOTE, STDERR, STDOUT, FrameDecoder, LogWriter, log_path
+from maxwell.records.log_files import NOTE, STDERR, STDOUT, FrameDecoder, LogWriter, log_path
 
 
 def test_log_stays_readable_after_full_disk(tmp_path: Path) -> None:

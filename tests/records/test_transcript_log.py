@@ -9,7 +9,6 @@ import msgspec
 import pytest
 
 from gateway.transcripts import frame_of
-from maxwell.api.transcript_log import DAMAGED, body_value, read_transcript
 from maxwell.engine.core.transcript_writer import TranscriptWriter
 from maxwell.observe.transcript_turns import turns
 from maxwell.records import transcript_format
@@ -17,6 +16,7 @@ from maxwell.records.call_list import CallGap
 from maxwell.records.transcript import Exchange
 from maxwell.records.transcript_encoder import TranscriptEncoder
 from maxwell.records.transcript_format import Copies, Entry, Facts, Record
+from maxwell.records.transcript_log import DAMAGED, body_value, read_transcript
 from maxwell.util.zstd import zstd
 
 FACTS = Facts("openai", "gpt-4o", "/chat/completions")

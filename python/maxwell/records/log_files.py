@@ -6,7 +6,7 @@ same bytes. An empty stderr frame marks where a judge's output begins; see `api.
 
 A log has up to two segments: `PID.log` and the older `PID.log.1`. Every segment except a process's
 first starts with a `LogPosition` header, which the HTTP API does not send. A small log of an exited
-process may have moved into a pack (`api.log_packs`), but is still known by the path of its file.
+process may have moved into a pack (`log_packs`), but is still known by the path of its file.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from heapq import nsmallest
 from io import BytesIO
 from typing import TYPE_CHECKING, BinaryIO, Final
 
-from maxwell.api.log_packs import GROUP_SIZE, PACKED_BYTES_MAX, LogPacks
+from maxwell.records.log_packs import GROUP_SIZE, PACKED_BYTES_MAX, LogPacks
 from maxwell.util.durability import sync_path
 
 if TYPE_CHECKING:

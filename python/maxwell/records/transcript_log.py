@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from msgspec.structs import asdict
 
-from maxwell.api.log_files import NOTE, FrameDecoder
-from maxwell.api.request_parser import RequestParser
 from maxwell.records.call_list import CallGap
+from maxwell.records.log_files import NOTE, FrameDecoder
+from maxwell.records.request_parser import RequestParser
 from maxwell.records.transcript import Exchange
 from maxwell.records.transcript_format import (
     BASES_BYTES_MAX,
