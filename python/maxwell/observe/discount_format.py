@@ -1,4 +1,4 @@
-"""States what `--discount` saved or lost, and what it would have saved."""
+"""States what reused replies and `--discount` saved, and what a discount would have saved."""
 
 from __future__ import annotations
 
@@ -15,11 +15,14 @@ _ADVICE_PERCENT: Final = 20
 
 
 def discount_lines(bill: ModelBill, discounts: tuple[str, ...] = ()) -> list[str]:
-    """Returns a line about a bill's discounts, and one about a large saving that it missed.
+    """Returns lines about a bill's reused replies, its discounts, and a large missed saving.
 
     `discounts` are those of the job, which are named even if they changed nothing.
     """
     lines: list[str] = []
+    if bill.reused:
+        replies = "1 reply" if bill.reused == 1 else f"{bill.reused:,} replies"
+        lines.append(f"reused {replies}, which saved {format_cost(bill.reused_microusd)}")
     savings = _savings(bill)
     parts = [
         f"--discount {name} {_saving_text(saved_microusd)}{_cause_text(bill, name)}"
@@ -40,6 +43,8 @@ def discount_lines(bill: ModelBill, discounts: tuple[str, ...] = ()) -> list[str
 
 def call_savings_text(call: ModelCall) -> str:
     """States the effect of each discount on one call; empty if there is none."""
+    if call.is_reused:
+        return f"reused, saved {format_cost(call.reused_microusd)}"
     savings = _savings(call).items()
     return ", ".join(f"{name} {_saving_text(microusd)}" for name, microusd in savings if microusd)
 

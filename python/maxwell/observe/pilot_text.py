@@ -81,8 +81,8 @@ def _projected_cost(batch: Process, rows: int) -> str:
         return ""
     replaced = scores_of(progress).replaced_judge_cost
     left_out_uj = bill.unconfirmed_uj + replaced.energy_uj
-    energy_uj = max(0, (batch.used_uj or batch.energy_uj) - left_out_uj)
+    energy_uj = max(0, (batch.used_uj or batch.energy_uj) + bill.borrowed_uj - left_out_uj)
     text = joules(energy_uj * rows // paid)
-    if cost_microusd := bill.cost_microusd - bill.unconfirmed_microusd - replaced.cost_microusd:
+    if cost_microusd := bill.counted_microusd - bill.unconfirmed_microusd - replaced.cost_microusd:
         text = f"{format_cost(cost_microusd * rows // paid)} and {text}"
     return f"at least {text}" if uncounted_text(batch.models) else f"about {text}"

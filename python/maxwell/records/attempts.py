@@ -25,11 +25,16 @@ class AttemptHistory(msgspec.Struct, frozen=True, omit_defaults=True):
     """Process ID of the first attempt; 0 for a cluster job and before the first restart."""
     pids: tuple[int, ...] = ()
     """Process IDs of the latest earlier attempts on this node, oldest first."""
+    interruptions: int = 0
+    """How many of the latest attempts in a row were interrupted. The next reuses their replies."""
 
-    def after(self, pid: int, *, failed: bool = False) -> AttemptHistory:
+    def after(
+        self, pid: int, *, failed: bool = False, is_interrupted: bool = False
+    ) -> AttemptHistory:
         """Returns a copy of this history with the attempt that ran as process `pid` added."""
         pids = (*self.pids, pid)[-ATTEMPTS_MAX:]
-        return AttemptHistory(self.failures + failed, self.first_pid or pid, pids)
+        interruptions = self.interruptions + 1 if is_interrupted else 0
+        return AttemptHistory(self.failures + failed, self.first_pid or pid, pids, interruptions)
 
 
 NO_ATTEMPTS: Final = AttemptHistory()

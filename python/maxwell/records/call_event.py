@@ -14,7 +14,8 @@ _RARE_FIELDS: Final = (
     "delayed_by", "retries", "is_deferred", "price_ppm", "premium_credits", "recomputed_tokens",
     "recomputed_microusd", "error", "blocker", "is_discarded", "conversation_name", "labels",
     "changes", "cache_saved_microusd", "flex_saved_microusd", "cache_missed_microusd",
-    "prepaid_uj", "are_markers_rejected", "reached_own_max",
+    "prepaid_uj", "are_markers_rejected", "reached_own_max", "is_reused", "reused_microusd",
+    "reused_uj", "is_borrowed", "is_unrecorded",
 )  # fmt: skip
 """The fields that events omit unless they are set."""
 

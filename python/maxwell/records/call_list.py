@@ -102,6 +102,10 @@ class ModelCall(msgspec.Struct, frozen=True, kw_only=True, tag="call", tag_field
     """Whether the response hit the output maximum that the program itself had requested."""
     is_judge: bool = False
     """Whether the job's judge made the call. Releases up to 0.6.0 did not record it."""
+    is_reused: bool = False
+    """Whether the reply came from a transcript, and so cost nothing."""
+    reused_microusd: int = 0
+    """What that reply cost when a provider gave it."""
 
     def __hash__(self) -> int:
         return hash((self.job, self.start_id, self.number, self.started_unix_ns, self.unfinished))

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Annotated, Final
 
 import msgspec
 
 ATTEMPTS_DIR: Final = ".maxwell-attempts"
 """In a project, it holds the directories of the confined batches that have no `--workdir`."""
+ATTEMPT_PATH: Final = Path("/run/attempt")
+"""Where a sandbox shows such a directory."""
 
 
 class DirectoryUse(msgspec.Struct, frozen=True):

@@ -36,6 +36,14 @@ class JobUsage(msgspec.Struct, frozen=True, omit_defaults=True):
             merged = with_blocker(Bill((*merged, *models)).models(), total(models).blocker)
         return JobUsage(self.used_uj + local_uj + sum(model.energy_uj for model in models), merged)
 
+    def without_borrowed(self) -> JobUsage:
+        """Returns the usage for a restart, which borrows again whatever it reuses."""
+        models = (
+            msgspec.structs.replace(model, borrowed_microusd=0, borrowed_uj=0)
+            for model in self.models
+        )
+        return JobUsage(self.used_uj, tuple(models))
+
     def with_errors_of(self, job: JobUsage) -> JobUsage:
         """Restores what interrupted a job's last call, which its judge's calls must not hide."""
         models = with_last_errors(self.models, last_errors(self.models) | last_errors(job.models))

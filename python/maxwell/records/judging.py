@@ -73,7 +73,7 @@ class Judgement(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class JudgeCost(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The confirmed model calls of some runs of a judge."""
+    """The confirmed model calls of some runs of a judge, including those that they borrowed."""
 
     cost_microusd: int = 0
     energy_uj: int = 0

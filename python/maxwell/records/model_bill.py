@@ -206,6 +206,15 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The loop that the request continues."""
     changes: tuple[RequestChange, ...] = ()
     """How the request that the provider got differs from the program's."""
+    is_reused: bool = False
+    """Whether the reply came from a transcript, so that the call has `used` nothing."""
+    reused_microusd: int = 0
+    reused_uj: int = 0
+    """What that reply cost when a provider gave it."""
+    is_borrowed: bool = False
+    """Whether another job paid for that reply. This job's own limits then count its cost."""
+    is_unrecorded: bool = False
+    """Whether the call was refused because its job may only reuse replies."""
     traceparent: str = ""
     """The request's W3C trace context, if it is valid. It is exported, but not logged."""
 
@@ -296,6 +305,12 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
         cache_missed_microusd: the estimated saving that `--discount cache` would have made.
         uncounted: number of requests to the endpoint that `model` names, which were passed through
             at an unknown cost. They are not among the `calls`.
+        reused: number of replies that came from a transcript. They are not among the `calls`.
+        reused_microusd: what those replies had cost, which is not part of `cost_microusd`.
+        borrowed_microusd: the part of that which other jobs paid. It counts against this job's own
+            limits, and in comparisons.
+        borrowed_uj: the energy of the same calls.
+        unrecorded: number of calls that were refused because the job may only reuse replies.
         refusal: why the gateway last rejected a call, unless the cause was a lack of funds.
     """
 
@@ -351,6 +366,11 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
     prepaid_uj: int = 0
     markers_rejected: int = 0
     reached_own_max: int = 0
+    reused: int = 0
+    reused_microusd: int = 0
+    borrowed_microusd: int = 0
+    borrowed_uj: int = 0
+    unrecorded: int = 0
 
     def __post_init__(self) -> None:
         if self.energy_source and not self.energy_kind:
@@ -360,6 +380,20 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
     def chargeable_uj(self) -> int:
         """The energy that the caller pays for, if its calls are charged."""
         return max(0, self.energy_uj - self.overrun_uj - self.prepaid_uj)
+
+    @property
+    def calls_or_reuses(self) -> int:
+        """The calls that the program has made and the gateway has not refused."""
+        return self.calls + self.reused
+
+    @property
+    def borrowed(self) -> Amount:
+        return Amount(self.borrowed_uj, self.borrowed_microusd)
+
+    @property
+    def counted_microusd(self) -> int:
+        """The cost that counts against the job's own limit."""
+        return self.cost_microusd + self.borrowed_microusd
 
     def merged(self, later: ModelBill) -> ModelBill:
         """Returns the sum of both bills, keeping this bill's provider and model name.
@@ -392,8 +426,8 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
         if limit_microusd is None:
             return False
         # A cut call leaves some funds unspent, because it may reserve four times its input.
-        unspent_microusd = min(3 * self.cost_microusd, self.wanted_microusd)
-        return self.cost_microusd + unspent_microusd >= limit_microusd
+        unspent_microusd = min(3 * self.counted_microusd, self.wanted_microusd)
+        return self.counted_microusd + unspent_microusd >= limit_microusd
 
     def negated(self) -> ModelBill:
         """Returns the bill that takes this one out of a sum."""
@@ -460,7 +494,25 @@ def _incidents(call: CallRecord, cost: Amount, overrun: Amount) -> dict[str, Any
         fields["recomputed_tokens"] = call.recomputed_tokens
     if call.recomputed_microusd:
         fields["recomputed_microusd"] = call.recomputed_microusd
+    if call.is_unrecorded:
+        fields["unrecorded"] = 1
     return fields
+
+
+def _reuse(call: CallRecord) -> ModelBill:
+    """Returns the bill of a call that was answered from a transcript."""
+    return ModelBill(
+        provider=call.provider,
+        model=call.model,
+        energy_source=call.energy_source,
+        energy_kind=call.energy_kind,
+        cost_source=call.cost_source,
+        truncated=int(call.truncated),
+        reused=1,
+        reused_microusd=call.reused_microusd,
+        borrowed_microusd=call.reused_microusd if call.is_borrowed else 0,
+        borrowed_uj=call.reused_uj if call.is_borrowed else 0,
+    )
 
 
 class Bill:
@@ -485,6 +537,9 @@ class Bill:
         for key, model in self._models.items():
             if model.last_error and is_call:
                 self._models[key] = msgspec.structs.replace(model, last_error="")
+        if call.is_reused:
+            self._merge(_reuse(call))
+            return
         bill = self._models.get(key := (call.provider, call.model))
         fields = _incidents(call, cost, overrun)
         is_usage_asked = False
@@ -588,7 +643,7 @@ def error_status(error: str) -> int | None:
 def unrecovered_error(models: Sequence[ModelBill]) -> str:
     """Returns the latest error, unless a later call has succeeded."""
     bill = total(models)
-    if bill.calls == bill.failed:  # This needs no `last_error`, which older records lack.
+    if bill.calls_or_reuses == bill.failed:  # Older records lack `last_error`.
         return bill.error
     return next(reversed(last_errors(models).values()), "")
 

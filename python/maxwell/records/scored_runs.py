@@ -15,7 +15,10 @@ if TYPE_CHECKING:
 
 
 class ScoredRun(NamedTuple):
-    """A scored row, without extra tries, interruptions, replaced judging and unconfirmed calls."""
+    """A scored row, without extra tries, interruptions, replaced judging and unconfirmed calls.
+
+    A reused reply counts with its original cost.
+    """
 
     is_solved: bool
     grade: TaskGrade | None
@@ -56,8 +59,11 @@ def scored_run(result: TaskResult, steps: int) -> ScoredRun | None:
     for attempt in left_out:
         cost_microusd -= attempt.cost_microusd - attempt.unconfirmed_microusd
         energy_uj -= attempt.energy_uj - attempt.unconfirmed_uj
-    for attempt in result.history:
-        if attempt.work is not None and attempt not in left_out:
+    counted = [attempt for attempt in result.history if attempt not in left_out]
+    for attempt in counted:
+        cost_microusd += attempt.borrowed_microusd
+        energy_uj += attempt.borrowed_uj
+        if attempt.work is not None:
             cost_microusd -= attempt.work.replaced_judge_cost.cost_microusd
             energy_uj -= attempt.work.replaced_judge_cost.energy_uj
     return ScoredRun(
@@ -66,7 +72,8 @@ def scored_run(result: TaskResult, steps: int) -> ScoredRun | None:
         cost_microusd=max(0, cost_microusd),
         energy_uj=max(0, energy_uj),
         has_default_energy=result.has_default_energy,
-        has_calls=result.calls > sum(attempt.calls for attempt in left_out),
+        has_calls=result.calls > sum(attempt.calls for attempt in left_out)
+        or any(attempt.reused for attempt in counted),
         has_unconfirmed_calls=bool(result.unconfirmed_microusd or result.unconfirmed_uj),
         has_extra_tries=bool(extra),
         interruptions=len(interrupted),
@@ -106,8 +113,9 @@ def unscored_try(result: TaskResult) -> ScoredRun | None:
     return ScoredRun(
         is_solved=False,
         grade=TaskGrade(None),
-        cost_microusd=max(0, attempt.cost_microusd - attempt.unconfirmed_microusd),
-        energy_uj=max(0, attempt.energy_uj - attempt.unconfirmed_uj),
+        cost_microusd=max(0, attempt.cost_microusd - attempt.unconfirmed_microusd)
+        + attempt.borrowed_microusd,
+        energy_uj=max(0, attempt.energy_uj - attempt.unconfirmed_uj) + attempt.borrowed_uj,
         has_default_energy=result.has_default_energy,
     )
 

@@ -91,6 +91,11 @@ class TaskAttempt(msgspec.Struct, frozen=True, kw_only=True):
     """The last line of its failed command's standard error, or else of its judge's output."""
     missing_file: str = ""
     """See `Process.missing_file`."""
+    reused: int = 0
+    """The replies that came from a transcript, which are not among its `calls`."""
+    borrowed_microusd: int = 0
+    borrowed_uj: int = 0
+    """What earlier attempts, or another run, paid for those replies."""
 
     @property
     def awaits_judge(self) -> bool:

@@ -6,6 +6,8 @@ from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
 
+from maxwell.records.model_bill import RequestChange
+
 INCOMPLETE: Final = "the transcript is incomplete"
 """Begins the note in a transcript, and the job's warning, about calls that were not recorded."""
 
@@ -48,6 +50,25 @@ class Exchange(msgspec.Struct, frozen=True, kw_only=True, tag="exchange", tag_fi
     """Whether the program did not get the reply, because the gateway tried the call again."""
     error: str = ""
     """Why the call failed, or why its reply was not kept."""
+    cost_microusd: int = 0
+    energy_uj: int = 0
+    sent_unix_ns: int = 0
+    duration_ns: int = 0
+    """These four describe the call in which the provider gave the reply, also if it `is_reused`."""
+    is_reusable: bool = False
+    """Whether the reply is whole and unchanged, so that it can answer an equal request."""
+    is_reused: bool = False
+    """Whether the reply came from an earlier transcript."""
+    is_given_up: bool = False
+    """Whether the program had gone before the reply began."""
+    truncated: bool = False
+    """Whether the gateway shortened the reply to stay within a limit."""
+    changes: tuple[RequestChange, ...] = ()
+    """How `request` differs from the program's."""
+    directories: tuple[str, ...] = ()
+    """The job's working directory, project and home, as it saw them."""
+    difference: str = ""
+    """Set in a process's first request that missed its unused replies: how it differs."""
     request: Any = None
     """The body that the provider got, or the program's if the gateway answered it.
 

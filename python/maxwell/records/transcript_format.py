@@ -12,6 +12,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from maxwell.records.model_bill import RequestChange
+
 TRANSCRIPT_BYTES_MAX: Final = 64 << 20
 """Size limit of an attempt's transcript, as stored."""
 BODY_BYTES_MAX: Final = 64 << 20
@@ -39,6 +41,17 @@ class Facts(msgspec.Struct, frozen=True, array_like=True):
     conversation: int = 0
     started_unix_ns: int = 0
     number: int = 0
+    cost_microusd: int = 0
+    energy_uj: int = 0
+    sent_unix_ns: int = 0
+    duration_ns: int = 0
+    is_reusable: bool = False
+    is_reused: bool = False
+    is_given_up: bool = False
+    truncated: bool = False
+    changes: tuple[RequestChange, ...] = ()
+    directories: tuple[str, ...] = ()
+    difference: str = ""
 
 
 class Copies(msgspec.Struct, frozen=True, array_like=True):

@@ -39,7 +39,7 @@ _BILLING_FIELDS: Final = frozenset(
      "escalate", "tenant_grant", "has_soft_limit", "discounts", "preload", "task_variables",
      "home_share", "has_home_limit", "judge", "judge_folder", "grade", "has_transcripts",
      "has_explicit_urgency", "judge_timeout_ns", "grade_max", "project_folder", "attempts_folder",
-     "preloads_tested"}
+     "preloads_tested", "replay", "is_offline"}
 )  # fmt: skip
 """Process fields omitted from the cache key because they affect only billing and scheduling."""
 

@@ -128,7 +128,8 @@ def _judge_cost(exited: Process) -> JudgeCost:
 
 def _confirmed(bill: ModelBill) -> JudgeCost:
     return JudgeCost(
-        bill.cost_microusd - bill.unconfirmed_microusd, bill.energy_uj - bill.unconfirmed_uj
+        bill.counted_microusd - bill.unconfirmed_microusd,
+        bill.energy_uj + bill.borrowed_uj - bill.unconfirmed_uj,
     )
 
 
@@ -202,8 +203,8 @@ def kept_attempt(attempt: TaskAttempt) -> KeptAttempt:
     return KeptAttempt(
         number=attempt.number,
         command_exit=attempt.work.command,
-        cost_microusd=attempt.cost_microusd,
-        energy_uj=attempt.energy_uj,
+        cost_microusd=attempt.cost_microusd + attempt.borrowed_microusd,
+        energy_uj=attempt.energy_uj + attempt.borrowed_uj,
     )
 
 
@@ -311,6 +312,9 @@ def _with_cost(attempt: TaskAttempt, exited: Process) -> TaskAttempt:
         energy_uj=attempt.energy_uj + exited.used_uj,
         unconfirmed_microusd=attempt.unconfirmed_microusd + bill.unconfirmed_microusd,
         unconfirmed_uj=attempt.unconfirmed_uj + bill.unconfirmed_uj,
+        reused=attempt.reused + bill.reused,
+        borrowed_microusd=attempt.borrowed_microusd + bill.borrowed_microusd,
+        borrowed_uj=attempt.borrowed_uj + bill.borrowed_uj,
     )
 
 

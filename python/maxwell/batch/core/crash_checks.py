@@ -105,7 +105,7 @@ def command_crash(config: ProcessConfig, exited: Process) -> Crash | None:
         return None
     kind = exited.error_kind
     # Without a judge, a command may explain its own verdict.
-    precedes_answer = bool(config.judge) and not bill.calls
+    precedes_answer = bool(config.judge) and not bill.calls_or_reuses
     if kind in _SETUP_KINDS or kind == "crash" or precedes_answer:
         return Crash(exited.error, kind in _SETUP_KINDS)
     return None

@@ -46,6 +46,11 @@ def _was_blocked(job: _Job) -> bool:
     return bool(job.bill.blocker)
 
 
+def _needed_new_call(job: _Job) -> bool:
+    """Its batch may only reuse replies."""
+    return bool(job.bill.unrecorded)
+
+
 def _has_declined(job: _Job) -> bool:
     return declines_score(job.config, job.exited)
 
@@ -82,7 +87,7 @@ def _met_shared_limit(job: _Job) -> bool:
 
 
 def _was_refused_every_call(job: _Job) -> bool:
-    return _was_denied_a_call(job) and not job.bill.calls
+    return _was_denied_a_call(job) and not job.bill.calls_or_reuses
 
 
 def _answered_without_late_reply(job: _Job) -> bool:
@@ -106,6 +111,7 @@ _FAIR: Final = True
 _UNFAIR: Final = False
 _CHANCES: Final[tuple[tuple[Callable[[_Job], bool], bool], ...]] = (
     (_was_blocked, _UNFAIR),
+    (_needed_new_call, _UNFAIR),
     (_has_declined, _UNFAIR),
     (_reached_default_memory_limit, _UNFAIR),
     (_reached_own_limit, _FAIR),
@@ -134,6 +140,8 @@ def is_spoiled(config: ProcessConfig, exited: Process) -> bool:
     """
     judging = exited.judging
     bill = total(judging.command_models if judging else exited.models)
+    if bill.unrecorded:
+        return True
     is_graded = bool(judging) and judging.grade is not None
     lacked_funds = bill.truncated or (is_graded and bill.refused and not bill.refusal)
     return bool(lacked_funds) and not _may_have_spent_own_limit(config, bill)
@@ -141,4 +149,4 @@ def is_spoiled(config: ProcessConfig, exited: Process) -> bool:
 
 def _may_have_spent_own_limit(config: ProcessConfig, bill: ModelBill) -> bool:
     limits = (config.own_spend_max_microusd, config.conversation_spend_max_microusd)
-    return bool(bill.calls) and any(map(bill.may_have_reached, limits))
+    return bool(bill.calls_or_reuses) and any(map(bill.may_have_reached, limits))

@@ -157,7 +157,7 @@ def _call_problem(models: Sequence[ModelBill]) -> str:
         return "a limit had shortened a model's reply"
     if bill.blocker or (bill.refused and not bill.refusal):
         return "a model call was refused for lack of funds"
-    if bill.refused and not bill.calls:
+    if bill.unrecorded or (bill.refused and not bill.calls_or_reuses):
         return f"a model call was refused: {bill.refusal}"
     return ""
 

@@ -45,6 +45,7 @@ BLOCKERS: Final = {
     "key": Failure("provider_key", "the provider rejected the key"),
 }
 """The failure for each `Blocker`."""
+_NEEDS_CALL: Final = Failure("spend_max", "it needs a new model call, and the total is zero")
 _REASON_LENGTH_MAX: Final = 500
 
 
@@ -92,6 +93,8 @@ def failure_of(template: BatchTemplate, exited: Process) -> Failure | None:
     Without a judge, a job that exits with 0 has still failed if a limit cut one of its replies, or
     a limit of the whole batch refused one. With a judge, it has if its answer `is_spoiled`.
     """
+    if total(exited.models).unrecorded:
+        return _NEEDS_CALL
     is_success = is_clean_exit(exited)
     own = Failure(exited.cause or "", exited.reason or "")
     if template.config.judge:  # The judge has seen the work, whatever became of the calls.
@@ -141,7 +144,7 @@ def was_held_up(exited: Process) -> bool:
 def was_answered(exited: Process) -> bool:
     """Returns whether a model has answered any of a job's calls."""
     bill = total(exited.models)
-    return bill.calls > bill.failed
+    return bill.calls_or_reuses > bill.failed
 
 
 def is_clean_exit(exited: Process) -> bool:

@@ -68,5 +68,10 @@ class JobRestarts:
 
 
 def _next_attempt(entry: ProcessEntry) -> Job:
-    has_failed = exit_facts(entry).is_failure
-    return entry.job.for_restart(entry.bill.usage, entry.number, has_failed=has_failed)
+    exited = exit_facts(entry)
+    return entry.job.for_restart(
+        entry.bill.usage,
+        entry.number,
+        has_failed=exited.is_failure,
+        is_interrupted=exited.is_interruption or exited.is_loss or exited.cause == "host_memory",
+    )

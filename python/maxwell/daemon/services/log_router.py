@@ -32,7 +32,8 @@ from maxwell.engine.core.judge_output import END_BYTES_MAX, JudgeOutput
 from maxwell.engine.core.judged_exits import watch_errors
 from maxwell.engine.core.transcript_writer import TranscriptWriter
 from maxwell.records.function_command import function_of
-from maxwell.records.log_files import NOTE, STDERR, STDOUT, LogWriter
+from maxwell.records.log_files import NOTE, STDERR, STDOUT, LogWriter, log_path
+from maxwell.records.recordings import REPLAY_STREAM
 from maxwell.records.segments import RetentionPolicy
 from maxwell.records.transcript_log import TRANSCRIPTS_STREAM
 
@@ -47,6 +48,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_table import ProcessTable
     from maxwell.engine.core.transcript_writer import Outcome
     from maxwell.records.call_event import CallEvent
+    from maxwell.records.recordings import Recording
     from maxwell.records.transcript_format import Entry
 
 _LOG: Final = logging.getLogger("maxwell")
@@ -70,6 +72,7 @@ class DaemonJournal(Journal):
     Attributes:
         calls: the logs of the processes' model calls.
         transcript_logs: their requests and replies, if they have `transcripts`.
+        find_recordings: implements `recordings`.
         vm_progress: the latest step of a VM's preparation.
     """
 
@@ -90,6 +93,7 @@ class DaemonJournal(Journal):
         self.calls = LogWriter(directory / CALLS_STREAM, bytes_max=CALL_LOG_BYTES_MAX)
         self.transcripts = TranscriptWriter(directory / TRANSCRIPTS_STREAM)
         self.transcript_logs = self.transcripts.logs
+        self.find_recordings: Callable[[ProcessEntry], tuple[Recording, ...]] = super().recordings
         self.receipts = self._audit_log = records
         self.vm_progress = ""
         self.on_progress = self._log_progress
@@ -153,6 +157,13 @@ class DaemonJournal(Journal):
 
     def open_transcript(self, t_ns: int, process: ProcessEntry) -> None:
         """Does nothing, because a node's directory is always there."""
+
+    def recordings(self, process: ProcessEntry) -> tuple[Recording, ...]:
+        return self.find_recordings(process)
+
+    def replay_log(self, number: int) -> Path:
+        """Returns the path of a transcript that `--replay` has given this node's run."""
+        return log_path(self._directory / REPLAY_STREAM, number)
 
     def transcript(self, process: ProcessEntry, entry: Entry | None) -> Outcome:
         self.copy_kept_logs(process)

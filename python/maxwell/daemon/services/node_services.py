@@ -29,6 +29,7 @@ from maxwell.daemon.services.job_corrections import JobCorrections
 from maxwell.daemon.services.job_events import JobEvents
 from maxwell.daemon.services.job_exits import JobExits
 from maxwell.daemon.services.job_queries import JobQueries
+from maxwell.daemon.services.job_recordings import JobRecordings
 from maxwell.daemon.services.job_restarts import JobRestarts
 from maxwell.daemon.services.key_conversations import KeyConversations
 from maxwell.daemon.services.late_usage import LateUsage
@@ -141,6 +142,7 @@ class NodeServices:
             kill=kill,
             machine=machine,
         )
+        journal.find_recordings = JobRecordings(journal, self.exited, self.batches.active).find
         self.checkpoints.on_charged = self.batches.charges.charge
         self.exited.is_judging_again = self.batches.queries.is_judging_again
         self.remote_calls: Final = RemoteCallManager(

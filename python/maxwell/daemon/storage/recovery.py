@@ -188,7 +188,7 @@ def recover(persistent: PersistentState, meters: MeterFiles, state: Path) -> Rec
         elif decision == "restart":
             last_attempt = lost_by_number[number].exited.process
             prior = JobUsage(last_attempt.used_uj, last_attempt.models)
-            job = row.job.for_restart(prior, number, has_failed=False)
+            job = row.job.for_restart(prior, number, has_failed=False, is_interrupted=True)
             row = replace(row.with_job(job), models=(), paused_vm=None)
             waiting[number] = persistent.processes[number] = row
         elif number in lost_by_number or row.is_attached or _is_cluster_restart(row):

@@ -104,19 +104,22 @@ class Job(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     fleet_warnings: tuple[str, ...] = ()
     """Those of the process's warnings that concern the whole fleet file."""
 
-    def for_restart(self, usage: JobUsage, number: int, *, has_failed: bool) -> Job:
+    def for_restart(
+        self, usage: JobUsage, number: int, *, has_failed: bool, is_interrupted: bool = False
+    ) -> Job:
         """Returns the record for the next attempt.
 
         Args:
             usage: the job's total usage so far.
             number: the number of the process that has exited.
             has_failed: whether that exit counts against `retries`.
+            is_interrupted: whether it says nothing about the job, whose work the restart continues.
         """
         return replace(
             self,
-            prior=usage,
+            prior=usage.without_borrowed(),
             restarts=self.restarts + 1,
-            attempts=self.attempts.after(number, failed=has_failed),
+            attempts=self.attempts.after(number, failed=has_failed, is_interrupted=is_interrupted),
             continuation=None,
             usage_before_judge=None,
             conversations=self.command_conversations or self.conversations,

@@ -209,6 +209,7 @@ class JobFunds:
         calls = self._entry.calls
         calls_uj = 0 if calls is None else calls.energy.outside_purse + calls.energy.waived
         limit_uj -= self._entry.sandboxes.bill(is_worst_case=True).used_uj
+        limit_uj -= self._entry.bill.borrowed_uj
         return limit_uj - self._entry.job.prior.used_uj - self.received_credits(ledger) - calls_uj
 
     def refill_max(self, ledger: Ledger) -> int | None:

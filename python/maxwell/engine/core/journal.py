@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.transcript_writer import Outcome, TranscriptWriter
     from maxwell.records.call_event import CallEvent
     from maxwell.records.ledger_types import Credits
+    from maxwell.records.recordings import Recording
     from maxwell.records.status_snapshot import NodeView
     from maxwell.records.transcript_format import Entry
 
@@ -138,6 +139,11 @@ class Journal:
         """Completes `open_transcript` for the processes that were prepared before `start`."""
         while self._awaiting_transcripts:
             self.open_transcript(0, self._awaiting_transcripts.pop(0))
+
+    def recordings(self, process: ProcessEntry) -> tuple[Recording, ...]:
+        """Returns the transcripts that may answer a process's calls. Only a node repeats jobs."""
+        del process
+        return ()
 
     def transcript(self, process: ProcessEntry, entry: Entry | None) -> Outcome:
         """Appends a record to a process's transcript. None marks calls that have left none."""

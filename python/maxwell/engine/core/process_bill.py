@@ -81,6 +81,11 @@ class ProcessBill:
         return sum(model.energy_uj for model in self.models) if self.models else 0
 
     @property
+    def borrowed_uj(self) -> int:
+        """The energy of reused replies that counts against `energy_max`, but is not charged."""
+        return sum(model.borrowed_uj for model in (*self._entry.job.prior.models, *self.models))
+
+    @property
     def local_uj(self) -> int:
         """Charges since the job last started, including unpaid energy and excluding model calls."""
         entry = self._entry

@@ -28,6 +28,8 @@ class Launch:
         """When a command was allowed to execute, which precedes its registration with a cell."""
         self.clock: TaskClock | None = None
         """Set once a batch's command or judge has started."""
+        self.skip_time: Callable[[int], int] | None = None
+        """Counts some nanoseconds against its time limit, and returns those beyond the limit."""
         self.lacked_memory = False
         """Whether the host has killed a process of this task; see `host_kills`."""
         self.withheld_keys = ""

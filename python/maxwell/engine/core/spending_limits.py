@@ -64,11 +64,15 @@ def energy_exhausted(entry: ProcessEntry) -> ExitStatus | None:
     if limit_uj is None:
         return None
     reserve_uj = entry.funds.shutdown_reserve(limit_uj) if entry.capabilities.graceful_stop else 0
-    return _at_limit(entry, limit_uj) if entry.bill.usage.used_uj >= limit_uj - reserve_uj else None
+    return _at_limit(entry, limit_uj) if _counted_uj(entry) >= limit_uj - reserve_uj else None
+
+
+def _counted_uj(entry: ProcessEntry) -> int:
+    return entry.bill.usage.used_uj + entry.bill.borrowed_uj
 
 
 def _at_limit(entry: ProcessEntry, limit_uj: int) -> ExitStatus:
-    used_uj = entry.bill.usage.used_uj
+    used_uj = _counted_uj(entry)
     text = f"used {format_energy(used_uj)} of its {format_energy(limit_uj)} energy limit"
     if entry.capabilities.graceful_stop and used_uj < limit_uj:
         text += " (the rest is reserved for shutdown)"

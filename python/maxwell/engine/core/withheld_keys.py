@@ -69,4 +69,4 @@ def _blocked_call(entry: ProcessEntry) -> str:
 
 def _has_called(entry: ProcessEntry) -> bool:
     models = entry.bill.models + entry.sandboxes.bill().models
-    return any(model.calls or model.refused for model in models)
+    return any(model.calls_or_reuses or model.refused for model in models)

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.executor.judge_only import find_records, real
 from maxwell.executor.own_files.views import (
-    ATTEMPT_PATH,
     batch_files,
     command_view,
     judge_secrets,
     judge_view,
 )
+from maxwell.records.directory_use import ATTEMPT_PATH
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -26,6 +26,7 @@ from maxwell.executor.own_files.file_sets import (
 )
 from maxwell.executor.own_files.named_paths import NamedPaths
 from maxwell.executor.own_files.ownership import TEST_RUNNER, outermost, tests_in
+from maxwell.records.directory_use import ATTEMPT_PATH
 from maxwell.util.path_text import is_within, parents_of
 
 if TYPE_CHECKING:
@@ -34,8 +35,6 @@ if TYPE_CHECKING:
     from maxwell.executor.own_files.file_sets import Files
     from maxwell.executor.own_files.ownership import Ownership
 
-ATTEMPT_PATH: Final = Path("/run/attempt")
-"""Where a sandbox shows an attempt's directory, unless the batch has a `--workdir`."""
 _JAVASCRIPT_FILE: Final = re.compile(rf".*({'|'.join(map(re.escape, JAVASCRIPT_SUFFIXES))})$")
 _PACKAGE_FILE: Final = re.compile(r"(.*/)?__init__\.py$")
 

@@ -24,6 +24,7 @@ from maxwell.gateway.engine.funds.budget_hooks import PurseOwner
 from maxwell.gateway.engine.funds.call_admission import CallAdmission, Decision
 from maxwell.gateway.engine.funds.call_approvals import Approval
 from maxwell.gateway.engine.funds.call_totals import available
+from maxwell.gateway.engine.funds.concurrent_shares import fits
 from maxwell.gateway.engine.funds.soft_costs import conversation_excess, unconfirmed_cost
 from maxwell.gateway.engine.scheduling.job_calls import JobCalls
 from maxwell.gateway.engine.stream_cancellation import cancelling_providers
@@ -41,8 +42,10 @@ from maxwell.gateway.shared.billing_ipc import (
     Join,
     OwnerKeys,
     Refused,
+    Replay,
     Reserve,
     RestartTranscript,
+    Reuse,
     ServedTransformer,
     Settle,
     Setup,
@@ -118,6 +121,7 @@ class Gateway:
         calls: The calls that are waiting or in flight.
         flex_waits: The IDs of the calls that wait for a flex tier, in flight or after a refusal.
         conversations: What a new worker needs to continue the conversations.
+        replay: The job's recordings. Set it before `start`.
         number: The job's number in `process`, after `start`.
         port: TCP port on 127.0.0.1.
         socket_path: Unix socket for programs without network access.
@@ -167,6 +171,8 @@ class Gateway:
         self.flex_waits: Final[set[int]] = set()
         self.conversations = SavedConversations()
         self.object_owner: ObjectOwner | None = None
+        self.replay = Replay()
+        self._reused: set[str] = set()
         self._on_step = on_step
         self._has_socket = has_socket
         self._owner = owner or PurseOwner()
@@ -317,6 +323,7 @@ class Gateway:
             self._setup,
             owner_keys=self.owner_keys,
             has_transcript=self._owner.wants_transcript(),
+            replay=msgspec.structs.replace(self.replay, used=frozenset(self._reused)),
             sub_budgets=accounts,
             conversations=self.conversations.states.values(),
             last_conversation=self.conversations.last_number,
@@ -546,7 +553,7 @@ class Gateway:
                 for number in self.calls.in_flight.keys() & unsent:
                     self._abandon(self.calls.in_flight[number])
                 self._charge_unfinished()
-            case Reserve() | Extend() if self._close_by is not None:
+            case Reserve() | Extend() | Reuse() if self._close_by is not None:
                 pass  # The worker is about to cancel the call.
             case Reserve(follows_trial=False) if self._is_draining:
                 self._send(Granted(message.id, "overdue", reason=_STOPPING))
@@ -556,6 +563,8 @@ class Gateway:
                 self.calls.add(request)
             case Extend() as request:
                 self._extend(request)
+            case Reuse() as request:
+                self._reuse(request)
             case Withdraw(id=number, is_final=is_final):
                 if is_final and self.calls.awaits_export:
                     self._requeue(lambda call: call.request.id == number)
@@ -594,6 +603,23 @@ class Gateway:
             self._refuse(request.id, call.request.purse, call.request.call, request.least, left)
         else:
             self._record_reservation(call, Granted(request.id, "granted", added, left))
+
+    def _reuse(self, request: Reuse) -> None:
+        """Counts a recorded reply against the job's own limits, unless it does not fit them."""
+        call, purse = request.call, self._purses.get(request.purse)
+        borrowed = Amount(call.reused_uj, call.reused_microusd) if call.is_borrowed else NOTHING
+        delay_ns = None
+        if purse is not None and (counted := _beyond_sub_budgets(purse, borrowed)) is not None:
+            delay_ns = self._owner.admit_reuse(request, counted)
+        if purse is None or delay_ns is None:
+            self._send(Granted(request.id, "refused"))
+            return
+        purse.energy.forgo(borrowed.energy_uj)
+        purse.cost.forgo(borrowed.cost_microusd)
+        self._reused.add(request.exchange)
+        self.conversations.last_number = max(self.conversations.last_number, call.conversation)
+        self._record_step(CallStep("settled", request.id, request.purse, call, NOTHING))
+        self._send(Granted(request.id, "granted", delay_ns=delay_ns))
 
     def _refuse(
         self,
@@ -725,3 +751,12 @@ class Gateway:
         self._owner.on_step(step, call)
         if self._on_step is not None:
             self._on_step(step)
+
+
+def _beyond_sub_budgets(purse: Purse, amount: Amount) -> Amount | None:
+    """Returns the part of an amount that no sub-budget has set aside; None if one lacks it."""
+    own_free = purse.energy.own_free, purse.cost.own_free
+    if not fits(amount, own_free):
+        return None
+    parts = zip(msgspec.structs.astuple(amount), own_free, strict=True)
+    return Amount(*(units if free is None else 0 for units, free in parts))

@@ -14,6 +14,7 @@ from maxwell.gateway.shared.conversation_state import ConversationState
 from maxwell.gateway.shared.rate_limit_ipc import Answer, Clearance, Demand, StatedLimits
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import CallRecord
+from maxwell.records.recordings import Recording
 
 LINE_BYTES_MAX: Final = 4 << 20
 """Size limit of a message from the gateway."""
@@ -142,6 +143,19 @@ class ObjectOwner(NamedTuple):
     is_local: bool = False
 
 
+class Replay(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A process's terms for recording replies and reusing them."""
+
+    recordings: tuple[Recording, ...] = ()
+    directories: tuple[str, ...] = ()
+    """See `Exchange.directories`."""
+    is_judge: bool = False
+    is_offline: bool = False
+    """Whether no request may reach a provider."""
+    used: frozenset[str] = frozenset()
+    """The `Reuse.exchange` of the replies that an earlier worker has given."""
+
+
 class Setup(msgspec.Struct, tag="setup", kw_only=True):
     """Announces a job. If it is confined, the message carries its listening Unix socket."""
 
@@ -182,6 +196,7 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
     """The values of `--discount`: `cache` and `flex`."""
     has_transcript: bool = False
     """Whether to record the job's requests and replies; see `RestartTranscript`."""
+    replay: Replay = Replay()
     urgency_millis: int = 500
     """The job's urgency when it started, from 0 to 1000."""
     object_owner: ObjectOwner | None = None
@@ -334,6 +349,21 @@ class Reserve(msgspec.Struct, tag="reserve"):
     """Identify the next request of a limited conversation, even if this call is never settled."""
 
 
+class Reuse(msgspec.Struct, tag="reuse"):
+    """Asks to answer a call from a transcript. If that is granted, the call is settled.
+
+    The reply's `delay_ns` is the part of `duration_ns` that lies beyond the job's time limit.
+    """
+
+    id: int
+    purse: int
+    call: CallRecord
+    exchange: str
+    """Identifies the recorded reply."""
+    duration_ns: int
+    """The time that the provider took, except while other reused calls were in flight."""
+
+
 class Withdraw(msgspec.Struct, tag="withdraw"):
     """Asks for the reply to a `Reserve` instead of any further wait for a rate limit."""
 
@@ -449,6 +479,7 @@ Instruction: TypeAlias = (
 ToGateway: TypeAlias = Instruction | Granted
 ToOwner: TypeAlias = (
     Reserve
+    | Reuse
     | Withdraw
     | Answered
     | Extend

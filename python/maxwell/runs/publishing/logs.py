@@ -113,7 +113,7 @@ def may_be_judged(job: Process) -> bool:
 def _has_judge_called(job: Process) -> bool:
     if not job.judging:
         return may_be_judged(job)
-    return total(job.models).calls > total(job.judging.command_models).calls
+    return total(job.models).calls_or_reuses > total(job.judging.command_models).calls_or_reuses
 
 
 def _encoded(exchange: Exchange, encoders: dict[int, TranscriptEncoder]) -> bytes:

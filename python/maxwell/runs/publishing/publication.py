@@ -20,6 +20,7 @@ from maxwell.batch.redaction import REDACTED
 from maxwell.config.variants import added_columns
 from maxwell.errors import ConfigError
 from maxwell.records.history import History
+from maxwell.records.model_bill import RequestChange
 from maxwell.records.private_terms import text_bytes
 from maxwell.records.task_results import BY_CAUSE, FailureGroup, TaskOutputs, TaskResult
 from maxwell.records.withheld import Withheld
@@ -144,7 +145,16 @@ class Publication:
             return None
         texts = {name: getattr(exchange, name) for name in ("model", "path", "error", "sandbox")}
         request, reply = self.masker.body(exchange.request), self.masker.body(exchange.reply)
-        return replace(exchange, request=request, reply=reply, **self.masker.record(texts))
+        return replace(
+            exchange,
+            request=request,
+            reply=reply,
+            is_reusable=exchange.is_reusable and reply == exchange.reply,
+            changes=self.converted(exchange.changes, tuple[RequestChange, ...]),
+            directories=tuple(map(self.masker.text, exchange.directories)),
+            difference="",  # Its excerpts may cut a secret in two.
+            **self.masker.record(texts),
+        )
 
     def converted(self, value: _T, kind: type[_T]) -> _T:
         """Publishes one of Maxwell's records."""

@@ -47,6 +47,7 @@ class BatchServices:
         machine: limits the starts to its memory and cores; None if jobs use neither.
 
     Attributes:
+        active: the unfinished batches that this node holds, by name.
         archive: retains finished batches.
         queries: finds batches, their names and their tasks.
         retries: checks a retry.
@@ -80,6 +81,7 @@ class BatchServices:
         archive = BatchArchive(persistent, engine.economy.ledger.batch_totals, publish_batch)
         registry = BatchRegistry(engine, persistent, archive, sponsors, publish_batch)
         engine.batch_weights.held = registry.active
+        self.active: Final = registry.active
         self.archive: Final = archive
         self.queries: Final = BatchQueries(registry.active, archive.statuses, tasks)
         self.retries: Final = RetryChecks(archive.statuses, tasks, find_lost)

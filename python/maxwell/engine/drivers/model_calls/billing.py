@@ -17,6 +17,7 @@ from maxwell.engine.drivers.model_calls.hindered_calls import HinderedCalls
 from maxwell.engine.drivers.model_calls.hold import CallHold
 from maxwell.engine.drivers.model_calls.monitor import CallMonitor, WaitMonitor, success_warning
 from maxwell.engine.drivers.model_calls.remote_payer import RemotePayer
+from maxwell.engine.drivers.model_calls.reuse import admit_reuse, replay_of
 from maxwell.engine.drivers.model_calls.runaway_calls import WAITING_AS_RUNAWAY, RunawayCalls
 from maxwell.engine.drivers.model_calls.takeover_gate import GatedCalls
 from maxwell.engine.drivers.model_calls.warnings import exit_warnings
@@ -53,7 +54,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.engine.call_state import Call
     from maxwell.gateway.engine.funds.concurrent_shares import Funds
     from maxwell.gateway.engine.supervision.gateway_process import GatewayProcess
-    from maxwell.gateway.shared.billing_ipc import Reserve, ServedTransformer
+    from maxwell.gateway.shared.billing_ipc import Reserve, Reuse, ServedTransformer
     from maxwell.market.ledger import Ledger
     from maxwell.records.exit_status import ExitStatus
     from maxwell.records.model_bill import CallRecord, CallStep, Loop, ModelBill
@@ -171,7 +172,9 @@ class ModelCalls(PurseOwner):
         saved = entry.job.conversations or self.gateway.conversations
         prior = total(entry.job.prior.models)
         if not saved.start_id:
-            saved.last_number = max(saved.last_number, prior.calls + prior.refused + prior.retries)
+            saved.last_number = max(
+                saved.last_number, prior.calls_or_reuses + prior.refused + prior.retries
+            )
         self.gateway.conversations = saved
         entry.job = msgspec.structs.replace(entry.job, conversations=saved)
         if config.holder or config.is_key or config.is_tenant:
@@ -396,6 +399,12 @@ class ModelCalls(PurseOwner):
         is_runaway = self._context.ledger.batch_totals.is_runaway(batch, self.dollars.spent)
         return self._runaway_calls.holds(call, turns.bidder, now_ns, is_runaway=is_runaway)
 
+    def admit_reuse(self, request: Reuse, counted: Amount) -> int | None:
+        """Applies the job's own limits to a recorded reply."""
+        if self.hold.cause is not None:
+            return None
+        return admit_reuse(self._entry, request, counted, self.energy, self.dollars)
+
     def is_committed(self) -> bool:
         """Returns whether call reservations are debited from the balance and persisted."""
         context = self._context
@@ -559,6 +568,8 @@ class ModelCalls(PurseOwner):
         else:
             if call is not None:
                 is_refund = fits(step.amount, msgspec.structs.astuple(call.funds.amount))
+            elif step.call.is_borrowed:
+                self.dollars.borrowed += step.call.reused_microusd
             if not self.gateway.calls.in_flight:
                 self._monitor.silence = ""
             self._update_blocker(step, call)
@@ -585,7 +596,7 @@ class ModelCalls(PurseOwner):
         self._context.journal.model_call(self._context.now_ns, event)
         if step.step not in {"reserved", "refused"}:
             self._context.billed += step.amount
-        if step.step == "refused" or not step.call.is_deferred:
+        if step.step == "refused" or not (step.call.is_deferred or step.call.is_reused):
             self._context.tracing.record(entry, step, saved.start_id)
         if step.step == "refused":
             self._monitor.check_refusal(step.call)
@@ -726,7 +737,9 @@ def open_calls(
     """
     if entry.config.has_transcripts:
         context.journal.open_transcript(context.now_ns, entry)
+    replay = replay_of(context.journal, entry, environ)
     config, calls = entry.config, ModelCalls(context, entry, runs_models=bool(transformers))
+    calls.gateway.replay = replay
     try:
         variables = calls.gateway.start(
             environ,

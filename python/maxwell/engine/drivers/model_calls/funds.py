@@ -119,6 +119,8 @@ class CallDollars(_CallFunds):
     def __init__(self, ledger: Ledger, entry: ProcessEntry, limits: PayerLimits) -> None:
         super().__init__(ledger, entry)
         self._prior_microusd = total(entry.job.prior.models).cost_microusd
+        self.borrowed = total(entry.job.prior.models).borrowed_microusd
+        """The cost of reused replies that counts against the job's own limit, but no other."""
         self.limits = limits
         self._grants: list[LimitMember] = []
         self._job_limit: LimitMember | None = None
@@ -134,6 +136,8 @@ class CallDollars(_CallFunds):
         own = entry.config.spend_max_microusd  # The operator can raise it.
         if own is not None:
             own -= self._prior_microusd + self.reserved + self.spent
+            if self.borrowed and entry.config.own_spend_max_microusd is not None:
+                own -= self.borrowed
             if entry.sandboxes.active or entry.sandboxes.closed.models:
                 own -= entry.sandboxes.committed_microusd
         if entry.owner is not None:
@@ -166,6 +170,8 @@ class CallDollars(_CallFunds):
         committed = total(job.job.prior.models).cost_microusd + job.sandboxes.committed_microusd
         if job.calls is not None:
             committed += job.calls.committed_microusd
+        if job.calls is not None and job.config.own_spend_max_microusd is not None:
+            committed += job.calls.dollars.borrowed
         return limit - committed
 
     @property

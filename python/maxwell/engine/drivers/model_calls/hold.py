@@ -92,7 +92,7 @@ class CallHold:
 
     @property
     def _spent_microusd(self) -> int:
-        return total(self._entry.bill.usage.models).cost_microusd
+        return total(self._entry.bill.usage.models).counted_microusd
 
     def _at_limit(self, needed: int) -> _Hold:
         limit, spent = self._entry.config.spend_max_microusd or 0, self._spent_microusd

@@ -191,6 +191,24 @@ class Balance:
             self._parent.spend(units)
         self._check()
 
+    @property
+    def own_free(self) -> int | None:
+        """The free funds under a limit of this balance or an ancestor; None if none has one."""
+        source = self.source
+        return source.free if isinstance(source, Balance) else None
+
+    def forgo(self, units: int) -> None:
+        """Lowers the limits of this balance and its ancestors, without paying anything."""
+        if self.granted is not None:
+            units = min(units, self._free)
+            self.granted -= units
+            self._free -= units
+            if self._parent is not None:
+                self._parent.release(units)
+        if isinstance(self._parent, Balance):
+            self._parent.forgo(units)
+        self._check()
+
     def close(self) -> None:
         """Gives free funds back to the parent balance. Reserved funds follow when released."""
         self._closed = True

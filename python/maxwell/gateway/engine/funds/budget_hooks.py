@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.engine.call_state import Call
     from maxwell.gateway.engine.funds.concurrent_shares import Funds
     from maxwell.gateway.engine.funds.shared_limits import LimitMember
-    from maxwell.gateway.shared.billing_ipc import Reserve
+    from maxwell.gateway.shared.billing_ipc import Reserve, Reuse
     from maxwell.records.energy_cost_pair import Amount
     from maxwell.records.model_bill import CallRecord, CallStep
 
@@ -95,6 +95,14 @@ class PurseOwner:
         """Returns whether a call waits because other batches need the account's daily dollars."""
         del call, now_ns
         return False
+
+    def admit_reuse(self, request: Reuse, counted: Amount) -> int | None:
+        """Returns the `Granted.delay_ns` of a recorded reply; None if it may not be reused.
+
+        `counted` is the part of its cost that must fit in the job's own limits.
+        """
+        del request, counted
+        return 0
 
     def is_committed(self) -> bool:
         """Returns whether all reservations so far are durably stored.

@@ -17,6 +17,7 @@ from maxwell.gateway.shared.billing_ipc import (
     Refused,
     Reserve,
     ReserveMode,
+    Reuse,
     Settle,
     Silent,
     Split,
@@ -107,6 +108,13 @@ class BudgetClient:
         if self._is_ended:
             raise asyncio.CancelledError
         request = Reserve(next(self._request_ids), purse, amount, amount, call, forecast=Forecast())
+        return await self._channel.request(self._job, request, request.id)
+
+    async def reuse(self, purse: int, call: CallRecord, exchange: str, duration_ns: int) -> Granted:
+        """Asks to answer a call from a transcript."""
+        if self._is_ended:
+            raise asyncio.CancelledError
+        request = Reuse(next(self._request_ids), purse, call, exchange, duration_ns)
         return await self._channel.request(self._job, request, request.id)
 
     async def extend(self, number: int, most: Amount, least: Amount) -> Granted:

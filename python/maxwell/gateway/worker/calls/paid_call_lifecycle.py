@@ -62,6 +62,7 @@ from maxwell.gateway.worker.serving.http_helpers import (
 from maxwell.gateway.worker.serving.job_limits import is_disconnected
 from maxwell.records.energy_kind import is_local_server
 from maxwell.records.model_bill import CallRecord
+from maxwell.records.recordings import UNRECORDED
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -176,6 +177,11 @@ class Call:
             return 0
         return 0 if self._output is None else self._output.silent_s()
 
+    def record(self, purse: int) -> CallRecord:
+        """Returns what is known of the call before it is sent."""
+        labels = call_labels(self._request.headers, self._parsed.labels, purse)
+        return replace(self._record, labels=labels) if labels else self._record
+
     async def run(self, purse: int, conversation: ConversationCall | None = None) -> ClientResponse:
         """Reserves funds, forwards the request, settles the cost and returns the response.
 
@@ -186,8 +192,7 @@ class Call:
             Refusal: funds are insufficient, the provider is unreachable or times out, or the call
                 cannot wait any longer.
         """
-        if labels := call_labels(self._request.headers, self._parsed.labels, purse):
-            self._record = replace(self._record, labels=labels)
+        self._record = self.record(purse)
         if conversation is not None:
             self._conversation, self._record = conversation, conversation.annotate(self._record)
         parsed, upstream, record = self._parsed, self._upstream, self._record
@@ -291,6 +296,8 @@ class Call:
             if is_disconnected(self._request):
                 self._settle_unbilled()
                 return ClientResponse()
+            if self._upstream.is_offline:
+                self._refuse_as_unrecorded()
             return await self._forward()
         except NotSent as error:
             self._on_error(Answer("unsent"), f"{address}: {error}", is_billed=False)
@@ -319,6 +326,12 @@ class Call:
                 self._settle_unbilled()
             if not self._is_settled:
                 self._settle_unknown(failed=True)
+
+    def _refuse_as_unrecorded(self) -> NoReturn:
+        """Comes after the reservation, so that the job's own limits refuse a call as they did."""
+        record = replace(self._record, failed=True, refused=True, is_unrecorded=True)
+        self._settle(replace(record, reason=UNRECORDED))
+        raise Refusal("request", UNRECORDED, is_recorded=True)
 
     def _note_error(self, error: ProviderError | TimeoutError) -> None:
         """Records a failure of the connection, which may be why the client has left."""
@@ -402,7 +415,11 @@ class Call:
         if self._api.returns_audio and record.status == 200 and self._reader is None:
             is_whole, record = True, replace(record, error="audio is not kept")
         self._recording.finish(
-            record, self._reserved.number, is_cut_off=not is_whole, is_withheld=is_withheld
+            record,
+            self._reserved.number,
+            is_cut_off=not is_whole,
+            is_withheld=is_withheld,
+            is_given_up=self._client is None and is_disconnected(self._request),
         )
 
     def _own_headers(self) -> dict[str, str]:

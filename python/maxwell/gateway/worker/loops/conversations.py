@@ -33,7 +33,7 @@ class Conversations:
     """The conversations of one job.
 
     Attributes:
-        clock: returns monotonic time in nanoseconds.
+        skipped_ns: the time that the job's reused replies once took.
         held_microusd: by conversation, the most that its calls in flight may cost.
         waiters: by conversation, the calls that wait for those.
         searches: by first message, the latest `ConversationState.searches`. A request that
@@ -41,7 +41,8 @@ class Conversations:
     """
 
     def __init__(self, clock: Callable[[], int] = time.monotonic_ns) -> None:
-        self.clock: Final = clock
+        self._clock: Final = clock
+        self.skipped_ns = 0
         self.branches: Final = Branches()
         self.limit_microusd: int | None = None
         self.refuses_loops = False
@@ -50,6 +51,10 @@ class Conversations:
         self.searches: Final = Recent[int, tuple[int, int]]()
         self._count = 0
         self._named = Recent[str, ConversationState]()
+
+    def now_ns(self) -> int:
+        """Returns the monotonic time, as if the reused replies had come from their provider."""
+        return self._clock() + self.skipped_ns
 
     def restore(self, setup: Setup) -> None:
         """Takes in a job's limits, and the engine's copy unless a worker has passed on its own."""
@@ -86,7 +91,7 @@ class Conversations:
             self._named.put(name, state, is_continued=state.requests > 1)
         if step is not None:
             if not (retried or state.refusal):
-                branch.advance(step, self.clock())
+                branch.advance(step, self.now_ns())
             self.branches.on_sent(branch, step)
         if self.refuses_loops and (loop := branch.loop) and loop.is_runaway:
             tools = f" ({', '.join(loop.tools)})" if loop.tools else ""
@@ -192,7 +197,7 @@ class ConversationCall:
         self.state.spent_microusd += record.used.cost_microusd
         self._set_held(0)
         if (step := self._latest_step) is not None:
-            self._branch.settle(step, record, reply, self._job.clock())
+            self._branch.settle(step, record, reply, self._job.now_ns())
             if record.is_deferred or record.is_discarded:
                 # If the worker is lost before the next attempt, the client sends the request again.
                 self.state.keys = (failed_key(step, self.state.name),)
@@ -201,6 +206,11 @@ class ConversationCall:
             else:
                 self._job.branches.on_answered(self._branch, step, reply)
                 self._is_over = True
+
+    def settle_reused(self, record: CallRecord, reply: Reply, duration_ns: int) -> None:
+        """Takes in a recorded reply. `record` has its original cost."""
+        self._job.skipped_ns += duration_ns
+        self.settle(record, reply)
 
     def close(self) -> None:
         """Ends the call. Unless it was answered, the same request is then a retry."""

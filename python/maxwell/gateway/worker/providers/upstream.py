@@ -36,6 +36,7 @@ from maxwell.gateway.worker.providers import aws_signing
 from maxwell.gateway.worker.providers.key_redaction import KeyRedactor
 from maxwell.gateway.worker.providers.usage_reporting import SENDS_USAGE, STATES_USD, provider_at
 from maxwell.gateway.worker.serving.http_helpers import read_response, upstream_headers
+from maxwell.records.recordings import UNRECORDED
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -140,6 +141,7 @@ class Upstream:
         is_llama_cpp: whether a response has said so.
         wait_max_s: how long a call may wait for a rate limit.
         may_soften: whether the job could have used `--soft-limit`.
+        is_offline: whether the job may only reuse replies, so that nothing is sent.
         buys_flex: whether the job has `--discount flex`.
         flex_patience_s: how long a call then tries again after a refusal.
         flex_shortages: the refusals that the worker's jobs have met.
@@ -178,6 +180,7 @@ class Upstream:
         self.slots: int | None = None
         self.wait_max_s = 0.0
         self.may_soften = False
+        self.is_offline = False
         self.buys_flex = False
         self.flex_patience_s = 0.0
         self.flex_shortages = FlexShortages()
@@ -305,6 +308,8 @@ class Upstream:
             method: replaces the client's.
             own_headers: replace the client's headers of the same names.
         """
+        if self.is_offline:
+            raise NotSent(UNRECORDED)
         headers = upstream_headers(
             request.headers,
             self._credentials(request, path),

@@ -61,6 +61,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.worker.objects.access import ObjectAccess
     from maxwell.gateway.worker.parsing.model_request import ModelRequest
     from maxwell.gateway.worker.pricing.web_search import WebSearch
+    from maxwell.gateway.worker.replay.replayer import Replayer
     from maxwell.gateway.worker.serving.connections import DescriptorPool
     from maxwell.gateway.worker.serving.control_channel import ControlChannel
     from maxwell.gateway.worker.serving.job_limits import BufferPool
@@ -128,7 +129,7 @@ class JobServer:
         elif is_on:
             from maxwell.gateway.worker.transcripts.recorder import Recorder
 
-            self._recorder = Recorder(self._channel, self._number, self._setup.providers.values())
+            self._recorder = Recorder(self._channel, self._number, self._setup)
 
     def accepts(self, key: str) -> bool:
         """Returns whether a key is the job's, or that of one of its sub-budgets."""
@@ -188,6 +189,14 @@ class JobServer:
     @cached_property
     def _tariff(self) -> Tariff:
         return Tariff(self._setup.own, self._setup.tariff_file)
+
+    @cached_property
+    def _replayer(self) -> Replayer | None:
+        if not self._setup.replay.recordings:
+            return None
+        from maxwell.gateway.worker.replay.replayer import Replayer
+
+        return Replayer(self._setup, self._budget_client)
 
     def _use_prices(self, price_list: PriceList) -> None:
         """Switches new calls to another price list. Those in progress keep their `Upstream`."""
@@ -332,6 +341,17 @@ class JobServer:
                 watch,
                 self._conversations.follow(step, conversation_name(request)) as conversation,
             ):
+                if self._replayer is not None and not parsed.form:
+                    reused = await self._replayer.answer(
+                        request,
+                        route,
+                        data,
+                        call.record(account.purse),
+                        account.purse,
+                        conversation,
+                    )
+                    if reused is not None:
+                        return reused
                 if conversation is not None and parsed.search and parsed.search.is_in_prompt:
                     await keep_searches(parsed, conversation)
                 return await call.run(account.purse, conversation)
@@ -389,6 +409,7 @@ class JobServer:
             self._upstreams[name].adds_markers = "cache" in self._setup.discounts
             self._upstreams[name].wait_max_s = self._setup.wait_max_s
             self._upstreams[name].may_soften = self._setup.may_soften
+            self._upstreams[name].is_offline = self._setup.replay.is_offline
             self._upstreams[name].stops_billing = name in self._setup.cancelling
             self._upstreams[name].buys_flex = "flex" in self._setup.discounts
             self._upstreams[name].flex_patience_s = patience_s(self._setup.urgency_millis)

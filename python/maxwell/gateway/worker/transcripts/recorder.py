@@ -18,11 +18,10 @@ from maxwell.records.transcript_encoder import TranscriptEncoder
 from maxwell.records.transcript_format import BODY_BYTES_MAX, Facts
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from maxwell.gateway.shared.billing_ipc import Provider
+    from maxwell.gateway.shared.billing_ipc import Setup
     from maxwell.gateway.worker.serving.control_channel import ControlChannel
     from maxwell.gateway.worker.serving.routes import Route
+    from maxwell.records.transcript import Exchange
 
 _PART_BYTES: Final = 1 << 20
 """Keeps a message below `LINE_BYTES_MAX`."""
@@ -36,9 +35,10 @@ class Recorder:
 
     _worker_bytes = 0
 
-    def __init__(self, channel: ControlChannel, job: int, providers: Iterable[Provider]) -> None:
+    def __init__(self, channel: ControlChannel, job: int, setup: Setup) -> None:
         self._channel, self._job = channel, job
-        self._mask = KeyMask(providers)
+        self._mask = KeyMask(setup.providers.values())
+        self._directories = setup.replay.directories
         self._encoder: TranscriptEncoder | None = TranscriptEncoder()
 
     def restart(self, *, is_on: bool) -> None:
@@ -69,11 +69,14 @@ class Recorder:
         if any(self._mask.request(part) != part for part in parts):
             difference = encoder.compare(self._mask.request(request)[:BODY_BYTES_MAX], history_key)
         texts = {key: self._text(getattr(facts, key)) for key in ("model", "path", "error")}
+        masked = self._mask.body(reply)
+        is_reusable = facts.is_reusable and masked == reply and not facts.error
+        facts = replace(facts, is_reusable=is_reusable, directories=self._directories, **texts)
         others_bytes = Recorder._worker_bytes - encoder.bases.size_bytes
-        record = encoder.encode(difference, self._mask.body(reply), replace(facts, **texts))
+        record = encoder.encode(difference, masked, facts)
         encoder.bases.shrink(_WORKER_BYTES_MAX - others_bytes)
         Recorder._worker_bytes = others_bytes + encoder.bases.size_bytes
-        is_reserved = bool(facts.number)  # A settlement follows.
+        is_reserved = bool(facts.number) and not facts.is_reused  # A settlement follows.
         for start in range(0, len(record), _PART_BYTES):
             end = start + _PART_BYTES
             part = TranscriptPart(record[start:end], is_last=end >= len(record))
@@ -93,6 +96,7 @@ class Recording:
         request: the client's body, once it has been read.
         call: the record of the call, once the request has been parsed.
         stream: takes the events of the current attempt's reply, if that is streamed.
+        difference: see `Exchange.difference`.
     """
 
     def __init__(self, recorder: Recorder, route: Route) -> None:
@@ -108,8 +112,12 @@ class Recording:
         self.request = b""
         self.call: CallRecord | None = None
         self.stream: StreamedReply | None = None
+        self.difference = ""
+        self._sent_unix_ns = 0
+        self._sent_ns = 0
 
     def on_sent(self, body: bytes) -> None:
+        self._sent_unix_ns, self._sent_ns = time.time_ns(), time.monotonic_ns()
         self._sent, self._body, self.stream = body, b"", None
 
     def on_stream(self) -> StreamedReply:
@@ -122,7 +130,13 @@ class Recording:
         self.stream = StreamedReply.of_body(body) if may_be_stream else None
 
     def finish(
-        self, call: CallRecord, number: int, *, is_cut_off: bool = False, is_withheld: bool = False
+        self,
+        call: CallRecord,
+        number: int,
+        *,
+        is_cut_off: bool = False,
+        is_withheld: bool = False,
+        is_given_up: bool = False,
     ) -> None:
         """Records the current attempt, if a provider may have got it."""
         if self._sent is None:
@@ -136,10 +150,37 @@ class Recording:
             is_cut_off=is_cut_off,
             is_withheld=is_withheld,
             error=call.error or ("" if self.stream is None else self.stream.problem),
+            cost_microusd=call.used.cost_microusd,
+            energy_uj=call.used.energy_uj,
+            sent_unix_ns=self._sent_unix_ns,
+            duration_ns=time.monotonic_ns() - self._sent_ns,
+            is_reusable=call.status == 200 and not (call.failed or is_cut_off or is_withheld),
+            is_given_up=is_given_up,
+            truncated=call.truncated,
+            changes=call.changes,
         )
         sent, self._sent, self._body, self.stream = self._sent, None, b"", None
         self._is_answered = not is_withheld
         self._recorder.record(sent, self._history_key, reply, facts)
+
+    async def on_reuse(
+        self, call: CallRecord, number: int, earlier: Exchange, reply: bytes
+    ) -> None:
+        """Records a reply that came from an earlier transcript."""
+        facts = replace(
+            self._facts(call),
+            number=number,
+            status=earlier.status,
+            is_streamed=earlier.is_streamed,
+            cost_microusd=earlier.cost_microusd,
+            energy_uj=earlier.energy_uj,
+            sent_unix_ns=earlier.sent_unix_ns,
+            duration_ns=earlier.duration_ns,
+            is_reusable=True,
+            is_reused=True,
+            truncated=earlier.truncated,
+        )
+        await self._conclude(reply, facts)
 
     async def on_answer(self, status: int, body: bytes) -> None:
         """Records a reply that no attempt has recorded, such as that of a registered model."""
@@ -180,4 +221,5 @@ class Recording:
             path=self._route.path,
             conversation=call.conversation,
             started_unix_ns=call.started_unix_ns or self._started_unix_ns,
+            difference=self.difference,
         )

@@ -168,7 +168,7 @@ class Preloader:
         first = self._first_job
         if first is None or self._learns_until_ns is None:
             return False
-        has_called = first.bill.requests or (first.calls and first.calls.gateway.in_flight)
+        has_called = first.bill.models or (first.calls and first.calls.gateway.in_flight)
         if has_called or first.exit_status or self._now_ns > self._learns_until_ns:
             self._learns_until_ns = None
             return False

@@ -1,0 +1,60 @@
+"""Finds the transcripts on this node from which a process's calls may be answered."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.batch.core.continuations import continuation_of
+from maxwell.batch.core.template import step_count
+from maxwell.records.recordings import Recording, replay_number
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from maxwell.daemon.services.batches.active_batch import ActiveBatch
+    from maxwell.daemon.services.log_router import DaemonJournal
+    from maxwell.daemon.storage.exit_history import ExitHistory
+    from maxwell.engine.core.process_state import ProcessEntry
+
+
+class JobRecordings:
+    """`batches` are those that this node holds."""
+
+    def __init__(
+        self, journal: DaemonJournal, exited: ExitHistory, batches: Mapping[str, ActiveBatch]
+    ) -> None:
+        self._journal = journal
+        self._exited = exited
+        self._batches = batches
+
+    def find(self, entry: ProcessEntry) -> tuple[Recording, ...]:
+        """Returns a process's recordings, oldest first.
+
+        Raises:
+            NodeError: MX2008 if the history of exited jobs cannot be read at present.
+        """
+        if entry.config.restart == "always":
+            return ()  # A service has no work to finish, and wants fresh replies.
+        attempts = entry.job.attempts
+        pids = attempts.pids[-attempts.interruptions :] if attempts.interruptions else ()
+        own = [Recording(self._path(pid), is_borrowed=False) for pid in pids]
+        has_failed_before = entry.job.restarts > attempts.interruptions
+        return (*(() if has_failed_before else self._of_task(entry)), *own)
+
+    def _of_task(self, entry: ProcessEntry) -> Iterator[Recording]:
+        config = entry.config
+        if not entry.is_local_batch_job or (batch := self._batches.get(config.batch)) is None:
+            return
+        attempts, step = continuation_of(batch.core.result(config.index))
+        if config.replay and step is not None:
+            number = replay_number(config.index, step, step_count(batch.core.config))
+            yield Recording(str(self._journal.replay_log(number)))
+        for attempt in attempts:
+            record = self._exited.get(pid := attempt.latest_pid)
+            # The number may be that of another node, or of a restored database.
+            is_own = not attempt.node if record is None else record.process.name == entry.name
+            if is_own:
+                yield Recording(self._path(pid))
+
+    def _path(self, pid: int) -> str:
+        return str(self._journal.transcript_logs.path(pid))

@@ -1,0 +1,52 @@
+"""Lets a job's gateway reuse recorded replies, within the limits that would apply to new ones."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.gateway.shared.billing_ipc import Replay
+from maxwell.records.directory_use import ATTEMPT_PATH
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from maxwell.engine.core.journal import Journal
+    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.drivers.model_calls.funds import CallDollars, CallEnergy
+    from maxwell.gateway.shared.billing_ipc import Reuse
+    from maxwell.records.energy_cost_pair import Amount
+
+
+def replay_of(journal: Journal, entry: ProcessEntry, environ: Mapping[str, str]) -> Replay:
+    """Returns what a process's worker needs to record replies, and to reuse earlier ones."""
+    config = entry.config
+    working = config.guest_folder or config.folder
+    project = config.project_folder or config.judge_folder
+    directories = (
+        ATTEMPT_PATH if config.attempts_folder else working,
+        project,
+        environ.get("HOME"),
+    )
+    return Replay(
+        recordings=() if config.sandbox else journal.recordings(entry),
+        directories=tuple(str(path or "") for path in directories),
+        is_judge=entry.job.judged_exit is not None,
+        is_offline=(entry.owner or entry).config.is_offline,
+    )
+
+
+def admit_reuse(
+    entry: ProcessEntry, request: Reuse, counted: Amount, energy: CallEnergy, dollars: CallDollars
+) -> int | None:
+    """Implements `PurseOwner.admit_reuse`. A call that it declines meets the limit as a new one."""
+    config, loop = entry.config, request.call.loop
+    if loop is not None and loop.is_runaway and config.on_loop in ("pause", "stop"):
+        return None
+    if counted.cost_microusd and config.own_spend_max_microusd is not None:
+        needed = 1 if config.has_soft_limit else counted.cost_microusd
+        if needed > (dollars.own_room or 0) + dollars.reserved:
+            return None
+    room_uj = energy.rooms().limit if counted.energy_uj else None
+    if room_uj is not None and counted.energy_uj > room_uj + energy.reserved:
+        return None
+    return 0 if entry.launch.skip_time is None else entry.launch.skip_time(request.duration_ns)

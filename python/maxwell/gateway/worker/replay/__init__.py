@@ -1,0 +1,6 @@
+"""Answers a job's calls from the transcripts of earlier processes, while its requests match.
+
+The program runs again from its start, and its tools rebuild its files and its memory.
+`matching` decides which requests are equal, `recorded_replies` finds the reply to each, `replayer`
+has the engine count it, and `streams` restores the form in which the provider sent it.
+"""

@@ -1,0 +1,162 @@
+"""Holds the replies that a process may reuse, and gives each out once."""
+
+from __future__ import annotations
+
+from bisect import insort
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.gateway.worker.replay.matching import (
+    Shape,
+    Shaper,
+    adapted_reply,
+    difference,
+    shared_length,
+)
+from maxwell.records.log_files import open_segments
+from maxwell.records.transcript import Exchange
+from maxwell.records.transcript_log import read_transcript
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from maxwell.gateway.shared.billing_ipc import Replay
+    from maxwell.records.recordings import Recording
+
+_READ_BYTES: Final = 1 << 20
+_REPLY_BYTES_MAX: Final = 256 << 20
+"""Four times a full transcript, which is compressed. Further replies are paid for again."""
+_QUOTED: Final = "the recorded reply quotes a path, a time or an address that has changed"
+
+_Key = tuple[str, str, tuple[str, ...]]
+"""A request's provider, path and `Shape.parts`."""
+
+
+class RecordedReply(NamedTuple):
+    """A reusable exchange. Its bodies are kept apart from it, in smaller forms."""
+
+    exchange: Exchange
+    shape: Shape
+    shaper: Shaper
+    reply: bytes
+    is_borrowed: bool
+
+    @property
+    def id(self) -> str:
+        """Identifies the provider's call, which every transcript that has reused it repeats."""
+        return f"{self.exchange.sent_unix_ns}+{self.exchange.duration_ns}"
+
+    @property
+    def key(self) -> _Key:
+        return self.exchange.provider, self.exchange.path, self.shape.parts
+
+
+class Match(NamedTuple):
+    """A recorded reply, and its form for the request that has matched it."""
+
+    recorded: RecordedReply
+    reply: object
+
+
+class RecordedReplies:
+    """Reads a process's recordings, which blocks. Only one thread may use it at a time."""
+
+    def __init__(self, replay: Replay) -> None:
+        self._replay = replay
+        self._shaper = Shaper(replay.directories)
+        self._unused: dict[_Key, list[RecordedReply]] = {}
+        """The replies to equal requests, in the order of those requests."""
+        self._has_explained = False
+        known, size_bytes = set(replay.used), 0
+        for recording in replay.recordings:
+            for one in self._replies_in(recording):
+                if (
+                    one.id not in known
+                    and (size_bytes := size_bytes + len(one.reply)) <= _REPLY_BYTES_MAX
+                ):
+                    known.add(one.id)
+                    self._add(one)
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._unused
+
+    def take(self, provider: str, path: str, request: object) -> Match | str:
+        """Removes the reply to a request. For the first that has none, it returns the reason."""
+        asked = self._shaper.shape(request)
+        if (replies := self._unused.get(key := (provider, path, asked.parts))) is None:
+            return "" if self._has_explained else self._explained(self._difference(key, asked))
+        first = replies.pop(0)
+        if not replies:
+            del self._unused[key]
+        reply = msgspec.json.decode(first.reply)
+        reply = adapted_reply(reply, first.shape, first.shaper, asked, self._shaper)
+        if reply is None:
+            return "" if self._has_explained else self._explained(_QUOTED)
+        return Match(first, reply)
+
+    def _add(self, reply: RecordedReply) -> None:
+        """Adds a reply. One that its program gave up on goes behind the retry that it then used."""
+        insort(
+            self._unused.setdefault(reply.key, []),
+            reply,
+            key=lambda one: (one.exchange.is_given_up, one.exchange.sent_unix_ns),
+        )
+
+    def _explained(self, reason: str) -> str:
+        self._has_explained = True
+        return reason
+
+    def _difference(self, key: _Key, asked: Shape) -> str:
+        """Compares a request with the unused one whose messages begin most like its own."""
+        provider, path, _ = key
+
+        def likeness(one: RecordedReply) -> tuple[int, int]:
+            return shared_length(one.shape.parts[1:], asked.parts[1:]), -one.exchange.sent_unix_ns
+
+        closest = max((replies[0] for replies in self._unused.values()), key=likeness)
+        if closest.key[:2] != (provider, path):
+            was = f"{closest.exchange.provider} {closest.exchange.path}"
+            return f"the request went to {was}, and now goes to {provider} {path}"
+        return difference(closest.shape, asked)
+
+    def _replies_in(self, recording: Recording) -> Iterator[RecordedReply]:
+        """Yields the reusable replies of a transcript's command, or of its latest judge."""
+        shapers: dict[tuple[str, ...], Shaper] = {}
+        replies: list[RecordedReply] = []
+        judge_pid = 0
+        for exchange in _exchanges(Path(recording.path)):
+            if exchange.is_judge != self._replay.is_judge or exchange.sandbox:
+                continue
+            if exchange.is_judge and exchange.pid != judge_pid:
+                replies, judge_pid = [], exchange.pid
+            # A new call could get the room that a limit once denied.
+            if not exchange.is_reusable or (exchange.truncated and not self._replay.is_offline):
+                continue
+            if exchange.directories not in shapers:
+                shapers[exchange.directories] = Shaper(exchange.directories)
+            shaper = shapers[exchange.directories]
+            replies.append(
+                RecordedReply(
+                    exchange=replace(exchange, request=None, reply=None),
+                    shape=shaper.shape(exchange.request, exchange.changes),
+                    shaper=shaper,
+                    reply=msgspec.json.encode(exchange.reply),
+                    is_borrowed=recording.is_borrowed or exchange.is_reused,
+                )
+            )
+        return iter(replies)
+
+
+def _exchanges(path: Path) -> Iterator[Exchange]:
+    """Yields the exchanges of a transcript that have a JSON reply, as far as it can be read."""
+    with suppress(OSError):
+        for segment in open_segments(path):
+            for item in read_transcript(iter(partial(segment.read, _READ_BYTES), b"")):
+                if isinstance(item, Exchange) and isinstance(item.reply, dict | list):
+                    yield item
