@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from maxwell.api.task_outputs import has_judge, missing_outputs, split_log
@@ -45,6 +47,8 @@ def with_verdicts(text: str, status: Process, task: Task | None) -> str:
 
 _LENGTH_MAX: Final = 200_000
 """A summary shows only a few lines from the ends of each output."""
+_NEW_CALLS_MAX: Final = 32
+"""Only concurrent calls can end before the first one that differs."""
 
 
 def task_facts(job: ProcessView, status: Process, task: Task) -> TaskFacts | None:
@@ -61,7 +65,20 @@ def task_facts(job: ProcessView, status: Process, task: Task) -> TaskFacts | Non
         outputs = split_log(frames, attempt, has_judge=is_judged, length_max=_LENGTH_MAX)
     except MaxwellError as error:
         outputs = missing_outputs(error.message, attempt, has_judge=is_judged)
-    return TaskFacts(batch, status, task, attempt, outputs)
+    difference = _first_difference(job) if batch.has_transcripts else ""
+    return TaskFacts(batch, status, task, attempt, outputs, difference)
+
+
+def _first_difference(job: ProcessView) -> str:
+    """Names the first call in a job's transcript that has missed its recorded replies."""
+    with suppress(MaxwellError):
+        numbered = enumerate(job.transcript(on_gap=lambda _: None), 1)
+        new = ((number, exchange) for number, exchange in numbered if not exchange.is_reused)
+        for number, exchange in islice(new, _NEW_CALLS_MAX):
+            if exchange.difference:
+                caller = ", by the judge" if exchange.is_judge else ""
+                return f"at call {number}{caller}: {exchange.difference}"
+    return ""
 
 
 def _shown_attempt(status: Process, task: Task) -> TaskAttempt | None:
@@ -84,7 +101,7 @@ def task_summary(facts: TaskFacts, explanation: str, *, width: int, is_verbose: 
     if not is_verbose:
         advice += f" or `maxwell why {name} -v`"
     lines += ["", with_node(advice)]
-    if facts.batch.has_transcripts and result.calls:
+    if facts.batch.has_transcripts and (result.calls or facts.attempt.reused):
         lines.append(with_node(f"for its transcript, see `maxwell calls {name} --transcript`"))
     if result.score == "unscored" and facts.batch.outcome is not None:
         lines.append(with_node(f"to continue, run `maxwell resume {facts.batch.name}`"))

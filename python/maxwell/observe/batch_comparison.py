@@ -282,7 +282,7 @@ class ComparisonBuilder:
             yield "concurrent calls share a model server's energy equally; --parallel 1 avoids that"
 
     def _estimated_energy(self, has_energy_meter: bool) -> Iterator[str]:
-        models = [model for model in self._batch.models if model.calls and model.energy_kind]
+        models = [one for one in self._batch.models if one.calls_or_reuses and one.energy_kind]
         hosted = [model for model in models if not is_local_server(model.energy_kind)]
         if hosted:
             factor = max(UNCERTAINTY_FACTORS.get(model.energy_kind, 0) for model in hosted)

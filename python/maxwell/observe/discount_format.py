@@ -21,8 +21,8 @@ def discount_lines(bill: ModelBill, discounts: tuple[str, ...] = ()) -> list[str
     """
     lines: list[str] = []
     if bill.reused:
-        replies = "1 reply" if bill.reused == 1 else f"{bill.reused:,} replies"
-        lines.append(f"reused {replies}, which saved {format_cost(bill.reused_microusd)}")
+        saved = format_cost(bill.reused_microusd)
+        lines.append(f"reused {replies_text(bill.reused)}, which saved {saved}")
     savings = _savings(bill)
     parts = [
         f"--discount {name} {_saving_text(saved_microusd)}{_cause_text(bill, name)}"
@@ -39,6 +39,10 @@ def discount_lines(bill: ModelBill, discounts: tuple[str, ...] = ()) -> list[str
     if is_large and "cache" not in discounts:
         lines.append(f"--discount cache would have saved about {format_cost(missed_microusd)}")
     return lines
+
+
+def replies_text(count: int) -> str:
+    return "1 reply" if count == 1 else f"{count:,} replies"
 
 
 def call_savings_text(call: ModelCall) -> str:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.observe.call_table import escaped
-from maxwell.observe.discount_format import discount_lines
+from maxwell.observe.discount_format import discount_lines, replies_text
 from maxwell.observe.limit_advice import limit_suffix, soft_limit_advice
 from maxwell.observe.number_format import joules, uncertainty
 from maxwell.observe.rate_limit_format import delay_parts
@@ -122,6 +122,8 @@ def call_details(process: ProcessRecord, cost: str = "") -> list[str]:
     sums = total(models)
     names = Counter(model.model for model in models)
     lines = ["no model call was allowed" if sums.refused else "no model call has been served"]
+    if sums.reused:
+        lines[0] = "no model call has reached a provider"
     for model in models:
         if model.uncounted and not (model.calls or model.refused):
             continue  # `omissions` names it.
@@ -181,8 +183,9 @@ def spending_line(
 
 def own_max_text(bill: ModelBill) -> str:
     """Counts the replies that no limit of Maxwell's has cut, but the request itself."""
-    replies = "1 reply" if bill.reached_own_max == 1 else f"{bill.reached_own_max:,} replies"
-    return f"{replies} cut at the agent's own maximum, such as max_tokens"
+    return (
+        f"{replies_text(bill.reached_own_max)} cut at the agent's own maximum, such as max_tokens"
+    )
 
 
 def _price_doubts(models: Sequence[ModelBill]) -> list[str]:
@@ -336,6 +339,8 @@ def _line(bill: ModelBill, *, is_total: bool = False) -> str:
         cached = f" ({bill.cached_tokens:,} cached)" if bill.cached_tokens else ""
         tokens = format_count(bill.input_tokens, "token")
         parts[0] += f", {tokens} in{cached}, {bill.output_tokens:,} out"
+    if bill.reused:
+        parts.append(f"{bill.reused:,} reused")
     if bill.calls:
         for source, text, unit in (
             (bill.energy_source, format_energy(bill.energy_uj), "energy"),

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from maxwell.api.task_outputs import has_judge, was_judged
 from maxwell.observe.attempt_verdicts import verdict_label
 from maxwell.observe.batch_scores import progress_of
+from maxwell.observe.discount_format import replies_text
 from maxwell.observe.number_format import joules
 from maxwell.observe.text_excerpts import Excerpt, fit
 from maxwell.observe.unconfirmed_format import unconfirmed_suffix
@@ -42,6 +43,8 @@ class TaskFacts(NamedTuple):
     attempt: TaskAttempt
     """The attempt that runs now, or else the one that decides the score."""
     outputs: TaskOutputs
+    difference: str = ""
+    """Where the latest job's requests first left those whose replies it could have reused."""
 
 
 def summary_lines(facts: TaskFacts, *, state: str, width: int) -> list[str]:
@@ -135,6 +138,8 @@ def _record_rows(facts: TaskFacts) -> Iterator[_Row]:
     if warnings := [*errors, *facts.job.warnings]:
         yield "warning", Excerpt("\n".join(warnings), 3)
     yield "cost", Excerpt(_cost_text(result, facts.job), 2)
+    if facts.difference:
+        yield "differs", Excerpt(facts.difference, 3)
 
 
 def _attempt_text(attempt: TaskAttempt, facts: TaskFacts, progress: BatchProgress) -> str:
@@ -163,8 +168,10 @@ def _cost_text(result: TaskResult, job: Process) -> str:
     running = total(job.models if is_running else ())
     energy = joules(result.energy_uj + (job.used_uj if is_running else 0))
     calls = result.calls + running.calls
-    if not calls:
+    reused = running.reused + sum(attempt.reused for attempt in result.history)
+    if not (calls or reused):
         return f"{energy}, and no model calls"
     cost = format_cost(result.cost_microusd + running.cost_microusd)
     cost += unconfirmed_suffix(result.unconfirmed_microusd + running.unconfirmed_microusd)
-    return f"{cost} for {format_count(calls, 'model call')}, and about {energy}"
+    text = f"{cost} for {format_count(calls, 'model call')}, and about {energy}"
+    return f"{text}; reused {replies_text(reused)}" if reused else text

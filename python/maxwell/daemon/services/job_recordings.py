@@ -33,6 +33,8 @@ class JobRecordings:
         Raises:
             NodeError: MX2008 if the history of exited jobs cannot be read at present.
         """
+        if not (entry.config.has_transcripts or entry.config.replay):
+            return ()
         if entry.config.restart == "always":
             return ()  # A service has no work to finish, and wants fresh replies.
         attempts = entry.job.attempts
