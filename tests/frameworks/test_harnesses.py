@@ -35,11 +35,8 @@ def claude_environ(harness_project, provider):
     return settings(provider, "anthropic", "claude-sonnet-4-6")
 
 
-def test_unconfined_claude_settings_are_warned_about(harness_project, provider, claude_environ):
-    run = harness_project.run_agent("claude", claude_environ)
-    assert provider.invoice.lines
-    assert run.billed("calls") == 0
-    assert ".claude/settings.json sets ANTHROPIC_API_KEY, ANTHROPIC_BASE_URL" in run.stderr
+def test_unconfined_claude_settings_are_counted(harness_project, provider, claude_environ):
+    assert_served_and_billed(harness_project.run_agent("claude", claude_environ), provider)
 
 
 def test_confined_claude_settings_are_counted(harness_project, provider, claude_environ):
