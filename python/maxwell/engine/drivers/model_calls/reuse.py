@@ -10,6 +10,7 @@ from maxwell.records.directory_use import ATTEMPT_PATH
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from maxwell.config import ProcessConfig
     from maxwell.engine.core.journal import Journal
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.drivers.model_calls.funds import CallDollars, CallEnergy
@@ -19,20 +20,21 @@ if TYPE_CHECKING:
 
 def replay_of(journal: Journal, entry: ProcessEntry, environ: Mapping[str, str]) -> Replay:
     """Returns what a process's worker needs to record replies, and to reuse earlier ones."""
-    config = entry.config
-    working = config.guest_folder or config.folder
-    project = config.project_folder or config.judge_folder
-    directories = (
-        ATTEMPT_PATH if config.attempts_folder else working,
-        project,
-        environ.get("HOME"),
-    )
     return Replay(
-        recordings=() if config.sandbox else journal.recordings(entry),
-        directories=tuple(str(path or "") for path in directories),
+        recordings=() if entry.config.sandbox else journal.recordings(entry),
+        directories=_directories(entry.config, environ),
         is_judge=entry.job.judged_exit is not None,
         is_offline=(entry.owner or entry).config.is_offline,
     )
+
+
+def _directories(config: ProcessConfig, environ: Mapping[str, str]) -> tuple[str, ...]:
+    """Returns `Exchange.directories`. A tenant reads them, and must not learn the host's paths."""
+    if config.is_tenant or config.sandbox:
+        return config.guest_folder, "", ""
+    working = ATTEMPT_PATH if config.attempts_folder else config.guest_folder or config.folder
+    paths = working, config.project_folder or config.judge_folder, environ.get("HOME")
+    return tuple(str(path or "") for path in paths)
 
 
 def admit_reuse(
