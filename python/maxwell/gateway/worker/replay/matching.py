@@ -2,70 +2,207 @@
 
 from __future__ import annotations
 
+import hashlib
+import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from maxwell.gateway.worker.parsing.json_values import as_list, as_object
+from maxwell.gateway.worker.caching.marker_places import CACHE_CONTROL, CACHE_POINT
+from maxwell.gateway.worker.loops.messages import is_from_model
+from maxwell.gateway.worker.parsing.json_values import as_list, as_object, as_text
+from maxwell.gateway.worker.replay.directories import Move, is_sealed
+from maxwell.gateway.worker.replay.settings import program_fields
+from maxwell.gateway.worker.replay.volatile_text import PROMPT, TOOL_OUTPUT, Forms, quotable_words
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
+    from maxwell.gateway.worker.parsing.json_values import Json
     from maxwell.records.model_bill import RequestChange
 
 _HISTORY_KEYS: Final = ("messages", "contents", "input")
-_EXCERPT_LENGTH: Final = 40
+_STORED_HISTORY_KEYS: Final = ("previous_response_id", "previous_interaction_id", "conversation")
+_OUTPUT_KEYS: Final = ("toolResult", "functionResponse", "function_response")
+_OUTPUT_TYPE_ENDS: Final = ("tool_result", "_call_output", "function_result")
+_OBSERVATION: Final = re.compile(
+    r'\s*+(?:<(?:returncode|exception|tool_response)>|\{\s*+"returncode"|exitcode:|observation:)',
+    re.IGNORECASE,
+)
+"""Begins the user message in which a harness without tool calls returns a command's output."""
+_PLAIN_PATH: Final = re.compile(r"[\w/.@+=,:%-]++")
+"""Needs no quoting in a shell command or in JSON."""
+_EXACT_INTEGER_MAX: Final = 1 << 53
+_CACHE_BYTES_MAX: Final = 128 << 20
+"""Twice the largest request."""
+_ENTRY_BYTES: Final = 400
+_WORD_BYTES: Final = 100
+_POINTER_BYTES: Final = 8
 
 
 class Shape(NamedTuple):
     """A request, reduced to what a match depends on."""
 
-    parts: tuple[str, ...]
-    """Its settings, and then each message. Requests match if these are equal."""
+    parts: tuple[bytes, ...]
+    """Its settings, and then each message, as JSON. Requests match if these are equal."""
+    masked: tuple[frozenset[str], ...]
+    """For each part, the `quotable_words` of the volatile text that it had."""
+    named: frozenset[str]
+    """The present directories that the process's requests have named so far."""
+    size_bytes: int
+    """The memory that it does not share with earlier shapes."""
+
+
+class _Part(NamedTuple):
+    text: bytes
+    masked: frozenset[str]
 
 
 class Shaper:
-    """Shapes the requests of one process, which has these `Exchange.directories`."""
+    """Shapes the requests of one process, as if it had run in the directories `present`.
 
-    def __init__(self, directories: Sequence[str]) -> None:
-        self.directories: Final = directories
-        self._parts: dict[str, str] = {}
+    Both arguments are `Exchange.directories`.
+    """
+
+    def __init__(self, directories: Sequence[str], present: Sequence[str]) -> None:
+        self._pairs = list(zip(directories, present, strict=False))
+        self._move = Move(self._pairs)
+        self._shorten_home = Move((home, "~") for home in present[2:])
+        """A shared copy has `~` both where its author's home was, and where `~` was."""
+        self._named = frozenset[str]()
+        self._uses_stored_history = False
+        self._parts: dict[tuple[bytes, Forms], _Part] = {}
+        """By the digest of the original."""
+        self._cached_bytes = 0
+        self._new_bytes = 0
+        self._latest: list[tuple[object, _Part]] = []
+        """The messages of the latest request, which the next in a transcript shares."""
 
     def shape(self, request: object, changes: Sequence[RequestChange] = ()) -> Shape:
         """Shapes a request as it was before the gateway made `changes`."""
-        body = dict(as_object(request))
-        for change in changes:
-            key, _, inner = change.field.partition(".")
-            if change.requested is None and key != "messages":
-                body.pop(key, None)
-            elif not inner:
-                body[key] = change.requested
-        key = next((key for key in _HISTORY_KEYS if key in body), "")
-        messages = as_list(body.pop(key, None))
-        texts = (msgspec.json.encode(part, order="sorted").decode() for part in (body, *messages))
-        return Shape(tuple(self._parts.setdefault(text, text) for text in texts))
+        settings, messages = request, list[object]()
+        if body := as_object(request):
+            settings = body = program_fields(body, changes)
+            self._uses_stored_history |= any(map(body.get, _STORED_HISTORY_KEYS))
+            if key := next((key for key in _HISTORY_KEYS if type(body.get(key)) is list), ""):
+                messages, body[key] = as_list(body[key]), []
+        self._new_bytes = 0
+        head = self._part(settings, PROMPT)
+        self._latest = list(zip(messages, self._message_parts(messages), strict=True))
+        parts = [head, *(part for _, part in self._latest)]
+        return Shape(
+            parts=tuple(part.text for part in parts),
+            masked=tuple(part.masked for part in parts),
+            named=self._named,
+            size_bytes=self._new_bytes + 2 * _POINTER_BYTES * len(parts),
+        )
+
+    def adapted_reply(self, reply: object, recorded: Shape, asked: Shape) -> object:
+        """Returns this process's reply for a matching request; None if it no longer applies."""
+        pairs = zip(recorded.masked, asked.masked, strict=True)
+        changed = {word for old, new in pairs if old != new for word in old - new}
+        if changed and any(changed & quotable_words(text) for text in _texts(reply)):
+            return None
+        # The provider's copy of the history would send the model to the old directory.
+        if self._move.used and self._uses_stored_history:
+            return None
+        # A path that no request has named is the model's guess, perhaps about a container.
+        move = Move(
+            (old, old if old.startswith("/") and new not in asked.named else new)
+            for old, new in self._pairs
+        )
+        moved = move.body(reply)
+        return moved if all(map(_PLAIN_PATH.fullmatch, move.used)) else None
+
+    def _message_parts(self, messages: list[object]) -> Iterator[_Part]:
+        shared = 0
+        for message, (earlier, part) in zip(messages, self._latest, strict=False):
+            if message is not earlier:
+                break
+            shared += 1
+            yield part
+        for index in range(shared, len(messages)):
+            is_output = index > 0 and _is_observation(messages[index - 1], messages[index])
+            yield self._part(messages[index], TOOL_OUTPUT if is_output else PROMPT)
+
+    def _part(self, value: object, forms: Forms) -> _Part:
+        encoded = msgspec.json.encode(value)
+        if (part := self._parts.get(key := (hashlib.sha256(encoded).digest(), forms))) is None:
+            if named := {new for _, new in self._pairs if new.encode() in encoded} - self._named:
+                self._named |= named
+            words: set[str] = set()
+            shaped = self._shaped(value, None if is_from_model(as_object(value)) else forms, words)
+            part = _Part(msgspec.json.encode(shaped, order="sorted"), frozenset(words))
+            if self._cached_bytes > _CACHE_BYTES_MAX:
+                self._parts, self._cached_bytes = {}, 0
+            self._parts[key] = part
+            size_bytes = len(part.text) + _WORD_BYTES * len(words) + _ENTRY_BYTES
+            self._cached_bytes += size_bytes
+            self._new_bytes += size_bytes
+        return part
+
+    def _shaped(self, value: object, forms: Forms | None, words: set[str]) -> object:
+        """Returns a value without cache markers, and without the volatile text of `forms`."""
+        if isinstance(value, str):
+            text = self._with_present_paths(value)
+            return text if forms is None else forms.masked(text, words)
+        if isinstance(value, float) and value.is_integer() and abs(value) < _EXACT_INTEGER_MAX:
+            return int(value)
+        if type(value) is list:
+            items = (item for item in as_list(value) if as_object(item).keys() != {CACHE_POINT})
+            return [self._shaped(item, forms, words) for item in items]
+        if not (fields := as_object(value)):
+            return value
+        if is_sealed(fields):
+            return {key: item for key, item in fields.items() if not _is_marker(key, item)}
+        if _is_output(fields):
+            forms = TOOL_OUTPUT
+        return {
+            self._with_present_paths(key): _plain_content(key, self._shaped(item, forms, words))
+            for key, item in fields.items()
+            if not _is_marker(key, item)
+        }
+
+    def _with_present_paths(self, text: str) -> str:
+        return self._shorten_home.text(self._move.text(text))
 
 
-def adapted_reply(
-    reply: object, recorded: Shape, recorded_by: Shaper, asked: Shape, asked_by: Shaper
-) -> object:
-    """Returns a recorded reply for a matching request; None if it quotes text that differs."""
-    del recorded, recorded_by, asked, asked_by
-    return reply
+def _is_marker(key: str, value: object) -> bool:
+    return key == CACHE_CONTROL and as_object(value).get("type") == "ephemeral"
 
 
-def shared_length(old: Sequence[object], new: Sequence[object]) -> int:
-    """Returns how many items at the start of two sequences are equal."""
-    pairs = enumerate(zip(old, new, strict=False))
-    return next((place for place, (one, other) in pairs if one != other), min(len(old), len(new)))
+def _plain_content(key: str, value: object) -> object:
+    """Returns the text of content that is one block, as a string becomes to take a marker."""
+    if key in ("content", "system") and len(blocks := as_list(value)) == 1:
+        block = as_object(blocks[0])
+        if block.keys() == {"type", "text"} and block["type"] == "text":
+            return block["text"]
+    return value
 
 
-def difference(recorded: Shape, asked: Shape) -> str:
-    """Describes the first place in which a request differs from a recorded one."""
-    for number, (old, new) in enumerate(zip(recorded.parts, asked.parts, strict=False)):
-        if old != new:
-            start = max(0, shared_length(old, new) - _EXCERPT_LENGTH // 2)
-            place = f"message {number}" if number else "the settings"
-            end = start + _EXCERPT_LENGTH
-            return f"{place} had {old[start:end]!r}, and now has {new[start:end]!r}"
-    return f"it had {len(recorded.parts) - 1} messages, and now has {len(asked.parts) - 1}"
+def _is_output(block: Json) -> bool:
+    return (
+        block.get("role") in ("tool", "function")
+        or as_text(block.get("type")).endswith(_OUTPUT_TYPE_ENDS)
+        or any(key in block for key in _OUTPUT_KEYS)
+    )
+
+
+def _is_observation(previous: object, message: object) -> bool:
+    """Returns whether a user message has the output of what the model has just written."""
+    if as_object(message).get("role") != "user" or not is_from_model(as_object(previous)):
+        return False
+    has_code = any("```" in text for text in _texts(previous))
+    return has_code or any(map(_OBSERVATION.match, _texts(message)))
+
+
+def _texts(value: object) -> Iterator[str]:
+    """Yields the strings in decoded JSON."""
+    pending = [value]
+    while pending:
+        if isinstance(item := pending.pop(), str):
+            yield item
+        elif type(item) is list:
+            pending += as_list(item)
+        else:
+            pending += as_object(item).values()

@@ -11,13 +11,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.gateway.worker.replay.matching import (
-    Shape,
-    Shaper,
-    adapted_reply,
-    difference,
-    shared_length,
-)
+from maxwell.gateway.worker.replay.differences import difference, shared_length
+from maxwell.gateway.worker.replay.matching import Shape, Shaper
 from maxwell.records.log_files import open_segments
 from maxwell.records.transcript import Exchange
 from maxwell.records.transcript_log import read_transcript
@@ -29,11 +24,11 @@ if TYPE_CHECKING:
     from maxwell.records.recordings import Recording
 
 _READ_BYTES: Final = 1 << 20
-_REPLY_BYTES_MAX: Final = 256 << 20
+_KEPT_BYTES_MAX: Final = 256 << 20
 """Four times a full transcript, which is compressed. Further replies are paid for again."""
 _QUOTED: Final = "the recorded reply quotes a path, a time or an address that has changed"
 
-_Key = tuple[str, str, tuple[str, ...]]
+_Key = tuple[str, str, tuple[bytes, ...]]
 """A request's provider, path and `Shape.parts`."""
 
 
@@ -68,17 +63,15 @@ class RecordedReplies:
 
     def __init__(self, replay: Replay) -> None:
         self._replay = replay
-        self._shaper = Shaper(replay.directories)
+        self._shaper = Shaper(replay.directories, replay.directories)
         self._unused: dict[_Key, list[RecordedReply]] = {}
         """The replies to equal requests, in the order of those requests."""
         self._has_explained = False
-        known, size_bytes = set(replay.used), 0
+        self._kept_bytes = 0
+        known = set(replay.used)
         for recording in replay.recordings:
             for one in self._replies_in(recording):
-                if (
-                    one.id not in known
-                    and (size_bytes := size_bytes + len(one.reply)) <= _REPLY_BYTES_MAX
-                ):
+                if one.id not in known:
                     known.add(one.id)
                     self._add(one)
 
@@ -95,7 +88,7 @@ class RecordedReplies:
         if not replies:
             del self._unused[key]
         reply = msgspec.json.decode(first.reply)
-        reply = adapted_reply(reply, first.shape, first.shaper, asked, self._shaper)
+        reply = first.shaper.adapted_reply(reply, first.shape, asked)
         if reply is None:
             return "" if self._has_explained else self._explained(_QUOTED)
         return Match(first, reply)
@@ -139,14 +132,21 @@ class RecordedReplies:
             if not exchange.is_reusable or (exchange.truncated and not self._replay.is_offline):
                 continue
             if exchange.directories not in shapers:
-                shapers[exchange.directories] = Shaper(exchange.directories)
+                shapers[exchange.directories] = Shaper(
+                    exchange.directories, self._replay.directories
+                )
             shaper = shapers[exchange.directories]
+            shape = shaper.shape(exchange.request, exchange.changes)
+            reply = msgspec.json.encode(exchange.reply)
+            self._kept_bytes += shape.size_bytes + len(reply)
+            if self._kept_bytes > _KEPT_BYTES_MAX:
+                break
             replies.append(
                 RecordedReply(
                     exchange=replace(exchange, request=None, reply=None),
-                    shape=shaper.shape(exchange.request, exchange.changes),
+                    shape=shape,
                     shaper=shaper,
-                    reply=msgspec.json.encode(exchange.reply),
+                    reply=reply,
                     is_borrowed=recording.is_borrowed or exchange.is_reused,
                 )
             )
