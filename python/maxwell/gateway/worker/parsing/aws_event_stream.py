@@ -1,4 +1,4 @@
-"""Reads AWS's binary event stream, `application/vnd.amazon.eventstream`.
+"""Reads and writes AWS's binary event stream, `application/vnd.amazon.eventstream`.
 
 A message has its total length, the length of its headers, a checksum, the headers, the payload and
 another checksum. The client verifies the checksums.
@@ -11,6 +11,8 @@ import struct
 import zlib
 from typing import Final
 
+import msgspec
+
 from maxwell.gateway.worker.parsing.json_values import Json, as_object, as_text
 from maxwell.gateway.worker.parsing.reply_json import decode_reply
 
@@ -19,6 +21,7 @@ _PRELUDE: Final = struct.Struct(">II4x")
 _CHECKSUM_BYTES: Final = 4
 MESSAGE_BYTES_MIN: Final = _PRELUDE.size + _CHECKSUM_BYTES
 _HEADERS_MAX: Final = 64
+_STRING_TYPE: Final = 7
 _VALUE_BYTES: Final = {0: 0, 1: 0, 2: 1, 3: 2, 4: 4, 5: 8, 8: 8, 9: 16}
 """The size of a header's value, by type. Strings and byte arrays state their own."""
 
@@ -32,6 +35,18 @@ def with_checksum(message: bytes) -> bytes:
     """Returns a message whose content was overwritten in place, with a valid checksum."""
     content = message[:-_CHECKSUM_BYTES]
     return content + zlib.crc32(content).to_bytes(_CHECKSUM_BYTES)
+
+
+def encode_event(kind: str, payload: object) -> bytes:
+    """Returns the message for an event. Bytes in its payload are encoded as base64."""
+    fields = {":event-type": kind, ":content-type": "application/json", ":message-type": "event"}
+    headers = b"".join(
+        struct.pack(f">{len(name) + 1}pBH", name.encode(), _STRING_TYPE, len(text)) + text.encode()
+        for name, text in fields.items()
+    )
+    content = headers + msgspec.json.encode(payload)
+    prelude = with_checksum(_PRELUDE.pack(MESSAGE_BYTES_MIN + len(content), len(headers)))
+    return with_checksum(prelude + content + bytes(_CHECKSUM_BYTES))
 
 
 def message_data(message: bytes) -> Json:

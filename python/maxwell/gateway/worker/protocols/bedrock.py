@@ -279,6 +279,19 @@ def _count_request(request: ModelRequest, content: Json, fields: Container[str])
     return CountRequest(f"/model/{model}/count-tokens", {"input": content}, fields)
 
 
+def count_headers(usage: Usage | None) -> dict[str, str]:
+    """Returns the headers in which Bedrock states usage. LangChain reads only those."""
+    counts = usage.passes[0][1] if usage is not None and usage.passes else {}
+    read, written = counts.get("cache_read_tokens", 0), counts.get("cache_write_tokens", 0)
+    kinds = {
+        "input": counts.get("input_tokens", 0) - read - written,
+        "output": counts.get("output_tokens"),
+        "cache-read-input": read,
+        "cache-write-input": written,
+    }
+    return {_COUNT_HEADER.format(kind): str(count) for kind, count in kinds.items() if count}
+
+
 def _header_usage(headers: Mapping[str, str], kinds: tuple[str, ...]) -> Usage | None:
     counts: dict[str, int] = {}
     for kind in kinds:

@@ -8,8 +8,10 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
+from maxwell.gateway.shared.providers import BEDROCK
 from maxwell.gateway.worker.loops.replies import Reply
-from maxwell.gateway.worker.parsing.json_values import as_objects
+from maxwell.gateway.worker.parsing.json_values import as_object, as_objects
+from maxwell.gateway.worker.protocols.bedrock import count_headers
 from maxwell.gateway.worker.replay.recorded_replies import Match, RecordedReplies
 from maxwell.gateway.worker.replay.streams import streamed_response
 from maxwell.gateway.worker.serving.client_response import json_response
@@ -22,6 +24,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.shared.billing_ipc import Setup
     from maxwell.gateway.worker.calls.budget_client import BudgetClient
     from maxwell.gateway.worker.loops.conversations import ConversationCall
+    from maxwell.gateway.worker.parsing.model_request import ModelRequest
     from maxwell.gateway.worker.serving.client_response import ClientResponse
     from maxwell.gateway.worker.serving.request_parser import Request
     from maxwell.gateway.worker.serving.routes import Route
@@ -46,6 +49,7 @@ class Replayer:
         request: Request,
         route: Route,
         data: bytes,
+        parsed: ModelRequest,
         record: CallRecord,
         purse: int,
         conversation: ConversationCall | None,
@@ -60,12 +64,16 @@ class Replayer:
                 request.recording.difference = match
             return None
         earlier = match.recorded.exchange
-        response = json_response(match.reply)
-        if (
-            earlier.is_streamed
-            and (response := streamed_response(request, route, match.reply)) is None
-        ):
-            return None
+        if earlier.is_streamed:
+            is_sse = ("alt", "sse") in request.query
+            response = streamed_response(route, parsed.body, as_object(match.reply), is_sse=is_sse)
+            if response is None:
+                return None
+        else:
+            response = json_response(match.reply)
+            if route.api is not None and route.protocol == BEDROCK:
+                usage = route.api.read_usage(parsed, as_object(match.reply))
+                response.headers.update(count_headers(usage))
         if conversation is not None and not self._allows(conversation, earlier):
             return None
         reply = Reply()

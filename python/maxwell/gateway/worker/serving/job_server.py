@@ -346,6 +346,7 @@ class JobServer:
                         request,
                         route,
                         data,
+                        parsed,
                         call.record(account.purse),
                         account.purse,
                         conversation,

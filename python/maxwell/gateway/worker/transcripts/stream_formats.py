@@ -286,6 +286,10 @@ def _continue_converse_block(block: Json, delta: Json) -> None:
     reasoning = as_object(delta.get("reasoningContent"))
     if "toolUse" in delta:
         append(child(block, "toolUse"), "input", as_object(delta["toolUse"]).get("input"), JsonText)
+    elif "toolResult" in delta:
+        merge(child(block, "toolResult"), {"content": delta["toolResult"]}, extends=True)
+    elif "citation" in delta:
+        merge(block, {"citations": [delta["citation"]]}, extends=True)
     elif reasoning and "redactedContent" not in reasoning:
         merge(child(child(block, "reasoningContent"), "reasoningText"), reasoning, texts=("text",))
     else:
