@@ -228,6 +228,10 @@ def test_anthropics_sdk_gets_signatures_citations_and_server_tools(twice):
     assert (second, len(provider.seen)) == (first, 1)
 
 
+def restored(path, reply):
+    return streamed_response(find_route("POST", path), {}, reply, is_sse=False, sends_usage=True)
+
+
 def chat_stream(*deltas, **last):
     choices = [{"index": 0, "delta": delta} for delta in deltas]
     ending = {"choices": [{"index": 0, "delta": {}, "finish_reason": "stop"}]} | last
@@ -270,8 +274,22 @@ REASONED = converse_deltas(*({"reasoningContent": {key: "c2ln"}} for key in ("te
 )
 def test_restored_events_add_up_to_the_recorded_reply(path, stream):
     reply = assembled(map(event_data, stream))
-    response = streamed_response(find_route("POST", path), {}, reply, is_sse=False)
-    assert assembled(filter(None, map(event_data, unlabelled_events(response.body)))) == reply
+    events = map(event_data, unlabelled_events(restored(path, reply).body))
+    assert assembled(filter(None, events)) == reply
+
+
+def test_usage_that_a_provider_sends_unasked_stays_beside_the_last_choice(twice):
+    def program(run):
+        body = {"model": "mistral-small-latest", "messages": QUESTION, "stream": True}
+        reply = run.http().post("/mistral/v1/chat/completions", json=body)
+        return list(filter(None, map(event_data, unlabelled_events(reply.content))))[-1]
+
+    stream = chat_stream({"content": "42"}, usage=USAGE)
+    with scripted() as (provider, _):
+        provider.reply("/v1/chat/completions", stream, headers=EVENTS)
+        environ = {"MISTRAL_API_KEY": "fake-key", "MISTRAL_BASE_URL": f"{provider.url}/v1"}
+        assert twice(environ, program) == [event_data(stream[-1])] * 2
+    assert len(provider.seen) == 1
 
 
 def test_converse_stream_keeps_every_citation():
@@ -281,4 +299,4 @@ def test_converse_stream_keeps_every_citation():
 
 def test_reply_with_a_block_that_has_no_known_events_is_not_restored():
     reply = assembled(map(event_data, CONVERSE + converse_deltas({"hologram": {"size": 1}})))
-    assert streamed_response(find_route("POST", CONVERSE_PATH), {}, reply, is_sse=False) is None
+    assert restored(CONVERSE_PATH, reply) is None

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.worker.calls.budget_client import BudgetClient
     from maxwell.gateway.worker.loops.conversations import ConversationCall
     from maxwell.gateway.worker.parsing.model_request import ModelRequest
+    from maxwell.gateway.worker.providers.upstream import Upstream
     from maxwell.gateway.worker.serving.client_response import ClientResponse
     from maxwell.gateway.worker.serving.request_parser import Request
     from maxwell.gateway.worker.serving.routes import Route
@@ -50,6 +51,7 @@ class Replayer:
         route: Route,
         data: bytes,
         parsed: ModelRequest,
+        upstream: Upstream,
         record: CallRecord,
         purse: int,
         conversation: ConversationCall | None,
@@ -65,8 +67,13 @@ class Replayer:
             return None
         earlier = match.recorded.exchange
         if earlier.is_streamed:
-            is_sse = ("alt", "sse") in request.query
-            response = streamed_response(route, parsed.body, as_object(match.reply), is_sse=is_sse)
+            response = streamed_response(
+                route,
+                parsed.body,
+                as_object(match.reply),
+                is_sse=("alt", "sse") in request.query,
+                sends_usage=upstream.may_send_usage,
+            )
             if response is None:
                 return None
         else:

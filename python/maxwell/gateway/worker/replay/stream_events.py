@@ -81,9 +81,8 @@ def _choice_parts(choice: Json) -> Iterator[Json]:
 
 def _content_pieces(content: object) -> list[object]:
     """Returns the deltas of a message's content. Beside its thinking, Mistral sends plain text."""
-    if not isinstance(content, list):
+    if not (chunks := as_objects(content)):
         return [] if content is None else [content]
-    chunks = as_objects(content)
     if all(chunk.get("type") == "text" for chunk in chunks):
         return [chunks]
     return [one["text"] if one.keys() == {"type", "text"} else [one] for one in chunks]
@@ -92,7 +91,7 @@ def _content_pieces(content: object) -> list[object]:
 def message_events(reply: Json) -> Iterator[Json]:
     """Yields the events of Anthropic's Messages API."""
     ending, usage = _only(reply, *_MESSAGE_ENDINGS), as_object(reply.get("usage"))
-    started = without(reply, METRICS) | dict.fromkeys(ending) | {"content": []}
+    started: Json = without(reply, METRICS) | dict.fromkeys(ending) | {"content": []}
     if "output_tokens" in usage:
         started["usage"] = usage | {"output_tokens": 0}
     yield {"type": "message_start", "message": started}
@@ -132,7 +131,9 @@ def response_events(reply: Json) -> Iterator[Json]:
     """Yields the events of OpenAI's Responses API."""
     started = reply | dict.fromkeys(_only(reply, "usage", "completed_at", "incomplete_details"))
     started |= {"status": "in_progress", "output": []}
-    events = [{"type": f"response.{s}", "response": started} for s in ("created", "in_progress")]
+    events: list[Json] = [
+        {"type": f"response.{stage}", "response": started} for stage in ("created", "in_progress")
+    ]
     for index, item in enumerate(as_objects(reply["output"])):
         events += (event | {"output_index": index} for event in _item_events(item))
     ending = "incomplete" if reply.get("status") == "incomplete" else "completed"

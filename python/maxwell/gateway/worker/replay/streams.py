@@ -9,7 +9,6 @@ import msgspec
 from maxwell.gateway.shared.providers import ANTHROPIC, BEDROCK, GEMINI, OLLAMA, OPENAI
 from maxwell.gateway.worker.parsing import aws_event_stream
 from maxwell.gateway.worker.parsing.json_values import as_list, as_object, as_text, decode
-from maxwell.gateway.worker.providers.usage_reporting import SENDS_USAGE
 from maxwell.gateway.worker.replay import stream_events
 from maxwell.gateway.worker.serving.client_response import ClientResponse, json_response
 from maxwell.gateway.worker.serving.routes import INTERACTIONS
@@ -24,15 +23,16 @@ if TYPE_CHECKING:
 
 
 def streamed_response(
-    route: Route, body: Json, reply: Json, *, is_sse: bool
+    route: Route, body: Json, reply: Json, *, is_sse: bool, sends_usage: bool
 ) -> ClientResponse | None:
     """Returns a whole stream; None unless its events add up to exactly the reply.
 
     Args:
         body: the program's request.
         is_sse: whether the query has Gemini's `alt=sse`.
+        sends_usage: whether the server's chat streams have usage without being asked.
     """
-    has_usage_chunk = route.protocol == OPENAI and route.provider not in SENDS_USAGE
+    has_usage_chunk = route.protocol == OPENAI and not sends_usage
     asks_for_usage = as_object(body.get("stream_options")).get("include_usage") is True
     if "choices" in reply and has_usage_chunk and not asks_for_usage:
         reply = without(reply, "usage")
@@ -82,12 +82,9 @@ def _events(route: Route, reply: Json, *, has_usage_chunk: bool) -> Iterable[Jso
 
 def _filled(value: object) -> object:
     """Leaves out the null and empty fields, which servers add to their events at will."""
-    if isinstance(value, list):
-        return [_filled(item) for item in as_list(value)]
-    if not isinstance(value, dict):
-        return value
-    fields = {key: _filled(field) for key, field in as_object(value).items()}
-    return {key: field for key, field in fields.items() if field not in (None, "", [], {})}
+    if fields := {key: _filled(field) for key, field in as_object(value).items()}:
+        return {key: field for key, field in fields.items() if field not in (None, "", [], {})}
+    return list(map(_filled, items)) if (items := as_list(value)) is value else value
 
 
 def _server_sent(event: Json) -> bytes:

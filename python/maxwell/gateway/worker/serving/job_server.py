@@ -347,6 +347,7 @@ class JobServer:
                         route,
                         data,
                         parsed,
+                        upstream,
                         call.record(account.purse),
                         account.purse,
                         conversation,
