@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from maxwell.runner.fleet_api import Hypervisor, Process
     from maxwell.runs.api.entry_points import open_run, run_batch
     from maxwell.runs.api.result import BatchResult, BatchScore
+    from maxwell.runs.replay.outcome import ReplayOutcome
 
 _LAZY_EXPORTS: Final = {
     "maxwell.runner.command.api": ("CompletedCommand", "run", "run_async"),
@@ -87,6 +88,7 @@ _LAZY_EXPORTS: Final = {
     "maxwell.client.temporary_node": ("local_node",),
     "maxwell.runs.api.entry_points": ("open_run", "run_batch"),
     "maxwell.runs.api.result": ("BatchResult", "BatchScore"),
+    "maxwell.runs.replay.outcome": ("ReplayOutcome",),
 }
 __getattr__, __dir__ = lazy_names(__name__, _LAZY_EXPORTS, also=("__version__",))
 
@@ -118,6 +120,7 @@ __all__ = [
     "ProcessView",
     "ProofError",
     "RaceResult",
+    "ReplayOutcome",
     "Report",
     "RunRecord",
     "__version__",

@@ -13,12 +13,15 @@ from urllib.parse import quote, quote_plus
 import msgspec
 import pytest
 
+from maxwell.api.models import Process
 from maxwell.batch.private_terms import with_path, with_process, with_variables
 from maxwell.records.log_files import NOTE, STDERR, STDOUT
 from maxwell.records.private_terms import PrivateTerms
+from maxwell.records.transcript import Exchange
 from maxwell.records.withheld import Withheld
 from maxwell.runs.publishing.logs import published_output
 from maxwell.runs.publishing.masking import Masker, SecretFound
+from maxwell.runs.publishing.publication import Publication
 from maxwell.runs.publishing.withholding import without_judge_quotes
 
 ESCAPES = [
@@ -42,6 +45,26 @@ CHARACTERS = string.ascii_letters + string.digits + string.punctuation + " é世
 def masker_of(secret):
     terms = with_variables(PrivateTerms(salt=b"fixed"), {"MY_TOKEN": secret})
     return Masker(msgspec.json.decode(msgspec.json.encode(terms), type=PrivateTerms))
+
+
+@pytest.mark.parametrize(
+    ("reply", "is_reusable"),
+    [
+        ({"text": "cat /srv/alice/project/a.py ***"}, True),
+        ({"text": "cat /srv/alice/project/a.py Zq81hunter2"}, False),
+        ({"text": "a", "logprobs": {"token": "/srv/alice/project"}}, False),
+    ],
+)
+def test_published_reply_stays_reusable_if_only_its_directories_changed(reply, is_reusable):
+    terms = with_variables(PrivateTerms(), {"MY_TOKEN": "Zq81hunter2"})
+    terms = with_process(terms, {"folder": "/srv/alice/project"}, {})
+    fields = {field.name: 0 for field in msgspec.structs.fields(Process) if field.required}
+    texts = dict.fromkeys(("name", "account", "what", "submitted_at"), "")
+    status = Process(**fields | texts | {"state": "dead", "kind": "command"})
+    exchange = Exchange(reply=reply, is_reusable=True, directories=("/srv/alice/project",))
+    published = Publication(status, (), terms, None, with_judge=True).exchange(exchange)
+    assert (published.is_reusable, published.directories) == (is_reusable, ("$PROJECT",))
+    assert "alice" not in str(published.reply)
 
 
 def test_key_that_the_gateway_gave_a_job_is_masked():

@@ -18,6 +18,7 @@ from maxwell.api.abridged_text import (
     abridge_warnings,
     surely_fits,
 )
+from maxwell.config.replay_source import ReplaySource
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
 from maxwell.records.batch_standing import Standing
 from maxwell.records.code_versions import BatchCode
@@ -285,6 +286,10 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
     """The highest possible grade, if the submission states it."""
     code: BatchCode | None = None
     """The versions of its agent and its judge. Releases up to 0.6.0 did not record them."""
+    replay: ReplaySource | None = None
+    """The run whose replies it reuses."""
+    is_offline: bool = False
+    """Whether it replays that run with a total of zero, and so makes no new call."""
 
     @property
     def has_judge_files(self) -> bool:

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from maxwell.audit.result import Audit
     from maxwell.receipts.score_statement import BatchTotals
     from maxwell.records.history import History, HistoryEntry
+    from maxwell.records.model_bill import ModelBill
     from maxwell.records.pick import Pick
     from maxwell.records.task_results import Task
 
@@ -44,6 +45,7 @@ class ScoreEvidence(NamedTuple):
     progress: BatchProgress
     tasks: Callable[[], Iterator[Task]]
     history: History
+    models: tuple[ModelBill, ...] = ()
     is_exported: bool = True
 
 
@@ -101,6 +103,9 @@ def _recomputed(evidence: ScoreEvidence, audit: Audit) -> SignedScore:
         rows_per_task=rows_per_task(progress.vary),
         code=progress.code,
         is_finished=evidence.is_exported,
+        reused=sum(bill.reused for bill in evidence.models),
+        reused_microusd=sum(bill.reused_microusd for bill in evidence.models),
+        replay=progress.replay,
     )
 
 

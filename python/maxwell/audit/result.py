@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from maxwell.audit.score_tally import Tally
+from maxwell.config.replay_source import ReplaySource
 from maxwell.records.code_versions import BatchCode
 from maxwell.records.pick import Pick
 from maxwell.records.withheld import Withheld
@@ -60,6 +61,12 @@ class SignedScore(msgspec.Struct, frozen=True, kw_only=True):
     """The versions of the agent and the judge. Releases up to 0.6.0 did not record them."""
     is_finished: bool = True
     """False if the run was interrupted before it exported its results."""
+    reused: int = 0
+    """The replies that came from a transcript."""
+    reused_microusd: int = 0
+    """Their original cost."""
+    replay: ReplaySource | None = None
+    """The run that the batch has replayed."""
 
 
 class Audit(msgspec.Struct, kw_only=True):

@@ -25,6 +25,7 @@ from maxwell.receipts.key import format_public_key
 from maxwell.records.batch_run import BatchRunFile
 from maxwell.records.export_files import SCORE_FILE
 from maxwell.records.history import History
+from maxwell.records.model_bill import ModelBill
 from maxwell.records.run_directory import BATCH_FILE, HISTORY_FILE, STATUS_FILE, TASKS_FILE
 from maxwell.records.run_files import RunFiles
 from maxwell.records.segments import list_segments
@@ -54,6 +55,7 @@ _T = TypeVar("_T")
 
 class _Batch(msgspec.Struct, frozen=True):
     batch: BatchProgress
+    models: tuple[ModelBill, ...] = ()
 
 
 class _Status(msgspec.Struct, frozen=True):
@@ -214,12 +216,14 @@ def _evidence(files: RunFiles, statement: ScoreStatement, totals: BatchTotals) -
     history = History()
     if any(file.path == HISTORY_FILE for file in statement.files):  # Release 0.4.0 kept none.
         history = _decoded(files, HISTORY_FILE, History)
+    status = _decoded(files, STATUS_FILE, _Status).process
     return ScoreEvidence(
         name=statement.name,
         signed_unix_ns=statement.signed_unix_ns,
         maxwell=statement.maxwell,
         totals=totals,
-        progress=_decoded(files, STATUS_FILE, _Status).process.batch,
+        progress=status.batch,
+        models=status.models,
         tasks=partial(_tasks, files),
         history=history,
     )

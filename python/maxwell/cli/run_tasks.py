@@ -13,13 +13,14 @@ import click
 from maxwell.api.node_address import PRIVATE_NODE
 from maxwell.cli.commands import submit
 from maxwell.cli.daemon_connection import print_json
+from maxwell.cli.options.help_layout import Option
 from maxwell.cli.options.workload_argument import SUBMIT_ONLY, HintedUsage, TargetCommand
 from maxwell.cli.run_sandboxes import take_sandbox_options
 from maxwell.cli.ui.console import print_note
 from maxwell.cli.ui.run_notices import RunNotices
 from maxwell.cli.ui.step_progress import step_progress
 from maxwell.config import process_name
-from maxwell.config.job_options import HEADINGS
+from maxwell.config.job_options import BATCHES, HEADINGS
 from maxwell.records.batch_run import BatchRunFile
 from maxwell.runs.batch_run import BatchRun
 from maxwell.runs.launch import NODE_FLAGS, claim_new_run, take_node_flags
@@ -37,6 +38,14 @@ _BATCH_ONLY: Final = {
     *("total_spend_max", "vary", "escalate", "judge_only", "reveal", "preload"),
 }
 _RUN_OPTIONS: Final = {"out", "sandboxes", "image_cache_max", *NODE_FLAGS}
+_REPLAY: Final = Option(
+    ["--replay"],
+    heading=BATCHES,
+    type=click.Path(path_type=Path),
+    metavar="RUN",
+    help="Answer model calls with the replies in this run directory while the requests match, and "
+    "pay only for the others. Someone else's run requires --confine or --vm.",
+)
 _BATCH_HELP: Final = (
     "Run a batch on a private node, and save it in a run directory.\n\nLimits apply to each job, "
     "except for --total-spend-max. Without --solved-min or --pick, exits with 1 unless every task "
@@ -56,6 +65,7 @@ def private_node_command(
     added = _RUN_OPTIONS if is_batch else _RUN_OPTIONS | {"budget"}
     params = [_without_budget(p) for p in submit.command.params if p.name not in omitted]
     params += [p for p in run.params if p.name in added]
+    params += [_REPLAY] if is_batch else []
     known = {flag for p in params for flag in p.opts}
     for flag in (flag for p in run.params for flag in p.opts if flag.startswith("-")):
         if flag in flags and flag not in known:
@@ -88,6 +98,7 @@ def _run(
     out: Path | None,
     json: bool,
     image_cache_max: str | None,
+    replay: Path | None = None,
     **options: Any,  # noqa: ANN401 - `Terms` has the types
 ) -> int:
     if options["restart"] == "always":
@@ -102,13 +113,18 @@ def _run(
         options |= {"tasks": None, "cores": options["cores"] or "all"}
     name = options["name"] = options["name"] or process_name(Path(target).name)
     work = submit.build_work(target, options | {"carry": False}, PRIVATE_NODE)
+    notices, plan = RunNotices(settings), None
+    if replay is not None:
+        from maxwell.runs.replay.preparation import plan_replay
+
+        plan = plan_replay(replay, work, notices)
+        work = plan.work
     if sandboxes is not None:
         with step_progress(settings) as progress:
             sandboxes.prepare(progress)
     file = BatchRunFile(name, flags, is_single=is_single, image_cache_max=image_cache_max)
-    notices = RunNotices(settings)
     run_dir = claim_new_run(out, file, notices)
-    with BatchRun(run_dir, file, observer=notices).running(sandboxes) as node:
+    with BatchRun(run_dir, file, observer=notices).running(sandboxes, replay=plan) as node:
         if not settings.quiet:
             print_note(f"maxwell: running {name} in {run_dir.path}")
         # With --json, stdout is reserved for the status.

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, Literal, TypedDict, cast
 from maxwell.api.models import Submission
 from maxwell.config.job_options import JOB_OPTIONS, OPTIONS_BY_FLAG_WORD, OPTIONS_BY_KEY
 from maxwell.config.job_rules import is_enabled, process_table, requests_vm
+from maxwell.config.replay_source import NEEDS_RUN, REPLAY_HINT
 from maxwell.errors import ConfigError, choices_hint
 
 if TYPE_CHECKING:
@@ -235,6 +236,8 @@ def submission(
     Raises:
         ConfigError: an option is unknown, or the command is empty or has module-only options.
     """
+    if "replay" in terms:
+        raise ConfigError(NEEDS_RUN, code="MX1009", hint=REPLAY_HINT)
     for word in sorted(terms.keys() - Terms.__optional_keys__):
         meant = OPTIONS_BY_FLAG_WORD.get(word) or OPTIONS_BY_KEY.get(word)
         hint = choices_hint(meant.term if meant else word, Terms.__optional_keys__)

@@ -154,10 +154,23 @@ def _positive_energy(table: Table, key: str) -> int | None:
     return table.energy_uj(key, default=None, minimum=1)
 
 
+def is_bare_zero(value: object) -> bool:
+    """Returns whether a value is 0 without a unit."""
+    return value == "0" or (type(value) is int and value == 0)
+
+
 def _duration_or_zero(table: Table, key: str) -> int | None:
-    value = table.raw(key)
-    is_zero = value == "0" or (type(value) is int and value == 0)
-    return 0 if is_zero else table.duration_ns(key, default=None)
+    return 0 if is_bare_zero(table.raw(key)) else table.duration_ns(key, default=None)
+
+
+def _cost_or_zero(table: Table, key: str) -> int | None:
+    return 0 if is_bare_zero(table.raw(key)) else table.cost_microusd(key)
+
+
+def _replay(table: Table, key: str) -> object:
+    from maxwell.config.replay_source import read_replay
+
+    return read_replay(table, key)
 
 
 def _disk_size(table: Table, key: str) -> int:
@@ -491,12 +504,14 @@ JOB_OPTIONS: Final = (
             "as the machine and, under a dollar limit, the provider have room]", values="count"),
     ),
     JobOption(
-        "total_spend_max", read=lambda table, key: table.cost_microusd(key),
+        "total_spend_max", read=_cost_or_zero,
         field="total_spend_max_microusd", workload="command", requires=("count", None),
         is_grantable=True,
         flag=Flag("--total-spend-max", "COST", BATCHES, "submit retry",
-            "Limit on the cost of all the batch's model calls, across restarts and retries."),
+            "Limit on the cost of all the batch's model calls, across restarts and retries. In a "
+            "replay, 0 sends nothing to a provider, and needs no key."),
     ),
+    JobOption("replay", schema=SCORES_SCHEMA, read=_replay, workload="command", pins="always"),
     JobOption(
         "escalate", read=lambda table, key: table.text(key, default=""),
         requires=("count", None), is_grantable=True, pins="unless_carried",

@@ -203,6 +203,11 @@ def _resume_advice(batch: Process) -> str:
     progress = progress_of(batch)
     causes = scores_of(progress).unscored.causes
     command = continue_command(batch)
+    if progress.is_offline and "unrecorded" in causes:
+        return (
+            "`maxwell why JOB` shows where a task left the recorded replies; to pay for the "
+            f"missing calls, export a key, and run `{command} --total-spend-max COST`"
+        )
     if "results_missing" in causes and not progress.silent_nodes:
         return (
             "start any node that is down to receive the results, or see `maxwell why JOB` for "

@@ -7,22 +7,34 @@ from typing import TYPE_CHECKING, Final
 from maxwell.units import format_cost, format_count
 
 if TYPE_CHECKING:
+    from maxwell.config.replay_source import ReplaySource
     from maxwell.records.call_list import ModelCall
     from maxwell.records.model_bill import ModelBill
 
+_DIGITS: Final = 12
 _ADVICE_PERCENT: Final = 20
 """A bill suggests `--discount cache` if that would have saved more than this share of it."""
 
 
-def discount_lines(bill: ModelBill, discounts: tuple[str, ...] = ()) -> list[str]:
+def reuse_text(count: int, saved_microusd: int, source: ReplaySource | None) -> str:
+    """States how many replies were reused, and names the run that a batch replays."""
+    text = f"reused {format_count(count, 'reply', 'replies')}"
+    if count:
+        text += f", which saved {format_cost(saved_microusd)}"
+    if source is None:
+        return text
+    score = f" (signed score {source.score_sha256[:_DIGITS]})" if source.score_sha256 else ""
+    return f"replay of {source.run!r}{score}: {text}"
+
+
+def discount_lines(
+    bill: ModelBill, discounts: tuple[str, ...] = (), source: ReplaySource | None = None
+) -> list[str]:
     """Returns lines about a bill's reused replies, its discounts, and a large missed saving.
 
     `discounts` are those of the job, which are named even if they changed nothing.
     """
-    lines: list[str] = []
-    if bill.reused:
-        saved = format_cost(bill.reused_microusd)
-        lines.append(f"reused {replies_text(bill.reused)}, which saved {saved}")
+    lines = [reuse_text(bill.reused, bill.reused_microusd, source)] if bill.reused or source else []
     savings = _savings(bill)
     parts = [
         f"--discount {name} {_saving_text(saved_microusd)}{_cause_text(bill, name)}"

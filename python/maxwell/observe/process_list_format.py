@@ -168,7 +168,7 @@ def explain_batch(batch: Process) -> str:
     """Describes a batch's progress, its bill, its failures and the waits of its model calls."""
     has_total = batch.batch and batch.batch.total_spend_max_microusd is not None
     bill = "; ".join([bill_text(batch, has_cost=not has_total), *delay_parts(total(batch.models))])
-    savings = discount_lines(total(batch.models), batch.discounts)
+    savings = _savings_lines(batch)
     lines = [*outcome_lines(batch), bill, *_preload_lines(batch), *savings]
     lines += wait_lines(batch.call_wait)
     if batch.batch:  # A node also keeps the adopted results of single jobs among its batches.
@@ -193,11 +193,16 @@ def short_bill(process: Process) -> list[str]:
         spending_line(models, limit_microusd, is_soft=process.has_soft_limit),
         _energy_text(process),
         *_preload_lines(process),
-        *discount_lines(total(models), process.discounts),
+        *_savings_lines(process),
         *soft_limit_advice(process, limit_microusd, is_batch=bool(process.batch)),
         *(f"warning: {text}" for text in overruns),
         *estimate,
     ]
+
+
+def _savings_lines(process: Process) -> list[str]:
+    source = process.batch.replay if process.batch else None
+    return discount_lines(total(process.models), process.discounts, source)
 
 
 def _preload_lines(process: Process) -> list[str]:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.call_table import escaped
 from maxwell.observe.code_format import code_rows
+from maxwell.observe.discount_format import reuse_text
 from maxwell.observe.pick_summary import CAN_BE_WRONG, choice_lines
 from maxwell.records.function_command import function_of
 from maxwell.units import format_cost, format_count, format_energy
@@ -41,6 +42,8 @@ def score_rows(score: SignedScore) -> Iterator[tuple[str, str]]:
     if score.billed_microusd != total.cost_microusd:
         cost += f"; the batch's whole bill is {format_cost(score.billed_microusd)}"
     yield "cost", cost
+    if score.reused or score.replay:
+        yield "replies", reuse_text(score.reused, score.reused_microusd, score.replay)
     started = f"started {score.started_at}, " if score.started_at else ""
     yield "time", escaped(f"{started}signed {score.signed_at} by Maxwell {score.version}")
     yield "tasks", f"{_size_text(score)}, with SHA-256 {score.tasks_sha256} {_DIGEST_NOTE}"

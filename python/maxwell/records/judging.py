@@ -12,7 +12,7 @@ from maxwell.records.model_bill import ModelBill
 Verdict: TypeAlias = Literal["solved", "unsolved", "interrupted"]
 Obstacle: TypeAlias = Literal[
     "", "total", "daily", "grant", "credit", "key", "spend_max", "conversation", "other_limit",
-    "conflict", "judge_declined", "judge_limit", "no_grade", "crash",
+    "conflict", "judge_declined", "judge_limit", "no_grade", "crash", "unrecorded",
 ]  # fmt: skip
 """Refines the `Cause` of a failure, where that does not tell its remedy.
 
@@ -20,7 +20,8 @@ The first five are a `Blocker`. The next three cut or refused a call: the job's 
 that of a conversation, or an unknown one. `conflict` is `Process.has_conflicts`, and
 `judge_declined` is a judge's `NOT_SCORED`. `no_grade` is `Judging.lacks_grade`. `judge_limit` is an
 answer that counts as wrong because its judge kept reaching a limit on it. `crash` is a task
-that `batch.core.crash_checks` has left unscored.
+that `batch.core.crash_checks` has left unscored. `unrecorded` is a call that a replay with a total
+of zero has no reply for.
 """
 NOT_SCORED: Final = 75
 """The exit code, `EX_TEMPFAIL`, with which a batch's command or judge reports an error."""

@@ -34,8 +34,10 @@ from maxwell.runs.history import RecordingNode
 from maxwell.runs.node_files import prepare_node_files
 from maxwell.runs.node_state import RunNodeState
 from maxwell.runs.observer import RunObserver
+from maxwell.runs.replay.baseline import replay_digest
 from maxwell.runs.results import RECORD_BYTES_MAX
 from maxwell.runs.sandboxes import warn_of_kept_disks
+from maxwell.runs.saved_run import SavedRun
 from maxwell.runs.signed_results import has_signed_results, require_signed_results
 from maxwell.runs.signed_settings import (
     SETTINGS_FILE,
@@ -55,6 +57,7 @@ if TYPE_CHECKING:
     from maxwell.api.models import Process
     from maxwell.records.batch_run import BatchRunFile
     from maxwell.records.run_directory import RunDirectory
+    from maxwell.runs.replay.preparation import Replay
     from maxwell.runs.sandboxes import RunSandboxes
 
 _NODE_OPTIONS: Final = ("--cancel-batches", "--keep-days=36500", "--keep=1024GiB")
@@ -121,10 +124,11 @@ class BatchRun:
         sandboxes: RunSandboxes | None = None,
         *,
         image_cache_max: str | None = None,
+        replay: Replay | None = None,
     ) -> Generator[RecordingNode]:
         """Yields a node on which to submit and await the batch, and then exports the results.
 
-        A run keeps its `sandboxes`, and its `image_cache_max` if that is omitted later.
+        A run keeps its `sandboxes` and `replay`, and an `image_cache_max` that is omitted later.
 
         Raises:
             ConfigError: MX1002 if the run is not as this user's key signed it. It is unchanged.
@@ -140,6 +144,8 @@ class BatchRun:
             was_interrupted = bool(self._file.node_id)
             state = self._begin(image_cache_max or self._settings.batch.image_cache_max)
             try:
+                if replay is not None:
+                    self._copy_replies(replay)
                 with self._serving(state) as node:
                     if was_interrupted:
                         self._recover(node)
@@ -148,6 +154,8 @@ class BatchRun:
                 state.leave()
         finally:
             self._dir.release()
+        if self._settings.replay_sha256 and self._has_work and not self._file.node_id:
+            self._show_replay_outcome()
         self._observer.saved(f"results are in {self._dir.path}; see {self._why}")
 
     def _lock(self) -> None:
@@ -220,6 +228,25 @@ class BatchRun:
                 withdraw_export(self._dir.path)
         self._observer.opened(self._dir.path, state.runtime)
         return state
+
+    def _copy_replies(self, replay: Replay) -> None:
+        """Gives a new run its replies, or else frees its directory."""
+        try:
+            with self._writing():
+                replay.copy_to(self._dir.path)
+                digest = replay_digest(self._dir.path)
+        except BaseException:
+            self._remove_unstarted()
+            self._state.remove_runtime()
+            raise
+        self._settings = replace(self._settings, replay_sha256=digest)
+
+    def _show_replay_outcome(self) -> None:
+        from maxwell.runs.replay.outcome import replay_outcome
+
+        with SavedRun(self._dir.path) as run:
+            if (outcome := replay_outcome(run)) is not None:
+                self._observer.saved(str(outcome))
 
     def _recover(self, node: SyncNode) -> None:
         """Waits until a new node has ended the work that the last one left."""

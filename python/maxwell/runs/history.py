@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from maxwell.batch.redaction import Redactor
 from maxwell.client.sync import SyncNode
 from maxwell.config.job_options import JOB_OPTIONS, LIMITS
+from maxwell.config.replay_source import is_offline
 from maxwell.errors import MaxwellError
 from maxwell.records.list_digest import describe_tasks
 from maxwell.runs.functions.store import RunFunctions, functions_of
@@ -31,7 +32,7 @@ _LIMITS: Final = frozenset(
     {option.key for option in JOB_OPTIONS if option.flag and option.flag.heading == LIMITS}
     | {"total_spend_max", "funds", "parallel", "failures_max", "tasks_max"}
 )
-_OMITTED: Final = frozenset({"name", "count", "env", "env_only"})
+_OMITTED: Final = frozenset({"name", "count", "env", "env_only", "replay"})
 
 
 class RecordingNode(SyncNode):
@@ -53,6 +54,10 @@ class RecordingNode(SyncNode):
         """Records a run before its first job can start, and takes that back if none will."""
         work = self.functions.attach(work)
         record_terms(self._run, work)
+        if is_offline(work.process or {}):
+            from maxwell.runs.replay.offline import with_placeholders
+
+            work = with_placeholders(work, self._run)
         earlier = self._runs
         self._record([*earlier, describe_run(work) | {"tasks": self._tasks(work)}])
         try:

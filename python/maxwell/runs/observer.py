@@ -25,7 +25,7 @@ class RunObserver:
         """Offers the function to call as soon as the user interrupts the run."""
 
     def saved(self, text: str) -> None:
-        """Says where the results are."""
+        """Says what the run uses or has saved, unless the user has asked for quiet."""
 
     def replacing(self, text: str) -> None:
         """Says that the directory held an earlier run of another kind, which is deleted."""

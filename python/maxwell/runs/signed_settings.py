@@ -21,6 +21,7 @@ from maxwell.records.batch_run import BatchRunFile
 from maxwell.records.run_directory import BATCH_FILE, NODE_DIR
 from maxwell.records.run_files import RunFiles
 from maxwell.runs.functions.store import FUNCTIONS_DIR
+from maxwell.runs.replay.baseline import REPLAY_PATH, replay_digest
 from maxwell.runs.results import RECORD_BYTES_MAX
 from maxwell.runs.sandboxes import RunSandboxes
 
@@ -41,6 +42,7 @@ class RunSettings(msgspec.Struct, frozen=True, tag_field="schema", tag="maxwell.
         history: the text of `history.json`; empty before the first submission.
         files: the SHA-256 of each file in `SIGNED_PATHS`, by its path in `node/`.
         converted_state: for a run of an earlier release, the `state_digest` that was trusted.
+        replay_sha256: the `replay_digest` of a run that replays another.
     """
 
     batch: BatchRunFile
@@ -48,6 +50,7 @@ class RunSettings(msgspec.Struct, frozen=True, tag_field="schema", tag="maxwell.
     history: str = ""
     files: dict[str, str] = {}
     converted_state: str = ""
+    replay_sha256: str = ""
 
 
 def sign_settings(settings: RunSettings) -> bytes:
@@ -95,7 +98,16 @@ def checked_settings(run: Path, file: BatchRunFile) -> RunSettings:
     for path, digest in settings.files.items():
         if found.get(path) != digest:
             raise changed_run(run, f"{NODE_DIR}/{path}")
+    if settings.replay_sha256 and not _has_replies(run, settings.replay_sha256):
+        raise changed_run(run, REPLAY_PATH)
     return settings
+
+
+def _has_replies(run: Path, sha256: str) -> bool:
+    try:
+        return replay_digest(run) == sha256
+    except BadReceipt:
+        return False
 
 
 def changed_run(run: Path, path: str) -> ConfigError:

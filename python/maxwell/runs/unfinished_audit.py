@@ -145,6 +145,7 @@ def _audit_score(
         progress=progress,
         tasks=results.tasks,
         history=msgspec.json.decode(signed.history or b"{}", type=History),
+        models=status.models,
         is_exported=False,
     )
     audit_score(evidence, audit, tasks)

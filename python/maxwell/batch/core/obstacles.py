@@ -21,6 +21,8 @@ def obstacle_of(config: ProcessConfig, exited: Process) -> Obstacle:
     """Returns an empty string if the job's cause says all that is known."""
     if exited.has_conflicts:
         return "conflict"
+    if total(exited.models).unrecorded:
+        return "unrecorded"
     if exited.cause == "judge_failed" and not _was_judge_denied(exited):
         if exited.judging and exited.judging.lacks_grade:
             return "no_grade"

@@ -74,6 +74,11 @@ class TargetCommand(Command):
                         f"{error.option_name} requires a node or a fleet file",
                         "use `maxwell submit`, or set count and parallel in a fleet file",
                     ) from error
+                if error.option_name == "--replay":
+                    raise HintedUsage(
+                        "--replay requires `maxwell run` with --tasks",
+                        "use `maxwell run --tasks FILE --replay RUN`",
+                    ) from error
                 if error.option_name in ("-i", "-t", "--interactive", "--tty"):
                     raise HintedUsage(
                         f"{error.option_name} is not an option of `maxwell {ctx.info_name}`",

@@ -18,6 +18,7 @@ from maxwell.batch.quotas import ALL_GRANTS_BATCHES_MAX, BATCHES_MAX, check_gran
 from maxwell.config.batches import batch_names, is_member_name, member_name
 from maxwell.config.job_names import unqualified_name
 from maxwell.config.node import PROCESS_NAME_LENGTH_MAX
+from maxwell.config.replay_source import NEEDS_RUN, REPLAY_HINT
 from maxwell.config.soft_limit import daily_limit_error
 from maxwell.config.task_images import varies_by_task
 from maxwell.daemon.name_generator import NameGenerator
@@ -45,6 +46,7 @@ from maxwell.errors import ConfigError, MaxwellError, NodeError
 from maxwell.grants.token import grant_of
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.exit_status import ExitStatus
+from maxwell.records.recordings import REPLAY_STREAM
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterator, Mapping, Sequence
@@ -277,6 +279,7 @@ class SubmissionManager:
             if self._engine.gpus is not None and not (operation.cluster_job or operation.job.epoch):
                 self._engine.gpus.check(process)
             self._check_soft_limit(process, operation)
+            self._check_replay(process)
             process = self._sandboxes.with_model_access(process)
             (as_started,) = with_unique_rewards(replace(operation, processes=(process,)))
             self._payers.accounts.check_funds(as_started, operation.accounts)
@@ -295,6 +298,11 @@ class SubmissionManager:
         self._resources.check_limits(work, others)
         self._admit(_PendingSubmission([number], work, work.processes))
         return None
+
+    def _check_replay(self, process: ProcessConfig) -> None:
+        """Rejects `replay` unless a run's client has given this node the replies."""
+        if process.replay and not self._logs.path(0).with_name(REPLAY_STREAM).is_dir():
+            raise ConfigError(NEEDS_RUN, code="MX1009", hint=REPLAY_HINT)
 
     def _check_soft_limit(self, process: ProcessConfig, request: messages.Submit) -> None:
         """Rejects a new soft limit under a daily limit. Accepted work continues within that."""

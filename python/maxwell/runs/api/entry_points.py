@@ -56,7 +56,7 @@ def run_batch(
         options: the other flags of `maxwell run --tasks`, with underscores, such as
             `total_spend_max="5 USD"` or `tasks_max=10`. A repeatable flag takes a list, and `vary`,
             `escalate` and `env` take dicts. `quiet=True` shows only warnings, and `progress=False`
-            hides the progress.
+            hides the progress. `replay` takes an earlier run, or its directory.
 
     Raises:
         ConfigError: MX1001 for an unknown option, MX1020 if `out` is in use. Nothing has run.
@@ -66,6 +66,7 @@ def run_batch(
         display = RunDisplay(quiet=terms.pop("quiet", None), progress=terms.pop("progress", None))
         directory = _new_directory(terms.pop("out", None))
         _check_batch(terms)
+        source, replay = terms.pop("replay", None), None
         flags = take_node_flags(terms)
         image_cache_max = terms.pop("image_cache_max", None)
         has_sandboxes = terms.pop("sandboxes", False)
@@ -76,6 +77,11 @@ def run_batch(
         target = command if callable(command) else read_command(command)
         job = prepare(target, terms, display.warning)
         work = _submission(job.command, cast("Terms", job.terms), assigned, env_files, display)
+        if source is not None:
+            from maxwell.runs.replay.preparation import plan_replay
+
+            replay = plan_replay(source, work, display)
+            work = replay.work
         if sandboxes is not None:
             sandboxes.prepare(display.progress)
         name = str((work.process or {})["name"])
@@ -83,7 +89,11 @@ def run_batch(
         run_dir = claim_new_run(directory, file, display)
     run_dir.path = run_dir.path.absolute()  # Another thread may change the working directory.
     run = BatchRun(run_dir, file, observer=display)
-    with holding(run_dir, display), showing_hints(display), run.running(sandboxes) as node:
+    with (
+        holding(run_dir, display),
+        showing_hints(display),
+        run.running(sandboxes, replay=replay) as node,
+    ):
         display.note(f"running {name} in {run_dir.path}")
         node.functions.keep(job)
         save_column_types(run_dir.path, job.columns)

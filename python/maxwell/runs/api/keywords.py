@@ -153,6 +153,13 @@ def _image(name: str, value: object) -> str:
     return text
 
 
+def _directory(name: str, value: object) -> Path:
+    """A `BatchResult` stands for its directory."""
+    is_path = isinstance(value, str | os.PathLike)
+    path = cast("object", value) if is_path else getattr(value, "path", value)
+    return Path(_text(name, path)).expanduser()
+
+
 def _size(name: str, value: object) -> str:
     parse_bytes(text := _text(name, value), what=name)
     return text
@@ -191,7 +198,8 @@ _BY_TYPE: Final[dict[object, _Reader]] = {
 _COMMON: Final = {"image_cache_max": _size, "quiet": _switch, "progress": _switch}
 _LIST: Final = {"tasks": _unchanged, "tasks_max": _count, "solved_min": _share}
 _PICK: Final = {"pick": _goal, "pick_margin": _margin}
-_NEW: Final = {"vary": _unchanged, "repeat": _integer, "shuffle": _integer, "out": _text}
+_ROWS: Final = {"vary": _unchanged, "repeat": _integer, "shuffle": _integer}
+_NEW: Final = {**_ROWS, "out": _text, "replay": _directory}
 _NODE: Final = {"sandboxes": _switch, "power": _text, "model_power": _text, "cells": _count}
 _OWN: Final[dict[Operation, Mapping[str, _Reader]]] = {
     "run_batch": {**_COMMON, **_LIST, **_PICK, **_NEW, **_NODE},

@@ -22,6 +22,8 @@ from maxwell.runs.batch_run import BatchRun
 from maxwell.runs.column_types import ColumnTypes
 from maxwell.runs.idle_run import is_idle
 from maxwell.runs.reading import read_run
+from maxwell.runs.replay.outcome import ReplayOutcome, replay_outcome
+from maxwell.runs.saved_run import SavedRun
 from maxwell.runs.work import describe_idle, next_submission
 from maxwell.units import format_cost
 
@@ -82,6 +84,12 @@ class BatchResult:
     def pick(self) -> PickSummary | None:
         """The variant that `pick` has chosen, its open rivals and the saving; else None."""
         return None if progress_of(self.status).pick is None else self.compare().pick
+
+    @property
+    def replay(self) -> ReplayOutcome | None:
+        """How its code, task list and verdicts compare with the run that it replays; else None."""
+        with showing_hints(), read_run(self.path) as run:
+            return replay_outcome(run) if isinstance(run, SavedRun) else None
 
     def rows(self) -> list[dict[str, Any]]:
         """Returns the rows of `maxwell report --json`, which `pandas.DataFrame` accepts.

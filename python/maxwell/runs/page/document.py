@@ -14,8 +14,10 @@ from maxwell.observe.batch_comparison import ComparisonBuilder
 from maxwell.observe.batch_failures import failure_lines
 from maxwell.observe.batch_scores import judge_error_text, loss_text, progress_of, score_text
 from maxwell.observe.batch_threshold import threshold_text
+from maxwell.observe.discount_format import reuse_text
 from maxwell.observe.pages.assembly import assembled_page, content_policy, script_json
 from maxwell.observe.pick_text import table_size_text
+from maxwell.records.model_bill import total
 from maxwell.runs.advice import completed_advice
 from maxwell.runs.page.contents import Summary
 from maxwell.runs.page.excerpts import Excerpt, Excerpts, encodable
@@ -181,6 +183,8 @@ def _score_notices(batch: ProcessView, status: Process) -> Iterator[str]:
     if progress.skipped:
         rows = f"{progress.skipped:,} of {table_size_text(progress)}"
         yield f"the table is partial: the pick skipped {rows}, which are not listed"
+    if (bill := total(status.models)).reused or progress.replay:
+        yield reuse_text(bill.reused, bill.reused_microusd, progress.replay)
     if progress.solved_min and status.outcome is not None:
         yield threshold_text(batch.threshold(), progress)
     yield from filter(None, (loss_text(progress), judge_error_text(progress)))

@@ -149,7 +149,7 @@ class Publication:
             exchange,
             request=request,
             reply=reply,
-            is_reusable=exchange.is_reusable and reply == exchange.reply,
+            is_reusable=exchange.is_reusable and not _has_lost_text(exchange.reply, reply),
             changes=self.converted(exchange.changes, tuple[RequestChange, ...]),
             directories=tuple(map(self.masker.text, exchange.directories)),
             difference="",  # Its excerpts may cut a secret in two.
@@ -263,6 +263,14 @@ def history_entries(history: bytes | None) -> list[HistoryEntry]:
             hint="restore the file, or delete it to leave the settings out",
         ) from error
     return entries
+
+
+def _has_lost_text(reply: object, masked: object) -> bool:
+    """Returns whether masking has done more than name directories, which a replay can reverse."""
+    if masked == reply:
+        return False
+    before, after = msgspec.json.encode(reply), msgspec.json.encode(masked)
+    return any(before.count(gap) != after.count(gap) for gap in (REDACTED.encode(), b":null"))
 
 
 def _with_history(

@@ -164,6 +164,8 @@ def _progress(template: BatchTemplate, cursor: BatchCursor, *, has_finished: boo
         pick=cursor.pick,
         skipped=skipped,
         code=template.code and template.code.versions,
+        replay=config.replay,
+        is_offline=config.is_offline,
     )
     return progress if cursor.scores is None else with_scores(progress, cursor.scores)
 

@@ -1,0 +1,64 @@
+"""What a run keeps of the run that it replays, so that it no longer needs that directory."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.api.state_dir import LOGS_DIR
+from maxwell.audit.signed_files import describe_file, files_below
+from maxwell.records.code_versions import BatchCode
+from maxwell.records.recordings import REPLAY_STREAM
+from maxwell.records.run_directory import NODE_DIR
+from maxwell.records.run_files import RunFiles
+from maxwell.records.task_results import Score
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from maxwell.records.task_results import TaskResult
+
+REPLAY_PATH: Final = f"{NODE_DIR}/{LOGS_DIR}/{REPLAY_STREAM}"
+BASELINE_FILE: Final = f"{REPLAY_PATH}/baseline.json"
+_BYTES_MAX: Final = 64 << 20
+"""The verdicts of a million rows take 20 MB."""
+
+
+class Baseline(msgspec.Struct, frozen=True, kw_only=True):
+    """The facts of a replayed run, besides its transcripts."""
+
+    tasks_sha256: str
+    code: BatchCode | None
+    scores: dict[int, Score]
+    """The `first_score` of each paired row, by its index in the new run."""
+    providers: tuple[str, ...]
+    """Those in its bill."""
+
+
+def first_score(result: TaskResult) -> Score:
+    """Returns a task's score without its extra tries, whose replies no other run gets."""
+    return "unsolved" if result.is_solved_by_extra_try else result.score
+
+
+def read_baseline(files: RunFiles) -> Baseline | None:
+    """Returns None for a shared copy, or a run that replays none. Raises `ConfigError`."""
+    data = files.read(BASELINE_FILE, _BYTES_MAX)
+    try:
+        return None if data is None else msgspec.json.decode(data, type=Baseline)
+    except (ValueError, RecursionError, msgspec.MsgspecError) as error:
+        raise files.error(BASELINE_FILE, error) from error
+
+
+def replay_digest(run: Path) -> str:
+    """Returns one SHA-256 of all files in a run's `REPLAY_PATH`; empty if there are none.
+
+    Raises:
+        BadReceipt: if one is not a regular file.
+    """
+    paths = sorted(files_below(run, [REPLAY_PATH]))
+    with RunFiles(run) as files:
+        digests = [(path, describe_file(files, path).digest.hex()) for path in paths]
+    return hashlib.sha256(json.dumps(digests).encode()).hexdigest() if paths else ""

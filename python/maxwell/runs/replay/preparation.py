@@ -1,0 +1,122 @@
+"""Checks that a new batch can replay a run, and copies that run's replies into its directory."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.batch.core.continuations import replayed_attempts
+from maxwell.config.job_rules import is_enabled, runs_command
+from maxwell.config.replay_source import is_offline
+from maxwell.records.log_files import frame
+from maxwell.records.recordings import REPLAY_STREAM, replay_number
+from maxwell.records.run_files import RunFiles
+from maxwell.records.transcript import Exchange
+from maxwell.records.transcript_log import TRANSCRIPTS_STREAM, read_transcript
+from maxwell.runs.replay.baseline import BASELINE_FILE, REPLAY_PATH, Baseline, first_score
+from maxwell.runs.replay.offline import recorded_limits
+from maxwell.runs.replay.pairing import paired_steps, paired_tasks
+from maxwell.runs.replay.source import open_source, replay_error
+from maxwell.runs.saved_logs import SEGMENT_BYTES_MAX, LogCopies, log_name, read_frames
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from maxwell.api.models import Submission
+    from maxwell.records.task_results import Score
+    from maxwell.runs.observer import RunObserver
+    from maxwell.runs.replay.source import SourceRun
+
+
+@dataclass(frozen=True)
+class Replay:
+    """The plan of a new batch that replays a run."""
+
+    work: Submission
+    """The batch's submission, with the options of the replay."""
+    source: Path
+    pids: dict[int, list[int]]
+    """The processes of the source whose transcripts make up each log of the new run."""
+    baseline: Baseline
+
+    def copy_to(self, run: Path) -> None:
+        """Writes the transcripts and the baseline to a new run. Raises `OSError`."""
+        (run / REPLAY_PATH).parent.mkdir(mode=0o700, exist_ok=True)
+        (run / REPLAY_PATH).mkdir(mode=0o700)
+        with RunFiles(self.source) as files, LogCopies(run) as logs:
+            for number, pids in sorted(self.pids.items()):
+                logs.add(number, REPLAY_STREAM, _frames(files, pids))
+        (run / BASELINE_FILE).write_bytes(msgspec.json.encode(self.baseline))
+
+
+def plan_replay(path: Path, work: Submission, observer: RunObserver) -> Replay:
+    """Pairs a new batch with the run in a directory.
+
+    Raises:
+        MaxwellError: as for `open_source`, and MX1009 if the batch could reuse nothing, or lacks a
+            sandbox that it needs.
+    """
+    if not runs_command(process := work.process or {}):
+        raise replay_error("applies only to commands", "a module has no transcript to replay")
+    with open_source(path) as source:
+        if source.identity.is_foreign and not is_enabled(process, "confine"):
+            raise replay_error(
+                f"someone else may have written the replies in {path}, which can make an agent "
+                "run any command",
+                "add --confine or --vm, or confine=True in Python; either covers the judge too",
+            )
+        scores, pids = _paired(source, work)
+        _check_replies(source, scores, pids)
+        process = process | {"replay": msgspec.to_builtins(source.identity)}
+        if is_offline(process):
+            process |= recorded_limits(source, process, observer)
+        baseline = Baseline(
+            tasks_sha256=source.tasks_sha256,
+            code=source.progress.code,
+            scores=scores,
+            providers=tuple(sorted({bill.provider for bill in source.saved.status.process.models})),
+        )
+    count = len(work.tasks.rows if work.tasks else ())
+    if unpaired := count - len(scores):
+        observer.warning(f"{path} lacks {unpaired:,} of {count:,} rows, which reuse nothing")
+    return Replay(replace(work, process=process), path.absolute(), pids, baseline)
+
+
+def _paired(source: SourceRun, work: Submission) -> tuple[dict[int, Score], dict[int, list[int]]]:
+    """Returns `Baseline.scores` and `Replay.pids`."""
+    scores: dict[int, Score] = {}
+    pids: dict[int, list[int]] = {}
+    steps = paired_steps(source.progress, work)
+    for index, task in paired_tasks(source, work):
+        scores[index] = first_score(task.result)
+        for step, earlier in enumerate(steps):
+            if earlier is not None and (attempts := replayed_attempts(task.result, earlier)):
+                number = replay_number(index, step, len(steps))
+                pids[number] = [attempt.latest_pid for attempt in attempts]
+    return scores, pids
+
+
+def _check_replies(source: SourceRun, scores: dict[int, Score], pids: dict[int, list[int]]) -> None:
+    files = source.saved.files
+    if not scores:
+        raise replay_error(
+            f"no task matches one in {files.path}",
+            "keep that run's IDs, or without IDs its values, and its values of --vary",
+        )
+    for numbers in pids.values():
+        items = read_transcript(frame(*part) for part in _frames(files, numbers))
+        if any(isinstance(item, Exchange) and item.is_reusable for item in items):
+            return
+    raise replay_error(
+        f"{files.path} has no reusable reply for these tasks",
+        "that needs transcripts from a release after 0.6.0; start this run without --replay",
+    )
+
+
+def _frames(files: RunFiles, pids: list[int]) -> Iterator[tuple[int, bytes]]:
+    for pid in dict.fromkeys(pids):
+        yield from read_frames(files, log_name(pid, TRANSCRIPTS_STREAM), SEGMENT_BYTES_MAX)

@@ -1,0 +1,347 @@
+"""`--replay` pays only for calls that differ, and repeats a shared run without a key."""
+
+import csv
+import hashlib
+import io
+import json
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from conformance.deployment import cli, spawn
+from conformance.test_batch_functions import column, project  # noqa: F401 - a fixture
+from executor.sandbox import skip_without_sandbox
+from maxwell.api.models import Submission
+from maxwell.api.node_address import Address
+from maxwell.api.state_dir import SOCKET_FILE
+from maxwell.client.sync import SyncNode
+from maxwell.errors import ConfigError
+from support.program import HANG_S, assert_refused, await_true
+from support.provider import serving
+
+ASK = """
+import json, os, sys, urllib.request
+
+def ask(text):
+    body = {"model": "gpt-4.1", "messages": [{"role": "user", "content": text}]}
+    headers = {"Authorization": "Bearer " + os.environ["OPENAI_API_KEY"]}
+    headers["Content-Type"] = "application/json"
+    url = os.environ["OPENAI_BASE_URL"] + "/chat/completions"
+    request = urllib.request.Request(url, json.dumps(body).encode(), headers)
+    return json.load(urllib.request.urlopen(request))["id"]
+"""
+AGENT = ASK + 'print(ask("plan " + sys.argv[1]), ask("solve " + sys.argv[1]), sys.argv[1])\n'
+"""Prints the IDs of its replies, which differ in every call that the provider answers."""
+MODEL_JUDGE = ASK + 'answer = input()\nask("rate " + answer)\nsys.exit(sys.argv[1] not in answer)\n'
+TASKS = "id,word,answer\na,one,one\nb,two,TWO\nc,six,six\nd,ten,ten\n"
+PYTHON = f"{sys.executable} -S"
+JUDGE = "--judge='grep -qw {answer}'"
+COMMAND = f"-- {PYTHON} agent.py {{word}}"
+SIGNED_SCORES = ["solved", "unsolved", "solved", "solved"]
+
+
+class User:
+    """Has a project, a home and a signing key, and the provider's key unless `environ` is given."""
+
+    def __init__(self, directory, provider, environ=None):
+        self.provider = provider
+        self.project = directory / "project"
+        self.project.mkdir(parents=True)
+        (directory / "home").mkdir()
+        self.environ = {
+            "HOME": str(directory / "home"),
+            "MAXWELL_DATA_DIR": str(directory / "home/data"),
+            **(provider.environ("openai") if environ is None else environ),
+        }
+        self.write({"agent.py": AGENT, "judge.py": MODEL_JUDGE, "tasks.csv": TASKS})
+        self.calls = 0
+        """The requests that reached the provider during the last command."""
+
+    def write(self, files):
+        for name, text in files.items():
+            (self.project / name).write_text(text)
+
+    def cli(self, line):
+        before = len(self.provider.requests)
+        done = cli(*shlex.split(line), cwd=self.project, environ=self.environ)
+        self.calls = len(self.provider.requests) - before
+        return done
+
+    def run(self, out, flags="", command=COMMAND):
+        return self.cli(f"run --name=quiz --tasks=tasks.csv --out={out} {flags} {command}")
+
+    def text(self, line):
+        done = self.cli(line)
+        assert done.code == 0, done.err
+        return done.out.decode()
+
+    def rows(self, run):
+        return list(csv.DictReader(io.StringIO(self.text(f"report --run={run} --csv"))))
+
+    def scores(self, run):
+        return [row["score"] for row in self.rows(run)]
+
+    def replies(self, run):
+        return {row["id"]: row["job_output"].split()[:2] for row in self.rows(run)}
+
+
+@pytest.fixture
+def user(tmp_path, provider):
+    return User(tmp_path, provider)
+
+
+@pytest.fixture(scope="module")
+def author(tmp_path_factory):
+    """Has a run with a judge that calls a model, and copies with and without the judge's calls."""
+    with serving() as provider:
+        author = User(tmp_path_factory.mktemp("author"), provider)
+        limits = "--spend-max=0.50USD --timeout=10min --total-spend-max=5USD"
+        author.run("first", f"{limits} --judge='{PYTHON} judge.py {{answer}}'")
+        assert (author.calls, author.scores("first")) == (12, SIGNED_SCORES)
+        author.text("report --run=first --share=public")
+        author.text("report --run=first --share=whole --with-judge")
+        yield author
+
+
+@pytest.fixture
+def stranger(tmp_path, author, provider):
+    """Has the copies, but no key. Any request to a provider would go to `provider` as its proxy."""
+    skip_without_sandbox()
+    stranger = User(tmp_path, provider, {"https_proxy": provider.url, "HTTPS_PROXY": provider.url})
+    for name in ("public", "whole"):
+        shutil.copytree(author.project / name, tmp_path / name)
+    return stranger
+
+
+def test_edited_post_processing_is_free_and_gets_the_new_score(user):
+    user.run("first", JUDGE)
+    user.write({"agent.py": AGENT.replace("), sys.argv[1])", "), sys.argv[1].upper())")})
+    user.write({"tasks.csv": "id,word,answer\nb,two,TWO\na,one,one\ne,new,NEW\n"})
+    done = user.run("second", f"{JUDGE} --replay=first")
+    assert user.calls == 2, done.err
+    assert user.scores("second") == ["solved", "unsolved", "solved"]
+    first, second = user.replies("first"), user.replies("second")
+    assert (second["a"], second["b"]) == (first["a"], first["b"])
+
+    digest = hashlib.sha256((user.project / "first/score.cbor").read_bytes()).hexdigest()
+    line = f"replay of 'first' (signed score {digest[:12]}): reused 4 replies, which saved"
+    assert line in done.err
+    assert "first lacks 1 of 3 rows" in done.err
+    assert "0 of 2 verdicts match, 2 different (b, a); the agent's code differs" in done.err
+    user.text("report --run=second --share=copy")
+    for run in ("second", "copy"):
+        assert line in user.text(f"why quiz --run={run}")
+        assert line in " ".join(user.text(f"audit {run}").split())
+        score = json.loads(user.text(f"audit {run} --json"))["score"]
+        assert (score["reused"], score["replay"]["score_sha256"]) == (4, digest)
+    user.text("report --run=second --html=page.html")
+    assert digest[:12] in (user.project / "page.html").read_text()
+    assert not (user.project / "copy/node/logs/replay").exists()
+    files = (path for path in (user.project / "copy").rglob("*") if path.is_file())
+    assert not any(bytes(user.project) in path.read_bytes() for path in files)
+
+
+def test_edited_prompt_is_paid_from_its_first_difference(user):
+    user.run("first")
+    user.write({"agent.py": AGENT.replace('"solve "', '"answer "')})
+    done = user.run("second", "--replay=first")
+    assert (done.code, user.calls) == (0, 4), done.err
+    assert "answer one" in user.text("why quiz-1 --run=second")
+
+
+def test_variants_and_repetitions_keep_their_own_replies(user):
+    """All rows of a task send the same requests, and the list has no IDs."""
+    user.write({"tasks.csv": "word\none\none\n"})
+    command = f"{COMMAND} {{style}}"
+    user.run("first", "--vary=style=x,y --repeat=2", command)
+    user.run("second", "--vary=style=z,y --repeat=3 --replay=first", command)
+    assert user.calls == 2 * 2 * 4
+    first, second = (
+        [(row["style"], row["repetition"], row["job_output"]) for row in user.rows(run)]
+        for run in ("first", "second")
+    )
+    assert [row for row in second if row in first] == [row for row in first if row[0] == "y"]
+    assert len({output for *_, output in second}) == len(second)
+
+
+def test_steps_match_by_their_value(user):
+    user.write({"tasks.csv": "id,word\na,one\n"})
+    flags, command = "--judge='grep -qw never'", f"{COMMAND} {{size}}"
+    user.run("first", f"{flags} --escalate=size=small,large", command)
+    user.run("second", f"{flags} --escalate=size=tiny,medium,large --replay=first", command)
+    assert user.calls == 4
+    assert user.replies("second") == user.replies("first")
+
+
+def test_judge_reuses_its_own_calls(author):
+    done = author.run("again", f"--judge='{PYTHON} judge.py {{answer}}' --replay=first")
+    assert author.calls == 0
+    assert "reused 12 replies" in done.err
+    assert "4 of 4 verdicts match" in done.err
+
+
+def test_killed_runs_are_replayed_and_resume_without_their_source(user):
+    """Each task waits between its calls until a file exists."""
+    wait = (
+        'first = ask("plan " + sys.argv[1])\nopen("asked-" + sys.argv[1], "w").close()\n'
+        'while not os.path.exists("go"): __import__("time").sleep(0.05)\n'
+        'print(first, ask("solve " + sys.argv[1]))\n'
+    )
+    user.write({"agent.py": ASK + wait, "tasks.csv": "id,word\na,one\nb,two\n"})
+
+    def kill_halfway(out, flags=""):
+        line = f"run --name=quiz --tasks=tasks.csv --parallel=2 --out={out} {flags} {COMMAND}"
+        options = {"cwd": user.project, "environ": user.environ, "stderr": subprocess.DEVNULL}
+        with spawn(*shlex.split(line), **options) as process:
+            try:
+                await_true("both have asked", lambda: len([*user.project.glob("asked-*")]) == 2)
+                assert_refused(user.run("early", f"--replay={out}"), 2, "still running")
+            finally:
+                process.send_signal(signal.SIGKILL)
+                process.wait(HANG_S)
+        for mark in list(user.project.glob("asked-*")):
+            mark.unlink()
+
+    kill_halfway("first")
+    kill_halfway("second", "--replay=first")
+    assert len(user.provider.requests) == 2
+    user.text("audit second")
+    shutil.rmtree(user.project / "first")
+    user.write({"go": ""})
+
+    baseline = user.project / "second/node/logs/replay/baseline.json"
+    kept = baseline.read_bytes()
+    baseline.write_bytes(kept + b" ")
+    assert_refused(user.cli("resume --run=second"), 2, "node/logs/replay has changed")
+    baseline.write_bytes(kept)
+    done = user.cli("resume --run=second")
+    assert (done.code, user.calls) == (0, 2), done.err
+    assert "replay of 'first':" in done.err
+
+
+def test_stranger_gets_the_signed_verdicts_without_a_key(stranger):
+    judge = f"--judge='{PYTHON} judge.py {{answer}}'"
+    flags = f"{judge} --replay=../whole --total-spend-max=0"
+    assert_refused(stranger.run("open", flags), 2, "someone else", "--confine")
+    assert not (stranger.project / "open").exists()
+
+    done = stranger.run("mine", f"{flags} --confine --timeout=9min")
+    assert stranger.scores("mine") == SIGNED_SCORES, done.err
+    assert "keeping the recorded --spend-max 0.50USD\n" in done.err
+    assert (
+        "compared with the signed score of 'whole': 4 of 4 verdicts match; the agent's code "
+        "matches, the judge's code matches, the task list matches"
+    ) in done.err
+    stranger.text("audit mine")
+
+    # The new run has the user's own signature, but still the author's replies.
+    assert_refused(stranger.run("open", f"{judge} --replay=mine"), 2, "someone else")
+    outside = stranger.project.parent / "outside"
+    stranger.cli(f"resume --run=mine --judge='touch {outside}; true'")
+    assert stranger.scores("mine") == ["solved"] * 4
+    assert not outside.exists()
+
+
+def test_withheld_calls_leave_every_task_unscored_until_they_are_paid(stranger, provider):
+    stranger.environ["OPENAI_BASE_URL"] = provider.environ("openai")["OPENAI_BASE_URL"]
+    flags = "--replay=../public --total-spend-max=0USD --confine --parallel=1"
+    done = stranger.run("mine", f"--judge='{PYTHON} judge.py {{answer}}' {flags}")
+    assert "unscored: 4 × it needs a new model call, and the total is zero" in done.err
+    assert "--total-spend-max COST" in done.err
+    assert "0 of 4 verdicts match, 4 unscored (a, b, c, d)" in done.err
+    assert "the task list matches" in done.err
+    stranger.cli("resume --run=mine")
+    assert not provider.requests
+
+    stranger.environ |= provider.environ("openai")
+    done = stranger.cli("resume --run=mine --total-spend-max=5USD")
+    assert stranger.calls == 4, done.err
+    assert "4 of 4 verdicts match" in done.err
+
+
+def test_total_of_zero_sends_nothing_and_stops_no_other_task(user):
+    user.run("first", JUDGE)
+    free = """
+for path in ("/models", "/responses/input_tokens"):
+    data = b'{"model": "gpt-4.1", "input": "x"}' if "tokens" in path else None
+    key = {"Authorization": "Bearer " + os.environ["OPENAI_API_KEY"]}
+    request = urllib.request.Request(os.environ["OPENAI_BASE_URL"] + path, data, key)
+    try:
+        urllib.request.urlopen(request)
+    except OSError:
+        pass
+"""
+    user.write({"agent.py": AGENT + free})
+    user.write({"tasks.csv": "id,word,answer\na,x,x\nb,y,y\nc,z,z\nd,ten,ten\n"})
+    done = user.run("second", f"{JUDGE} --replay=first --total-spend-max=0 --parallel=1")
+    assert user.calls == 0
+    assert user.scores("second") == ["unscored"] * 3 + ["solved"], done.err
+    assert "the task list differs" in done.err
+    assert done.code == 1
+
+
+@pytest.mark.parametrize("name", ["saved/tasks.jsonl", "score.cbor", "node/logs/transcripts"])
+def test_tampered_copy_is_refused(stranger, name):
+    path = stranger.project.parent / "whole" / name
+    if path.is_dir():
+        path = min(path.iterdir())
+    path.write_bytes(path.read_bytes()[:-1] + b"!")
+    done = stranger.run("mine", "--replay=../whole --confine --total-spend-max=0")
+    assert done.code != 0
+    assert "replay: the run in ../whole fails its audit" in done.err
+    assert not (stranger.project / "mine").exists()
+
+
+def test_mistakes_are_refused_before_anything_is_paid(user):
+    user.run("silent", "--no-transcripts")
+    user.write({"other.csv": "id,word\nz,one\n"})
+    user.write({"fleet.toml": '[[process]]\nname = "a"\ncommand = ["true"]\nreplay = "silent"\n'})
+    for line, *words in (
+        (f"run --tasks=tasks.csv --replay=silent {COMMAND}", "no reusable reply"),
+        (f"run --tasks=other.csv --replay=silent {COMMAND}", "no task matches"),
+        (f"run --tasks=tasks.csv --replay=missing {COMMAND}", "not the directory of a batch"),
+        (f"run --tasks=tasks.csv --total-spend-max=0 {COMMAND}", "requires --replay"),
+        ("run --replay=silent -- true", "--replay requires", "--tasks"),
+        ("run --sandboxes --replay=silent -- true", "--replay requires", "--tasks"),
+        ("submit --tasks=tasks.csv --replay=silent -- true", "--replay requires `maxwell run`"),
+        ("run fleet.toml", "replay: only a batch in its own run directory"),
+    ):
+        assert_refused(user.cli(line), 2, *words)
+        assert user.calls == 0
+
+
+def test_node_rejects_a_replay(shared_deployment):
+    process = {"command": ["true"], "count": 1, "parallel": 1, "replay": {"run": "first"}}
+    with SyncNode(Address(socket=str(shared_deployment("node").home.state / SOCKET_FILE))) as node:
+        with pytest.raises(ConfigError, match="replay: only a batch in its own run directory"):
+            node.send(Submission(process=process))
+        with pytest.raises(ConfigError, match="replay: only a batch in its own run directory"):
+            node.submit(["true"], count=1, replay="first")
+
+
+def test_functions_replay_a_result(project, provider):  # noqa: F811
+    project.env |= provider.environ("openai")
+    rows = project.rows("""
+        import openai
+
+        def ask(row):
+            messages = [{"role": "user", "content": row["word"]}]
+            return openai.OpenAI().chat.completions.create(model="gpt-4.1", messages=messages).id
+
+        tasks = [{"id": "a", "word": "one"}, {"id": "b", "word": "two"}]
+        first = maxwell.run_batch(ask, tasks, judge=lambda row, _: True)
+        assert first.replay is None
+        run = maxwell.run_batch(
+            ask, tasks, judge=lambda row, _: row["id"] == "a", replay=first, total_spend_max=0
+        )
+        outcome = maxwell.open_run(run.path).replay
+        assert (outcome.same_verdicts, outcome.different, outcome.unscored) == (1, ("b",), ())
+        assert not outcome.has_same_judge
+        assert outcome.has_same_tasks and run.cost_microusd == 0
+    """)
+    assert len(provider.requests) == 2
+    assert {text.strip() for text in column(rows, "job_output")} == {"chatcmpl-1", "chatcmpl-2"}
