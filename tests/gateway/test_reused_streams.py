@@ -228,6 +228,28 @@ def test_anthropics_sdk_gets_signatures_citations_and_server_tools(twice):
     assert (second, len(provider.seen)) == (first, 1)
 
 
+@pytest.mark.parametrize("item", [{"type": "reasoning"}, {"type": "compaction", "id": "cmp_1"}])
+def test_next_turn_matches_although_openai_encrypts_an_item_anew_for_each_event(twice, item):
+    done, last = (item | {"encrypted_content": data} for data in ("b25l", "dHdv"))
+    usage = {"input_tokens": 9, "output_tokens": 2}
+    response = {"id": "r", "status": "completed", "output": [last], "usage": usage}
+    stream = sse(
+        {"type": "response.output_item.done", "output_index": 0, "item": done},
+        {"type": "response.completed", "response": response},
+    )
+
+    def program(run):
+        history = list(QUESTION)
+        for _ in range(2):
+            events = run.openai().responses.create(model="gpt-5", input=history, stream=True)
+            history += [one.item.to_dict() for one in events if one.type.endswith("item.done")]
+
+    with scripted() as (provider, _):
+        provider.reply("/v1/responses", stream, headers=EVENTS)
+        twice({"OPENAI_API_KEY": "fake-key", "OPENAI_BASE_URL": f"{provider.url}/v1"}, program)
+    assert len(provider.seen) == 2
+
+
 def restored(path, reply):
     return streamed_response(find_route("POST", path), {}, reply, is_sse=False, sends_usage=True)
 

@@ -153,6 +153,8 @@ class Shaper:
             return [self._shaped(item, forms, words) for item in items]
         if not (fields := as_object(value)):
             return value
+        if _is_encrypted_anew(fields):
+            return {key: item for key, item in fields.items() if key != "encrypted_content"}
         if is_sealed(fields):
             return {key: item for key, item in fields.items() if not _is_marker(key, item)}
         if _is_output(fields):
@@ -165,6 +167,16 @@ class Shaper:
 
     def _with_present_paths(self, text: str) -> str:
         return self._shorten_home.text(self._move.text(text))
+
+
+def _is_encrypted_anew(item: Json) -> bool:
+    """Returns whether an item has another ciphertext in each event of OpenAI's stream.
+
+    A program may send back any of them, but a transcript has only the last. A compaction replaces
+    the history, so only its ID can tell it from another.
+    """
+    kind = item.get("type")
+    return kind == "reasoning" or (kind == "compaction" and bool(item.get("id")))
 
 
 def _is_marker(key: str, value: object) -> bool:
