@@ -6,9 +6,9 @@ import io
 import json
 import shlex
 import shutil
-import signal
 import subprocess
 import sys
+from contextlib import suppress
 
 import pytest
 
@@ -20,7 +20,7 @@ from maxwell.api.node_address import Address
 from maxwell.api.state_dir import SOCKET_FILE
 from maxwell.client.sync import SyncNode
 from maxwell.errors import ConfigError
-from support.program import HANG_S, assert_refused, await_true
+from support.program import HANG_S, assert_refused, await_true, descendants, kill
 from support.provider import serving
 
 ASK = """
@@ -184,7 +184,8 @@ def test_judge_reuses_its_own_calls(author):
     assert "4 of 4 verdicts match" in done.err
 
 
-def test_killed_runs_are_replayed_and_resume_without_their_source(user):
+@pytest.mark.parametrize("kills_node", [False, True], ids=["command", "node"])
+def test_killed_runs_are_replayed_and_resume_without_their_source(user, kills_node):
     """Each task waits between its calls until a file exists."""
     wait = (
         'first = ask("plan " + sys.argv[1])\nopen("asked-" + sys.argv[1], "w").close()\n'
@@ -193,15 +194,21 @@ def test_killed_runs_are_replayed_and_resume_without_their_source(user):
     )
     user.write({"agent.py": ASK + wait, "tasks.csv": "id,word\na,one\nb,two\n"})
 
+    def has_replies(out):
+        return user.text(f"calls quiz --run={out} --transcript").count("Two plus two") == 2
+
     def kill_halfway(out, flags=""):
         line = f"run --name=quiz --tasks=tasks.csv --parallel=2 --out={out} {flags} {COMMAND}"
         options = {"cwd": user.project, "environ": user.environ, "stderr": subprocess.DEVNULL}
         with spawn(*shlex.split(line), **options) as process:
             try:
                 await_true("both have asked", lambda: len([*user.project.glob("asked-*")]) == 2)
+                await_true("both replies are kept", lambda: has_replies(out))
                 assert_refused(user.run("early", f"--replay={out}"), 2, "still running")
             finally:
-                process.send_signal(signal.SIGKILL)
+                for pid in [*(descendants(process.pid) if kills_node else ()), process.pid]:
+                    with suppress(ProcessLookupError):
+                        kill(pid)
                 process.wait(HANG_S)
         for mark in list(user.project.glob("asked-*")):
             mark.unlink()
@@ -261,6 +268,18 @@ def test_withheld_calls_leave_every_task_unscored_until_they_are_paid(stranger, 
     done = stranger.cli("resume --run=mine --total-spend-max=5USD")
     assert stranger.calls == 4, done.err
     assert "4 of 4 verdicts match" in done.err
+
+
+def test_directories_in_a_copy_stand_for_those_of_the_stranger(stranger, provider, tmp_path):
+    user = User(tmp_path / "other", provider)
+    agent = {"agent.py": ASK + 'print(ask(f"work on {sys.argv[1]} in {os.getcwd()}/src"))\n'}
+    user.write(agent)
+    stranger.write(agent)
+    user.run("first")
+    user.text("report --run=first --share=copy")
+    done = stranger.run("mine", f"--replay={user.project}/copy --total-spend-max=0 --confine")
+    assert done.code == 0, done.err
+    assert stranger.replies("mine") == user.replies("first")
 
 
 def test_total_of_zero_sends_nothing_and_stops_no_other_task(user):
@@ -340,7 +359,7 @@ def test_functions_replay_a_result(project, provider):  # noqa: F811
         )
         outcome = maxwell.open_run(run.path).replay
         assert (outcome.same_verdicts, outcome.different, outcome.unscored) == (1, ("b",), ())
-        assert not outcome.has_same_judge
+        assert outcome.has_same_judge is None and outcome.has_same_agent is not False
         assert outcome.has_same_tasks and run.cost_microusd == 0
     """)
     assert len(provider.requests) == 2

@@ -99,6 +99,11 @@ class NodeResults:
     def close(self) -> None:
         self._databases.close()
 
+    @property
+    def active_pids(self) -> dict[int, int]:
+        """See `UnfinishedBatch.active_pids`."""
+        return self._unfinished.active_pids if self._unfinished else {}
+
     def tasks(self) -> Iterator[Task]:
         return self._tasks(range(1, task_count(self._process) + 1))
 

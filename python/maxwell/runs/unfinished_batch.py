@@ -30,6 +30,7 @@ _INTERRUPTED: Final = Cancellation("killed", "the run was interrupted", "node_lo
 
 class _Config(msgspec.Struct):
     batch: str = ""
+    index: int = 0
 
 
 class _ActiveJob(msgspec.Struct):
@@ -46,6 +47,8 @@ class UnfinishedBatch(NamedTuple):
 
     status: Process
     cursor: BatchCursor
+    active_pids: dict[int, int]
+    """The process of each task that was active, by its index. No result lists these."""
 
     def current(self, index: int, stored: TaskResult) -> TaskResult:
         """Returns a task's result, given that of its last job that has ended."""
@@ -68,10 +71,13 @@ def unfinished_batch(
         for number, value in database.rows("SELECT key, value FROM batches"):
             if (template := _decode(value, BatchTemplate)).config.name == name:
                 cursor = _cursor(database, int(number))
-                active = list(_active_calls(database, name, redo))
+                jobs = dict(_active_jobs(database, name))
+                active = list(_active_calls(database, jobs, redo))
                 cursor.models = tuple(Bill((*active, *cursor.models)).models())
                 cursor.used_uj += sum(model.energy_uj for model in active)
-                return UnfinishedBatch(_status(number, template, cursor, last_exit_s()), cursor)
+                pids = {job.config.index: pid for pid, job in jobs.items()}
+                status = _status(number, template, cursor, last_exit_s())
+                return UnfinishedBatch(status, cursor, pids)
     except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
         raise database.error(error) from error
     return None
@@ -87,14 +93,21 @@ def _cursor(database: UntrustedDatabase, number: int) -> BatchCursor:
     return cursor
 
 
-def _active_calls(database: UntrustedDatabase, name: str, redo: bytes) -> Iterator[ModelBill]:
+def _active_jobs(database: UntrustedDatabase, name: str) -> Iterator[tuple[int, _ActiveJob]]:
+    for number, value in database.rows("SELECT key, value FROM processes"):
+        if (job := _decode(value, _ActiveJob)).config.batch == name:
+            yield int(number), job
+
+
+def _active_calls(
+    database: UntrustedDatabase, jobs: dict[int, _ActiveJob], redo: bytes
+) -> Iterator[ModelBill]:
     later: dict[int, tuple[ModelBill, ...]] = {}
     if redo and (row := database.row("SELECT value FROM redo_generation")):
         for record in decode_records(redo, _decode(row[0], int)):
             later |= {number: worst_case(*bill) for number, bill in record.bills.items()}
-    for number, value in database.rows("SELECT key, value FROM processes"):
-        if (job := _decode(value, _ActiveJob)).config.batch == name:
-            yield from (*job.prior.models, *later.get(number, job.models), *job.sandboxes.models)
+    for number, job in jobs.items():
+        yield from (*job.prior.models, *later.get(number, job.models), *job.sandboxes.models)
 
 
 def _status(number: int, template: BatchTemplate, cursor: BatchCursor, ended_s: float) -> Process:

@@ -20,12 +20,12 @@ if TYPE_CHECKING:
     from maxwell.runs.saved_run import SavedRun
 
 _NAMES_MAX: Final = 10
-_WORDS: Final = {True: "matches", False: "differs", None: "has no digest"}
+_WORDS: Final = {True: "matches", False: "differs", None: "cannot be compared"}
 
 
 @dataclass(frozen=True)
 class ReplayOutcome:
-    """How a replay differs from its source. A digest that either lacks gives None."""
+    """How a replay differs from its source. A comparison that is impossible gives None."""
 
     source: ReplaySource
     has_same_agent: bool | None
@@ -86,8 +86,11 @@ def replay_outcome(run: SavedRun) -> ReplayOutcome | None:
 
 
 def _is_same(before: Sequence[CodeVersion], now: Sequence[CodeVersion]) -> bool | None:
-    digests = [{version.sha256 for version in versions} - {""} for versions in (before, now)]
-    return digests[0] == digests[1] if any(digests) else None
+    """The digest of a function also covers its paths and its process, so it can only confirm."""
+    old, new = ({version.sha256 for version in versions} - {""} for versions in (before, now))
+    if old and old == new:
+        return True
+    return False if any(version.file_count for version in (*before, *now)) else None
 
 
 def _name_of(task: Task, progress: BatchProgress) -> str:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.batch.core.continuations import replayed_attempts
+from maxwell.batch.core.continuations import continuation_of, replayed_attempts
 from maxwell.config.job_rules import is_enabled, runs_command
 from maxwell.config.replay_source import is_offline
 from maxwell.records.log_files import frame
@@ -16,6 +16,7 @@ from maxwell.records.recordings import REPLAY_STREAM, replay_number
 from maxwell.records.run_files import RunFiles
 from maxwell.records.transcript import Exchange
 from maxwell.records.transcript_log import TRANSCRIPTS_STREAM, read_transcript
+from maxwell.runs.node_results import NodeResults
 from maxwell.runs.replay.baseline import BASELINE_FILE, REPLAY_PATH, Baseline, first_score
 from maxwell.runs.replay.offline import recorded_limits
 from maxwell.runs.replay.pairing import paired_steps, paired_tasks
@@ -91,12 +92,18 @@ def _paired(source: SourceRun, work: Submission) -> tuple[dict[int, Score], dict
     scores: dict[int, Score] = {}
     pids: dict[int, list[int]] = {}
     steps = paired_steps(source.progress, work)
+    results = source.saved.results
+    active_pids = results.active_pids if isinstance(results, NodeResults) else {}
     for index, task in paired_tasks(source, work):
         scores[index] = first_score(task.result)
         for step, earlier in enumerate(steps):
-            if earlier is not None and (attempts := replayed_attempts(task.result, earlier)):
-                number = replay_number(index, step, len(steps))
-                pids[number] = [attempt.latest_pid for attempt in attempts]
+            if earlier is None:
+                continue
+            found = [attempt.latest_pid for attempt in replayed_attempts(task.result, earlier)]
+            if task.index in active_pids and continuation_of(task.result).replayed_step == earlier:
+                found.append(active_pids[task.index])
+            if found:
+                pids[replay_number(index, step, len(steps))] = found
     return scores, pids
 
 
