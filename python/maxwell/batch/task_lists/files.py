@@ -48,7 +48,7 @@ _UNSUPPORTED_SIGNATURES: Final = {
 _FILLED_LINE: Final = re.compile(r"\S[^\n]*")
 _TASK_LINE: Final = re.compile(r"[^\s\ufeff][^\n]*")
 _TOO_MANY_STRINGS: Final = re.compile(
-    rb'\s*\[(?:\s*"(?:[^"\\]++|\\.)*+"\s*,){%d}+\s*"' % BATCH_COUNT_MAX
+    rb'\s*\[(?:\s*"(?>[^"\\]++|\\.)*+"\s*,){%d}+\s*"' % BATCH_COUNT_MAX
 )
 _SAMPLE_LENGTH: Final = 1 << 16
 _SAVE_HINT: Final = 'save it as UTF-8 text or .xlsx; in Excel, choose "CSV UTF-8"'

@@ -36,7 +36,7 @@ _PYTHON_OVERRIDE: Final = re.compile(
 )
 _AGENT: Final = re.compile(
     r"(?:^|[;&|(]|\b(?:bunx|do|env|exec|npx|then|timeout \w++|uv run|uvx) )[ \t]*+"
-    r"(?:(?:\w{1,80}+=|-)\S{0,200}+ ++){0,16}+(?:\S{0,200}/)?"
+    r"(?>(?:\w{1,80}+=|-)\S{0,200}+ ++){0,16}+(?:\S{0,200}/)?"
     rf"({'|'.join(PREFERRED_SETTINGS)})(?:-ai|-chat|-code)?(?![^\s@;)])",
     re.MULTILINE,
 )
