@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from maxwell.runner.command.api import CompletedCommand, run, run_async
     from maxwell.runner.fleet import run_fleet
     from maxwell.runner.fleet_api import Hypervisor, Process
-    from maxwell.runs.api.entry_points import open_run, run_batch
+    from maxwell.runs.api.entry_points import compare_runs, open_run, run_batch
     from maxwell.runs.api.result import BatchResult, BatchScore
     from maxwell.runs.replay.outcome import ReplayOutcome
 
@@ -86,7 +86,7 @@ _LAZY_EXPORTS: Final = {
     "maxwell.client.process_limit": ("spend_limit",),
     "maxwell.client.sync": ("connect_sync",),
     "maxwell.client.temporary_node": ("local_node",),
-    "maxwell.runs.api.entry_points": ("open_run", "run_batch"),
+    "maxwell.runs.api.entry_points": ("compare_runs", "open_run", "run_batch"),
     "maxwell.runs.api.result": ("BatchResult", "BatchScore"),
     "maxwell.runs.replay.outcome": ("ReplayOutcome",),
 }
@@ -124,6 +124,7 @@ __all__ = [
     "Report",
     "RunRecord",
     "__version__",
+    "compare_runs",
     "connect",
     "connect_sync",
     "load_fleet",

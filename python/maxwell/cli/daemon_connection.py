@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 import click
 import msgspec
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from maxwell.runs.batch_run import BatchRun
     from maxwell.runs.views import NodeView
 
+_Command = TypeVar("_Command", bound="Callable[..., object]")
+
 node_option = click.option(
     "--node",
     metavar="NODE",
@@ -32,12 +34,29 @@ node_option = click.option(
     "node]",
 )
 """Option that selects the node to connect to."""
-batch_run_option = click.option(
-    "--run",
-    type=click.Path(path_type=Path),
-    metavar="DIR",
-    help="Run directory of `maxwell run --tasks`, instead of a node.",
-)
+
+
+def single_run_option(text: str) -> Callable[[_Command], _Command]:
+    """Returns a `--run` with this help, for a command that takes one run."""
+    return click.option(
+        "--run",
+        type=click.Path(path_type=Path),
+        metavar="DIR",
+        multiple=True,
+        callback=_only_run,
+        help=text,
+    )
+
+
+def _only_run(context: click.Context, _: click.Parameter, runs: tuple[Path, ...]) -> Path | None:
+    if len(runs) > 1:
+        raise click.UsageError(
+            f"`{context.command_path}` takes one --run; only `maxwell report` compares runs"
+        )
+    return runs[0] if runs else None
+
+
+batch_run_option = single_run_option("Run directory of `maxwell run --tasks`, instead of a node.")
 json_option = click.option("--json", is_flag=True, help="Print as JSON.")
 
 

@@ -12,32 +12,46 @@ from maxwell.cli.options.output_flags import Settings
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.errors import ConfigError
 from maxwell.observe.call_table import escaped
-from maxwell.runs.page.document import report_page
+from maxwell.runs.comparison.page import comparison_page
+from maxwell.runs.exported_tasks import batch_status
+from maxwell.runs.page.document import page_rows, report_page
 from maxwell.runs.publishing.sources import publication_of
 from maxwell.units import format_bytes
 from maxwell.util.user_file_io import write_file
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Sequence
 
-    from maxwell.api.models import Process
-    from maxwell.records.task_results import Task
+    from maxwell.runs.comparison.opening import ComparedRun
+    from maxwell.runs.page.document import ReportPage
+    from maxwell.runs.publishing.publication import Publication
     from maxwell.runs.views import ProcessView
 
 
 def write_page(
-    path: Path,
-    batch: ProcessView,
-    status: Process,
-    tasks: Iterable[Task],
-    *,
-    run: Path | None,
-    by: Sequence[str],
-    with_judge: bool,
+    batch: ProcessView, path: Path, *, run: Path | None, by: Sequence[str], with_judge: bool
 ) -> None:
     """Writes a batch's report, and says what it leaves out."""
+    status, progress = batch_status(batch)
     publication = publication_of(batch, status, run, with_judge=with_judge)
-    page = report_page(batch, publication, tasks, run=_shown_path(run), by=by)
+    rows = page_rows(batch, progress.count)
+    page = report_page(batch, publication, rows, run=_shown_path(run), by=by)
+    _write(path, page, [publication], with_judge=with_judge)
+
+
+def write_comparison_page(
+    path: Path, runs: Sequence[ComparedRun], *, by: Sequence[str], with_judge: bool
+) -> None:
+    """Writes the report of several runs, and says what it leaves out."""
+    publications = [
+        publication_of(run.batch, run.status, run.path, with_judge=with_judge) for run in runs
+    ]
+    _write(path, comparison_page(runs, publications, by), publications, with_judge=with_judge)
+
+
+def _write(
+    path: Path, page: ReportPage, publications: Sequence[Publication], *, with_judge: bool
+) -> None:
     try:
         write_file(path, page.html)
     except OSError as error:
@@ -48,7 +62,7 @@ def write_page(
         ) from error
     if not click.get_current_context().ensure_object(Settings).quiet:
         print_note(f"maxwell: wrote {path} ({format_bytes(len(page.html))})")
-        if withheld := publication.withheld.text:
+        for withheld in dict.fromkeys(filter(None, (one.withheld.text for one in publications))):
             advice = "" if with_judge else "; --with-judge includes them"
             print_note(f"maxwell: the page withholds {escaped(withheld)}{advice}")
     for notice in page.omissions:

@@ -25,7 +25,7 @@ from maxwell.records.scored_runs import for_pick
 from maxwell.units import format_count
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
     from maxwell.api.models import Process
     from maxwell.observe.comparison_counts import Group, Value
@@ -58,6 +58,8 @@ class ComparisonBuilder:
         self._groups: dict[Group, Group] = {}
         self._rows = Rows()
         self._has_pick = self._progress.pick is not None
+        self._baseline_names = names if self._has_pick else []
+        """The names whose values select the group from which others differ, if not the best."""
         self._pick_results: list[TaskResult] = []
         self._has_default_energy = False
 
@@ -65,7 +67,7 @@ class ComparisonBuilder:
         """Adds the next row; raises `ConfigError` if the columns have too many values."""
         variant = self._variants[len(self._rows) % len(self._variants)]
         steps = len(self._progress.steps)
-        group, is_graded = self._group_of(row), self._progress.is_graded
+        group, is_graded = self._group_of(row.values), self._progress.is_graded
         result = for_pick(row.result) if self._has_pick else row.result
         self._rows.append(kept_row(group, variant, result, steps, is_graded=is_graded))
         self._has_default_energy |= result.has_default_energy
@@ -80,10 +82,7 @@ class ComparisonBuilder:
         counts = self._counts(self._rows)
         self._mark_old_default_energy(counts)
         scale = self._grade_scale(counts)
-        if self._has_pick:
-            groups = self._groups_after_pick(counts, scale)
-        else:
-            groups = ranked_groups(counts.tallies.values(), scale)
+        groups = self._ranked(counts, scale)
         is_unknown = is_best_unknown([counts.attempted[group.values] for group in groups], scale)
         if any(counts.attempted[group.values].runs > group.runs for group in groups):
             groups = [_with_possible_scores(group, counts, scale) for group in groups]
@@ -93,7 +92,7 @@ class ComparisonBuilder:
         if not self._has_pick:  # A pick's statements name its unscored runs.
             notes += [*self._value_notes(counts.left_out), *self._exclusion_notes(counts)]
         if counts.compared_tasks:
-            if is_unknown and not self._has_pick:
+            if is_unknown and not self._baseline_names:
                 notes.append("no value is named as the winner: unscored runs could change the lead")
             if any(map(_is_noise_by_correction, groups)):
                 notes.append(
@@ -114,7 +113,7 @@ class ComparisonBuilder:
             is_energy_estimated=bool(estimates),
             has_uncounted_calls=bool(omissions),
             notes=(*notes, *omissions),
-            is_best_unknown=is_unknown or self._has_pick,
+            is_best_unknown=is_unknown or bool(self._baseline_names),
             pick=self._pick_summary(),
             is_partial=is_partial(self._progress),
         )
@@ -133,19 +132,29 @@ class ComparisonBuilder:
         report = pick_report(self._progress, enumerate(self._pick_results, 1))
         return pick_summary(self._batch, report)
 
-    def _groups_after_pick(self, counts: Counts, scale: GradeScale | None) -> list[ComparedGroup]:
-        """Ranks the variants apart for each value of the other columns, with the pick first."""
-        pick, vary = self._progress.pick, self._progress.vary
-        assert pick is not None, "BUG: the batch picks nothing"
+    def _ranked(self, counts: Counts, scale: GradeScale | None) -> list[ComparedGroup]:
+        if (pick := self._progress.pick) is None:
+            return ranked_groups(counts.tallies.values(), scale)
         # Without a choice, any one variant stands for its part of the table.
-        chosen = variants(vary)[pick.choice or 0]
+        chosen = variants(self._progress.vary)[pick.choice or 0]
+        return self._groups_from(chosen, counts, scale, is_first=pick.choice is not None)
+
+    def _groups_from(
+        self,
+        chosen: Mapping[str, str],
+        counts: Counts,
+        scale: GradeScale | None,
+        *,
+        is_first: bool = True,
+    ) -> list[ComparedGroup]:
+        """Ranks the groups apart for each value of the columns that `chosen` has no value for."""
         parts: dict[Group, list[GroupTally]] = {}
         for values, tally in counts.tallies.items():
             first = tuple(map(chosen.get, self._columns, values))
             parts.setdefault(first, []).append(tally)
         groups: list[ComparedGroup] = []
         for first, tallies in parts.items():
-            if pick.choice is None:
+            if not is_first:
                 groups += ranked_groups(tallies, scale)
             elif counts.tallies[first].runs:
                 groups += ranked_groups(tallies, scale, first=first)
@@ -197,9 +206,9 @@ class ComparisonBuilder:
         }
         return [replace(group, with_extra_tries=scores.get(group.values)) for group in groups]
 
-    def _group_of(self, row: Task) -> Group:
+    def _group_of(self, row: Mapping[str, str]) -> Group:
         """Returns one object for all rows of a group, because values can be long."""
-        values = tuple(row.values.get(column, "") for column in self._columns)
+        values = tuple(row.get(column, "") for column in self._columns)
         if values not in self._groups:
             if len(self._groups) >= max(GROUPS_MAX, len(self._variants)):
                 raise ConfigError(
@@ -265,9 +274,8 @@ class ComparisonBuilder:
             yield f"the cost of {attempts} is left out"
         if (scores := self._progress.scores) and scores.replaced_judge_cost != NO_JUDGE_COST:
             yield "the costs include the model calls of only the latest judging of each answer"
-        if self._has_pick:
-            varied = varied_names(self._progress.vary)
-            if others := [column for column in self._columns if column not in varied]:
+        if self._baseline_names:
+            if others := [one for one in self._columns if one not in self._baseline_names]:
                 yield f"each difference is between rows with the same {', '.join(others)}"
         elif ordinary := self._ordinary_columns():
             names = ", ".join(ordinary)

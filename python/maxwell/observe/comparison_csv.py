@@ -4,11 +4,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from maxwell.observe.output_text import spreadsheet_text
 from maxwell.observe.process_csv import csv_lines
 from maxwell.observe.task_table import input_titles, unused_title
 
 if TYPE_CHECKING:
-    from maxwell.records.comparison import ComparedGroup, Comparison, Estimate, PossibleRange
+    from maxwell.records.comparison import (
+        Changes,
+        ComparedGroup,
+        Comparison,
+        Estimate,
+        PossibleRange,
+    )
 
 _COLUMNS: Final = (
     "tasks", "runs", "solved", "share", "share_low", "share_high", "difference", "difference_low",
@@ -25,6 +32,10 @@ _LATER_COLUMNS: Final = (
 """These give way to a compared column of the same title, which releases up to 0.5.0 kept."""
 _PICK_COLUMNS: Final = ("pick_state", "is_partial", "saved_microusd", "saved_uj")
 """Only a batch with a pick has these. The last three are the same in every row."""
+_CHANGE_COLUMNS: Final = (
+    "fixed", "broken", "cost_change_microusd", "energy_change_uj", "fixed_tasks", "broken_tasks",
+)  # fmt: skip
+"""Only a comparison of runs has these."""
 
 
 def comparison_csv(comparison: Comparison) -> bytes:
@@ -32,7 +43,9 @@ def comparison_csv(comparison: Comparison) -> bytes:
     all_k = sorted({k for group in comparison.groups for k in group.pass_at_k})
     header = [*input_titles(comparison.columns, _COLUMNS), *_COLUMNS]
     pick_columns = _PICK_COLUMNS if comparison.pick else ()
-    for column in (*_LATER_COLUMNS, *(f"pass_at_{k}" for k in all_k), *pick_columns):
+    has_changes = any(group.changes for group in comparison.groups)
+    last_columns = _CHANGE_COLUMNS if has_changes else pick_columns
+    for column in (*_LATER_COLUMNS, *(f"pass_at_{k}" for k in all_k), *last_columns):
         header.append(unused_title(column, header))
     rows = [
         (
@@ -40,7 +53,7 @@ def comparison_csv(comparison: Comparison) -> bytes:
             *_cells(comparison, group),
             *_later_cells(comparison, group),
             *map(group.pass_at_k.get, all_k),
-            *_pick_cells(comparison, group),
+            *(_change_cells(group.changes) if has_changes else _pick_cells(comparison, group)),
         )
         for group in comparison.groups
     ]
@@ -85,6 +98,14 @@ def _pick_cells(comparison: Comparison, group: ComparedGroup) -> tuple[object, .
     if (pick := comparison.pick) is None:
         return ()
     return group.pick_state, int(comparison.is_partial), pick.saved_microusd, pick.saved_uj
+
+
+def _change_cells(changes: Changes | None) -> tuple[object, ...]:
+    if changes is None:
+        return (None,) * len(_CHANGE_COLUMNS)
+    lists = changes.fixed, changes.broken
+    names = (spreadsheet_text("\n".join(tasks)) for tasks in lists)
+    return *map(len, lists), changes.cost_microusd, changes.energy_uj, *names
 
 
 def _estimate_cells(estimate: Estimate | None) -> tuple[float | None, ...]:

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 SUMMARY_GROUPS_MAX: Final = 20
 _VALUE_CHARS_MAX: Final = 46
+_TASKS_MAX: Final = 50
 _NO_FIGURE: Final = "–"
 _SHOWN_K: Final = (1, 2, 3, 5, 10, 100)
 
@@ -66,7 +67,41 @@ def comparison_lines(comparison: Comparison, groups_max: int | None = None) -> l
         lines.append(f"and {more:,} more, which the report lists with --by")
     lines += map(escaped, comparison.notes)
     statements = map(escaped, comparison.pick.statements) if comparison.pick else ()
-    return [_heading(comparison), *(f"  {line}" for line in lines), *statements]
+    return [
+        _heading(comparison),
+        *(f"  {line}" for line in lines),
+        *statements,
+        *change_lines(groups),
+    ]
+
+
+def change_lines(groups: Sequence[ComparedGroup]) -> list[str]:
+    """Says what each later run has fixed and broken, and how its cost has changed."""
+    lines: list[str] = []
+    for label, group in zip(group_labels([one.values for one in groups]), groups, strict=True):
+        if (changes := group.changes) is None:
+            continue
+        parts = [f"{len(changes.fixed):,} fixed, {len(changes.broken):,} broken"]
+        if group.cost_microusd or changes.cost_microusd:
+            parts.append(f"cost {_change(group.cost_microusd, changes.cost_microusd, format_cost)}")
+        if changes.energy_uj is not None:
+            parts.append(f"energy {_change(group.energy_uj, changes.energy_uj, joules)}")
+        lines.append(f"{label}: {'; '.join(parts)}")
+        kinds = {"fixed": changes.fixed, "broken": changes.broken}
+        lines += (f"  {kind}: {listed_tasks(names)}" for kind, names in kinds.items() if names)
+    return lines
+
+
+def listed_tasks(names: Sequence[str]) -> str:
+    """Names the first tasks, and counts the rest."""
+    more = len(names) - _TASKS_MAX
+    return ", ".join(_shortened(names[:_TASKS_MAX])) + (f" and {more:,} more" if more > 0 else "")
+
+
+def _change(after: int, change: int, amount: Callable[[int], str]) -> str:
+    before = after - change
+    share = f" ({100 * change / before:+.1f} %)" if before else ""
+    return f"from {amount(before)} to {amount(after)}{share}"
 
 
 def _heading(comparison: Comparison) -> str:

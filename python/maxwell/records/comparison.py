@@ -34,6 +34,19 @@ class ScoreWithExtraTries(msgspec.Struct, frozen=True, kw_only=True):
     grade: Estimate | None = None
 
 
+class Changes(msgspec.Struct, frozen=True, kw_only=True):
+    """How a later run differs from the first, on the compared tasks of a group."""
+
+    fixed: tuple[str, ...]
+    """The tasks that it solved more often, by ID, or else by number in the first run's list."""
+    broken: tuple[str, ...]
+    """The tasks that it solved less often."""
+    cost_microusd: int
+    """Its cost minus that of the first run."""
+    energy_uj: int | None
+    """None if the energy of either rests on a default."""
+
+
 class ComparedGroup(msgspec.Struct, frozen=True, kw_only=True):
     """The compared tasks that have one combination of values. Extra tries are left out."""
 
@@ -80,6 +93,9 @@ class ComparedGroup(msgspec.Struct, frozen=True, kw_only=True):
     """That of its variant, if the batch picks one."""
     has_default_energy: bool = False
     """Whether its energy rests on the default for an unlisted model, and so is not ranked."""
+    changes: Changes | None = None
+    """Set only if runs are compared. Its differences are then from the first run's group with the
+    same values in the other columns."""
 
 
 class PickSummary(msgspec.Struct, frozen=True, kw_only=True):
@@ -114,7 +130,7 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
     groups: tuple[ComparedGroup, ...]
     """Ranked by the highest mean grade, then the highest share, and then the least energy, or
     the least cost if any has a default energy. A pick comes first, for each combination of values
-    in the columns that are not varied."""
+    in the columns that are not varied. Compared runs keep their order."""
     is_paired: bool
     """Whether all groups that have tasks ran the same ones."""
     compared_tasks: int
@@ -128,7 +144,7 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
     """The qualifications to show with the figures."""
     is_best_unknown: bool = False
     """Whether unscored runs could overturn the first group's lead. Otherwise, it is the best.
-    It is always set with a `pick`."""
+    It is always set with a `pick`, and if runs are compared."""
     pick: PickSummary | None = None
     """If it is set, each variant counts its own tasks, and a difference uses the shared ones."""
     is_partial: bool = False

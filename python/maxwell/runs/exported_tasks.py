@@ -1,4 +1,4 @@
-"""Reads a batch's tasks with their outputs, for an export."""
+"""Reads a batch's tasks with their outputs, for an export or a page."""
 
 from __future__ import annotations
 
@@ -7,17 +7,44 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.api.task_outputs import has_judge, missing_outputs
-from maxwell.errors import MaxwellError
+from maxwell.errors import ConfigError, MaxwellError, NodeError
 from maxwell.runs.saved_process import SavedProcess
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from maxwell.api.models import BatchProgress, Process
     from maxwell.records.task_results import Task
     from maxwell.runs.views import ProcessView
 
 _UNKNOWN_PARAMETER: Final = "MX1001"
 _OLD_NODE: Final = "the batch's node runs an earlier release; use `maxwell logs`"
+
+
+def batch_status(batch: ProcessView) -> tuple[Process, BatchProgress]:
+    """Returns a batch's status and progress, and raises `ConfigError` for a single job."""
+    status = batch.info()
+    if not status.batch:
+        raise ConfigError(
+            f"{batch.name!r} is not a batch",
+            code="MX1009",
+            hint=f"use `maxwell why {batch.name}` for a single job",
+        )
+    return status, status.batch
+
+
+def all_tasks(tasks: Iterator[Task], name: str, count: int) -> Iterator[Task]:
+    """Yields a batch's tasks, and raises `NodeError` if fewer than `count` arrive."""
+    received = 0
+    for task in tasks:
+        received += 1
+        yield task
+    if received < count:
+        raise NodeError(
+            f"the table of {name!r} broke off after {received:,} of {count:,} tasks",
+            code="MX2001",
+            hint="check the node with `maxwell status`, and run the command again",
+        )
 
 
 def exported_tasks(batch: ProcessView, length_max: int | None = None) -> Iterator[Task]:

@@ -12,7 +12,6 @@ from click.core import ParameterSource
 
 from maxwell.cli.daemon_connection import (
     batch_name,
-    batch_run_option,
     complete_node_process,
     connect,
     json_option,
@@ -28,13 +27,11 @@ from maxwell.errors import ConfigError, NodeError
 from maxwell.records.run_directory import check_outside_runs
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Sequence
     from datetime import date
 
     from maxwell.api.daily_usage import AccountDay
-    from maxwell.api.models import BatchProgress, Process
     from maxwell.records.comparison import Comparison
-    from maxwell.records.task_results import Task
     from maxwell.runs.views import ProcessView
 
 
@@ -80,7 +77,14 @@ if TYPE_CHECKING:
     help="In a cluster, show only this node, including the jobs that it ran for other nodes.",
 )
 @json_option
-@batch_run_option
+@click.option(
+    "--run",
+    "runs",
+    multiple=True,
+    type=click.Path(path_type=Path),
+    metavar="DIR",
+    help="Run directory of `maxwell run --tasks`, instead of a node. Repeat it to compare runs.",
+)
 @node_option
 @common_options
 def command(
@@ -95,7 +99,7 @@ def command(
     with_judge: bool,
     local: bool,
     json: bool,
-    run: Path | None,
+    runs: tuple[Path, ...],
     node: str | None,
 ) -> int:
     """Show or compare a batch's results, or show daily usage.
@@ -103,6 +107,7 @@ def command(
     With BATCH or --run, prints one row per task: its input columns, outcome, cause, attempts,
     tokens, cost, energy and verified bits. Usage includes restarts and retries. With --by, prints
     one row per value: its share solved, cost per solved task and difference from the best.
+    With several --run, compares each with the first, and lists the tasks that it fixed and broke.
 
     Otherwise, shows energy, cost, results and model calls. In a cluster, covers all nodes and lists
     each job under the account or grant that paid for it. Dates are in UTC. If the node is stopped,
@@ -115,6 +120,7 @@ def command(
       maxwell report eval --csv > results.csv
       maxwell report eval --by model
       maxwell report --run runs/eval-1 --html eval.html
+      maxwell report --run runs/eval-1 --run runs/eval-2
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     if csv and json:
         raise click.UsageError("--csv and --json are mutually exclusive")
@@ -124,13 +130,15 @@ def command(
         check_outside_runs(target)
     elif with_judge:
         raise click.UsageError("--with-judge requires --html or --share")
+    if len(runs) > 1:
+        _reject(("batch", "since", "until", "share", "local", "node"), "a second --run")
+        _compare_runs(runs, html, by, csv=csv, json=json, with_judge=with_judge)
+        return 0
+    run = runs[0] if runs else None
     if share is not None:
         from maxwell.cli.shared_copy import write_shared_copy
 
-        source = click.get_current_context().get_parameter_source
-        for option in ("since", "until", "by", "csv", "html", "local", "json"):
-            if source(option) is not ParameterSource.DEFAULT:
-                raise click.UsageError(f"--share and --{option} cannot be used together")
+        _reject(("since", "until", "by", "csv", "html", "local", "json"), "--share")
         write_shared_copy(run, node, batch, share, with_judge=with_judge)
         return 0
     if run is not None:
@@ -142,7 +150,9 @@ def command(
                 raise click.UsageError(f"--{option} does not apply to a batch")
         with connect(node) if run is None else reading_run(run, node) as client:
             if html is not None:
-                _write_page(client.process(batch), html, run=run, by=by, with_judge=with_judge)
+                from maxwell.cli.report_page import write_page
+
+                write_page(client.process(batch), html, run=run, by=by, with_judge=with_judge)
             elif by:
                 _print_comparison(client.process(batch).compare(*by), csv=csv, json=json)
             else:
@@ -171,6 +181,13 @@ def command(
     return 0
 
 
+def _reject(parameters: Sequence[str], given: str) -> None:
+    for name in parameters:
+        if click.get_current_context().get_parameter_source(name) is not ParameterSource.DEFAULT:
+            other = "BATCH" if name == "batch" else f"--{name}"
+            raise click.UsageError(f"{given} and {other} cannot be used together")
+
+
 def _print_comparison(comparison: Comparison, *, csv: bool, json: bool) -> None:
     from maxwell.cli.ui.advised_commands import with_node
     from maxwell.observe.comparison_csv import comparison_csv
@@ -194,13 +211,13 @@ def _print_tasks(batch: ProcessView, *, csv: bool, json: bool) -> None:
     from maxwell.observe.batch_scores import score_text
     from maxwell.observe.output_text import CELL_LENGTH_MAX
     from maxwell.observe.task_table import TaskTable
-    from maxwell.runs.exported_tasks import exported_tasks
+    from maxwell.runs.exported_tasks import all_tasks, batch_status, exported_tasks
     from maxwell.units import format_count
 
-    status, progress = _batch_status(batch)
+    status, progress = batch_status(batch)
     length_max = CELL_LENGTH_MAX if csv else None
     tasks = exported_tasks(batch, length_max) if csv or json else batch.tasks()
-    tasks = _all_tasks(tasks, batch.name, progress.count)
+    tasks = all_tasks(tasks, batch.name, progress.count)
     tasks = chain([next(tasks)], tasks)  # A refused request prints no header.
     table = TaskTable.of(progress)
     write = sys.stdout.buffer.write
@@ -236,43 +253,31 @@ def _print_pick(comparison: Comparison | None) -> None:
             print_note(f"maxwell: {line}")
 
 
-def _write_page(
-    batch: ProcessView, path: Path, *, run: Path | None, by: tuple[str, ...], with_judge: bool
+def _compare_runs(
+    paths: Sequence[Path],
+    html: Path | None,
+    by: Sequence[str],
+    *,
+    csv: bool,
+    json: bool,
+    with_judge: bool,
 ) -> None:
-    from maxwell.cli.report_page import write_page
-    from maxwell.runs.exported_tasks import exported_tasks
-    from maxwell.runs.page.task_list import RUNS_MAX
+    from maxwell.cli.ui.run_notices import RunNotices
+    from maxwell.runs.comparison.builder import RunComparisonBuilder
+    from maxwell.runs.comparison.matching import Matches
+    from maxwell.runs.comparison.opening import compared_runs
 
-    status, progress = _batch_status(batch)
-    # The page of a larger batch reads the outputs of only the tasks that it lists.
-    rows = exported_tasks(batch) if progress.count <= RUNS_MAX else batch.tasks()
-    tasks = _all_tasks(rows, batch.name, progress.count)
-    write_page(path, batch, status, tasks, run=run, by=by, with_judge=with_judge)
+    with compared_runs(paths, RunNotices()) as runs:
+        if html is not None:
+            from maxwell.cli.report_page import write_comparison_page
 
-
-def _batch_status(batch: ProcessView) -> tuple[Process, BatchProgress]:
-    status = batch.info()
-    if not status.batch:
-        raise ConfigError(
-            f"{batch.name!r} is not a batch",
-            code="MX1009",
-            hint=f"use `maxwell why {batch.name}` for a single job",
-        )
-    return status, status.batch
-
-
-def _all_tasks(tasks: Iterator[Task], name: str, count: int) -> Iterator[Task]:
-    """Yields a batch's tasks, and raises `NodeError` if fewer than `count` arrive."""
-    received = 0
-    for task in tasks:
-        received += 1
-        yield task
-    if received < count:
-        raise NodeError(
-            f"the table of {name!r} broke off after {received:,} of {count:,} tasks",
-            code="MX2001",
-            hint="check the node with `maxwell status`, and run the command again",
-        )
+            write_comparison_page(html, runs, by=by, with_judge=with_judge)
+            return
+        comparison = RunComparisonBuilder(runs, Matches(runs), by).run_comparison()
+    _print_comparison(comparison, csv=csv, json=json)
+    if csv:
+        for note in comparison.notes:
+            print_note(f"maxwell: {printable(note)}")
 
 
 def _days(node: str | None, since: date, until: date, *, local: bool) -> list[AccountDay]:

@@ -17,6 +17,7 @@ from maxwell.cli.daemon_connection import (
     node_option,
     print_json,
     reading_run,
+    single_run_option,
 )
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.advised_commands import with_node
@@ -39,11 +40,8 @@ SPLIT_TASKS_MAX: Final = 200
 HINT_RUNS_MAX: Final = 8
 """Maximum number of recent runs listed in a hint."""
 
-run_option = click.option(
-    "--run",
-    type=click.Path(path_type=Path),
-    metavar="DIR",
-    help="Run directory, or the state directory of a stopped node.  [default: the run in the "
+run_option = single_run_option(
+    "Run directory, or the state directory of a stopped node.  [default: the run in the "
     "current directory or the latest in ./runs, unless the node has a newer process with "
     "this name]",
 )

@@ -1,4 +1,4 @@
-"""`maxwell.run_batch` and `maxwell.open_run`: `maxwell run --tasks` and `--run` from Python."""
+"""`maxwell run --tasks` and `--run` from Python: `run_batch`, `open_run` and `compare_runs`."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from maxwell.records.run_directory import RunDirectory
 from maxwell.runs.api.display import RunDisplay
 from maxwell.runs.api.keywords import is_module, read_command, read_keywords, take_env_files
 from maxwell.runs.api.result import BatchResult
+from maxwell.runs.api.result_text import ShownComparison
 from maxwell.runs.api.waiting import holding, run_to_end, showing_hints
 from maxwell.runs.batch_run import BatchRun
 from maxwell.runs.column_types import save_column_types
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 
     from maxwell.api.models import Submission
     from maxwell.client.submission import Terms
+    from maxwell.records.comparison import Comparison
 
 
 def run_batch(
@@ -111,6 +113,31 @@ def open_run(path: str | os.PathLike[str]) -> BatchResult:
         ConfigError: MX1002 if the directory holds no batch, or is damaged.
     """
     return BatchResult(Path(path).expanduser())
+
+
+def compare_runs(
+    *runs: BatchResult | str | os.PathLike[str], by: str | Sequence[str] = ()
+) -> Comparison:
+    """Compares later runs with the first, as `maxwell report --run A --run B`. Prints as a table.
+
+        maxwell.compare_runs(before, after).groups[1].changes.broken
+
+    Args:
+        runs: two or more results or run directories.
+        by: the columns that group the rows of each run; by default the varied names.
+
+    Raises:
+        ConfigError: MX1009 if the runs cannot be compared, for example because they share no task.
+    """
+    from maxwell.runs.comparison.builder import RunComparisonBuilder
+    from maxwell.runs.comparison.matching import Matches
+    from maxwell.runs.comparison.opening import compared_runs
+
+    paths = [run.path if isinstance(run, BatchResult) else Path(run).expanduser() for run in runs]
+    display = RunDisplay()
+    with showing_hints(display), compared_runs(paths, display) as opened:
+        builder = RunComparisonBuilder(opened, Matches(opened), [by] if isinstance(by, str) else by)
+        return ShownComparison.of(builder.run_comparison())
 
 
 def _new_directory(out: str | None) -> Path | None:

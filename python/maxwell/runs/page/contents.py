@@ -95,8 +95,8 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     settings: list[Settings]
     status: dict[str, object]
     """The fields of the batch's `Process` that the scripts shared with the web UI read."""
-    comparison: Comparison | None
-    plot: str
+    comparison: Comparison | None = None
+    plot: str = ""
     """A data URL, or empty."""
     columns: list[str]
     """Those of the original task list."""

@@ -19,6 +19,7 @@ from maxwell.observe.pages.assembly import assembled_page, content_policy, scrip
 from maxwell.observe.pick_text import table_size_text
 from maxwell.records.model_bill import total
 from maxwell.runs.advice import completed_advice
+from maxwell.runs.exported_tasks import all_tasks, exported_tasks
 from maxwell.runs.page.contents import Summary
 from maxwell.runs.page.excerpts import Excerpt, Excerpts, encodable
 from maxwell.runs.page.settings import BatchSettings
@@ -55,6 +56,15 @@ class ReportPage(NamedTuple):
     omissions: list[str]
 
 
+class PageContents(NamedTuple):
+    """All that a page shows of one batch, except for its comparison."""
+
+    summary: Summary
+    tasks: dict[int, ListedTask]
+    """By their number in the original list."""
+    omissions: list[str]
+
+
 def report_page(
     batch: ProcessView,
     publication: Publication,
@@ -79,32 +89,64 @@ def report_page(
     Raises:
         ConfigError: a column of `by` is withheld, or the page would have a secret.
     """
+    check_published(by, publication)
     status = publication.status
-    progress, settings = progress_of(status), BatchSettings(status, publication.history)
+    progress = progress_of(status)
+    groups = ComparisonBuilder(status, by) if by or progress.vary or progress.is_graded else None
+
+    def compared(row: Task) -> Task:
+        if groups is not None:
+            groups.add(replace(row, values=publication.values(row)))
+        return row
+
+    contents = page_contents(batch, publication, map(compared, rows), text_bytes_max, runs_max)
+    comparison = None
+    if groups is not None:
+        comparison = groups.comparison(has_energy_meter=has_energy_meter(batch.node, status))
+        comparison = _with_options(comparison, ["--run", run] if run else [])
+    html = document(
+        contents.summary, comparison, list(contents.tasks.values()), [publication.masker]
+    )
+    return ReportPage(html, contents.omissions)
+
+
+def page_rows(batch: ProcessView, count: int) -> Iterator[Task]:
+    """Yields the rows. The page of a large batch reads the outputs of only those that it lists."""
+    return all_tasks(
+        exported_tasks(batch) if count <= RUNS_MAX else batch.tasks(), batch.name, count
+    )
+
+
+def check_published(by: Sequence[str], publication: Publication) -> None:
+    """Raises `ConfigError` (MX1009) if a column to compare is withheld."""
     if withheld := set(by).intersection(publication.withheld.columns):
         raise ConfigError(
             f"--by {min(withheld)!r} would publish a judge-only column",
             code="MX1009",
             hint="add --with-judge to include it",
         )
-    groups = ComparisonBuilder(status, by) if by or progress.vary or progress.is_graded else None
+
+
+def page_contents(
+    batch: ProcessView,
+    publication: Publication,
+    rows: Iterable[Task],
+    text_bytes_max: int,
+    runs_max: int,
+) -> PageContents:
+    """Lists the tasks of `rows`, and describes the batch. See `report_page` for the arguments."""
+    status = publication.status
+    progress, settings = progress_of(status), BatchSettings(status, publication.history)
     has_transcripts = status.has_transcripts and bool(status.models)
     excerpts = Excerpts(int(text_bytes_max * (_OUTPUTS_SHARE if has_transcripts else 1)))
     listed = TaskListBuilder(batch.node, publication, settings, excerpts, runs_max)
     for row in rows:
         listed.add(row)
-        if groups is not None:
-            groups.add(replace(row, values=publication.values(row)))
     bytes_left = text_bytes_max - excerpts.size_bytes
     transcripts = TranscriptBudget(batch, publication, listed.histories, bytes_left)
     if has_transcripts:
         transcripts.add_to(listed.tasks.values())
 
-    comparison = None
-    if groups is not None:
-        comparison = groups.comparison(has_energy_meter=has_energy_meter(batch.node, status))
-        comparison = _with_options(comparison, ["--run", run] if run else [])
-    tasks = list(listed.tasks.values())
     shortened_count = excerpts.shortened_count + transcripts.shortened_count
     omissions = list(_omissions(listed, shortened_count, transcripts.left_out_count))
     notices = [publication.masker.text(settings.redacted(n)) for n in _score_notices(batch, status)]
@@ -119,16 +161,14 @@ def report_page(
         notices=[*notices, *omissions],
         command=settings.command,
         settings=settings.listed(),
-        status=_shared_status(status),
-        comparison=comparison,
-        plot=_plot_url(comparison),
+        status=shared_status(status),
         columns=listed.columns,
         judge_only=list(publication.judge_only),
         input_column=listed.input_column,
         variants=listed.variants,
         has_repetitions=has_repetitions(progress.vary),
     )
-    return ReportPage(_document(summary, tasks, publication.masker), omissions)
+    return PageContents(summary, listed.tasks, omissions)
 
 
 def _with_options(comparison: Comparison, run_options: Sequence[str]) -> Comparison:
@@ -139,12 +179,19 @@ def _with_options(comparison: Comparison, run_options: Sequence[str]) -> Compari
     return replace(comparison, pick=replace(pick, statements=statements))
 
 
-def _document(summary: Summary, tasks: list[ListedTask], masker: Masker) -> bytes:
+def document(
+    summary: Summary,
+    comparison: Comparison | None,
+    tasks: list[ListedTask],
+    maskers: Sequence[Masker],
+) -> bytes:
     """Inserts the data last, so that none of it is taken for a placeholder or a script."""
+    summary = replace(summary, comparison=comparison, plot=_plot_url(comparison))
     records = msgspec.to_builtins(tasks, enc_hook=Excerpt.encoded)
-    masker.require_clean_record(msgspec.to_builtins(summary), "the page's summary")
-    for number, record in enumerate(records, 1):
-        masker.require_clean_record(record, f"row {number} of the page's tasks")
+    for masker in maskers:
+        masker.require_clean_record(msgspec.to_builtins(summary), "the page's summary")
+        for number, record in enumerate(records, 1):
+            masker.require_clean_record(record, f"row {number} of the page's tasks")
     page = assembled_page("maxwell.runs.page", "report.html")
     start, _, rest = page.replace("__POLICY__", content_policy(page)).partition("__SUMMARY__")
     middle, _, end = rest.partition("__TASKS__")
@@ -206,7 +253,8 @@ def _omissions(listed: TaskListBuilder, shortened_count: int, left_out_count: in
         yield f"to limit its size, the page leaves out {' and '.join(parts)}, and marks where"
 
 
-def _shared_status(status: Process) -> dict[str, object]:
+def shared_status(status: Process) -> dict[str, object]:
+    """Returns a status as `Summary.status` has it."""
     progress = progress_of(status)
     return {
         "used_uj": status.used_uj,

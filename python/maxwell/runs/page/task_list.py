@@ -39,7 +39,7 @@ _ATTEMPTS_PER_RUN: Final = 2
 _GONE_CODES: Final = ("MX1006", "MX2002")
 """The errors of a node that no longer has an attempt or a job."""
 _GAP: Final = mark("").removesuffix("]")
-_ID_CHARS_MAX: Final = 200
+ID_CHARS_MAX: Final = 200
 """The task's values have all of a longer ID."""
 
 
@@ -128,7 +128,7 @@ class TaskListBuilder:
         self._column_chars.update({column: len(value) for column, value in values.items()})
         name = values.get(self._id_column) or str(number)
         texts = list(map(self._excerpts.keep, values.values()))
-        self.tasks[number] = ListedTask(name[:_ID_CHARS_MAX], texts, list(map(self._run, rows)))
+        self.tasks[number] = ListedTask(name[:ID_CHARS_MAX], texts, list(map(self._run, rows)))
         self.histories.update((row.name, row.result.history) for row in rows)
 
     def _run(self, row: Task) -> Run:
