@@ -84,6 +84,11 @@ class ExitFacts(msgspec.Struct, frozen=True):
         return self.outcome == "lost" and self.cause != "results_missing"
 
     @property
+    def is_continued(self) -> bool:
+        """Whether a restart continues its work, and so reuses its replies."""
+        return self.is_interruption or self.is_loss or self.cause == "host_memory"
+
+    @property
     def is_failure(self) -> bool:
         """Whether `on-failure` needs a retry for it."""
         if self.is_interruption:

@@ -16,6 +16,7 @@ from maxwell.cluster.core.job_status import (
     lost_row,
 )
 from maxwell.cluster.core.lost_bills import with_lost_bill
+from maxwell.cluster.core.restart_recordings import for_restart
 from maxwell.records.exit_policy import NODE_LOST, after_exit, counts_as_failure
 
 if TYPE_CHECKING:
@@ -114,7 +115,7 @@ class Coordination:
         row, cause = with_lost_bill(row), f"node {row.node} went down"
         if after_exit(exited, job) == "restart":
             # The failed node may have resumed a VM's checkpoint, so no other node may.
-            row = vm_rows.restarted(row, cause)
+            row = for_restart(vm_rows.restarted(row, cause), is_continued=True)
             row = replace(row, failures=row.failures + counts_as_failure(exited, job))
             row = replace(row, refused=(), losses=0, retry_delay_ns=0, evacuated_from="")
             actions.append(

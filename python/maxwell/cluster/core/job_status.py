@@ -235,6 +235,7 @@ def listed_row(row: JobRow, bytes_max: int) -> JobRow:
         work=_encode(work).decode(),
         encrypted_env="",
         saved_work=None,
+        recordings=(),
         ending=abridge_ending(row.ending, bytes_max),
         warnings=abridge_warnings(row.warnings, bytes_max),
     )

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.records.job_usage import JobUsage
 from maxwell.records.model_bill import Bill
 
 if TYPE_CHECKING:
@@ -52,4 +53,6 @@ def with_late_usage(
 def _excess(
     row: JobRow, assumed: tuple[ModelBill, ...], true: tuple[ModelBill, ...]
 ) -> tuple[ModelBill, ...]:
-    return tuple(Bill((*row.overbilled, *assumed, *(one.negated() for one in true))).models())
+    excess = Bill((*row.overbilled, *assumed, *(one.negated() for one in true)))
+    # A restart has dropped what its predecessor had borrowed.
+    return JobUsage(models=tuple(excess.models())).without_borrowed().models

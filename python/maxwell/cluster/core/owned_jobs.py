@@ -16,6 +16,7 @@ from maxwell.cluster.core.job_status import (
     killed_row,
 )
 from maxwell.cluster.core.lost_bills import with_true_bill
+from maxwell.cluster.core.restart_recordings import for_restart
 from maxwell.cluster.core.state_schema import NO_COST, AttemptCost, JobRow
 from maxwell.records.attempts import BACKOFF_RESET_NS, loss_delay_ns, retry_delay_ns
 from maxwell.records.exit_policy import NODE_LOST, SUCCEEDED, after_exit, counts_as_failure
@@ -265,6 +266,7 @@ class OwnedJobs:
             return
         row = vm_rows.restarted(row, _restart_cause(row, attempt))
         row = replace(row, refused=(), reason="", usage=attempt.usage or row.usage)
+        row = for_restart(row, is_continued=exited.is_continued)
         is_evacuated = attempt.is_evacuating and bool(attempt.target)
         row = replace(row, evacuated_from=self._members.name if is_evacuated else "")
         row = replace(row, previous_cost=row.previous_cost + attempt.cost)

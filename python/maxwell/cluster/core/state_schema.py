@@ -15,6 +15,7 @@ from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.judging import KeptAttempt
 from maxwell.records.model_bill import ModelBill
 from maxwell.records.preload_bill import PreloadBill, add_preload_bills
+from maxwell.records.recordings import RecordingSource
 
 JUDGING_SCHEMA: Final = 8
 """The first schema whose nodes keep an attempt's work apart from its verdict."""
@@ -394,6 +395,16 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """See `ProcessConfig.preloads_tested`."""
     task_variables: tuple[str, ...] = ()
     """See `ProcessConfig.task_variables`."""
+    recordings: tuple[RecordingSource, ...] = ()
+    """The processes whose replies its attempt reuses, oldest first.
+
+    A node of schema 9 drops them, so that those replies are paid for again.
+    """
+
+    @property
+    def result_id(self) -> str:
+        """The `Process.result_id` under which the current attempt's result is kept."""
+        return f"{self.id}.{self.fence}"
 
     @property
     def is_placeholder(self) -> bool:

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from maxwell.cluster.core import vm_rows
 from maxwell.cluster.core.actions import Action, MoveVm
+from maxwell.cluster.core.restart_recordings import with_recording
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.assignment import JobAssignment
@@ -102,6 +103,7 @@ class VmMoves:
     def hand_over(self, row: JobRow, attempt: LocalAttempt, actions: list[Action]) -> None:
         """Offers a suspended VM to the nodes that have its checkpoint, in a single write."""
         assert attempt.checkpoint is not None
+        row = with_recording(row)  # In case the VM has to begin again.
         row = vm_rows.suspended(row, attempt.checkpoint, attempt.cost)
         row = replace(
             vm_rows.with_event(row, attempt.event),

@@ -1,8 +1,12 @@
-"""Saves a task's work while its judge runs, so that the loss of this node costs only the judge."""
+"""Saves what a running attempt has paid for, so that the loss of this node costs little.
+
+Its transcript is copied as it grows, and a task's work is saved while its judge runs.
+"""
 
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -14,8 +18,10 @@ from maxwell.api.models import Submission
 from maxwell.cluster.core.job_status import abridge_ending, encode_exit_record
 from maxwell.cluster.core.state_schema import SavedWork
 from maxwell.cluster.jobs.error_boundary import log_errors
+from maxwell.cluster.jobs.kept_results import PARTIAL_INTERVAL_MS
 from maxwell.cluster.jobs.workdir_transfer import directory_name
 from maxwell.config.exclusions import requested_patterns
+from maxwell.errors import MaxwellError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -26,19 +32,24 @@ if TYPE_CHECKING:
 
 JUDGE_MS_MIN: Final = 2_000
 """A judge that ends sooner causes no second copy of its job's results."""
+EARLY_SUFFIX: Final = "-early"
+"""Follows the job's ID in the result of such a save."""
 
 
 class EarlySaves:
-    """Watches the judges on this node, by process ID."""
+    """Watches the attempts on this node, by process ID."""
 
     def __init__(self, member: MemberContext) -> None:
         self._member = member
         self._seen_ms: dict[int, int] = {}
         self._saves: dict[int, asyncio.Task[None] | None] = {}
+        self._copies: dict[int, asyncio.Task[None]] = {}
         self._lock = asyncio.Lock()  # The saves of exited jobs need the other threads.
 
-    def watch(self, pid: int) -> None:
-        self._saves[pid] = None
+    def watch(self, process: Process, fence: int) -> None:
+        self._saves[process.pid] = None
+        if process.has_transcripts:
+            self._copies[process.pid] = asyncio.create_task(self._copy_transcript(process, fence))
 
     def on_sample(self, processes: Iterable[Process]) -> None:
         """Starts the saves that are due."""
@@ -51,10 +62,23 @@ class EarlySaves:
                 self._saves[pid] = asyncio.create_task(self._save_in_turn(process))
 
     def forget(self, pid: int) -> None:
-        """Drops the save of a process that has exited, unless it is complete."""
+        """Drops the saves of a process that has exited, unless they are complete."""
         self._seen_ms.pop(pid, None)
-        if (save := self._saves.pop(pid, None)) is not None:
+        for save in filter(None, (self._saves.pop(pid, None), self._copies.pop(pid, None))):
             save.cancel()
+
+    async def _copy_transcript(self, process: Process, fence: int) -> None:
+        """Keeps a second copy of a transcript while its attempt is the job's current one."""
+        member, copied_bytes = self._member, 0
+        while True:
+            await asyncio.sleep(PARTIAL_INTERVAL_MS / 1_000)
+            row = member.jobs.get(process.name)
+            if row is None or (row.node, row.fence, row.pid) != (member.name, fence, process.pid):
+                continue
+            if row.restart == "always":
+                return
+            with suppress(MaxwellError, OSError):  # The next round tries again.
+                copied_bytes = await member.results.keep_transcript(row, copied_bytes)
 
     async def _save_in_turn(self, process: Process) -> None:
         async with self._lock:
@@ -78,7 +102,7 @@ class EarlySaves:
         reason = f"node {member.name} failed while its judge ran"
         lost = replace(process, state="dead", outcome="lost", cause="node_lost", reason=reason)
         # With the job's own ID, its final result would replace this one even if it is incomplete.
-        early = replace(row, id=f"{row.id}-early")
+        early = replace(row, id=row.id + EARLY_SUFFIX)
         result_id, nodes = await member.results.keep(early, lost, archive)
         if archive:
             await asyncio.to_thread(directories.delete_results, archive)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import shutil
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -27,6 +27,7 @@ from maxwell.records.task_results import EMPTY_RESULT
 from maxwell.records.transcript_log import TRANSCRIPTS_STREAM
 
 if TYPE_CHECKING:
+    from collections.abc import Generator
     from pathlib import Path
 
     from maxwell.cluster.core.state_schema import JobRow
@@ -111,15 +112,8 @@ class JudgeInputs:
 
     async def _write_log(self, own: ResultCopy, kind: str, target: Path) -> str:
         """Returns the path of a log's copy, or an empty string if nothing was logged."""
-        if kind not in own.result.logs:
-            return ""
-        digest, content = own.result.logs[kind]
-        await asyncio.to_thread(target.parent.mkdir, 0o700, parents=True, exist_ok=True)
-        if digest:
-            await asyncio.to_thread(shutil.copyfile, await self._fetch(own, digest), target)
-        else:
-            await asyncio.to_thread(target.write_bytes, content)
-        return str(target)
+        with _required(_GONE):
+            return await self._member.results.fetch_log(own, kind, target)
 
     async def _find(self, result_id: str) -> ResultCopy | None:
         """Returns None only if no member has a result."""
@@ -137,14 +131,19 @@ class JudgeInputs:
         return found
 
     async def _fetch(self, copy: ResultCopy, digest: str, *, loss: str = _GONE) -> Path:
-        results = self._member.results
-        try:
-            await results.files.fetch([digest], [copy.node], verify=True)
-        except MaxwellError as error:
-            if error.code == MISSING:
-                raise WorkGoneError(loss) from error
-            raise
-        return await asyncio.to_thread(results.store.link_as, digest, "")
+        with _required(loss):
+            return await self._member.results.fetch_file(copy, digest)
+
+
+@contextmanager
+def _required(loss: str) -> Generator[None]:
+    """Raises `WorkGoneError` for a file that no node has."""
+    try:
+        yield
+    except MaxwellError as error:
+        if error.code == MISSING:
+            raise WorkGoneError(loss) from error
+        raise
 
 
 def _has_lost_log(copy: ResultCopy) -> bool:

@@ -7,7 +7,10 @@ neither the job's row nor its home node, both of which a result outlives.
 from __future__ import annotations
 
 import asyncio
+import os
+import shutil
 from contextlib import suppress
+from io import BytesIO
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -17,7 +20,19 @@ from maxwell.api.call_log import CALLS_STREAM
 from maxwell.api.state_dir import LOGS_DIR
 from maxwell.cluster.core.job_status import encode_exit_record, listed_row
 from maxwell.cluster.jobs.error_boundary import as_job_error, log
-from maxwell.cluster.jobs.peer_files import UNREACHABLE, ReplicationRequest, Result, ResultKey
+from maxwell.cluster.jobs.partial_transcripts import (
+    covered_bytes,
+    part_heading,
+    partial_result,
+    unchanged_parts,
+)
+from maxwell.cluster.jobs.peer_files import (
+    PARTIAL_SUFFIX,
+    UNREACHABLE,
+    ReplicationRequest,
+    Result,
+    ResultKey,
+)
 from maxwell.cluster.jobs.result_store import ResultStore
 from maxwell.daemon.storage.uploads import InsufficientStorage
 from maxwell.errors import MaxwellError, NodeError
@@ -32,11 +47,16 @@ if TYPE_CHECKING:
     from maxwell.api.models import Process
     from maxwell.cluster.core.state_schema import JobRow, NodeRow
     from maxwell.cluster.jobs.member_interface import MemberContext
+    from maxwell.cluster.jobs.result_search import ResultCopy
 
 STORE_FULL: Final = "its store of results is full"
 POLL_INTERVAL_S: Final = 1.0
 REPAIR_RETRY_MS: Final = 10_000
 EXPIRY_INTERVAL_MS: Final = 3_600_000
+PARTIAL_INTERVAL_MS: Final = 5_000
+"""How often a running attempt's transcript is copied. A shorter attempt causes no such copy."""
+PARTIAL_PAUSE_S: Final = 0.01
+"""Follows each such copy, so that a node makes fewer than 100 a second."""
 _WAITING: Final = "has exited, and waits until two nodes have stored its results"
 
 
@@ -55,6 +75,7 @@ class KeptResults:
         """The IDs of the peers that were up when every result last had a second copy."""
         self._unrecorded: dict[ResultKey, str] = {}
         """The peers of recent copies. If a crash loses them, the results are copied again."""
+        self._partial_turn = asyncio.Lock()
 
     def peers(self) -> list[NodeRow]:
         """Returns the other nodes that are up, in the ring's order."""
@@ -86,12 +107,15 @@ class KeptResults:
         paths = {kind: path for kind, path in paths.items() if has_log(path)}
         if not (paths or archive or process.judging):  # A later judge needs its `JobRow.sent`.
             return EMPTY_RESULT, []
-        process = replace(process, result_id=(result_id := f"{row.id}.{row.fence}"))
+        process = replace(process, result_id=(result_id := row.result_id))
+        # The peer that has its partial transcript deletes that when it gets the result.
+        may_have_partial = TRANSCRIPTS_STREAM in paths and process.age_ms >= PARTIAL_INTERVAL_MS
+        preferred = row.directory_node if archive and not may_have_partial else ""
         while True:
             try:
                 result = result or await self._store(row, process, archive, paths)
                 nodes = [member.name]
-                nodes += await self._copy(result, row.directory_node if archive else "")
+                nodes += await self._copy(result, preferred)
                 if len(nodes) < 2 and archive and row.is_task and row.judged is None:
                     self._require_no_absent_peer()
                 break
@@ -110,6 +134,55 @@ class KeptResults:
         if len(nodes) < 2:
             self._checked = None
         return result_id if nodes else "", nodes
+
+    async def keep_transcript(self, row: JobRow, copied_bytes: int) -> int:
+        """Copies a running attempt's transcript if it has grown, and returns how much a peer has.
+
+        Raises:
+            MaxwellError: a store is full, or no peer that is up has taken the copy.
+            OSError: the transcript cannot be read.
+        """
+        path = log_path(self._logs / TRANSCRIPTS_STREAM, row.pid)
+        if not (path.exists() and path.stat().st_size > copied_bytes and self.peers()):
+            return copied_bytes
+        async with self._partial_turn:
+            result = await asyncio.to_thread(self._write_partial, row, path)
+            has_peer = await self._copy(result)
+            await asyncio.sleep(PARTIAL_PAUSE_S)
+        return covered_bytes(result.logs) if has_peer else copied_bytes
+
+    def _write_partial(self, row: JobRow, path: Path) -> Result:
+        """Stores a partial transcript on this node. Blocks on disk I/O."""
+        stored = self.store.latest(row.name + PARTIAL_SUFFIX, row.id, row.fence, row.pid, "")
+        parts = {} if stored is None else stored.logs
+        with path.open("rb") as transcript:
+            if (size_bytes := transcript.seek(0, os.SEEK_END)) > covered_bytes(parts):
+                parts = unchanged_parts(parts, size_bytes)
+                start = transcript.seek(covered_bytes(parts))
+                content = part_heading(row) + transcript.read(size_bytes - start)
+                parts[str(size_bytes)] = self.store.add_bytes(content)
+        result = partial_result(row, parts, self._member.clock.utc_now().timestamp())
+        self.store.put(result, "")
+        return result
+
+    async def fetch_file(self, copy: ResultCopy, digest: str) -> Path:
+        """Returns the local path of a file that a result names; raises like `JobFiles.fetch`."""
+        await self.files.fetch([digest], [copy.node], verify=True)
+        return await asyncio.to_thread(self.store.link_as, digest, "")
+
+    async def fetch_log(self, copy: ResultCopy, kind: str, target: Path) -> str:
+        """Writes one of a result's logs to `target`, and returns that path; empty if it has none.
+
+        A partial result has only a transcript. Raises like `fetch_file`, or `OSError`.
+        """
+        result = copy.result
+        entries = [entry for key, entry in result.logs.items() if key == kind or result.is_partial]
+        if not entries:
+            return ""
+        sources = [await self.fetch_file(copy, one) if one else data for one, data in entries]
+        heading_bytes = len(part_heading(result.row)) if result.is_partial else 0
+        await asyncio.to_thread(_join, sources, heading_bytes, target)
+        return str(target)
 
     def with_warning(self, process: Process) -> Process:
         """Adds a warning if a job, or one of a batch's jobs, waits for its copies."""
@@ -220,3 +293,13 @@ class KeptResults:
             await self._record_peers()
             after = max(page)
         return is_repaired
+
+
+def _join(sources: list[Path | bytes], heading_bytes: int, target: Path) -> None:
+    """Writes the parts of a log to a file, without their headings. Blocks on disk I/O."""
+    target.parent.mkdir(0o700, parents=True, exist_ok=True)
+    with target.open("wb") as out:
+        for source in sources:
+            with BytesIO(source) if isinstance(source, bytes) else source.open("rb") as part:
+                part.seek(heading_bytes)
+                shutil.copyfileobj(part, out)

@@ -16,6 +16,8 @@ UNREACHABLE: Final = "MX2031"
 MISSING: Final = "MX2032"
 FILES_PATH: Final = "/v1/cluster/files/"
 IMAGES_PATH: Final = "/v1/cluster/images/"
+PARTIAL_SUFFIX: Final = " (partial)"
+"""Follows the job's name in a `partial_transcripts` result, which hides it from other searches."""
 
 ResultKey: TypeAlias = tuple[str, str, int]
 """The job's name and ID, and the attempt's fencing token."""
@@ -33,6 +35,10 @@ class Result(msgspec.Struct, frozen=True):
     @property
     def key(self) -> ResultKey:
         return self.row.name, self.row.id, self.row.fence
+
+    @property
+    def is_partial(self) -> bool:
+        return self.row.name.endswith(PARTIAL_SUFFIX)
 
     @property
     def digests(self) -> list[str]:

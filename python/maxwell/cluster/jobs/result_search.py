@@ -75,7 +75,8 @@ class ResultSearch:
 
     @property
     def _is_over(self) -> bool:
-        return bool(self._found and self._wanted.job)
+        # Two nodes can have partial transcripts of different lengths.
+        return bool(self._found and self._wanted.job) and not self._found[0].result.is_partial
 
     async def _ask(self, node: str) -> None:
         member, wanted = self._member, self._wanted

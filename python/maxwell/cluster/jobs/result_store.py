@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import hashlib
 import os
 import shutil
 import sqlite3
@@ -16,7 +17,8 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from maxwell.api.log_reader import LogReader
-from maxwell.cluster.jobs.peer_files import Result, ResultKey
+from maxwell.cluster.jobs.partial_transcripts import covered_bytes
+from maxwell.cluster.jobs.peer_files import PARTIAL_SUFFIX, Result, ResultKey
 from maxwell.daemon.storage.stored_clock import read_clock
 from maxwell.daemon.storage.uploads import InsufficientStorage, UploadStore
 from maxwell.records.attempts import ATTEMPTS_MAX
@@ -59,7 +61,7 @@ class ResultStore(UploadStore):
         super().__init__(state / "results", clock)
         self._index = state / "results.db"
         self._database: sqlite3.Connection | None = None
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
         self._used_bytes = 0
 
     @property
@@ -102,6 +104,15 @@ class ResultStore(UploadStore):
             out.flush()
             return self.add_pinned(Path(out.name)), b""
 
+    def add_bytes(self, content: bytes) -> tuple[str, bytes]:
+        """Like `add_log`, for a part of a log."""
+        if len(content) <= INLINE_BYTES_MAX:
+            return "", content
+        with self.receive(digest := hashlib.sha256(content).hexdigest(), len(content)) as writer:
+            writer.write(content)
+            writer.finish()
+        return digest, b""
+
     def read_log(self, result: Result, kind: str, form: LogFormat, start: int) -> Iterator[bytes]:
         """Yields one of `Result.logs` from an offset."""
         digest, data = result.logs.get(kind, ("", b""))
@@ -113,10 +124,32 @@ class ResultStore(UploadStore):
                 yield chunk
 
     def put(self, result: Result, peer: str) -> None:
-        """Durably records a result whose files are stored."""
+        """Durably records a result whose files are stored, in place of its partial transcript."""
+        name, job, fence = result.row.name.removesuffix(PARTIAL_SUFFIX), *result.key[1:]
+        with self._lock:
+            earlier = self.latest(name + PARTIAL_SUFFIX, job, fence, 0, "")
+            if result.is_partial:
+                is_older = earlier and covered_bytes(result.logs) < covered_bytes(earlier.logs)
+                if is_older or self.latest(name, job, fence, 0, ""):
+                    return  # It was overtaken on its way.
+            self._insert(result, peer)
+            if earlier is not None:
+                self._discard(earlier, result)
+
+    def _discard(self, partial: Result, successor: Result) -> None:
+        self._used_bytes -= self._size_bytes(partial, msgspec.json.encode(partial))
+        if not successor.is_partial:
+            self._run("DELETE FROM results WHERE name = ? AND job = ? AND fence = ?", *partial.key)
+        for digest in {*partial.digests} - {*successor.digests}:
+            self.delete(digest)
+
+    def _size_bytes(self, result: Result, data: bytes) -> int:
+        return len(data) + sum(self.find(digest) or 0 for digest in result.digests)
+
+    def _insert(self, result: Result, peer: str) -> None:
         row, data = result.row, msgspec.json.encode(result)
         self.check_room(len(data))
-        size = len(data) + sum(self.find(digest) or 0 for digest in result.digests)
+        size = self._size_bytes(result, data)
         values = (peer, result.stored_s, size, " ".join(result.digests), data)
         if self._database is None:
             self._index.touch(0o600)

@@ -17,6 +17,7 @@ from maxwell.records.batch_holds import Hold
 from maxwell.records.call_approvals import Answer, Report
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.private_terms import PrivateTerms
+from maxwell.records.recordings import RecordingSource
 from maxwell.records.task_results import Task
 
 
@@ -178,6 +179,8 @@ class ClusterBatch(msgspec.Struct, frozen=True):
     is_paused: bool = False
     has_follow_ups: bool = False
     """See `JobRow.has_follow_ups`."""
+    recordings: dict[int, tuple[RecordingSource, ...]] = {}
+    """`JobRow.recordings` for each of `active` that has any."""
 
 
 class ClusterBatches(msgspec.Struct, frozen=True, tag="batches"):

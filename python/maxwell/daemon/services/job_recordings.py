@@ -35,6 +35,8 @@ class JobRecordings:
         """
         if not (entry.config.has_transcripts or entry.config.replay):
             return ()
+        if entry.job.epoch:  # The cluster knows the earlier attempts of its jobs.
+            return entry.job.recordings
         if entry.config.restart == "always":
             return ()  # A service has no work to finish, and wants fresh replies.
         attempts = entry.job.attempts

@@ -73,5 +73,5 @@ def _next_attempt(entry: ProcessEntry) -> Job:
         entry.bill.usage,
         entry.number,
         has_failed=exited.is_failure,
-        is_interrupted=exited.is_interruption or exited.is_loss or exited.cause == "host_memory",
+        is_interrupted=exited.is_continued,
     )

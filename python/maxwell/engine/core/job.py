@@ -13,6 +13,7 @@ from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.judging import KeptAttempt
+from maxwell.records.recordings import Recording
 from maxwell.records.run_metrics import ProcessRecord
 from maxwell.records.states import Role
 
@@ -54,7 +55,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     - The daemon's next boot gets the stored fields (`ProcessRow.job`), and keeps `registered_s`
       even for a new attempt. It recovers named conversations from the call logs.
     - A cluster job's next attempt, on any node, gets what the cluster stores (`Submit.job`):
-      `prior`, `restarts`, the failures in `attempts`, and any pause.
+      `prior`, `restarts`, the failures in `attempts`, any pause, and `recordings`.
 
     The rest of `ProcessEntry` starts afresh. The record is immutable, so the bill of an exited
     process does not change when its job continues.
@@ -93,6 +94,8 @@ class Job(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The totals of the job's conversations, which its gateway updates in place."""
     command_conversations: SavedConversations | None = None
     """Those of the command, while its judge runs."""
+    recordings: tuple[Recording, ...] = ()
+    """The transcripts that the cluster has fetched for this attempt, oldest first."""
     may_reserve_more: bool = False
     """Whether a remote job's account may extend its reservation once it can be asked."""
     stop_reason: str = ""

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.jobs.env_encryption import EnvEncryption
     from maxwell.config.tasks import TaskTemplate
     from maxwell.daemon.rpc.batch_messages import ClusterBatch
+    from maxwell.records.recordings import RecordingSource
     from maxwell.records.task_results import TaskResult
     from maxwell.util.clock import Clock
 
@@ -137,6 +138,7 @@ class BatchJob:
 
     Attributes:
         attempt: its `Batch.job_number`.
+        recordings: see `JobRow.recordings`.
         may_exist: whether an earlier try, process or holder may have created its row.
         is_stored: whether its row has been seen, so that it must not be created again.
         is_funded: whether it may hold credits.
@@ -144,13 +146,20 @@ class BatchJob:
     """
 
     def __init__(
-        self, batch: PortableBatch, index: int, attempt: int = 0, *, may_exist: bool
+        self,
+        batch: PortableBatch,
+        index: int,
+        attempt: int = 0,
+        recordings: tuple[RecordingSource, ...] = (),
+        *,
+        may_exist: bool,
     ) -> None:
         self.batch: Final = batch
         self.index: Final = index
         # An adopted batch whose name was taken is called `NAME@HOME`, like its account.
         self.name: Final = member_name(split_account(batch.state.name).name, index)
         self.attempt: Final = attempt
+        self.recordings: Final = recordings
         key = f"{batch.template.id}\n{index}" + (f"\n{attempt}" if attempt else "")
         self.id: Final = hashlib.sha256(key.encode()).hexdigest()[:32]
         self.may_exist = self.is_funded = may_exist
@@ -176,6 +185,7 @@ class BatchJob:
             preload=bool(settings.get("preload")),
             preloads_tested="preload" not in settings and settings.get("count") != 1,
             has_follow_ups=self.batch.state.has_follow_ups,
+            recordings=self.recordings,
             grants=(share,),
             avoided=self.batch.state.avoided_nodes,
             has_daily_limit=self.batch.state.has_daily_limit,

@@ -328,7 +328,7 @@ class BatchSubmitter:
             batch.template = decode_bare_job(state.template)
         is_cancelled = state.cancellation != batch.state.cancellation
         avoids_others = state.avoided_nodes != batch.state.avoided_nodes
-        batch.state = replace(state, template="", tasks=None, active=[])
+        batch.state = replace(state, template="", tasks=None, active=[], recordings={})
         if state.template:
             for index in batch.jobs.keys() - state.active:
                 self._forget(batch.jobs[index])
@@ -337,7 +337,8 @@ class BatchSubmitter:
             if index in batch.jobs and batch.jobs[index].attempt != attempt:
                 self._forget(batch.jobs[index])
             if index not in batch.jobs:
-                job = BatchJob(batch, index, attempt, may_exist=bool(state.template))
+                recordings = state.recordings.get(index, ())
+                job = BatchJob(batch, index, attempt, recordings, may_exist=bool(state.template))
                 batch.jobs[index] = self._jobs[job.id] = job
                 batch.waiting.add(index)
                 self._check(job)

@@ -7,10 +7,13 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.batch.core.cluster_exits import awaits_correction, correct, count_exit
+from maxwell.batch.core.continuations import continuation_of
 from maxwell.batch.core.node_tallies import avoided_nodes
 from maxwell.batch.submission import cluster_job_of
 from maxwell.daemon.rpc.batch_messages import ClusterBatch, ClusterBatches, ProvisionalJob
 from maxwell.daemon.services.batches.active_batch import Wait
+from maxwell.records.attempts import ATTEMPTS_MAX
+from maxwell.records.recordings import RecordingSource
 
 if TYPE_CHECKING:
     from maxwell.batch.core.results import ProvisionalResult
@@ -207,4 +210,17 @@ def _is_active_attempt(batch: ActiveBatch, job: BatchJobExit) -> bool:
 
 def _with_jobs(state: ClusterBatch, batch: ActiveBatch, indexes: list[int]) -> ClusterBatch:
     attempts = {index: number for index in indexes if (number := batch.core.job_number(index))}
-    return replace(state, active=indexes, attempts=attempts)
+    recordings = {index: sources for index in indexes if (sources := _recordings(batch, index))}
+    return replace(state, active=indexes, attempts=attempts, recordings=recordings)
+
+
+def _recordings(batch: ActiveBatch, index: int) -> tuple[RecordingSource, ...]:
+    """Returns the processes whose replies an active task's job reuses."""
+    config = batch.core.config
+    if not config.has_transcripts or config.restart == "always":
+        return ()
+    return tuple(
+        RecordingSource(attempt.node, attempt.pid, attempt.latest_result_id)
+        for attempt in continuation_of(batch.core.result(index)).attempts[-ATTEMPTS_MAX:]
+        if attempt.pid
+    )

@@ -1,0 +1,33 @@
+"""Decides which replies the next attempt of a job's row reuses. `JobRecordings` has a node's rules.
+
+An attempt that is reassigned may go on beside its successor for a while, with the same replies.
+Only one of them is ever scored, because the cluster accepts the exit of no earlier fence.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from maxwell.records.attempts import ATTEMPTS_MAX
+from maxwell.records.recordings import RecordingSource
+
+if TYPE_CHECKING:
+    from maxwell.cluster.core.state_schema import JobRow
+
+
+def for_restart(row: JobRow, *, is_continued: bool) -> JobRow:
+    """Returns a row whose attempt has ended, as `Job.for_restart` does for a job on one node."""
+    row = with_recording(row) if is_continued else replace(row, recordings=())
+    return replace(row, usage=row.usage.without_borrowed())
+
+
+def with_recording(row: JobRow) -> JobRow:
+    """Adds the current attempt, whose calls are in `JobRow.usage`, to a row's recordings."""
+    if not row.pid or row.restart == "always":
+        return row
+    if row.judged is not None and not row.recordings:
+        return row  # Its transcript begins with that of a judge whose replies it must not get.
+    own = RecordingSource(row.node, row.pid, row.result_id, is_borrowed=False)
+    return replace(row, recordings=(*row.recordings, own)[-ATTEMPTS_MAX:])
