@@ -3,12 +3,14 @@
 import json
 from random import Random
 from types import SimpleNamespace
+from uuid import UUID
 
 import pytest
 
 from maxwell.gateway.worker.caching.marker_places import CACHE_CONTROL, CACHE_POINT, MarkerPlace
 from maxwell.gateway.worker.calls.request_changes import Needs, encode_request
 from maxwell.gateway.worker.replay.differences import difference
+from maxwell.gateway.worker.replay.directories import has_broken_seal
 from maxwell.gateway.worker.replay.matching import Shaper
 from maxwell.gateway.worker.replay.volatile_text import PROMPT, TOOL_OUTPUT, Forms
 from maxwell.records.model_bill import RequestChange
@@ -82,6 +84,18 @@ def test_the_gateways_changes_are_undone(body, needs, field):
     assert matches(json.loads(sent), body, changes=changes)
 
 
+def test_codex_names_its_messages_and_its_agent():
+    def request(number, **message):
+        turn = {"internal_chat_message_metadata_passthrough": {"create_time": number}}
+        return {"input": [{"id": f"msg_{UUID(int=number)}"} | (message and message | turn)]}
+
+    named = user("You are `/root`.")
+    assert matches(request(1, **named), request(2, **named), directories=(("", "", "/root"), NEW))
+    shared = user("You are `~`.")
+    assert matches(request(1, **shared), request(2, **named), directories=(SHARED, NEW))
+    assert not matches(request(1), request(2)), "each refers to another stored message"
+
+
 def test_labels_markers_and_key_order_do_not_matter():
     marked = [{"text": "Hi", "type": "text", "cache_control": {"type": "ephemeral"}}]
     recorded = chat(user(marked), metadata={"user_id": "a"}, prompt_cache_key="a", seed=1)
@@ -115,6 +129,13 @@ VOLATILE = [
     ("no tests ran in 0.01s", "no tests ran in 0.02s"),
     ("0.51s call     test_a.py::test_b", "0.62s call     test_a.py::test_b"),
     ("Ran 4 tests in 0.003s", "Ran 4 tests in 0.120s"),
+    tuple(f"== tests finished: 1 passed, in 0.1{n} seconds ==" for n in (1, 2)),
+    ("\x1b[32m1 passed\x1b[0m\x1b[32m in 3.66s", "\x1b[32m1 passed\x1b[0m\x1b[32m in 3.77s"),
+    tuple(
+        f"0.3{n}user 0.0{n}system 0:00.6{n}elapsed 5{n}%CPU (0avgtext+0avgdata 3{n}maxresident)k\n"
+        f"0inputs+{n}outputs (0major+5{n}minor)pagefaults 0swaps"
+        for n in (1, 2)
+    ),
     ("real\t0m0.003s", "real\t0m1.250s"),
     ("ok  \texample.com/a\t0.003s", "ok  \texample.com/a\t0.014s"),
     ("-rw-r--r-- 1 ann ann  12 Jan  5 22:01 a.py", "-rw-r--r-- 1 ann ann  12 Feb 16 09:30 a.py"),
@@ -227,6 +248,15 @@ def test_equal_requests_match_without_directories(recorded):
     assert matches(request, request, directories=(recorded, NEW))
 
 
+def test_masking_breaks_only_the_seal_of_reasoning_with_a_path():
+    def reply(thinking):
+        return assistant([{"type": "thinking", "thinking": thinking}, {"text": "$PROJECT/a"}])
+
+    assert has_broken_seal(reply("See $PROJECT/a."), SHARED)
+    assert not has_broken_seal(reply("See a."), SHARED)
+    assert not has_broken_seal(reply("See ~/a."), OLD)
+
+
 def test_a_path_that_the_model_has_guessed_stays():
     reply = {"text": "ls /home/ann/.cache"}
     assert answer(chat(), chat(), reply) == reply
@@ -292,6 +322,7 @@ def test_any_json_is_survived():
         directories = random.choice([OLD, SHARED, ("", "(", "/")]), NEW
         before = json.dumps([old, new, reply])
         answer(old, old, reply, directories)
+        has_broken_seal(reply, SHARED)
         line = answer(old, new, None, directories, changes)
         assert line is None or (line.isprintable() and len(line) < 500)
         assert answer(old, old, reply, (NEW, NEW)) == reply

@@ -5,17 +5,23 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
 from maxwell.gateway.worker.parsing.json_values import as_list, as_object
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Sequence
 
-    from maxwell.gateway.worker.parsing.json_values import Json
+    import msgspec
+
+from maxwell.gateway.worker.parsing.json_values import Json
 
 _PATH_LENGTH_MAX: Final = 4_096
 _PATH_START: Final = r"(?:(?<![\w.~-])|(?<=\\[nt])|(?<=\\u00[0-9a-f]{2}))"
 """A path may also follow an escape, in JSON that is part of a text."""
 _PATH_END: Final = r"(?![\w-]|\.\w)"
+_LABELS: Final = (b"$RUN", b"$PROJECT", b"~/")
+"""A shared copy has these in the place of its author's directories."""
 _REASONING_TYPES: Final = ("thinking", "redacted_thinking", "reasoning", "thought")
 
 
@@ -55,6 +61,19 @@ class Move:
         if (target := self._targets[match[0]]) != match[0]:
             self.used.add(target)
         return target
+
+
+def has_broken_seal(reply: object, directories: Sequence[str]) -> bool:
+    """Returns whether a shared copy may have masked a path in reasoning that `is_sealed`."""
+    pending = [reply] if any(path.startswith(("$", "~")) for path in directories) else []
+    while pending:
+        if type(item := pending.pop()) is list:
+            pending += as_list(item)
+        elif not is_sealed(fields := as_object(item)):
+            pending += fields.values()
+        elif any(map(msgspec.json.encode(fields).__contains__, _LABELS)):
+            return True
+    return False
 
 
 def is_sealed(block: Json) -> bool:

@@ -12,7 +12,7 @@ from maxwell.gateway.worker.caching.marker_places import CACHE_CONTROL, CACHE_PO
 from maxwell.gateway.worker.loops.messages import is_from_model
 from maxwell.gateway.worker.parsing.json_values import as_list, as_object, as_text
 from maxwell.gateway.worker.replay.directories import Move, is_sealed
-from maxwell.gateway.worker.replay.settings import program_fields
+from maxwell.gateway.worker.replay.settings import program_fields, without_labels
 from maxwell.gateway.worker.replay.volatile_text import PROMPT, TOOL_OUTPUT, Forms, quotable_words
 
 if TYPE_CHECKING:
@@ -32,6 +32,8 @@ _OBSERVATION: Final = re.compile(
 """Begins the user message in which a harness without tool calls returns a command's output."""
 _PLAIN_PATH: Final = re.compile(r"[\w/.@+=,:%-]++")
 """Needs no quoting in a shell command or in JSON."""
+_OTHER_HOMES: Final = ("/run/home", "/root")
+"""That of a confined job, and one that is also the name of Codex's first agent."""
 _EXACT_INTEGER_MAX: Final = 1 << 53
 _CACHE_BYTES_MAX: Final = 128 << 20
 """Twice the largest request."""
@@ -67,8 +69,8 @@ class Shaper:
     def __init__(self, directories: Sequence[str], present: Sequence[str]) -> None:
         self._pairs = list(zip(directories, present, strict=False))
         self._move = Move(self._pairs)
-        self._shorten_home = Move((home, "~") for home in present[2:])
-        """A shared copy has `~` both where its author's home was, and where `~` was."""
+        self._shorten_home = Move((home, "~") for home in (*present[2:], *_OTHER_HOMES))
+        """A shared copy has `~` wherever a text had its author's home, or had `~` already."""
         self._named = frozenset[str]()
         self._uses_stored_history = False
         self._parts: dict[tuple[bytes, Forms], _Part] = {}
@@ -131,7 +133,8 @@ class Shaper:
             if named := {new for _, new in self._pairs if new.encode() in encoded} - self._named:
                 self._named |= named
             words: set[str] = set()
-            shaped = self._shaped(value, None if is_from_model(as_object(value)) else forms, words)
+            own_forms = None if is_from_model(as_object(value)) else forms
+            shaped = self._shaped(without_labels(value), own_forms, words)
             part = _Part(msgspec.json.encode(shaped, order="sorted"), frozenset(words))
             if self._cached_bytes > _CACHE_BYTES_MAX:
                 self._parts, self._cached_bytes = {}, 0

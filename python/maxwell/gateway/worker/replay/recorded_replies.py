@@ -12,6 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.gateway.worker.replay.differences import difference, shared_length
+from maxwell.gateway.worker.replay.directories import has_broken_seal
 from maxwell.gateway.worker.replay.matching import Shape, Shaper
 from maxwell.records.log_files import open_segments
 from maxwell.records.transcript import Exchange
@@ -128,8 +129,7 @@ class RecordedReplies:
                 continue
             if exchange.is_judge and exchange.pid != judge_pid:
                 replies, judge_pid = [], exchange.pid
-            # A new call could get the room that a limit once denied.
-            if not exchange.is_reusable or (exchange.truncated and not self._replay.is_offline):
+            if not exchange.is_reusable or (not self._replay.is_offline and _is_flawed(exchange)):
                 continue
             if exchange.directories not in shapers:
                 shapers[exchange.directories] = Shaper(
@@ -151,6 +151,15 @@ class RecordedReplies:
                 )
             )
         return iter(replies)
+
+
+def _is_flawed(exchange: Exchange) -> bool:
+    """Returns whether a reply only serves where no call can reach a provider.
+
+    A new call could get the room that a limit once denied, and would be refused if it repeated
+    reasoning that no longer fits its signature.
+    """
+    return exchange.truncated or has_broken_seal(exchange.reply, exchange.directories)
 
 
 def _exchanges(path: Path) -> Iterator[Exchange]:

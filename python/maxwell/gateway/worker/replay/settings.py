@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Final
 
-from maxwell.gateway.worker.parsing.json_values import as_list, as_object
+from maxwell.gateway.worker.parsing.json_values import as_list, as_object, as_text
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -17,6 +18,9 @@ _LABELS: Final = frozenset({
     "session_id", "user",
 })  # fmt: skip
 """These name a session or a user, and the model does not see them."""
+_TURN_LABEL: Final = "internal_chat_message_metadata_passthrough"
+_RANDOM_ID: Final = re.compile(r"[a-z]++_[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+"""Codex gives both of these to its messages."""
 _CHANGES_MAX: Final = 32
 _STEPS_MAX: Final = 8
 """Both exceed what the gateway records, and bound the work that a shared copy can cause."""
@@ -34,6 +38,16 @@ def program_fields(body: Json, changes: Sequence[RequestChange]) -> Json:
         body = as_object(_with_field(body, steps, change.requested))
     fields = {key: _without_nulls(value) for key, value in body.items() if key not in _LABELS}
     return {key: value for key, value in fields.items() if value not in (None, {})}
+
+
+def without_labels(message: object) -> object:
+    """Returns a message without the fields that only name it or its turn."""
+    if not (fields := as_object(message)):
+        return message
+    is_reference = fields.keys() <= {"id", "type"}
+    is_named = not is_reference and _RANDOM_ID.fullmatch(as_text(fields.get("id")))
+    labels = (_TURN_LABEL, "id") if is_named else (_TURN_LABEL,)
+    return {key: value for key, value in fields.items() if key not in labels}
 
 
 def _with_field(parent: object, steps: Sequence[str], value: object) -> object:

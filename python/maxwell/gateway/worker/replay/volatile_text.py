@@ -26,14 +26,18 @@ _OUTPUT_LINES: Final = (
     rf"(?: =++)?+{_END}",
     rf"({_NUMBER}s) (?:call|setup|teardown) ++(?=\S{{1,300}}::)",
     rf"Ran \d++ tests? in ({_NUMBER}s){_END}",
+    # SymPy's summary, which may be wrapped.
+    rf"[= ]*+(?:tests finished: [a-z\d, ]{{1,200}})?in (\d++\.\d\d seconds) =*+{_END}",
     # Cargo, Go and Jest.
     rf"test result: [\w .;]{{1,200}} finished in ({_NUMBER}s){_END}",
     rf" *+Finished [^\n\\]{{1,80}} target\(s\) in ((?:\d++m )?+{_NUMBER}s){_END}",
     rf"(?:ok|FAIL) *+(?:\t|\\t)[\w./-]++(?:\t|\\t)({_NUMBER}s)",
     rf" *+--- (?:PASS|FAIL|SKIP): [^\s\\]++ \(({_NUMBER}s)\){_END}",
     rf"Time: {{8}}({_NUMBER} m?s(?:, estimated \d++ s)?+){_END}",
-    # The shell's `time`.
+    # The shell's `time`, and the two lines of GNU's.
     rf"(?:real|user|sys)(?:\t|\\t| ++)(\d++m{_NUMBER}s){_END}",
+    rf"({_NUMBER}user {_NUMBER}system [\w:.%?+ (]++\)k){_END}",
+    rf"(\d++inputs\+\d++outputs \(\w++\+\w++\)pagefaults \d++swaps){_END}",
     # `ls -l`, `stat`, `diff -u` and Python's logging.
     r"[-bcdlps][-rwxsStT]{9}[.+@]?+ ++\d++ [\w.-]++ ++[\w.-]++ ++[\d.,]++[KMGT]?+ "
     rf"([A-Z][a-z]{{2}} [ \d]\d (?:{_CLOCK}| \d{{4}})|{_TIMESTAMP}) ",
@@ -43,9 +47,11 @@ _OUTPUT_LINES: Final = (
     r"(?:DEBUG|INFO|WARNING|ERROR|CRITICAL)\b",
     # Codex.
     rf"Wall time:? ({_NUMBER} seconds){_END}",
-    rf"Chunk ID: ([0-9a-f]++){_END}",
+    rf"(?:Chunk ID|Original token count): ([0-9a-f]++){_END}",
 )
 _OUTPUT_WORDS: Final = (
+    # pytest's last line in colour.
+    rf"(?:\x1b|\\u001b)\[3\dm in ({_NUMBER}s)",
     # Python's reprs, also where pytest has shortened them.
     r" at (0x[0-9a-fA-F]{8,16}+)(?=[>,;:]|\\u003e| \w)",
     r"\.\.\.((?:a?t? ?0x|x)?[0-9a-f]{6,12}+)(?=>|\\u003e)",
@@ -53,6 +59,7 @@ _OUTPUT_WORDS: Final = (
     r"/(pytest-of-[\w.-]++/pytest-\d++)",
     # Codex.
     r'"chunk_id": ?"([0-9a-f]++)"',
+    r'"original_token_count": ?(\d++)',
     rf'"(?:wall_time|duration)_seconds": ?({_NUMBER}(?:e-\d++)?+)',
 )
 _PROMPT_LINES: Final = (
