@@ -326,7 +326,7 @@ def test_mistakes_are_refused_before_anything_is_paid(user):
         (f"run --tasks=tasks.csv --total-spend-max=0 {COMMAND}", "requires --replay"),
         ("run --replay=silent -- true", "--replay requires", "--tasks"),
         ("run --sandboxes --replay=silent -- true", "--replay requires", "--tasks"),
-        ("submit --tasks=tasks.csv --replay=silent -- true", "--replay requires `maxwell run`"),
+        ("submit --tasks=tasks.csv --replay=silent -- true", "--replay", "maxwell run"),
         ("run fleet.toml", "replay: only a batch in its own run directory"),
     ):
         assert_refused(user.cli(line), 2, *words)

@@ -66,7 +66,7 @@ class TargetCommand(Command):
             before = args[: args.index(error.option_name)] if error.option_name in args else []
             first = next((at for at, word in enumerate(before) if _is_program(word)), None)
             of_submit = _submit_option(ctx, error.option_name)
-            if after and of_submit is not None:
+            if after and (of_submit is not None or error.option_name == "--replay"):
                 first = None  # The word is a value, as in `--name test --judge true -- agent`.
             if first is None or "--" in before:
                 if error.option_name == "--count":
@@ -76,8 +76,8 @@ class TargetCommand(Command):
                     ) from error
                 if error.option_name == "--replay":
                     raise HintedUsage(
-                        "--replay requires `maxwell run` with --tasks",
-                        "use `maxwell run --tasks FILE --replay RUN`",
+                        "--replay requires --tasks, and a run with its own directory",
+                        "add `--tasks FILE` to `maxwell run`; a node cannot replay",
                     ) from error
                 if error.option_name in ("-i", "-t", "--interactive", "--tty"):
                     raise HintedUsage(
