@@ -57,6 +57,11 @@ def as_list(value: object) -> list[object]:
     return value if isinstance(value, list) else [value]
 
 
+def is_list(value: object) -> bool:
+    """Returns whether `value` is a JSON array."""
+    return isinstance(value, list)
+
+
 def as_objects(value: object) -> list[Json]:
     """Returns the objects among `as_list(value)`."""
     if isinstance(value, list):

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.gateway.worker.parsing.json_values import as_list, as_object
+from maxwell.gateway.worker.parsing.json_values import as_list, as_object, is_list
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -45,10 +45,9 @@ def difference(recorded: Shape, asked: Shape) -> str:
 
 def _children(old: object, new: object) -> Iterator[tuple[str, object, object]]:
     """Pairs the fields of two objects, or the items of two lists."""
-    if type(old) is dict and type(new) is dict:
-        before, after = as_object(old), as_object(new)
+    if (before := as_object(old)) and (after := as_object(new)):
         yield from ((key, before.get(key), after.get(key)) for key in before | after)
-    elif type(old) is list and type(new) is list:
+    elif is_list(old) and is_list(new):
         pairs = enumerate(zip_longest(as_list(old), as_list(new)))
         yield from ((str(index), *pair) for index, pair in pairs)
 

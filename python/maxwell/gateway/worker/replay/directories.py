@@ -7,14 +7,12 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.gateway.worker.parsing.json_values import as_list, as_object
+from maxwell.gateway.worker.parsing.json_values import as_list, as_object, is_list
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    import msgspec
-
-from maxwell.gateway.worker.parsing.json_values import Json
+    from maxwell.gateway.worker.parsing.json_values import Json
 
 _PATH_LENGTH_MAX: Final = 4_096
 _PATH_START: Final = r"(?:(?<![\w.~-])|(?<=\\[nt])|(?<=\\u00[0-9a-f]{2}))"
@@ -55,7 +53,7 @@ class Move:
             return self.text(body)
         if (fields := as_object(body)) and not is_sealed(fields):
             return {self.text(key): self.body(value) for key, value in fields.items()}
-        return list(map(self.body, as_list(body))) if type(body) is list else body
+        return list(map(self.body, as_list(body))) if is_list(body) else body
 
     def _target(self, match: re.Match[str]) -> str:
         if (target := self._targets[match[0]]) != match[0]:
@@ -67,7 +65,7 @@ def has_broken_seal(reply: object, directories: Sequence[str]) -> bool:
     """Returns whether a shared copy may have masked a path in reasoning that `is_sealed`."""
     pending = [reply] if any(path.startswith(("$", "~")) for path in directories) else []
     while pending:
-        if type(item := pending.pop()) is list:
+        if is_list(item := pending.pop()):
             pending += as_list(item)
         elif not is_sealed(fields := as_object(item)):
             pending += fields.values()

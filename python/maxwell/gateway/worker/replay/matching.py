@@ -10,7 +10,7 @@ import msgspec
 
 from maxwell.gateway.worker.caching.marker_places import CACHE_CONTROL, CACHE_POINT
 from maxwell.gateway.worker.loops.messages import is_from_model
-from maxwell.gateway.worker.parsing.json_values import as_list, as_object, as_text
+from maxwell.gateway.worker.parsing.json_values import as_list, as_object, as_text, is_list
 from maxwell.gateway.worker.replay.directories import Move, is_sealed
 from maxwell.gateway.worker.replay.settings import program_fields, without_labels
 from maxwell.gateway.worker.replay.volatile_text import PROMPT, TOOL_OUTPUT, Forms, quotable_words
@@ -86,7 +86,7 @@ class Shaper:
         if body := as_object(request):
             settings = body = program_fields(body, changes)
             self._uses_stored_history |= any(map(body.get, _STORED_HISTORY_KEYS))
-            if key := next((key for key in _HISTORY_KEYS if type(body.get(key)) is list), ""):
+            if key := next((key for key in _HISTORY_KEYS if is_list(body.get(key))), ""):
                 messages, body[key] = as_list(body[key]), []
         self._new_bytes = 0
         head = self._part(settings, PROMPT)
@@ -151,7 +151,7 @@ class Shaper:
             return text if forms is None else forms.masked(text, words)
         if isinstance(value, float) and value.is_integer() and abs(value) < _EXACT_INTEGER_MAX:
             return int(value)
-        if type(value) is list:
+        if is_list(value):
             items = (item for item in as_list(value) if as_object(item).keys() != {CACHE_POINT})
             return [self._shaped(item, forms, words) for item in items]
         if not (fields := as_object(value)):
@@ -217,7 +217,7 @@ def _texts(value: object) -> Iterator[str]:
     while pending:
         if isinstance(item := pending.pop(), str):
             yield item
-        elif type(item) is list:
+        elif is_list(item):
             pending += as_list(item)
         else:
             pending += as_object(item).values()

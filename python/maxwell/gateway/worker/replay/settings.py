@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from maxwell.gateway.worker.parsing.json_values import as_list, as_object, as_text
+from maxwell.gateway.worker.parsing.json_values import as_list, as_object, as_text, is_list
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -54,7 +54,7 @@ def _with_field(parent: object, steps: Sequence[str], value: object) -> object:
     if not steps:
         return value
     step, rest = steps[0], steps[1:]
-    if type(parent) is list:
+    if is_list(parent):
         return [
             _with_field(item, rest, value) if str(index) == step else item
             for index, item in enumerate(as_list(parent))
