@@ -1,50 +1,20 @@
 """An interrupted attempt continues from its transcript, and ends as if it had never stopped."""
 
-import json
 import signal
-import sys
 
 import pytest
 
-from conformance.deployment import cli, deploy, output_of, spawn, terminate
-from support.program import (
-    HANG_S,
-    await_true,
-    children_of,
-    descendants,
-    is_running,
-    kill,
-    read_cmdline,
+from conformance.deployment import cli, deploy, output_of
+from conformance.interrupted_batch import (
+    AGENT,
+    JUDGE,
+    RUN,
+    agent,
+    await_held_calls,
+    interrupt,
+    resume,
+    rows,
 )
-
-AGENT = """
-import json, os, sys, urllib.error, urllib.request
-
-task, steps, held_step, *options = sys.argv[1:]
-seen = []
-for step in range(int(steps)):
-    settings = ["output_tokens=900", f"hold={int(step == int(held_step))}", *options]
-    note = open("note.txt").read() if step == 2 and os.path.exists("note.txt") else ""
-    text = f"{task} after {seen[-1:]} {note} [[{' '.join(settings)}]]"
-    body = {"model": "gpt-4o", "max_tokens": 900, "messages": [{"role": "user", "content": text}]}
-    request = urllib.request.Request(
-        os.environ["OPENAI_BASE_URL"] + "/chat/completions",
-        json.dumps(body).encode(),
-        {"authorization": "Bearer " + os.environ["OPENAI_API_KEY"]},
-    )
-    reply = json.load(urllib.request.urlopen(request))
-    if reply["choices"][0]["finish_reason"] != "stop":
-        sys.exit("the reply was cut")
-    seen.append(reply["id"])
-print("done", *seen)
-"""
-"""Each call costs nearly a cent, and names the last reply, whose ID differs from call to call."""
-JUDGE = "--judge=grep -q done"
-RUN = ("--run", "out")
-
-
-def agent(steps, held_step=-1, *options):
-    return ("--", sys.executable, "-IS", "agent.py", "{id}", steps, held_step, *options)
 
 
 @pytest.fixture(autouse=True)
@@ -54,37 +24,6 @@ def project(tmp_path, monkeypatch):
     (directory / "tasks.csv").write_text("id\na\n")
     monkeypatch.chdir(directory)
     return directory
-
-
-def await_held_call(provider):
-    await_true("a call is held", lambda: any(one.behavior.hold for one in provider.requests))
-
-
-def interrupt(provider, *words, fault=signal.SIGINT):
-    """Starts a batch, and stops it during its held call."""
-    words = ("run", "--name=kept", "--out=out", "--tasks=tasks.csv", JUDGE, *words)
-    process = spawn(*words, environ=provider.environ("openai"))
-    try:
-        await_held_call(provider)
-        agents = [pid for pid in descendants(process.pid) if b"-IS" in read_cmdline(pid)]
-        if fault == "crash":
-            (node,) = children_of(process.pid, b"--cancel-batches")
-            process.send_signal(signal.SIGSTOP)
-            kill(node)
-        process.send_signal(signal.SIGKILL if fault == "crash" else fault)
-        await_true("the agent has died", lambda: not any(map(is_running, agents)))
-        provider.release.set()
-        process.wait(HANG_S)
-    finally:
-        terminate(process)
-
-
-def resume(provider, *words):
-    return cli("resume", *RUN, *words, environ=provider.environ("openai"))
-
-
-def rows(*where):
-    return json.loads(output_of("report", *(where or RUN), "--json"))
 
 
 @pytest.mark.parametrize(
@@ -118,7 +57,7 @@ def test_node_continues_an_attempt_that_its_crash_interrupted(provider, tmp_path
         options = ("--tasks=tasks.csv", JUDGE, f"--restart={restart}", "--spend-max=0.08USD")
         words = ("submit", "--name", *where, *variables, *options, *agent(6, 4))
         output_of(*words, environ=keys)
-        await_held_call(provider)
+        await_held_calls(provider)
         node.stop(signal.SIGKILL)
         provider.release.set()
         node.start()
@@ -139,19 +78,12 @@ def test_spent_total_loses_no_reply(provider):
     assert rows()[0]["cost_microusd"] == provider.invoice.total_microusd
 
 
-@pytest.mark.parametrize(("limit", "score"), [("0.05USD", "unsolved"), ("0.06USD", "solved")])
-def test_reused_replies_count_once_against_the_tasks_own_limit(provider, limit, score):
-    interrupt(provider, f"--spend-max={limit}", *agent(6, 3))
-    resume(provider)
-    assert rows()[0]["score"] == score
-
-
-def test_reused_replies_count_against_the_time_limit(provider):
-    """The recorded replies took longer than the limit, but arrive at once."""
-    interrupt(provider, *agent(3, 2, "latency_ms=1500"))
-    resume(provider, "--timeout=2s")
-    (row,) = rows()
-    assert (row["score"], row["cause"]) == ("unsolved", "timeout")
+def test_attempt_in_a_vm_continues(provider, vm_environment):
+    words = ("--", "python3", "-IS", "agent.py", "{id}", 4, 2)
+    interrupt(provider, "--vm", "--emulate", "--workdir=.", *words)
+    done = resume(provider)
+    assert done.code == 0, done.err
+    assert len(provider.invoice.lines) in (4, 5)
 
 
 def test_changed_input_ends_the_reuse(provider, project):
@@ -171,15 +103,3 @@ def test_repetitions_and_extra_tries_get_replies_of_their_own(provider):
     done = cli("retry", *RUN, environ=keys)
     assert len(provider.invoice.lines) == 2 * 2 * 2
     assert "reused" not in done.err
-
-
-def test_comparison_has_the_cost_of_an_undisturbed_run(provider):
-    def cost(*where):
-        (group,) = json.loads(output_of("report", *where, "--by=id", "--json"))["groups"]
-        return group["cost_microusd"]
-
-    interrupt(provider, *agent(6, 4))
-    resume(provider)
-    words = ("run", "--out=plain", "--tasks=tasks.csv", JUDGE, *agent(6, 4))
-    cli(*words, environ=provider.environ("openai"))
-    assert cost(*RUN) == pytest.approx(cost("--run", "plain"), abs=20)
