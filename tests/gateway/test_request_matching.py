@@ -225,6 +225,12 @@ def test_a_reply_that_quotes_what_differs_is_not_reused(text, is_reused):
     assert answer(old, old, {"text": text}) == {"text": text}
 
 
+def test_a_reply_may_quote_the_task_even_if_a_clock_showed_the_same():
+    output = "-rw-r--r-- 1 a a 1 Jan  5 {} a\nassert '09:30' == '10:30'"
+    requests = (with_output(output.format(clock)) for clock in ("10:30", "10:31"))
+    assert answer(*requests, {"text": "echo 10:30"}) == {"text": "echo 10:30"}
+
+
 @pytest.mark.parametrize("recorded", [OLD, SHARED, (f"{OLD[0]}/", *OLD[1:])])
 def test_directories_are_translated_except_in_signed_reasoning(recorded):
     def reply(working):

@@ -103,8 +103,11 @@ class Shaper:
         """Returns this process's reply for a matching request; None if it no longer applies."""
         pairs = zip(recorded.masked, asked.masked, strict=True)
         changed = {word for old, new in pairs if old != new for word in old - new}
-        if changed and any(changed & quotable_words(text) for text in _texts(reply)):
-            return None
+        texts = _texts(reply) if changed else ()
+        for word in {word for text in texts for word in changed & quotable_words(text)}:
+            # The task may have the same word, as when `ls` has run at the time that it is about.
+            if not any(word.encode() in part for part in recorded.parts):
+                return None
         # The provider's copy of the history would send the model to the old directory.
         if self._move.used and self._uses_stored_history:
             return None
