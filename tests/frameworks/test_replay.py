@@ -82,7 +82,7 @@ class Coder:
         directory = re.search(r"I am in (/\S+) now", history)[1]
         answer = "10:30" if step == STEPS - 2 else f"09:{step:02}"
         write = f"echo {answer} > {directory}/answer.txt"
-        return f"{write}; ls -l answer.txt; time {sys.executable} -m pytest test_it.py"
+        return f"{write}; ls -l answer.txt; {sys.executable} -m pytest test_it.py"
 
 
 class User(Project):

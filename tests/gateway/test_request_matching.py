@@ -39,9 +39,10 @@ def with_output(text):
 
 def answer(recorded, asked, reply=REPLY, directories=(OLD, NEW), changes=()):
     """Returns the reply that a request gets, or else how it differs."""
-    recorded_by = Shaper(*directories)
+    is_home_moved = tuple(directories[0][2:]) != tuple(directories[1][2:])
+    recorded_by = Shaper(*directories, is_home_moved=is_home_moved)
     old = recorded_by.shape(recorded, changes)
-    new = Shaper(directories[1], directories[1]).shape(asked)
+    new = Shaper(directories[1], directories[1], is_home_moved=is_home_moved).shape(asked)
     if old.parts != new.parts:
         return difference(old, new)
     return recorded_by.adapted_reply(reply, old, new)
@@ -127,16 +128,10 @@ VOLATILE = [
     ("===== 1 failed, 2 passed in 9.99s =====", "==== 1 failed, 2 passed in 61.20s (0:01:01) ===="),
     ("3 passed, 1 warning in 0.12s", "3 passed, 1 warning in 0.34s"),
     ("no tests ran in 0.01s", "no tests ran in 0.02s"),
-    ("0.51s call     test_a.py::test_b", "0.62s call     test_a.py::test_b"),
     ("Ran 4 tests in 0.003s", "Ran 4 tests in 0.120s"),
     tuple(f"== tests finished: 1 passed, in 0.1{n} seconds ==" for n in (1, 2)),
     ("\x1b[32m1 passed\x1b[0m\x1b[32m in 3.66s", "\x1b[32m1 passed\x1b[0m\x1b[32m in 3.77s"),
-    tuple(
-        f"0.3{n}user 0.0{n}system 0:00.6{n}elapsed 5{n}%CPU (0avgtext+0avgdata 3{n}maxresident)k\n"
-        f"0inputs+{n}outputs (0major+5{n}minor)pagefaults 0swaps"
-        for n in (1, 2)
-    ),
-    ("real\t0m0.003s", "real\t0m1.250s"),
+    tuple(f"tests finished: 1 passed, 2 skipped, \nin 0.1{n} seconds " for n in (1, 2)),
     ("ok  \texample.com/a\t0.003s", "ok  \texample.com/a\t0.014s"),
     ("-rw-r--r-- 1 ann ann  12 Jan  5 22:01 a.py", "-rw-r--r-- 1 ann ann  12 Feb 16 09:30 a.py"),
     ("--- a.py\t2027-01-05 22:01:02.123 +0000", "--- a.py\t2027-01-06 09:30:00.456 +0000"),
@@ -145,7 +140,8 @@ VOLATILE = [
     ("E  assert <a.Lo...x7f3a2c1d0e50> == 1", "E  assert <a.Lo...x7f99aa01bc10> == 1"),
     ("<Mock id='140234567890123'>", "<Mock id='139876543210987'>"),
     ("/tmp/pytest-of-ann/pytest-9/test_a0", "/tmp/pytest-of-bob/pytest-10/test_a0"),
-    ("Chunk ID: 1a2b3c\nWall time: 0.0512 seconds", "Chunk ID: 9f8e7d\nWall time: 1.2 seconds"),
+    ("<frame at 0x7f3a2c1d0e50, line 1>", "<frame at 0x7f99aa01bc10, line 1>"),
+    tuple(f"Chunk ID: 1a2b3{n}\nWall time: 0.05{n} seconds\nOutput:" for n in (1, 2)),
 ]  # fmt: skip
 OUTPUT_FORMS = {
     "chat": with_output,
@@ -182,6 +178,14 @@ def test_volatile_text_may_differ_only_in_tool_output(old, new):
         ("2027-01-05 09:30:00", "2027-01-05 10:30:00"),
         ("Tue Jan  5 22:00:50 UTC 2027", "Wed Jan  6 22:00:50 UTC 2027"),
         ("Today's date is 2027-01-05.", "Today's date is 2027-01-06."),
+        ("real\t0m0.003s", "real\t0m1.250s"),
+        ("0.51s call     test_a.py::test_b", "0.62s call     test_a.py::test_b"),
+        ("Sorted\nin 0.11 seconds ", "Sorted\nin 0.12 seconds "),
+        ("Wall time: 1.2 seconds", "Wall time: 9.2 seconds"),
+        ("Chunk ID: 1a", "Chunk ID: 2b"),
+        ('{"chunk_id": "1a"}', '{"chunk_id": "2b"}'),
+        ('{"duration_seconds": 60}', '{"duration_seconds": 90}'),
+        ("fault at 0x00401000 in main", "fault at 0x00402000 in main"),
         ("checksum 0x7f3a2c1d0e50", "checksum 0x7f99aa01bc10"),
         ("-rw-r--r-- 1 a a 12 Jan  5 22:01 a.py", "-rw-r--r-- 1 a a 13 Jan  5 22:01 a.py"),
         ("/home/anna/a", "/home/boba/a"),
@@ -197,14 +201,33 @@ def test_other_output_is_exact(old, new):
     "line",
     [
         "x-anthropic-billing-header: cc_version=2.1.{0}; cch={0};",
-        "Today's date is 2027-01-0{0}.",
-        " - OS Version: Linux 6.{0}",
-        "  <current_date>2027-01-0{0}</current_date>",
+        "<system-reminder>\nToday's date is 2027-01-0{0}.",
+        "You have been invoked in the following environment:\n - OS Version: Linux 6.{0}",
+        "<environment_context>\n  <current_date>2027-01-0{0}</current_date>",
         "<system_information>\nLinux 6.{0} #1 SMP x86_64\n</system_information>",
     ],
 )
 def test_a_harness_may_state_another_date_or_host(line):
     assert matches(*(chat(user(f"Hello.\n{line.format(number)}\nFix it.")) for number in (5, 6)))
+
+
+@pytest.mark.parametrize(
+    "line", ["Today's date is 2027-01-0{}.", "OS Version: {}", "<timezone>UTC+{}</timezone>"]
+)
+def test_a_task_that_states_another_date_or_host_differs(line):
+    assert not matches(*(chat(user(line.format(number))) for number in (5, 6)))
+
+
+def test_an_empty_setting_and_the_order_of_a_schema_matter():
+    assert not matches(chat(), chat(web_search_options={}))
+    schemas = (
+        {"type": "object", "properties": dict.fromkeys(names, True)} for names in ("ab", "ba")
+    )
+    assert not matches(*(chat(response_format=schema) for schema in schemas))
+
+
+def test_homes_differ_for_the_same_user():
+    assert not matches(chat(user("rm /root/a")), chat(user("rm ~/a")), directories=(NEW, NEW))
 
 
 @pytest.mark.parametrize(
@@ -281,14 +304,15 @@ def test_a_stored_history_is_not_moved():
 def test_only_new_messages_are_searched(monkeypatch):
     searched = []
     monkeypatch.setattr(Forms, "masked", lambda _, text, __: searched.append(text) or text)
-    shaper = Shaper(OLD, NEW)
+    shaper = Shaper(OLD, NEW, is_home_moved=True)
     for count in range(50):
         shaper.shape(chat(*(user(f"step {number}") for number in range(count))))
     assert sum(text.startswith("step") for text in searched) == 49
 
 
 @pytest.mark.parametrize(
-    "piece", ["=", " ", "1", "1.", "1 passed, ", "\\n ", '":"', "a-", "...", "/pytest-of-", "--- "]
+    "piece",
+    ["=", " ", "1", "1.", "1 passed, ", "\\n ", '":"', "a-", "...", "/pytest-of-", "--- ", "<a "],
 )
 def test_repetitive_text_is_searched_to_its_end(piece):
     """A pattern that backtracks would take hours."""

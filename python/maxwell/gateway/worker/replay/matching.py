@@ -63,13 +63,16 @@ class _Part(NamedTuple):
 class Shaper:
     """Shapes the requests of one process, as if it had run in the directories `present`.
 
-    Both arguments are `Exchange.directories`.
+    Both are `Exchange.directories`. `is_home_moved` says whether the recordings have another home.
     """
 
-    def __init__(self, directories: Sequence[str], present: Sequence[str]) -> None:
+    def __init__(
+        self, directories: Sequence[str], present: Sequence[str], *, is_home_moved: bool
+    ) -> None:
         self._pairs = list(zip(directories, present, strict=False))
         self._move = Move(self._pairs)
-        self._shorten_home = Move((home, "~") for home in (*present[2:], *_OTHER_HOMES))
+        homes = (*present[2:], *_OTHER_HOMES) if is_home_moved else ()
+        self._shorten_home = Move((home, "~") for home in homes)
         """A shared copy has `~` wherever a text had its author's home, or had `~` already."""
         self._named = frozenset[str]()
         self._uses_stored_history = False
@@ -165,6 +168,8 @@ class Shaper:
             return {key: item for key, item in fields.items() if not _is_marker(key, item)}
         if _is_output(fields):
             forms = TOOL_OUTPUT
+        if fields.get("type") in ("object", "OBJECT"):  # A model fills a schema's fields in order.
+            fields = fields | {"the order of properties": list(as_object(fields.get("properties")))}
         return {
             self._with_present_paths(key): _plain_content(key, self._shaped(item, forms, words))
             for key, item in fields.items()

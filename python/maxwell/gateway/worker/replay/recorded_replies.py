@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 _READ_BYTES: Final = 1 << 20
 _KEPT_BYTES_MAX: Final = 256 << 20
 """Four times a full transcript, which is compressed. Further replies are paid for again."""
+_FIGURE_MAX: Final = 1 << 47
+"""Over a day in nanoseconds. Many such figures still add up within 64 bits."""
 _QUOTED: Final = "the recorded reply quotes a path, a time or an address that has changed"
 
 _Key = tuple[str, str, tuple[bytes, ...]]
@@ -64,7 +66,8 @@ class RecordedReplies:
 
     def __init__(self, replay: Replay) -> None:
         self._replay = replay
-        self._shaper = Shaper(replay.directories, replay.directories)
+        self._is_home_moved: bool | None = None
+        """The first recorded call decides."""
         self._unused: dict[_Key, list[RecordedReply]] = {}
         """The replies to equal requests, in the order of those requests."""
         self._has_explained = False
@@ -75,6 +78,7 @@ class RecordedReplies:
                 if one.id not in known:
                     known.add(one.id)
                     self._add(one)
+        self._shaper = self._shaper_for(replay.directories)
 
     @property
     def is_empty(self) -> bool:
@@ -119,6 +123,12 @@ class RecordedReplies:
             return f"the request went to {was}, and now goes to {provider} {path}"
         return difference(closest.shape, asked)
 
+    def _shaper_for(self, directories: tuple[str, ...]) -> Shaper:
+        present = self._replay.directories
+        if self._is_home_moved is None:
+            self._is_home_moved = directories[2:] != present[2:]
+        return Shaper(directories, present, is_home_moved=self._is_home_moved)
+
     def _replies_in(self, recording: Recording) -> Iterator[RecordedReply]:
         """Yields the reusable replies of a transcript's command, or of its latest judge."""
         shapers: dict[tuple[str, ...], Shaper] = {}
@@ -129,12 +139,10 @@ class RecordedReplies:
                 continue
             if exchange.is_judge and exchange.pid != judge_pid:
                 replies, judge_pid = [], exchange.pid
-            if not exchange.is_reusable or (not self._replay.is_offline and _is_flawed(exchange)):
+            if not _is_usable(exchange) or (not self._replay.is_offline and _is_flawed(exchange)):
                 continue
             if exchange.directories not in shapers:
-                shapers[exchange.directories] = Shaper(
-                    exchange.directories, self._replay.directories
-                )
+                shapers[exchange.directories] = self._shaper_for(exchange.directories)
             shaper = shapers[exchange.directories]
             shape = shaper.shape(exchange.request, exchange.changes)
             reply = msgspec.json.encode(exchange.reply)
@@ -151,6 +159,12 @@ class RecordedReplies:
                 )
             )
         return iter(replies)
+
+
+def _is_usable(exchange: Exchange) -> bool:
+    """Returns whether a reply is whole and has possible figures, which a shared copy may lack."""
+    figures = exchange.cost_microusd, exchange.energy_uj, exchange.duration_ns
+    return exchange.is_reusable and all(0 <= figure <= _FIGURE_MAX for figure in figures)
 
 
 def _is_flawed(exchange: Exchange) -> bool:

@@ -18,6 +18,11 @@ _LABELS: Final = frozenset({
     "session_id", "user",
 })  # fmt: skip
 """These name a session or a user, and the model does not see them."""
+_SETTING_GROUPS: Final = frozenset({
+    "generationConfig", "generation_config", "inferenceConfig", "options", "serviceTier",
+    "stream_options", "textGenerationConfig",
+})  # fmt: skip
+"""The gateway may create these. Another empty object may switch something on, such as a search."""
 _TURN_LABEL: Final = "internal_chat_message_metadata_passthrough"
 _RANDOM_ID: Final = re.compile(r"[a-z]++_[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 """Codex gives both of these to its messages."""
@@ -37,7 +42,11 @@ def program_fields(body: Json, changes: Sequence[RequestChange]) -> Json:
         steps = change.field.split(".", _STEPS_MAX)
         body = as_object(_with_field(body, steps, change.requested))
     fields = {key: _without_nulls(value) for key, value in body.items() if key not in _LABELS}
-    return {key: value for key, value in fields.items() if value not in (None, {})}
+    return {
+        key: value
+        for key, value in fields.items()
+        if value is not None and (value != {} or key not in _SETTING_GROUPS)
+    }
 
 
 def without_labels(message: object) -> object:

@@ -15,29 +15,25 @@ _START: Final = r'(?:^|(?<=\\n)|(?<=":")|(?<=": ")|(?<=<output>))'
 _END: Final = r'(?=\r?$|\\[rn]|"|</output>)'
 """These delimit a line, also in output that a harness has wrapped in JSON or in tags."""
 _REST: Final = r'[^\n\\"<]{1,200}+'
-_NUMBER: Final = r"\d{1,12}+(?:\.\d{1,20}+)?+"
-_CLOCK: Final = r"\d\d:\d\d(?::\d\d(?:[.,]\d{1,9}+)?+)?+"
-_TIMESTAMP: Final = rf"\d{{4}}-\d\d-\d\d {_CLOCK}(?: [+-]\d{{4}})?+"
+_NUMBER: Final = r"\d{1,12}+(?>\.\d{1,20}+)?+"
+_CLOCK: Final = r"\d\d:\d\d(?>:\d\d(?>[.,]\d{1,9}+)?+)?+"
+_TIMESTAMP: Final = rf"\d{{4}}-\d\d-\d\d {_CLOCK}(?> [+-]\d{{4}})?+"
+_ADDRESS: Final = r"0x[0-9a-fA-F]{8,16}+"
 _OUTCOME: Final = r"(?=no tests|\d{1,9}+ (?:passed|failed|error|skip|desel|warn|x[fp]a|tests? col))"
 
 _OUTPUT_LINES: Final = (
-    # pytest's last line, its `--durations`, and unittest's summary.
-    rf"(?:=++ )?+{_OUTCOME}[a-z\d, ]{{1,200}} in ({_NUMBER}(?:s| seconds)(?: \([\d:]++\))?+)"
-    rf"(?: =++)?+{_END}",
-    rf"({_NUMBER}s) (?:call|setup|teardown) ++(?=\S{{1,300}}::)",
+    # pytest's last line, and unittest's summary.
+    rf"(?>=++ )?+{_OUTCOME}[a-z\d, ]{{1,200}} in ({_NUMBER}(?:s| seconds)(?> \([\d:]++\))?+)"
+    rf"(?> =++)?+{_END}",
     rf"Ran \d++ tests? in ({_NUMBER}s){_END}",
     # SymPy's summary, which may be wrapped.
-    rf"[= ]*+(?:tests finished: [a-z\d, ]{{1,200}})?in (\d++\.\d\d seconds) =*+{_END}",
+    rf"[= ]*+tests finished: [a-z\d, ]{{1,200}}(?>\n|\\n)?+in (\d++\.\d\d seconds) =*+{_END}",
     # Cargo, Go and Jest.
     rf"test result: [\w .;]{{1,200}} finished in ({_NUMBER}s){_END}",
-    rf" *+Finished [^\n\\]{{1,80}} target\(s\) in ((?:\d++m )?+{_NUMBER}s){_END}",
+    rf" *+Finished [^\n\\]{{1,80}} target\(s\) in ((?>\d++m )?+{_NUMBER}s){_END}",
     rf"(?:ok|FAIL) *+(?:\t|\\t)[\w./-]++(?:\t|\\t)({_NUMBER}s)",
     rf" *+--- (?:PASS|FAIL|SKIP): [^\s\\]++ \(({_NUMBER}s)\){_END}",
-    rf"Time: {{8}}({_NUMBER} m?s(?:, estimated \d++ s)?+){_END}",
-    # The shell's `time`, and the two lines of GNU's.
-    rf"(?:real|user|sys)(?:\t|\\t| ++)(\d++m{_NUMBER}s){_END}",
-    rf"({_NUMBER}user {_NUMBER}system [\w:.%?+ (]++\)k){_END}",
-    rf"(\d++inputs\+\d++outputs \(\w++\+\w++\)pagefaults \d++swaps){_END}",
+    rf"Time: {{8}}({_NUMBER} m?s(?>, estimated \d++ s)?+){_END}",
     # `ls -l`, `stat`, `diff -u` and Python's logging.
     r"[-bcdlps][-rwxsStT]{9}[.+@]?+ ++\d++ [\w.-]++ ++[\w.-]++ ++[\d.,]++[KMGT]?+ "
     rf"([A-Z][a-z]{{2}} [ \d]\d (?:{_CLOCK}| \d{{4}})|{_TIMESTAMP}) ",
@@ -45,64 +41,85 @@ _OUTPUT_LINES: Final = (
     rf"(?:---|\+\+\+) [^\s\\]++(?:\t|\\t)({_TIMESTAMP}){_END}",
     r"(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d,\d{3})[ :\[-]++(?:[\w.]++[ :\[-]++)?"
     r"(?:DEBUG|INFO|WARNING|ERROR|CRITICAL)\b",
-    # Codex.
-    rf"Wall time:? ({_NUMBER} seconds){_END}",
-    rf"(?:Chunk ID|Original token count): ([0-9a-f]++){_END}",
 )
 _OUTPUT_WORDS: Final = (
     # pytest's last line in colour.
     rf"(?:\x1b|\\u001b)\[3\dm in ({_NUMBER}s)",
     # Python's reprs, also where pytest has shortened them.
-    r" at (0x[0-9a-fA-F]{8,16}+)(?=[>,;:]|\\u003e| \w)",
+    rf" at ({_ADDRESS})(?=>|\\u003e)",
+    rf"(?:<|\\u003c)[\w. ]{{1,100}} at ({_ADDRESS})(?=[,;:]| \w)",
     r"\.\.\.((?:a?t? ?0x|x)?[0-9a-f]{6,12}+)(?=>|\\u003e)",
     r" id=(?:'|\\u0027)(\d{12,16}+)(?:'|\\u0027)(?=>|\\u003e)",
     r"/(pytest-of-[\w.-]++/pytest-\d++)",
-    # Codex.
+)
+_CODEX_OUTPUT_MARK: Final = r'"wall_time_seconds"|"metadata": ?\{"exit_code"|Wall time:? \d'
+_CODEX_OUTPUT_LINES: Final = (
+    rf"Wall time:? ({_NUMBER} seconds)(?=(?:\n|\\n)(?:Output:|Process |Total output ))",
+    rf"(?:Chunk ID|Original token count): ([0-9a-f]++){_END}",
+)
+_CODEX_OUTPUT_WORDS: Final = (
     r'"chunk_id": ?"([0-9a-f]++)"',
     r'"original_token_count": ?(\d++)',
-    rf'"(?:wall_time|duration)_seconds": ?({_NUMBER}(?:e-\d++)?+)',
+    rf'"(?:wall_time|duration)_seconds": ?({_NUMBER}(?>e-\d++)?+)',
 )
-_PROMPT_LINES: Final = (
+_HARNESS_MARK: Final = (
+    r"x-anthropic-billing-header: |<(?:system-reminder|env|environment_context|system_information)>"
+    r"|You have been invoked in the following environment"
+)
+_HARNESS_LINES: Final = (
     # Claude Code.
     rf"x-anthropic-billing-header: ({_REST})",
     r"Today's date(?: is|:) (\d{4}-\d\d-\d\d)",
-    rf"(?: - )?+OS Version: ({_REST})",
+    rf"(?> - )?+OS Version: ({_REST})",
     # Codex.
     rf" *+<(?:current_date|timezone)>({_REST})</",
     # mini-swe-agent.
     rf"<system_information>\n(?:Linux|Darwin) ({_REST})\n</system_information>",
 )
-_PROMPT_WORDS: Final = (
+_HARNESS_WORDS: Final = (
     # Claude Code names a directory after the working directory.
     r"/\.claude/projects/([\w-]++)",
 )
-_WORD: Final = re.compile(r"\d++(?:[.:-]\d++)++s?+|\w[\w-]*+")
+_WORD: Final = re.compile(r"\d++(?>[.:-]\d++)++s?+|\w[\w-]*+")
 _WORD_LENGTH_MIN: Final = 4
 """A shorter word, such as `0.1` or `12`, is in many replies by chance."""
 
 
 class Forms:
-    """The forms of volatile text in one kind of message."""
+    """The forms of volatile text in one kind of message.
 
-    def __init__(self, lines: tuple[str, ...], words: tuple[str, ...]) -> None:
-        self._pattern = re.compile(
-            "|".join((f"{_START}(?:{'|'.join(lines)})", *words)), re.MULTILINE
-        )
+    Each source is a mark, and the forms of lines and of words in a text that has that mark.
+    """
+
+    def __init__(self, *sources: tuple[str, tuple[str, ...], tuple[str, ...]]) -> None:
+        self._patterns = [
+            (
+                re.compile(mark),
+                re.compile("|".join((f"{_START}(?:{'|'.join(lines)})", *words)), re.MULTILINE),
+            )
+            for mark, lines, words in sources
+        ]
 
     def masked(self, text: str, words: set[str]) -> str:
         """Returns a text without its volatile parts, and adds their `quotable_words` to `words`."""
 
         def mask(match: re.Match[str]) -> str:
-            start, end = match.span(match.lastindex or 0)
-            words.update(quotable_words(text[start:end]))
-            line = text[match.start() : start] + _MASK + text[end : match.end()]
+            whole, (start, end) = match.string, match.span(match.lastindex or 0)
+            words.update(quotable_words(whole[start:end]))
+            line = whole[match.start() : start] + _MASK + whole[end : match.end()]
             return line.strip("=")  # pytest's padding depends on the length of the duration.
 
-        return self._pattern.sub(mask, text)
+        for mark, pattern in self._patterns:
+            if mark.search(text):
+                text = pattern.sub(mask, text)
+        return text
 
 
-TOOL_OUTPUT: Final = Forms(_OUTPUT_LINES, _OUTPUT_WORDS)
-PROMPT: Final = Forms(_PROMPT_LINES, _PROMPT_WORDS)
+TOOL_OUTPUT: Final = Forms(
+    ("", _OUTPUT_LINES, _OUTPUT_WORDS),
+    (_CODEX_OUTPUT_MARK, _CODEX_OUTPUT_LINES, _CODEX_OUTPUT_WORDS),
+)
+PROMPT: Final = Forms((_HARNESS_MARK, _HARNESS_LINES, _HARNESS_WORDS))
 
 
 def quotable_words(text: str) -> set[str]:
