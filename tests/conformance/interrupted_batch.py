@@ -58,9 +58,9 @@ def is_agent(pid):
     return b"-IS" in command and b"boot.py" not in command
 
 
-def interrupt(provider, *words, fault=signal.SIGINT, tasks=1):
+def interrupt(provider, *words, fault=signal.SIGINT, tasks=1, judge=JUDGE):
     """Starts a batch, and stops it during its tasks' held calls."""
-    words = ("run", "--name=kept", "--out=out", "--tasks=tasks.csv", JUDGE, *words)
+    words = ("run", "--name=kept", "--out=out", "--tasks=tasks.csv", judge, *words)
     process = spawn(*words, environ=provider.environ("openai"))
     try:
         await_held_calls(provider, tasks)

@@ -12,12 +12,15 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
+from types import SimpleNamespace
 
 import pytest
 
 from maxwell.gateway.shared import conversation_state
 from maxwell.gateway.worker.loops.replies import Reply
 from maxwell.gateway.worker.loops.steps import latest_step
+from maxwell.records.energy_cost_pair import Amount
+from maxwell.records.model_bill import CallRecord
 from support.program import await_true
 from support.provider import anthropic_api, gemini_api, ollama_api, openai_api
 
@@ -236,3 +239,17 @@ def test_a_thousand_conversations_can_connect_before_any_sends():
             with client.getresponse() as response:
                 assert response.status == 200
     assert len({record.conversation for record in opened.records()}) == 1_000
+
+
+def test_named_conversation_counts_a_reply_once_across_a_restart():
+    state = conversation_state.ConversationState(1, "a", requests=2, spent_microusd=200)
+    conversations = Job().conversations
+    limits = {"conversation_spend_max_microusd": None, "may_soften": False, "refuses_loops": False}
+    conversations.restore(SimpleNamespace(conversations=[state], last_conversation=1, **limits))
+    record = CallRecord(provider="openai", model="m", used=Amount(0, 100))
+    spent = []
+    for _ in range(3):
+        with conversations.follow(None, "a") as call:
+            call.settle_reused(record, Reply(), 0)
+        spent.append(state.spent_microusd)
+    assert spent == [200, 200, 300]

@@ -1,6 +1,7 @@
 """An interrupted run equals the undisturbed one, also for tasks that are near their own limits."""
 
 import json
+import shlex
 from pathlib import Path
 from random import Random
 
@@ -62,3 +63,13 @@ def test_task_whose_replies_outlast_its_time_limit(provider):
     resume(provider, "--timeout=2s")
     run_undisturbed(provider, "--timeout=2s", *words)
     assert verdicts(*RUN) == verdicts(*PLAIN) == [("unsolved", "timeout")]
+
+
+def test_interrupted_judge_near_the_dollar_limit(provider):
+    """The limit pays for five calls, so the judge's first three must not count twice."""
+    Path("tasks.csv").write_text("id\na\n")
+    judge = shlex.join(map(str, agent(4, 3)[1:])).replace("'{id}'", "judge")
+    interrupt(provider, "--spend-max=0.05USD", "--", "true", judge=f"--judge={judge}")
+    resume(provider)
+    assert [score for score, _ in verdicts(*RUN)] == ["solved"]
+    assert len(provider.invoice.lines) in (4, 5)

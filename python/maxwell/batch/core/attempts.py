@@ -198,13 +198,17 @@ def withheld(attempt: TaskAttempt, *, is_judge: bool) -> TaskAttempt:
 
 
 def kept_attempt(attempt: TaskAttempt) -> KeptAttempt:
-    """Describes an attempt for a job that runs only its judge. The job's node adds the logs."""
+    """Describes an attempt for a job that runs only its judge. The job's node adds the logs.
+
+    Earlier judges' calls are left out, because that job counts those that it reuses.
+    """
     assert attempt.work is not None, "BUG: there is nothing to judge"
+    judges = attempt.work.judge_cost.plus(attempt.work.replaced_judge_cost)
     return KeptAttempt(
         number=attempt.number,
         command_exit=attempt.work.command,
-        cost_microusd=attempt.cost_microusd + attempt.borrowed_microusd,
-        energy_uj=attempt.energy_uj + attempt.borrowed_uj,
+        cost_microusd=attempt.cost_microusd + attempt.borrowed_microusd - judges.cost_microusd,
+        energy_uj=attempt.energy_uj + attempt.borrowed_uj - judges.energy_uj,
     )
 
 

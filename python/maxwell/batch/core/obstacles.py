@@ -50,7 +50,7 @@ def _was_judge_denied(exited: Process) -> bool:
 def _reached_limit(config: ProcessConfig, bill: ModelBill, *, is_judge: bool) -> Obstacle:
     own = config.own_spend_max_microusd
     if own is not None:
-        is_too_large = bill.refused and bill.cost_microusd + bill.wanted_microusd > own
+        is_too_large = bill.refused and bill.counted_microusd + bill.wanted_microusd > own
         # The bill of a job that runs only a judge lacks what its command has spent.
         if is_judge or is_too_large or bill.may_have_reached(own):
             return "spend_max"

@@ -607,15 +607,15 @@ class Gateway:
     def _reuse(self, request: Reuse) -> None:
         """Counts a recorded reply against the job's own limits, unless it does not fit them."""
         call, purse = request.call, self._purses.get(request.purse)
-        borrowed = Amount(call.reused_uj, call.reused_microusd) if call.is_borrowed else NOTHING
+        reused = Amount(call.reused_uj, call.reused_microusd)
         delay_ns = None
-        if purse is not None and (counted := _beyond_sub_budgets(purse, borrowed)) is not None:
-            delay_ns = self._owner.admit_reuse(request, counted)
+        if purse is not None and (counted := _beyond_sub_budgets(purse, reused)) is not None:
+            delay_ns = self._owner.admit_reuse(request, counted if call.is_borrowed else NOTHING)
         if purse is None or delay_ns is None:
             self._send(Granted(request.id, "refused"))
             return
-        purse.energy.forgo(borrowed.energy_uj)
-        purse.cost.forgo(borrowed.cost_microusd)
+        purse.energy.forgo(reused.energy_uj)
+        purse.cost.forgo(reused.cost_microusd)
         self._reused.add(request.exchange)
         self.conversations.last_number = max(self.conversations.last_number, call.conversation)
         self._record_step(CallStep("settled", request.id, request.purse, call, NOTHING))

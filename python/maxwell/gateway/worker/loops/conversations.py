@@ -35,6 +35,8 @@ class Conversations:
     Attributes:
         skipped_ns: the time that the job's reused replies once took.
         held_microusd: by conversation, the most that its calls in flight may cost.
+        inherited_microusd: by named conversation, what an earlier process has spent in it, without
+            the replies that this one has reused. Those count only once.
         waiters: by conversation, the calls that wait for those.
         searches: by first message, the latest `ConversationState.searches`. A request that
             continues from an earlier reply than the latest starts a conversation without its own.
@@ -47,6 +49,7 @@ class Conversations:
         self.limit_microusd: int | None = None
         self.refuses_loops = False
         self.held_microusd: Final[dict[int, int]] = {}
+        self.inherited_microusd: Final[dict[int, int]] = {}
         self.waiters: Final[dict[int, list[asyncio.Event]]] = {}
         self.searches: Final = Recent[int, tuple[int, int]]()
         self._count = 0
@@ -64,6 +67,7 @@ class Conversations:
         for state in () if self._count else setup.conversations:
             if state.name:
                 self._named.put(state.name, state, is_continued=state.requests > 1)
+                self.inherited_microusd[state.number] = state.spent_microusd
             else:
                 branch = Branch(state)
                 branch.requests = state.requests
@@ -210,6 +214,9 @@ class ConversationCall:
     def settle_reused(self, record: CallRecord, reply: Reply, duration_ns: int) -> None:
         """Takes in a recorded reply. `record` has its original cost."""
         self._job.skipped_ns += duration_ns
+        if counted_microusd := min(record.used.cost_microusd, self.inherited_microusd):
+            self._job.inherited_microusd[self.state.number] -= counted_microusd
+            self.state.spent_microusd -= counted_microusd
         self.settle(record, reply)
 
     def close(self) -> None:
@@ -223,6 +230,10 @@ class ConversationCall:
     def _latest_step(self) -> Step | None:
         """The call's step, unless the call is over or its client has already continued."""
         return None if self._is_over or self._branch.requests != self._position else self._step
+
+    @property
+    def inherited_microusd(self) -> int:
+        return self._job.inherited_microusd.get(self.state.number, 0)
 
     @property
     def left_microusd(self) -> int:

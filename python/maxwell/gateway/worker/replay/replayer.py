@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_left, bisect_right
+from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -42,8 +44,8 @@ class Replayer:
         self._mask: Final = KeyMask(setup.providers.values())
         self._replies: RecordedReplies | None = None
         self._turn: Final = asyncio.Lock()
-        self._skipped_until_unix_ns = 0
-        """The end of the latest recorded call whose time has been counted."""
+        self._skipped: Final = CoveredTime()
+        """When the recorded calls whose time has been counted were in flight."""
 
     async def answer(
         self,
@@ -96,9 +98,8 @@ class Replayer:
             reused_uj=earlier.energy_uj,
             is_borrowed=match.recorded.is_borrowed,
         )
-        granted = await self._budget_client.reuse(
-            purse, record, match.recorded.id, self._skipped_ns(earlier)
-        )
+        skipped_ns = self._skipped.add(earlier.sent_unix_ns, earlier.duration_ns)
+        granted = await self._budget_client.reuse(purse, record, match.recorded.id, skipped_ns)
         if granted.outcome != "granted":
             return None
         if conversation is not None:
@@ -120,11 +121,29 @@ class Replayer:
     def _allows(self, conversation: ConversationCall, earlier: Exchange) -> bool:
         """Returns False if a conversation has been refused, or its limit does not cover a reply."""
         needed_microusd = 1 if self._setup.is_soft else earlier.cost_microusd
-        is_covered = not conversation.is_limited or needed_microusd <= conversation.left_microusd
+        left_microusd = conversation.left_microusd + conversation.inherited_microusd
+        is_covered = not conversation.is_limited or needed_microusd <= left_microusd
         return is_covered and not conversation.state.refusal
 
-    def _skipped_ns(self, earlier: Exchange) -> int:
-        """Returns a call's duration, without the part that it shared with the calls so far."""
-        start_ns = max(earlier.sent_unix_ns, self._skipped_until_unix_ns)
-        self._skipped_until_unix_ns = max(start_ns, earlier.sent_unix_ns + earlier.duration_ns)
-        return self._skipped_until_unix_ns - start_ns
+
+class CoveredTime:
+    """A union of intervals, which may arrive in any order.
+
+    >>> covered = CoveredTime()
+    >>> covered.add(10, 5), covered.add(0, 5), covered.add(3, 20), covered.add(1, 2)
+    (5, 5, 13, 0)
+    """
+
+    def __init__(self) -> None:
+        self._intervals: list[tuple[int, int]] = []
+        """Their starts and ends, sorted and disjoint."""
+
+    def add(self, start_ns: int, duration_ns: int) -> int:
+        """Adds an interval, and returns by how much the union has grown."""
+        end_ns = start_ns + duration_ns
+        first = bisect_left(self._intervals, start_ns, key=itemgetter(1))
+        last = bisect_right(self._intervals, end_ns, key=itemgetter(0))
+        if touched := self._intervals[first:last]:
+            start_ns, end_ns = min(start_ns, touched[0][0]), max(end_ns, touched[-1][1])
+        self._intervals[first:last] = [(start_ns, end_ns)]
+        return end_ns - start_ns - sum(end - start for start, end in touched)
