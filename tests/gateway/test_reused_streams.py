@@ -1,11 +1,10 @@
 """A reused reply reaches each SDK in a form from which it builds the original's result."""
 
 import json
+from base64 import b64decode, b64encode
 from contextlib import closing
 
-import boto3
 import pytest
-from botocore.config import Config
 from openai.lib.streaming.chat import ChatCompletionStreamState
 
 from maxwell.gateway.engine.funds.budget import Purse
@@ -103,10 +102,13 @@ def ollama(run, tools):
     return reply.headers["content-type"], said, calls, last
 
 
+SLOW_TO_LOAD = [
+    pytest.param(one, marks=pytest.mark.slow) for one in (responses, gemini, interactions)
+]
+
+
 @pytest.mark.parametrize("tools", [False, True])
-@pytest.mark.parametrize(
-    "program", [chat, chat_with_usage, responses, messages, gemini, interactions, ollama]
-)
+@pytest.mark.parametrize("program", [chat, chat_with_usage, messages, ollama, *SLOW_TO_LOAD])
 def test_sdk_builds_the_same_result_from_a_reused_stream(twice, program, tools):
     with serving() as provider:
         first, second = twice(provider.environ(*SERVICES), lambda run: program(run, tools))
@@ -135,9 +137,13 @@ def test_other_forms_of_reply_are_reused(twice, program):
     assert (second, len(provider.requests)) == (first, 1)
 
 
+def gemini_chunk(*parts, **ending):
+    return {"candidates": [{"content": {"parts": list(parts)}} | ending]}
+
+
 def test_gemini_streams_an_array_unless_it_is_asked_for_events(twice):
     path = f"/v1beta/models/{GEMINI}:streamGenerateContent"
-    parts = [{"candidates": [{"content": {"parts": [{"text": one}]}}]} for one in ("A", "B")]
+    parts = [gemini_chunk({"text": one}) for one in "AB"]
 
     def program(run):
         return run.http().post(f"/gemini{path}", json={"contents": []}).json()
@@ -167,7 +173,11 @@ def assembled(events):
     return json.loads(reply.encode())
 
 
+@pytest.mark.slow
 def test_boto3_reads_reused_streams_and_token_counts(twice):
+    import boto3
+    from botocore.config import Config
+
     asked = {"messages": [{"role": "user", "content": [{"text": "Name a river."}]}]}
     claude = {"anthropic_version": "bedrock-2023-05-31", "max_tokens": 99, "messages": QUESTION}
 
@@ -251,7 +261,12 @@ def test_next_turn_matches_although_openai_encrypts_an_item_anew_for_each_event(
 
 
 def restored(path, reply):
-    return streamed_response(find_route("POST", path), {}, reply, is_sse=False, sends_usage=True)
+    return streamed_response(find_route("POST", path), {}, reply, is_sse=True, sends_usage=True)
+
+
+def restored_events(path, events):
+    body = restored(path, assembled(events)).body
+    return list(filter(None, map(event_data, unlabelled_events(body))))
 
 
 def chat_stream(*deltas, **last):
@@ -295,9 +310,40 @@ REASONED = converse_deltas(*({"reasoningContent": {key: "c2ln"}} for key in ("te
     ],
 )
 def test_restored_events_add_up_to_the_recorded_reply(path, stream):
-    reply = assembled(map(event_data, stream))
-    events = map(event_data, unlabelled_events(restored(path, reply).body))
-    assert assembled(filter(None, events)) == reply
+    events = list(map(event_data, stream))
+    assert assembled(restored_events(path, events)) == assembled(events)
+
+
+def test_gemini_has_a_chunk_for_each_kind_of_part():
+    """Gemini CLI skips a chunk that begins with a thought, and ADK reads only its first text."""
+    calls = [{"functionCall": {"name": name, "args": {}}} for name in ("ls", "pwd")]
+    chunks = [
+        gemini_chunk({"text": "Hm.", "thought": True}),
+        gemini_chunk({"text": "Let me look."}),
+        gemini_chunk(*calls, finishReason="STOP") | {"usageMetadata": {"promptTokenCount": 9}},
+    ]
+    chunks = [one | {"responseId": "r"} for one in chunks]
+    path = f"/gemini/v1beta/models/{GEMINI}:streamGenerateContent"
+    assert restored_events(path, chunks) == chunks
+
+
+@pytest.mark.parametrize("has_outputs", [False, True])
+def test_bedrocks_text_comes_before_the_chunk_that_stops(has_outputs):
+    """LangChain reads only the metrics of that chunk."""
+    pieces = ("The Nile.", None), ("", "stop")
+    events = [{"generation": text, "stop_reason": reason} for text, reason in pieces]
+    if has_outputs:
+        events = [{"outputs": [{"text": text, "stop_reason": reason}]} for text, reason in pieces]
+    assert restored_events(INVOKE_PATH, events) == events
+
+
+def test_each_delta_of_audio_decodes_by_itself():
+    pieces = [b"a", b"bcd", b"ef", b"ghi"]
+    stream = chat_stream(*({"audio": {"data": b64encode(one).decode()}} for one in pieces))
+    events = restored_events("/openai/v1/chat/completions", map(event_data, stream))
+    deltas = [event["choices"][0]["delta"].get("audio", {}) for event in events]
+    decoded = (b64decode(delta.get("data", ""), validate=True) for delta in deltas)
+    assert b"".join(decoded) == b"".join(pieces)
 
 
 def test_usage_that_a_provider_sends_unasked_stays_beside_the_last_choice(twice):

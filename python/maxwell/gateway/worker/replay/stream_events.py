@@ -5,6 +5,8 @@ Each text has one delta. Many clients read a text only from deltas, and only one
 
 from __future__ import annotations
 
+import re
+from itertools import zip_longest
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -34,10 +36,17 @@ _PART_TEXTS: Final = {
 """For each type of a response's items and parts, the name of its deltas and their field."""
 _PART_EVENTS: Final = {"summary": "reasoning_summary_part", "content": "content_part"}
 _CONVERSE_ENDINGS: Final = ("stopReason", "additionalModelResponseFields")
+_BASE64_PIECE: Final = re.compile(r"[^=]+=*")
+"""A decoder stops at padding, which each delta of audio may have had."""
 
 
 def _only(source: Json, *keys: str) -> Json:
     return {key: source[key] for key in keys if key in source}
+
+
+def _scalars(reply: Json) -> Json:
+    """Returns the fields that every chunk repeats."""
+    return {key: value for key, value in reply.items() if not isinstance(value, dict | list)}
 
 
 def _json_text(value: object) -> str:
@@ -49,7 +58,7 @@ def chat_events(reply: Json, *, has_usage_chunk: bool) -> Iterator[Json]:
     """Yields the chunks of a chat or text completion. Clients add up usage, so only one has it."""
     if reply.get("object") == "chat.completion":
         reply = reply | {"object": "chat.completion.chunk"}
-    common = {key: value for key, value in reply.items() if not isinstance(value, dict | list)}
+    common = _scalars(reply)
     parts = [part for choice in as_objects(reply["choices"]) for part in _choice_parts(choice)]
     for part in parts[:-1]:
         yield common | {"choices": [part]}
@@ -68,8 +77,12 @@ def _choice_parts(choice: Json) -> Iterator[Json]:
     unfinished = _only(choice, "index") | {"finish_reason": None}
     content = message.get("content")
     yield unfinished | {"delta": _only(message, "role")}
-    if reasoning := without(message, "role", "content", "tool_calls"):
+    if reasoning := without(message, "role", "content", "tool_calls", "audio"):
         yield unfinished | {"delta": reasoning}
+    if audio := as_object(message.get("audio")):
+        yield unfinished | {"delta": {"audio": without(audio, "data")}}
+        for data in _BASE64_PIECE.findall(as_text(audio.get("data"))):
+            yield unfinished | {"delta": {"audio": {"data": data}}}
     logprobs = _only(choice, "logprobs")
     for piece in _content_pieces(content):
         yield unfinished | {"delta": {"content": piece}} | logprobs
@@ -183,6 +196,34 @@ def _text_events(name: str, key: str, source: Json) -> tuple[Json, Json]:
     return delta, {"type": f"response.{name}.done", key: text} | _only(source, "name") | more
 
 
+def gemini_events(reply: Json) -> Iterator[Json]:
+    """Yields the chunks of `streamGenerateContent`. Clients go by the first part of each."""
+    if not (candidates := as_objects(reply.get("candidates"))):
+        yield reply
+        return
+    *earlier, last = zip_longest(*map(_candidate_parts, candidates), fillvalue=list["Json"]())
+    unfinished = [_only(candidate, "index", "content") for candidate in candidates]
+    for parts in earlier:
+        yield _scalars(reply) | {"candidates": list(map(_with_parts, unfinished, parts))}
+    yield reply | {"candidates": list(map(_with_parts, candidates, last))}
+
+
+def _candidate_parts(candidate: Json) -> list[list[Json]]:
+    """Returns the parts for each of at least one chunk. Only parallel tool calls share one."""
+    chunks: list[list[Json]] = []
+    for part in as_objects(as_object(candidate.get("content")).get("parts")):
+        if not (chunks and "functionCall" in part and "functionCall" in chunks[-1][0]):
+            chunks.append([])
+        chunks[-1].append(part)
+    return chunks or [[]]
+
+
+def _with_parts(candidate: Json, parts: list[Json]) -> Json:
+    if "content" not in candidate:
+        return candidate
+    return candidate | {"content": as_object(candidate["content"]) | {"parts": parts}}
+
+
 def interaction_events(reply: Json) -> Iterator[Json]:
     """Yields the events of Gemini's Interactions API."""
     started = without(reply, "steps", "usage") | {"status": "in_progress"}
@@ -250,6 +291,21 @@ def _split_converse_block(block: Json) -> tuple[Json, list[Json]]:
         return {}, [{"reasoningContent": {key: value}} for key, value in fields.items()]
     texts = [_only(block, "text")] if "text" in block else []
     return {}, texts + [{"citation": one} for one in as_objects(block.get("citations"))]
+
+
+def bedrock_text_events(reply: Json) -> Iterator[Json]:
+    """Yields the chunks of Llama, Mistral and Titan. Clients may skip the text of the last."""
+
+    def unfinished(source: Json) -> Json:
+        return source | dict.fromkeys(_only(source, "stop_reason", "completionReason"))
+
+    first = unfinished(without(reply, METRICS))
+    last = reply | dict.fromkeys(_only(reply, "generation", "outputText"), "")
+    if outputs := as_objects(reply.get("outputs")):
+        first["outputs"] = list(map(unfinished, outputs))
+        last["outputs"] = [output | {"text": ""} for output in outputs]
+    yield first
+    yield last
 
 
 def ollama_events(reply: Json) -> Iterator[Json]:

@@ -75,8 +75,10 @@ def _events(route: Route, reply: Json, *, has_usage_chunk: bool) -> Iterable[Jso
         events = stream_events.ollama_events(reply)
     elif route.protocol == BEDROCK and "output" in reply:
         events = stream_events.converse_events(reply)
-    elif route.protocol == GEMINI or reply.keys() & {"generation", "outputs", "outputText"}:
-        events = [reply]  # Llama, Mistral and Titan on Bedrock have only one kind of event too.
+    elif route.protocol == GEMINI:
+        events = stream_events.gemini_events(reply)
+    elif reply.keys() & {"generation", "outputs", "outputText"}:
+        events = stream_events.bedrock_text_events(reply)
     return events
 
 
