@@ -8,6 +8,8 @@ from msgspec.structs import replace
 from cluster.vm_simulation import STAGES, VmNode, VmSimulation
 from maxwell.cluster.core.discounts import evacuation_price_ppm
 from maxwell.cluster.core.move_explanation import describe_history
+from maxwell.records.job_usage import JobUsage
+from maxwell.records.model_bill import ModelBill
 
 JOB = "j0"
 
@@ -80,6 +82,23 @@ def test_crash_at_each_stage_of_a_move(stage: str, victim: str, restart: str) ->
         assert simulation.row(JOB).ending.startswith("finished")
         assert simulation.boots[JOB] == 1
     assert (simulation.boots[JOB] > 1) == ("Restarted from the beginning" in simulation.history)
+
+
+def test_vm_that_loses_its_checkpoint_borrows_its_replies_anew() -> None:
+    simulation = QuickSimulation("lost")
+    bill = ModelBill(provider="openai", model="gpt-4o", cost_microusd=5)
+    usage = JobUsage(models=(replace(bill, borrowed_microusd=7),))
+    simulation.source.core.amend(JOB, simulation.row(JOB).id, lambda row: replace(row, usage=usage))
+
+    def lose_checkpoint(stage: str, _source: str, _target: str) -> None:
+        for node in simulation.nodes if stage == "ended" else ():
+            node.checkpoints.clear()
+
+    simulation.on_stage = lose_checkpoint
+    simulation.source.core.is_draining = True
+    simulation.finish()
+    assert "no available node could resume its checkpoint" in simulation.history
+    assert simulation.row(JOB).usage.models == (bill,)
 
 
 def test_vm_moves_to_the_compatible_node() -> None:

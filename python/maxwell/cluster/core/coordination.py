@@ -99,6 +99,7 @@ class Coordination:
         restarted = vm_rows.restarted(
             replace(row, refused=()), "no available node could resume its checkpoint"
         )
+        restarted = for_restart(restarted, is_continued=True)
         return row if may_return and not self._assignment.choose_node(restarted) else restarted
 
     def take_over(self, row: JobRow, actions: list[Action]) -> None:
