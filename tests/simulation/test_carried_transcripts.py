@@ -10,11 +10,15 @@ from random import Random
 import pytest
 
 from maxwell.client import requests
+from maxwell.cluster.core import leases
+from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.jobs import earlier_transcripts
 from maxwell.cluster.jobs.file_transfer import JobFiles
 from maxwell.cluster.jobs.kept_results import PARTIAL_INTERVAL_MS, KeptResults
+from maxwell.cluster.jobs.peer_files import Result
 from maxwell.cluster.jobs.result_store import ResultStore
 from maxwell.records.log_files import STDOUT, frame
+from maxwell.records.transcript_log import TRANSCRIPTS_STREAM
 from simulation.machine.programs import Call, Script, Sleep
 from simulation.scenario import simulated
 from simulation.steps import drain, drained, funded_cluster, stored_rows
@@ -61,7 +65,17 @@ def recordings_of(attempt):
     """Returns the content of each recording of a running attempt, and whether it is borrowed."""
     engine = attempt.node.daemon.engine
     found = engine.journal.recordings(engine.processes.by_number[attempt.pid])
-    return [(Path(one.path).read_bytes(), one.is_borrowed) for one in found]
+    stored = (one for one in found if Path(one.path).exists())
+    return [(Path(one.path).read_bytes(), one.is_borrowed) for one in stored]
+
+
+async def kill_and_resume(world, batch, number):
+    """Returns the attempt that begins the task's next job."""
+    await batch.home.client.ask(requests.kill(batch.name))
+    await world.wait(batch)
+    await drain(batch.home, on=False)
+    await send_resume(batch, batch.home)
+    return await attempt_number(world, batch, number)
 
 
 def stored_bytes(node):
@@ -140,6 +154,64 @@ async def test_resumed_task_borrows_the_replies_of_its_interrupted_attempt(world
     assert (second.node, recordings_of(second)) == (a, [(transcript, True)])
 
 
+@pytest.mark.parametrize("fault", ["stop", "destroy"])
+@simulated
+async def test_task_that_is_killed_between_two_attempts_keeps_its_replies(world, fault):
+    batch, first = await start_on_b(world)
+    transcript = record(first)
+    await drain(batch.home)
+    await asyncio.sleep(ROUND_S + 1)
+    if fault == "stop":
+        await first.node.stop()
+    else:
+        first.node.destroy()
+    await world.until(lambda: stored_rows(world)["eval-1"].state == "waiting")
+    assert recordings_of(await kill_and_resume(world, batch, 2)) == [(transcript, True)]
+    (task,) = await batch.home.client.tasks(batch.name)
+    assert (task.result.attempts, task.result.pids) == (1, (first.pid,))
+
+
+@pytest.mark.parametrize("has_transcript", [False, True])
+@simulated
+async def test_task_that_is_killed_before_it_has_caught_up_keeps_its_replies(world, has_transcript):
+    batch, first = await start_on_b(world)
+    transcripts = [record(first)]
+    await drain(first.node)
+    second = await attempt_number(world, batch, 2)
+    transcripts += [record(second, 10)] if has_transcript else []
+    third = await kill_and_resume(world, batch, 3)
+    assert recordings_of(third) == [(transcript, True) for transcript in transcripts]
+
+
+@simulated
+async def test_pinned_task_that_is_killed_after_a_restart_keeps_its_replies(world):
+    (a,) = await funded_cluster(world, "a")
+    options = {"parallel": 1, "funds": "10 J", "restart": "lost"}
+    batch = world.jobs["eval"] = TaskBatch({1: LONG}, a, a, "command", options)
+    await world.send(batch)
+    transcript = record(await attempt_number(world, batch, 1))
+    await a.stop()
+    await a.start()
+    await attempt_number(world, batch, 2)
+    assert recordings_of(await kill_and_resume(world, batch, 3)) == [(transcript, True)]
+
+
+@simulated
+async def test_lost_task_gets_no_reply_of_an_older_job_with_its_name_node_and_pid(world):
+    batch, first = await start_on_b(world, restart="never")
+    a, transcript = batch.home, record(first)
+    older = JobRow(name="eval-1", id="older", home="a", work="", node="b", pid=first.pid, fence=1)
+    logs = {TRANSCRIPTS_STREAM: ("", frame(STDOUT, b"another sample"))}
+    ResultStore(a.state, a.clock).put(Result(older, a.clock.utc_now().timestamp(), logs), "")
+    await asyncio.sleep(ROUND_S + 1)
+    first.node.destroy()
+    await world.wait(batch)
+    await a.client.remove(first.node)
+    await world.until(lambda: stored_rows(world)["eval-1"].state == "ended")
+    await send_resume(batch, a)
+    assert recordings_of(await attempt_number(world, batch, 2)) == [(transcript, True)]
+
+
 @simulated
 async def test_repeated_judge_gets_the_replies_that_followed_the_saved_work(world):
     batch, first = await start_on_b(world, Script((Call(), Sleep(1))), judge="simulated-judge")
@@ -193,3 +265,38 @@ async def test_job_starts_although_its_transcript_never_arrives(world, monkeypat
     await drain(first.node)
     await asyncio.sleep(earlier_transcripts.TIMEOUT_S)
     assert not recordings_of(await attempt_number(world, batch, 2))
+
+
+@simulated
+async def test_node_of_the_previous_release_gets_no_partial_copy(world, monkeypatch):
+    """It would count the whole transcript again for each, and so find its store full."""
+    monkeypatch.setattr(leases, "SCHEMA_VERSION", 9)
+    batch, first = await start_on_b(world)
+    record(first)
+    await asyncio.sleep(2 * ROUND_S)
+    assert not stored_results(batch.home)
+
+
+@simulated
+async def test_crash_during_a_start_leaves_no_fetched_transcript(world, monkeypatch):
+    batch, first = await start_on_b(world)
+    a, fetch_log = batch.home, KeptResults.fetch_log
+    record(first)
+
+    async def fetch_and_wait(*arguments):
+        await fetch_log(*arguments)
+        await asyncio.Event().wait()
+
+    def fetched():
+        return list(a.state.glob("jobs/kept-logs/*/*"))
+
+    with monkeypatch.context() as patch:
+        patch.setattr(KeptResults, "fetch_log", fetch_and_wait)
+        await drain(first.node)
+        await world.until(fetched)
+        a.crash()
+    await drain(first.node, on=False)
+    await attempt_number(world, batch, 2)
+    await a.start()
+    await world.until(a.client.has_lease)
+    assert not fetched()

@@ -28,6 +28,11 @@ class AttemptHistory(msgspec.Struct, frozen=True, omit_defaults=True):
     interruptions: int = 0
     """How many of the latest attempts in a row were interrupted. The next reuses their replies."""
 
+    @property
+    def interrupted_pids(self) -> tuple[int, ...]:
+        """The process IDs of those `interruptions`."""
+        return self.pids[-self.interruptions :] if self.interruptions else ()
+
     def after(
         self, pid: int, *, failed: bool = False, is_interrupted: bool = False
     ) -> AttemptHistory:

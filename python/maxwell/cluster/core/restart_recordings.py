@@ -10,10 +10,12 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from maxwell.cluster.core.job_status import attempt_history
 from maxwell.records.attempts import ATTEMPTS_MAX
 from maxwell.records.recordings import RecordingSource
 
 if TYPE_CHECKING:
+    from maxwell.api.models import Process
     from maxwell.cluster.core.state_schema import JobRow
 
 
@@ -31,3 +33,16 @@ def with_recording(row: JobRow) -> JobRow:
         return row  # Its transcript begins with that of a judge whose replies it must not get.
     own = RecordingSource(row.node, row.pid, row.result_id, is_borrowed=False)
     return replace(row, recordings=(*row.recordings, own)[-ATTEMPTS_MAX:])
+
+
+def with_last_process(status: Process, row: JobRow) -> Process:
+    """Gives a job that was killed between two attempts the earlier one's process.
+
+    Its task's history then names that process, whose replies `resume` reuses.
+    """
+    if status.pid or row.kill_reason is None or not row.own_recordings:
+        return status
+    node, pid = row.previous[-1]
+    restarts = row.restarts - (row.vm_checkpoint is None)  # A VM's move is no restart.
+    attempts = attempt_history(replace(row, node=node, previous=row.previous[:-1]))
+    return replace(status, node=node, pid=pid, restarts=restarts, attempts=attempts)

@@ -21,6 +21,8 @@ JUDGING_SCHEMA: Final = 8
 """The first schema whose nodes keep an attempt's work apart from its verdict."""
 SMALL_SHARE_SCHEMA: Final = 9
 """The first schema whose nodes give a job no more funds than have been reserved for it."""
+PARTIAL_TRANSCRIPT_SCHEMA: Final = 10
+"""The first schema whose nodes count the space of a result only once, although it is replaced."""
 # No row holds an option that always pins its job.
 SCHEMA_VERSION: Final = max(
     JUDGING_SCHEMA, *(option.schema for option in JOB_OPTIONS if option.pins != "always")
@@ -405,6 +407,11 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     def result_id(self) -> str:
         """The `Process.result_id` under which the current attempt's result is kept."""
         return f"{self.id}.{self.fence}"
+
+    @property
+    def own_recordings(self) -> tuple[RecordingSource, ...]:
+        """The job's own processes that its attempt continues. Its result names them too."""
+        return tuple(source for source in self.recordings if not source.is_borrowed)
 
     @property
     def is_placeholder(self) -> bool:

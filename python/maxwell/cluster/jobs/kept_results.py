@@ -19,6 +19,7 @@ from maxwell.api.abridged_text import BRIEF_BYTES_MAX
 from maxwell.api.call_log import CALLS_STREAM
 from maxwell.api.state_dir import LOGS_DIR
 from maxwell.cluster.core.job_status import encode_exit_record, listed_row
+from maxwell.cluster.core.state_schema import PARTIAL_TRANSCRIPT_SCHEMA
 from maxwell.cluster.jobs.error_boundary import as_job_error, log
 from maxwell.cluster.jobs.partial_transcripts import (
     covered_bytes,
@@ -105,7 +106,9 @@ class KeptResults:
         kinds = ("", CALLS_STREAM, TRANSCRIPTS_STREAM)
         paths = {kind: log_path(self._logs / kind, process.pid) for kind in kinds}
         paths = {kind: path for kind, path in paths.items() if has_log(path)}
-        if not (paths or archive or process.judging):  # A later judge needs its `JobRow.sent`.
+        # A later judge needs its `JobRow.sent`, and a resumed task its recordings.
+        is_needed = process.judging or (process.has_transcripts and row.own_recordings)
+        if not (paths or archive or is_needed):
             return EMPTY_RESULT, []
         process = replace(process, result_id=(result_id := row.result_id))
         # The peer that has its partial transcript deletes that when it gets the result.
@@ -142,6 +145,8 @@ class KeptResults:
             MaxwellError: a store is full, or no peer that is up has taken the copy.
             OSError: the transcript cannot be read.
         """
+        if self._member.reconciler.membership.ring.schema < PARTIAL_TRANSCRIPT_SCHEMA:
+            return copied_bytes
         path = log_path(self._logs / TRANSCRIPTS_STREAM, row.pid)
         if not (path.exists() and path.stat().st_size > copied_bytes and self.peers()):
             return copied_bytes
@@ -209,8 +214,9 @@ class KeptResults:
     ) -> Result:
         await self.files.fetch(filter(None, [archive]))
         row = replace(row, state="ended", pid=process.pid, ending=encode_exit_record(process))
-        row = listed_row(replace(row, folder=archive, folder_at=""), BRIEF_BYTES_MAX)
-        return await asyncio.to_thread(self._write, row, paths)
+        brief = listed_row(replace(row, folder=archive, folder_at=""), BRIEF_BYTES_MAX)
+        brief = replace(brief, recordings=row.own_recordings)
+        return await asyncio.to_thread(self._write, brief, paths)
 
     def _write(self, row: JobRow, paths: dict[str, Path]) -> Result:
         """Stores a result with its logs on this node. Blocks on disk I/O."""

@@ -29,6 +29,7 @@ def partial_result(row: JobRow, parts: Parts, stored_s: float) -> Result:
         node=row.node,
         fence=row.fence,
         pid=row.pid,
+        recordings=row.own_recordings,
     )
     return Result(brief, stored_s, parts)
 

@@ -54,7 +54,7 @@ from maxwell.records.run_marks import is_batch_run_entry
 from maxwell.util.user_file_io import size_text
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 
     from maxwell.api.models import CarriedPaths
     from maxwell.batch.directories.carried import EarlierAttempts
@@ -133,6 +133,7 @@ class JobDirectories:
 
     def __init__(self, root: Path, uploads: UploadStore, *, may_mount: bool = False) -> None:
         self._root = root
+        self._kept_logs = root / "kept-logs"
         self._undelivered = root / "undelivered"
         self._delivered = root / "delivered"
         """Has a manifest for each task, of the files that its attempts have returned."""
@@ -293,8 +294,14 @@ class JobDirectories:
                 tree.scan()
 
     def kept_logs(self, name: str) -> Path:
-        """Returns a place for the logs that a judge reads, which lasts as long as its directory."""
-        return self._root / "kept-logs" / name
+        """Returns a place for the logs that a job reads, which lasts as long as its directory."""
+        return self._kept_logs / name
+
+    def remove_kept_logs(self, *, in_use: Container[str]) -> None:
+        """Deletes the logs of the attempts whose start a shutdown or a crash has interrupted."""
+        for path in self._kept_logs.glob("*"):
+            if path.name not in in_use:
+                remove_tree(path)
 
     def written_bytes(self, name: str, archives: Iterable[str]) -> int:
         """Returns by how much a working directory exceeds its archives, or raises `OSError`."""

@@ -40,8 +40,7 @@ class JobRecordings:
         if entry.config.restart == "always":
             return ()  # A service has no work to finish, and wants fresh replies.
         attempts = entry.job.attempts
-        pids = attempts.pids[-attempts.interruptions :] if attempts.interruptions else ()
-        own = [Recording(self._path(pid), is_borrowed=False) for pid in pids]
+        own = [Recording(self._path(pid), is_borrowed=False) for pid in attempts.interrupted_pids]
         has_failed_before = entry.job.restarts > attempts.interruptions
         return (*(() if has_failed_before else self._of_task(entry)), *own)
 
@@ -58,7 +57,9 @@ class JobRecordings:
             # The number may be that of another node, or of a restored database.
             is_own = not attempt.node if record is None else record.process.name == entry.name
             if is_own:
-                yield Recording(self._path(pid))
+                # A job's last process may not have repeated all the calls of those before it.
+                earlier = () if record is None else record.process.attempts.interrupted_pids
+                yield from (Recording(self._path(one)) for one in (*earlier, pid))
 
     def _path(self, pid: int) -> str:
         return str(self._journal.transcript_logs.path(pid))

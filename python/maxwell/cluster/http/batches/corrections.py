@@ -18,6 +18,7 @@ from maxwell.cluster.core.job_status import (
     with_cost,
     with_delivery,
 )
+from maxwell.cluster.core.restart_recordings import with_last_process
 from maxwell.cluster.http.job_request_router import with_node_down
 from maxwell.daemon.rpc.batch_messages import Correction
 from maxwell.errors import MaxwellError
@@ -38,7 +39,7 @@ def counted_status(member: Member, row: JobRow, is_up: Callable[[str], bool]) ->
     """Returns what a batch counts for a job that has ended or whose node is down."""
     if has_kept_result(row):  # The batch itself warns for as long as its directory is out of reach.
         row = replace(row, folder_at="")
-    status = with_delivery(process_of(row, member.clock), row, is_up)
+    status = with_last_process(with_delivery(process_of(row, member.clock), row, is_up), row)
     return with_cost(status if row.state == "ended" else with_node_down(status), row.previous_cost)
 
 
