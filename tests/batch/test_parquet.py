@@ -152,6 +152,20 @@ def test_a_page_of_100_mb_is_read(read, use_dictionary):
     assert len(read(data).rows) == len(values)
 
 
+def test_a_dictionary_type_of_132_mb_is_read(read):
+    values = pa.array([f"{number:100000}" for number in range(1_320)])
+    data = encoded({"a": values.dictionary_encode()}, compression="zstd")
+    assert len(read(data).rows) == len(values)
+
+
+@pytest.mark.parametrize("as_integer", [False, True])
+def test_a_dictionary_type_leaves_other_columns_as_they_are(read, as_integer):
+    time = datetime(2024, 5, 6, 7, tzinfo=UTC)
+    columns = {"a": pa.array(["x"]).dictionary_encode(), "b": [Decimal("1.50")], "c": [time]}
+    tasks = read(encoded(columns, store_decimal_as_integer=as_integer))
+    assert tasks.rows == [["x", "1.50", "2024-05-06 07:00:00+00:00"]]
+
+
 def test_a_damaged_file_gives_tasks_or_a_clear_error(read, monkeypatch):
     data = encoded({"id": [1, 2], "turns": [["a"], []], "day": [date(2024, 5, 6), None]})
     with pytest.raises(ConfigError, match="damaged Parquet file"):

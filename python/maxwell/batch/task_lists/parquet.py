@@ -43,10 +43,9 @@ def parquet_rows(data: bytes, name: str) -> Iterator[Row]:
         )
     slice_rows = _slice_rows(_survey(data), name)
     arrow: Any = import_module("pyarrow")
-    parquet: Any = import_module("pyarrow.parquet")
     number = 0
     try:
-        file = parquet.ParquetFile(arrow.BufferReader(data))
+        file = parquet_survey.open_file(data)
         columns = [column.strip() for column in file.schema_arrow.names]
         check_columns(columns, name)
         yield Row(name, columns)

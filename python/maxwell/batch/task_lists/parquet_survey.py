@@ -53,15 +53,38 @@ class Survey(NamedTuple):
     columns: int = 0
 
 
+def open_file(data: bytes) -> Any:
+    """Opens a file so that a column of a dictionary type yields plain values, if it can.
+
+    Otherwise, pyarrow copies the whole dictionary into each slice.
+    """
+    arrow: Any = import_module("pyarrow")
+    parquet: Any = import_module("pyarrow.parquet")
+    file = parquet.ParquetFile(arrow.BufferReader(data), pre_buffer=False)
+    fields = [
+        field.with_type(field.type.value_type) if arrow.types.is_dictionary(field.type) else field
+        for field in file.schema_arrow
+    ]
+    if fields == list(file.schema_arrow):
+        return file
+    footer = arrow.BufferOutputStream()
+    try:
+        parquet.ParquetWriter(footer, arrow.schema(fields)).close()
+        metadata = parquet.read_metadata(arrow.BufferReader(footer.getvalue()))
+        metadata.append_row_groups(file.metadata)
+    except RuntimeError:  # The file's writer has stored some column in another way.
+        return file
+    return parquet.ParquetFile(arrow.BufferReader(data), metadata=metadata, pre_buffer=False)
+
+
 def survey(data: bytes, limits: Limits, allow_pages: Callable[[int], None]) -> Survey:
     """Decodes a file without making Python objects of its values.
 
     `allow_pages` gets the memory that the pages of a valid list may need.
     """
     arrow: Any = import_module("pyarrow")
-    parquet: Any = import_module("pyarrow.parquet")
     try:
-        file = parquet.ParquetFile(arrow.BufferReader(data), pre_buffer=False)
+        file = open_file(data)
         groups = [file.metadata.row_group(n) for n in range(file.metadata.num_row_groups)]
         if finding := _judge_footer(file, groups, limits):
             return finding
