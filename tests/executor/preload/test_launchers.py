@@ -9,6 +9,10 @@ import pytest
 
 from executor.preload.project import NOT_SHARED, PYTHON, SHARED, TASKS
 from executor.sandbox import skip_without_sandbox
+from maxwell.config.schema import DirConfig
+from maxwell.executor.confine.launcher_sandbox import launcher_obstacle
+from maxwell.executor.confine.mounts import MountPlan
+from maxwell.executor.preload.launchers import LaunchedCommand
 from support.guests import REPOSITORY
 
 pytestmark = pytest.mark.slow
@@ -174,6 +178,17 @@ def test_confined_launcher_that_tasks_can_influence_runs_in_each(terms, confined
     results = confined_project.run("uv run agent.py", confine=True, tasks=["a", "b"], **terms)
     assert [(result.code, result.stderr[-6:]) for result in results] == [(0, "False\n")] * 2
     assert "files that tasks can write" in confined_project.warnings[0]
+
+
+def test_writable_settings_above_the_shown_directory_are_an_obstacle(tmp_path):
+    own, project = tmp_path / "own", tmp_path / "project"
+    own.mkdir()
+    project.mkdir()
+    mounts = MountPlan(own, {}, [DirConfig(guest=str(project), host=project)], project / "task")
+    command = LaunchedCommand(("uv", "run"), ("uv.toml",), "", (), {})
+    assert launcher_obstacle(mounts, command) == ""
+    (project / "uv.toml").touch()
+    assert "tasks can write" in launcher_obstacle(mounts, command)
 
 
 @pytest.fixture

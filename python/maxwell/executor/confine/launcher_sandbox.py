@@ -28,7 +28,8 @@ _WRITABLE: Final = "its launcher may read files that tasks can write"
 def launcher_obstacle(mounts: MountPlan, command: LaunchedCommand) -> str:
     """Returns why a launcher might choose otherwise if it cannot see what a task can write."""
     names = command.settings_files
-    settings = (os.path.join(path, name) for path in parents_of(str(mounts.cwd)) for name in names)
+    parents = {*parents_of(str(mounts.cwd)), *parents_of(mounts.shown_as)}
+    settings = (os.path.join(path, name) for path in parents for name in names)
     is_writable = (
         any(os.path.basename(path) in names for path in mounts.untrusted)
         or any(mounts.is_untrusted(path) and os.path.lexists(path) for path in settings)

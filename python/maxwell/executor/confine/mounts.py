@@ -78,7 +78,7 @@ class MountPlan:
         shown_as: Path | None = None,
     ) -> None:
         self.cwd = cwd
-        self._shown_as = str(shown_as or cwd)
+        self.shown_as = str(shown_as or cwd)
         self.files: list[bytes] = []
         check_working_directory(cwd, environ)
         check_directories(dirs, cwd, environ)
@@ -98,7 +98,7 @@ class MountPlan:
         for secret in (*SYSTEM_SECRETS.paths(), *_homes(environ)):
             if self.is_visible(secret) and secret not in _PLACEHOLDER_HOMES:
                 self._hide(secret)
-        self._rules[self._shown_as] = ("--bind", str(cwd), self._shown_as)
+        self._rules[self.shown_as] = ("--bind", str(cwd), self.shown_as)
         own = {} if shown_as else {str(cwd): False}
         for path, is_read_only in sorted((own | self._requested).items()):
             self._pin(path)
@@ -249,7 +249,7 @@ class MountPlan:
             parts += rule[2:] if rule[0] in {"--size", "--perms"} and not supports_size else rule
         for directory in (*self._read_only, "/"):
             parts += ("--remount-ro", directory)
-        return [*parts, "--chdir", self._shown_as]
+        return [*parts, "--chdir", self.shown_as]
 
     def _rule(self, path: str | Path) -> tuple[str, ...] | None:
         directory = str(path)
@@ -279,7 +279,7 @@ class MountPlan:
     def untrusted_aliases(self) -> list[str]:
         """The other paths that those have in the sandbox."""
         links = (link for link, host in self._links.items() if self.is_untrusted(real_path(host)))
-        return [*{self._shown_as} - {str(self.cwd)}, *map(str, links)]
+        return [*{self.shown_as} - {str(self.cwd)}, *map(str, links)]
 
     def trusted_part(self) -> MountPlan:
         """Returns a finished plan without its untrusted paths, devices and Maxwell's services.
@@ -289,7 +289,7 @@ class MountPlan:
         part = copy.copy(self)
         part._rules, part._links, part._requested, part.files = {}, {}, {}, []
         part._read_only = ["/dev", "/proc"]
-        left_out = (*self.untrusted, self._shown_as, _SERVICES)
+        left_out = (*self.untrusted, self.shown_as, _SERVICES)
         for path, rule in self._rules.items():
             if any(is_within(path, root) for root in left_out):
                 continue
@@ -299,8 +299,8 @@ class MountPlan:
                 part._rules[path] = rule
         for path in self.untrusted:
             part.conceal(as_path(path))
-        part._rules[self._shown_as] = ("--tmpfs", self._shown_as)
-        part._read_only.append(self._shown_as)
+        part._rules[self.shown_as] = ("--tmpfs", self.shown_as)
+        part._read_only.append(self.shown_as)
         return part
 
     def _pin(self, path: str) -> None:
