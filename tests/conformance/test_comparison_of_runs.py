@@ -145,7 +145,7 @@ def test_notes_say_how_three_runs_differ(folder, tmp_path):
     }
     assert (comparison.compared_tasks, comparison.excluded_tasks) == (2, 4)
     assert comparison.notes[:4] == (
-        "the runs have different judges, so a change need not be the agent's",
+        "the judges may differ, so a change need not be the agent's",
         "grades are left out, because not every run has them",
         "compared, although their values differ between the lists: broken",
         "4 tasks left out: not in every run, or outside a pilot",
@@ -180,6 +180,14 @@ def test_tasks_without_unique_ids_match_by_visible_values(tmp_path, extra):
     assert comparison.notes[0] == "compared, although their values differ between the lists: 2"
     report(tmp_path, "--run b --share copy")
     assert changes(api.compare_runs(first, tmp_path / "copy")) == {("copy",): (("2",), ())}
+
+
+def test_tasks_still_match_after_the_list_has_gained_ids(tmp_path):
+    first = run(tmp_path, "a", [{"q": "0"}, {"q": "1"}], f"{JUDGE} -- echo {{q}}")
+    second = run(
+        tmp_path, "b", [{"id": "y", "q": "1"}, {"id": "x", "q": "0"}], f"{JUDGE} -- echo 1"
+    )
+    assert changes(api.compare_runs(first, second)) == {("b",): (("1",), ())}
 
 
 def test_change_in_cost_counts_reused_replies_at_their_original_cost(tmp_path):
@@ -249,6 +257,7 @@ def test_full_page_prefers_changed_tasks(folder):
     assert "lists only 3 of 5 tasks" in page.omissions[0]
     assert b'"id":"broken"' in page.html
     assert b'"id":"kept"' not in page.html
+    assert b'"score_counts":{"solved":5,"unsolved":5}' in page.html
 
 
 def test_page_masks_and_withholds_for_each_run(tmp_path):

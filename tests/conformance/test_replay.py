@@ -168,6 +168,47 @@ def test_variants_and_repetitions_keep_their_own_replies(user):
     assert len({output for *_, output in second}) == len(second)
 
 
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ("id,word\nx,one\nx,two\n", "id,word\nx,two\n"),
+        ("task_id,word\n1,one\n2,two\n", "id,task_id,word\n1,2,two\n"),
+    ],
+    ids=["recurring", "renumbered"],
+)
+def test_ids_that_name_other_tasks_do_not_pair_them(user, first, second):
+    user.write({"tasks.csv": first})
+    user.run("first")
+    user.write({"tasks.csv": second})
+    done = user.run("second", "--replay=first")
+    assert user.calls == 0, done.err
+    assert user.rows("second")[0]["job_output"] == user.rows("first")[1]["job_output"]
+
+
+def test_shared_columns_must_tell_the_tasks_apart(user):
+    user.write({"tasks.csv": "topic,text\nx,one\nx,two\n"})
+    user.run("first", command=f"-- {PYTHON} agent.py {{text}}")
+    user.write({"tasks.csv": "topic,word\nx,two\nx,one\n"})
+    assert_refused(user.run("second", "--replay=first"), 2, "neither unique IDs nor the same")
+
+
+def test_grades_are_part_of_the_verdicts(user):
+    flags = "--grade='(\\d+)' --judge='echo {answer}'"
+    user.write({"tasks.csv": "id,word,answer\na,one,1\nb,two,2\n"})
+    user.run("first", flags)
+    user.write({"tasks.csv": "id,word,answer\na,one,1\nb,two,0\n"})
+    done = user.run("second", f"{flags} --replay=first")
+    assert "1 of 2 verdicts match, 1 different (b)" in done.err
+
+
+def test_unscored_extra_try_leaves_the_first_verdict(user):
+    user.run("first", JUDGE)
+    user.run("second", f"{JUDGE} --replay=first --total-spend-max=0")
+    done = user.cli("retry --run=second")
+    assert (user.calls, user.scores("second")[1]) == (0, "unscored"), done.err
+    assert "4 of 4 verdicts match" in done.err
+
+
 def test_steps_match_by_their_value(user):
     user.write({"tasks.csv": "id,word\na,one\n"})
     flags, command = "--judge='grep -qw never'", f"{COMMAND} {{size}}"
@@ -313,6 +354,31 @@ def test_tampered_copy_is_refused(stranger, name):
     assert done.code != 0
     assert "replay: the run in ../whole fails its audit" in done.err
     assert not (stranger.project / "mine").exists()
+
+
+def test_transcript_that_a_copy_lists_under_every_task_is_taken_once(stranger, author):
+    craft = """
+import runpy
+from msgspec.structs import replace
+from maxwell.runs.publishing.publication import Publication
+
+publish, results = Publication.task, []
+
+def with_first_history(self, task):
+    task = publish(self, task)
+    results.append(task.result)
+    is_solved = task.result.score == "solved"
+    return replace(task, result=results[0]) if is_solved else task
+
+Publication.task = with_first_history
+runpy.run_module("maxwell", run_name="__main__")
+"""
+    copy = stranger.project.parent / "crafted"
+    command = [sys.executable, "-c", craft, "report", "--run=first", f"--share={copy}"]
+    subprocess.run(command, cwd=author.project, env=author.environ, check=True, timeout=HANG_S)
+    done = stranger.run("mine", f"--replay={copy} --confine --total-spend-max=0")
+    logs = sorted(path.name for path in (stranger.project / "mine/node/logs/replay").glob("*.log"))
+    assert logs == ["1.log", "2.log"], done.err
 
 
 def test_mistakes_are_refused_before_anything_is_paid(user):

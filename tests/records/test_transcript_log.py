@@ -137,3 +137,12 @@ def test_full_disk_is_marked_and_recording_goes_on_later(tmp_path, monkeypatch, 
     assert "No space left on device" in note.reason
     assert "a request is missing" in missing.reason
     assert later.request == {"messages": ["later"]}
+
+
+@pytest.mark.parametrize("field", ["cost_microusd", "energy_uj", "duration_ns"])
+@pytest.mark.parametrize("amount", [-1, 1 << 63])
+def test_impossible_amount_is_damage(field, amount):
+    encoder = TranscriptEncoder()
+    facts = Facts("openai", "gpt-4o", "/chat/completions", **{field: amount})
+    record = encoder.encode(encoder.compare(b"{}", "messages"), b"{}", facts)
+    assert list(read_transcript([frame_of(record)])) == [DAMAGED]

@@ -11,7 +11,7 @@ from maxwell.runs.replay.offline import with_placeholders
 
 def test_every_recorded_provider_is_routed_without_a_key(tmp_path):
     names = (*PROVIDERS, "my_server")
-    baseline = Baseline(tasks_sha256="", code=None, scores={}, providers=(*names, "A=B", ""))
+    baseline = Baseline(tasks_sha256="", code=None, verdicts={}, providers=(*names, "A=B", ""))
     (tmp_path / BASELINE_FILE).parent.mkdir(parents=True)
     (tmp_path / BASELINE_FILE).write_bytes(msgspec.json.encode(baseline))
     process = {"env": {"GROQ_API_KEY": "real", "MY_TOKEN": "kept"}}

@@ -3,60 +3,22 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from itertools import cycle
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
 from maxwell.config.batches import member_name, split_member_name
 from maxwell.config.tasks import ITEM_PATH, TaskTemplate, check_tasks, variable_name
-from maxwell.config.variants import REPETITION, combinations, original_task
+from maxwell.config.variants import original_task
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
-    from maxwell.config.variants import Vary
     from maxwell.records.task_results import TaskList
 
 _NAMES_MAX: Final = 10
 _CORRECTION_HINT: Final = "with --judge, the columns of --judge-only may change"
-
-
-class RowKey(NamedTuple):
-    """Identifies a row across runs, whatever its position in their lists."""
-
-    task: tuple[str, ...]
-    """Its ID alone, or else an empty string and its values."""
-    occurrence: int
-    """Numbers the tasks of one list that have the same `task`, starting at 1."""
-    variant: tuple[tuple[str, str], ...]
-    """The varied names with their values, sorted."""
-    repetition: int
-
-
-def row_keys(
-    rows: Iterable[Mapping[str, str]], vary: Vary, id_column: str, columns: Sequence[str]
-) -> Iterator[RowKey]:
-    """Yields a distinct key for each row of a batch.
-
-    Args:
-        rows: the values of all its rows, in order.
-        vary: its varied values, including those of `--repeat`.
-        id_column: the column that names its tasks; empty unless the other run has one too.
-        columns: those that identify a task without an ID. Both runs must have them, in this order.
-
-    >>> [key.occurrence for key in row_keys([{"q": "a"}, {"q": "a"}], {}, "", ["q"])]
-    [1, 2]
-    """
-    seen: Counter[tuple[object, ...]] = Counter()
-    for row, values in zip(rows, cycle(combinations(vary))):
-        task_id = row.get(id_column, "")
-        task = (task_id,) if task_id else ("", *(row.get(column, "") for column in columns))
-        variant = tuple(sorted(item for item in values.items() if item[0] != REPETITION))
-        repetition = int(values[REPETITION])
-        seen[task, variant, repetition] += 1
-        yield RowKey(task, seen[task, variant, repetition], variant, repetition)
 
 
 def corrected_list(

@@ -8,7 +8,7 @@ nor a reply that comes back in the next request is stored twice.
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
@@ -24,6 +24,8 @@ BASES_BYTES_MAX: Final = 64 << 20
 _CONTEXT_BYTES_MAX: Final = 1 << 20
 _OVERLAP_BYTES: Final = 512
 """The last copied messages join the dictionary, because the next ones have the same form."""
+_Amount = Annotated[int, msgspec.Meta(ge=0, le=1 << 53)]
+"""A replay counts these against its limits, although anyone may have written them."""
 
 
 class Facts(msgspec.Struct, frozen=True, array_like=True):
@@ -41,10 +43,10 @@ class Facts(msgspec.Struct, frozen=True, array_like=True):
     conversation: int = 0
     started_unix_ns: int = 0
     number: int = 0
-    cost_microusd: int = 0
-    energy_uj: int = 0
+    cost_microusd: _Amount = 0
+    energy_uj: _Amount = 0
     sent_unix_ns: int = 0
-    duration_ns: int = 0
+    duration_ns: _Amount = 0
     is_reusable: bool = False
     is_reused: bool = False
     is_given_up: bool = False

@@ -131,8 +131,8 @@ class RunComparisonBuilder(ComparisonBuilder):
 
     def _run_notes(self) -> Iterator[str]:
         runs, matches = self._runs, self._matches
-        if _have_different_judges(runs):
-            yield "the runs have different judges, so a change need not be the agent's"
+        if _may_have_different_judges(runs):
+            yield "the judges may differ, so a change need not be the agent's"
         if any(run.progress.is_graded != self._progress.is_graded for run in runs):
             yield "grades are left out, because not every run has them"
         if matches.edited:
@@ -192,8 +192,11 @@ def _changes(before: GroupTally, after: GroupTally, names: Sequence[str]) -> Cha
     )
 
 
-def _have_different_judges(runs: Sequence[ComparedRun]) -> bool:
-    """Compares the latest judges' commands, patterns for grades and code, where recorded."""
+def _may_have_different_judges(runs: Sequence[ComparedRun]) -> bool:
+    """Compares the latest judges' commands, patterns for grades and code, where recorded.
+
+    A function's digest also covers its module and the list's columns, and a copy masks paths.
+    """
     settings: set[tuple[str | None, str]] = set()
     for run in filter(lambda run: run.history, runs):
         latest = run.history[::-1]

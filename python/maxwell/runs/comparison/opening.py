@@ -7,8 +7,6 @@ import shlex
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, NamedTuple
 
-import msgspec
-
 from maxwell.errors import ConfigError
 from maxwell.observe.pick_text import is_partial
 from maxwell.records.batch_run import read_batch_run
@@ -16,7 +14,6 @@ from maxwell.records.run_directory import HISTORY_FILE, RunDirectory
 from maxwell.records.run_files import RunFiles
 from maxwell.runs.exported_tasks import batch_status
 from maxwell.runs.publishing.publication import history_entries
-from maxwell.runs.publishing.terms import RecordedOptions
 from maxwell.runs.reading import read_run
 from maxwell.runs.results import RECORD_BYTES_MAX
 
@@ -39,11 +36,6 @@ class ComparedRun(NamedTuple):
     status: Process
     progress: BatchProgress
     history: list[HistoryEntry]
-
-    @property
-    def judge_only(self) -> set[str]:
-        options = (msgspec.convert(entry.options, RecordedOptions) for entry in self.history)
-        return {column for one in options for column in one.judge_only}
 
 
 @contextmanager

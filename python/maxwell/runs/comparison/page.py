@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from maxwell.config.variants import rows_per_task
 from maxwell.observe.batch_scores import progress_of
 from maxwell.observe.comparison_format import change_lines
-from maxwell.records.task_results import Score
 from maxwell.runs.comparison.builder import RunComparisonBuilder, as_one_batch
 from maxwell.runs.comparison.matching import Matches
 from maxwell.runs.page.contents import ListedTask, Settings
@@ -28,8 +27,9 @@ from maxwell.runs.page.task_list import ID_CHARS_MAX, RUNS_MAX
 from maxwell.units import format_count
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
+    from maxwell.records.task_results import Score
     from maxwell.runs.comparison.opening import ComparedRun
     from maxwell.runs.page.contents import Run, Summary
     from maxwell.runs.page.document import PageContents
@@ -145,7 +145,7 @@ def _summary(
         about=f"{format_count(task_count, 'shared task')} × {len(runs)} runs",
         score=" · ".join(f"{name}: {one.score}" for name, one in named),
         failures=[f"{name}: {line}" for name, one in named for line in one.failures],
-        score_counts=sum((Counter(one.score_counts) for one in summaries), Counter[Score]()),
+        score_counts=Counter(score for run in runs for score in _scores(run)),
         notices=[f"in {name}, {notice}" for name, one in named for notice in one.notices],
         command="",
         settings=[
@@ -163,3 +163,10 @@ def _summary(
         ],
         has_repetitions=any(one.has_repetitions for one in summaries),
     )
+
+
+def _scores(run: ComparedRun) -> Iterator[Score]:
+    """Yields those behind the run's own score, whichever tasks the page lists."""
+    for row in run.batch.tasks():
+        if run.progress.is_listed(row):
+            yield row.result.score

@@ -14,17 +14,30 @@ from maxwell.records.code_versions import BatchCode
 from maxwell.records.recordings import REPLAY_STREAM
 from maxwell.records.run_directory import NODE_DIR
 from maxwell.records.run_files import RunFiles
-from maxwell.records.task_results import Score
+from maxwell.records.scored_runs import scored_run
 
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from maxwell.api.models import BatchProgress
     from maxwell.records.task_results import TaskResult
 
 REPLAY_PATH: Final = f"{NODE_DIR}/{LOGS_DIR}/{REPLAY_STREAM}"
 BASELINE_FILE: Final = f"{REPLAY_PATH}/baseline.json"
 _BYTES_MAX: Final = 64 << 20
-"""The verdicts of a million rows take 20 MB."""
+"""The verdicts of a million rows take up to 45 MB."""
+
+
+class FirstVerdict(msgspec.Struct, frozen=True, array_like=True):
+    """A row's verdict without its extra tries, whose replies no other run gets."""
+
+    is_solved: bool
+    grade: float | None
+
+    def matches(self, other: FirstVerdict) -> bool:
+        """Compares the grades only if both have one."""
+        has_same_grade = None in (self.grade, other.grade) or self.grade == other.grade
+        return self.is_solved == other.is_solved and has_same_grade
 
 
 class Baseline(msgspec.Struct, frozen=True, kw_only=True):
@@ -32,15 +45,16 @@ class Baseline(msgspec.Struct, frozen=True, kw_only=True):
 
     tasks_sha256: str
     code: BatchCode | None
-    scores: dict[int, Score]
-    """The `first_score` of each paired row, by its index in the new run."""
+    verdicts: dict[int, FirstVerdict | None]
+    """That of each paired row, by its index in the new run."""
     providers: tuple[str, ...]
     """Those in its bill."""
 
 
-def first_score(result: TaskResult) -> Score:
-    """Returns a task's score without its extra tries, whose replies no other run gets."""
-    return "unsolved" if result.is_solved_by_extra_try else result.score
+def first_verdict(result: TaskResult, progress: BatchProgress) -> FirstVerdict | None:
+    """Returns None for a row that had no score before any extra try."""
+    run = scored_run(result, len(progress.steps))
+    return run and FirstVerdict(run.is_solved, run.grade and run.grade.number)
 
 
 def read_baseline(files: RunFiles) -> Baseline | None:

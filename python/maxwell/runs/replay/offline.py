@@ -20,12 +20,9 @@ from maxwell.gateway.shared.providers import (
     provider_spec,
 )
 from maxwell.observe.call_table import escaped
-from maxwell.records.run_directory import HISTORY_FILE
 from maxwell.records.run_files import RunFiles
-from maxwell.runs.publishing.publication import history_entries
 from maxwell.runs.replay.baseline import read_baseline
 from maxwell.runs.replay.source import replay_error
-from maxwell.runs.results import RECORD_BYTES_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -50,11 +47,10 @@ def recorded_limits(
     """Returns the limits of a run's first tries that a job does not set itself, and names them.
 
     Raises:
-        ConfigError: MX1002 if the run's history is damaged, MX1009 if a limit is invalid.
+        ConfigError: MX1009 if a limit is invalid.
     """
-    entries = history_entries(source.saved.files.read(HISTORY_FILE, RECORD_BYTES_MAX))
     recorded: dict[str, object] = {}
-    for entry in takewhile(lambda entry: entry.action != "retry", entries):
+    for entry in takewhile(lambda entry: entry.action != "retry", source.history):
         recorded = entry.options | entry.limits
     limits = {key: recorded[key] for key in _LIMITS if recorded.get(key) and key not in process}
     if "judge" not in process:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.config.tasks import TaskTemplate
 from maxwell.observe.batch_scores import names_text
 from maxwell.records.list_digest import describe_tasks
-from maxwell.runs.replay.baseline import first_score, read_baseline
+from maxwell.runs.replay.baseline import first_verdict, read_baseline
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -32,9 +32,9 @@ class ReplayOutcome:
     has_same_judge: bool | None
     has_same_tasks: bool | None
     same_verdicts: int
-    """The number of rows that have the verdict of the source's first try."""
+    """The number of rows whose first tries have the same verdict, and any grade, in both runs."""
     different: tuple[str, ...]
-    """The rows that have the other verdict, by their IDs or else the names of their jobs."""
+    """The rows that have another verdict or grade, by their IDs or else the names of their jobs."""
     unscored: tuple[str, ...]
     """The rows that have a verdict only in the source."""
 
@@ -64,13 +64,15 @@ def replay_outcome(run: SavedRun) -> ReplayOutcome | None:
     different: list[str] = []
     unscored: list[str] = []
     for task in run.tasks():
-        expected = baseline.scores.get(task.index, "unscored")
-        if expected == "unscored" or task.result.is_skipped or not progress.is_listed(task):
+        expected = baseline.verdicts.get(task.index)
+        if expected is None or task.result.is_skipped or not progress.is_listed(task):
             continue
-        if (score := first_score(task.result)) == expected:
+        if (verdict := first_verdict(task.result, progress)) is None:
+            unscored.append(_name_of(task, progress))
+        elif verdict.matches(expected):
             same_verdicts += 1
         else:
-            (unscored if score == "unscored" else different).append(_name_of(task, progress))
+            different.append(_name_of(task, progress))
     rows = ([row[column] for column in progress.columns] for row in run.results.rows())
     tasks_sha256 = describe_tasks(progress.columns, rows)["sha256"]
     before, now = baseline.code, progress.code

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
-from itertools import tee
 from typing import TYPE_CHECKING, cast
 
-from maxwell.batch.task_matching import row_keys
 from maxwell.config.escalation import parse_escalation
-from maxwell.config.tasks import TaskTemplate, variable_name
-from maxwell.config.variants import added_columns, with_repeat
+from maxwell.config.tasks import TaskTemplate
+from maxwell.config.variants import rows_per_task, with_repeat
+from maxwell.runs.task_pairing import (
+    PairedList,
+    TaskPairing,
+    list_of_run,
+    row_places,
+    shared_positions,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -19,34 +24,21 @@ if TYPE_CHECKING:
 
 
 def paired_tasks(source: SourceRun, work: Submission) -> Iterator[tuple[int, Task]]:
-    """Yields the index of each new row that has a counterpart, with that counterpart."""
-    tasks, progress = work.tasks, source.progress
-    assert tasks is not None, "BUG: a replay without tasks"
-    vary = with_repeat(tasks.vary, tasks.repeat)
-    id_column = TaskTemplate(tasks.columns, vary=vary).with_other_id(tasks.rows).id_column
-    has_ids = bool(id_column and progress.id_column)
-    ignored = {
-        *cast("list[str]", (work.process or {}).get("judge_only", ())),
-        *added_columns(vary, tasks.columns),
-        *added_columns(progress.vary, progress.columns),
-    }
-    hidden = {*map(variable_name, ignored)}
-    columns = [c for c in tasks.columns if c in progress.columns and variable_name(c) not in hidden]
-    if not (has_ids or columns):
-        return
-    rows = (dict(zip(tasks.columns, row, strict=True)) for row in tasks.rows)
-    keys = row_keys(rows, vary, id_column if has_ids else "", columns)
-    indexes = {key: index for index, key in enumerate(keys, start=1)}
-    earlier, for_keys = tee(source.saved.tasks())
-    earlier_keys = row_keys(
-        (task.values for task in for_keys),
-        progress.vary,
-        progress.id_column if has_ids else "",
-        columns,
-    )
-    for task, key in zip(earlier, earlier_keys, strict=True):
-        if key in indexes:
-            yield indexes[key], task
+    """Yields the index of each new row that has a counterpart, with that counterpart.
+
+    Raises:
+        ConfigError: as for `TaskPairing`.
+    """
+    saved = source.saved
+    earlier = list_of_run(saved.process(saved.name), source.progress, source.history)
+    new = _list_of(work)
+    tasks = shared_positions(TaskPairing([earlier, new]).positions)
+    places = shared_positions([row_places(earlier.vary), row_places(new.vary)])
+    earlier_size, new_size = rows_per_task(earlier.vary), rows_per_task(new.vary)
+    for at, task in enumerate(saved.tasks()):
+        number, place = divmod(at, earlier_size)
+        if number in tasks and place in places:
+            yield tasks[number][1] * new_size + places[place][1] + 1, task
 
 
 def paired_steps(progress: BatchProgress, work: Submission) -> list[int | None]:
@@ -62,3 +54,16 @@ def paired_steps(progress: BatchProgress, work: Submission) -> list[int | None]:
         if step is not None:
             del unused[step]
     return steps
+
+
+def _list_of(work: Submission) -> PairedList:
+    tasks = work.tasks
+    assert tasks is not None, "BUG: a replay without tasks"
+    vary = with_repeat(tasks.vary, tasks.repeat)
+    return PairedList(
+        columns=tasks.columns,
+        vary=vary,
+        id_column=TaskTemplate(tasks.columns, vary=vary).with_other_id(tasks.rows).id_column,
+        judge_only=cast("list[str]", (work.process or {}).get("judge_only", ())),
+        rows=lambda: (dict(zip(tasks.columns, row, strict=True)) for row in tasks.rows),
+    )

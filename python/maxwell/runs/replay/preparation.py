@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from itertools import chain
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -17,19 +18,19 @@ from maxwell.records.run_files import RunFiles
 from maxwell.records.transcript import Exchange
 from maxwell.records.transcript_log import TRANSCRIPTS_STREAM, read_transcript
 from maxwell.runs.node_results import NodeResults
-from maxwell.runs.replay.baseline import BASELINE_FILE, REPLAY_PATH, Baseline, first_score
+from maxwell.runs.replay.baseline import BASELINE_FILE, REPLAY_PATH, Baseline, first_verdict
 from maxwell.runs.replay.offline import recorded_limits
 from maxwell.runs.replay.pairing import paired_steps, paired_tasks
 from maxwell.runs.replay.source import open_source, replay_error
 from maxwell.runs.saved_logs import SEGMENT_BYTES_MAX, LogCopies, log_name, read_frames
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
     from pathlib import Path
 
     from maxwell.api.models import Submission
-    from maxwell.records.task_results import Score
     from maxwell.runs.observer import RunObserver
+    from maxwell.runs.replay.baseline import FirstVerdict
     from maxwell.runs.replay.source import SourceRun
 
 
@@ -70,60 +71,62 @@ def plan_replay(path: Path, work: Submission, observer: RunObserver) -> Replay:
                 "run any command",
                 "add --confine or --vm, or confine=True in Python; either covers the judge too",
             )
-        scores, pids = _paired(source, work)
-        _check_replies(source, scores, pids)
+        verdicts, pids = _paired(source, work)
+        if not verdicts:
+            raise replay_error(
+                f"no task matches one in {path}",
+                "keep that run's IDs, or without IDs its values, and its values of --vary",
+            )
+        _check_replies(source.saved.files, chain.from_iterable(pids.values()))
         process = process | {"replay": msgspec.to_builtins(source.identity)}
         if is_offline(process):
             process |= recorded_limits(source, process, observer)
         baseline = Baseline(
             tasks_sha256=source.tasks_sha256,
             code=source.progress.code,
-            scores=scores,
+            verdicts=verdicts,
             providers=tuple(sorted({bill.provider for bill in source.saved.status.process.models})),
         )
     count = len(work.tasks.rows if work.tasks else ())
-    if unpaired := count - len(scores):
+    if unpaired := count - len(verdicts):
         observer.warning(f"{path} lacks {unpaired:,} of {count:,} rows, which reuse nothing")
     return Replay(replace(work, process=process), path.absolute(), pids, baseline)
 
 
-def _paired(source: SourceRun, work: Submission) -> tuple[dict[int, Score], dict[int, list[int]]]:
-    """Returns `Baseline.scores` and `Replay.pids`."""
-    scores: dict[int, Score] = {}
+def _paired(
+    source: SourceRun, work: Submission
+) -> tuple[dict[int, FirstVerdict | None], dict[int, list[int]]]:
+    """Returns `Baseline.verdicts` and `Replay.pids`."""
+    verdicts: dict[int, FirstVerdict | None] = {}
     pids: dict[int, list[int]] = {}
+    taken: set[int] = set()  # A crafted run could list one large transcript under every task.
     steps = paired_steps(source.progress, work)
     results = source.saved.results
     active_pids = results.active_pids if isinstance(results, NodeResults) else {}
     for index, task in paired_tasks(source, work):
-        scores[index] = first_score(task.result)
+        verdicts[index] = first_verdict(task.result, source.progress)
         for step, earlier in enumerate(steps):
             if earlier is None:
                 continue
             found = [attempt.latest_pid for attempt in replayed_attempts(task.result, earlier)]
             if task.index in active_pids and continuation_of(task.result).replayed_step == earlier:
                 found.append(active_pids[task.index])
-            if found:
-                pids[replay_number(index, step, len(steps))] = found
-    return scores, pids
+            if own := [pid for pid in dict.fromkeys(found) if pid not in taken]:
+                pids[replay_number(index, step, len(steps))] = own
+                taken.update(own)
+    return verdicts, pids
 
 
-def _check_replies(source: SourceRun, scores: dict[int, Score], pids: dict[int, list[int]]) -> None:
-    files = source.saved.files
-    if not scores:
+def _check_replies(files: RunFiles, pids: Iterable[int]) -> None:
+    """Reads all transcripts with one decoder, which limits how far they expand in total."""
+    items = read_transcript(frame(*part) for part in _frames(files, pids))
+    if not any(isinstance(item, Exchange) and item.is_reusable for item in items):
         raise replay_error(
-            f"no task matches one in {files.path}",
-            "keep that run's IDs, or without IDs its values, and its values of --vary",
+            f"{files.path} has no reusable reply for these tasks",
+            "replay a run whose calls succeeded and have transcripts, or omit --replay",
         )
-    for numbers in pids.values():
-        items = read_transcript(frame(*part) for part in _frames(files, numbers))
-        if any(isinstance(item, Exchange) and item.is_reusable for item in items):
-            return
-    raise replay_error(
-        f"{files.path} has no reusable reply for these tasks",
-        "that needs transcripts from a release after 0.6.0; start this run without --replay",
-    )
 
 
-def _frames(files: RunFiles, pids: list[int]) -> Iterator[tuple[int, bytes]]:
-    for pid in dict.fromkeys(pids):
+def _frames(files: RunFiles, pids: Iterable[int]) -> Iterator[tuple[int, bytes]]:
+    for pid in pids:
         yield from read_frames(files, log_name(pid, TRANSCRIPTS_STREAM), SEGMENT_BYTES_MAX)

@@ -15,8 +15,10 @@ from maxwell.receipts.key import format_public_key, run_signer
 from maxwell.receipts.score_statement import SCORE_BYTES_MAX
 from maxwell.records.batch_run import read_batch_run
 from maxwell.records.export_files import SCORE_FILE
-from maxwell.records.run_directory import BATCH_FILE
+from maxwell.records.run_directory import BATCH_FILE, HISTORY_FILE
+from maxwell.runs.publishing.publication import history_entries
 from maxwell.runs.reading import read_run
+from maxwell.runs.results import RECORD_BYTES_MAX
 from maxwell.runs.run_audit import audit_run
 from maxwell.runs.saved_run import SavedRun
 from maxwell.runs.signed_settings import checked_settings
@@ -27,6 +29,7 @@ if TYPE_CHECKING:
 
     from maxwell.api.models import BatchProgress
     from maxwell.audit.result import Audit
+    from maxwell.records.history import HistoryEntry
 
 
 class SourceRun(NamedTuple):
@@ -34,6 +37,7 @@ class SourceRun(NamedTuple):
 
     saved: SavedRun
     progress: BatchProgress
+    history: list[HistoryEntry]
     identity: ReplaySource
     tasks_sha256: str
     """The signed digest of its task list; empty if its score is unsigned."""
@@ -67,7 +71,9 @@ def open_source(path: Path) -> Generator[SourceRun]:
             score_sha256="" if score is None else hashlib.sha256(score).hexdigest(),
             is_foreign=has_foreign_source or not _is_own(saved, audit),
         )
-        yield SourceRun(saved, progress, identity, audit.score.tasks_sha256 if audit.score else "")
+        history = history_entries(saved.files.read(HISTORY_FILE, RECORD_BYTES_MAX))
+        tasks_sha256 = audit.score.tasks_sha256 if audit.score else ""
+        yield SourceRun(saved, progress, history, identity, tasks_sha256)
 
 
 def replay_error(text: str, hint: str) -> ConfigError:
