@@ -81,6 +81,39 @@ def test_qwens_saved_key_is_overridden_without_a_warning(tmp_path):
     assert warnings_in(tmp_path) == []
 
 
+@pytest.mark.parametrize(
+    ("host", "skipped", "is_overridden"),
+    [
+        ("localhost:11434", "", False),
+        ("127.0.0.1", "", False),
+        ("[::1]:8000", "", False),
+        ("a.invalid", "qwen", False),
+        ("a.invalid", "aider", True),
+        ("localhost.invalid", "", True),
+    ],
+)
+def test_qwen_keeps_a_local_or_skipped_server(tmp_path, host, skipped, is_overridden):
+    auth = f'{{"apiKey": "@", "baseUrl": "http://{host}/v1"}}'
+    write(tmp_path / "home/.qwen/settings.json", f'{{"security": {{"auth": {auth}}}}}')
+    assert ("openai" in search(tmp_path, MAXWELL_GATEWAY_SKIP=skipped).providers) == is_overridden
+
+
+@pytest.mark.parametrize(
+    ("key", "is_real"),
+    [
+        ("sk-no-key-required", False),
+        ("YOUR_API_KEY_HERE", False),
+        ("${OPENAI_API_KEY}", False),
+        ("sk-abcdefghijkl0", True),
+        ("abcdefGHIJKLmnop", True),
+        ("{file:~/.secrets/key}", True),
+    ],
+)
+def test_placeholder_is_not_a_key_that_an_agent_prefers(tmp_path, key, is_real):
+    write(tmp_path / "work/opencode.json", f'{{"apiKey": "{key}"}}')
+    assert ("opencode" in search(tmp_path).preferred_files) == is_real
+
+
 def test_follows_variables_that_move_the_files(tmp_path):
     write(tmp_path / "claude/settings.json", CLAUDE)
     write(tmp_path / "xdg/mini-swe-agent/.env", "OPENAI_API_KEY=@")

@@ -2,6 +2,7 @@
 
 import csv
 import json
+import os
 import subprocess
 import sys
 
@@ -190,6 +191,15 @@ def test_task_that_goes_around_the_gateway_after_a_counted_call_is_unscored(proj
     assert "went around the gateway" in output
 
 
+@pytest.mark.parametrize(
+    "ending", ["ask(); exit('HTTP Error 401: Unauthorized')", "print('401 means Unauthorized')"]
+)
+def test_another_services_rejection_leaves_a_task_unsolved(project, ending):
+    code = POST % ("os.environ['OPENAI_API_KEY']", "os.environ['OPENAI_BASE_URL']") + ending
+    output, scores = project.batch(code, "--judge", "grep -q 42")
+    assert scores == ["unsolved"] * 2, output
+
+
 def test_judge_with_a_hard_coded_url_gives_no_verdict(project):
     key = "os.environ['OPENAI_API_KEY']"
     project.write("judge.py", POST % (key, repr(f"{project.provider.url}/v1")) + "ask()")
@@ -276,6 +286,35 @@ def test_client_with_the_values_of_a_dotenv_file_is_counted(project, options):
     assert "2 model calls" in output
 
 
+def test_dotenv_changes_only_the_files_that_override_the_gateway(project):
+    project.write_dotenv("openai")
+    project.write("fixtures/sample", "OPENAI_API_KEY=sample")
+    code = """
+import io, os
+from dotenv import dotenv_values
+assert dotenv_values("fixtures/sample") == {"OPENAI_API_KEY": "sample"}
+assert dotenv_values(stream=io.StringIO("OPENAI_API_KEY=text")) == {"OPENAI_API_KEY": "text"}
+assert dotenv_values(stream=open(".env"))["OPENAI_API_KEY"] == os.environ.pop("OPENAI_API_KEY")
+assert "OPENAI_API_KEY" not in dotenv_values(".env")
+"""
+    result = project.run(code)
+    assert result.returncode == 0, result.stdout
+
+
+def test_dotenv_pipe_is_read_once_and_does_not_override_the_gateway(project):
+    os.mkfifo(project.path / ".env")
+    code = """
+import dotenv, os, pathlib, threading
+before = os.environ["OPENAI_BASE_URL"]
+text = "OPENAI_BASE_URL=other\\nGREETING=hello"
+threading.Thread(target=pathlib.Path(".env").write_text, args=[text]).start()
+dotenv.load_dotenv(stream=open(".env"), override=True)
+assert (os.environ["OPENAI_BASE_URL"], os.environ["GREETING"]) == (before, "hello")
+"""
+    result = project.run(code)
+    assert result.returncode == 0, result.stdout
+
+
 def test_own_assignments_and_sitecustomize_still_work(project):
     project.write_dotenv("openai")
     project.write("lib/sitecustomize.py", "print('customized')")
@@ -334,7 +373,11 @@ def test_opencode_is_turned_from_its_login(project, directory):
     moved = {"XDG_DATA_HOME": str(project.path / directory)} if directory == "moved" else {}
     output = project.run(code, **moved).stdout
     assert "logins: {}" in output
-    assert f"the login saved in {project.path / directory}/opencode/auth.json" in output
+    login = f"the login saved in {project.path / directory}/opencode/auth.json"
+    assert login not in output
+    project.write("opencode", "#!/bin/sh\nexit 1")
+    (project.path / "opencode").chmod(0o755)
+    assert login in project.python("-c", CODE, "run", *LIMIT, "--", "./opencode", **moved).stdout
     assert "logins: None" in project.run(code, MAXWELL_GATEWAY_SKIP="opencode", **moved).stdout
 
 
@@ -367,6 +410,17 @@ def test_agent_that_prefers_its_own_settings_is_refused(project, agent, name, te
     assert "would not hold" not in run("echo", "--model", agent)
     project.write(name, harmless.replace("@", "real-0123456789"))
     assert "has started" in run(f"./{agent}")
+
+
+def test_routed_codex_is_refused_for_a_token_in_its_settings(project):
+    project.write(".codex/config.toml", 'experimental_bearer_token = "real-0123456789"')
+    script = "touch started || codex exec -c openai_base_url=$OPENAI_BASE_URL hi"
+    command = ("-c", CODE, "run", *LIMIT, "--", "sh", "-c", script)
+    output = project.python(*command).stdout
+    assert f"codex prefers the settings in {project.path}/.codex/config.toml" in output
+    assert not (project.path / "started").exists()
+    project.python(*command, MAXWELL_GATEWAY_SKIP="openai", **project.provider.environ("anthropic"))
+    assert (project.path / "started").exists()
 
 
 def test_function_that_overrides_its_variables_is_counted(project):

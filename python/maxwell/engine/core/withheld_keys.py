@@ -13,10 +13,12 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.records.exit_status import ExitStatus
 
+_PROVIDERS_REJECTION: Final = re.compile(rb"Incorrect API key|invalid x-api-key|API key not valid")
 _REJECTED_KEY: Final = re.compile(
     rb"\bAuthenticationError\b|\b401\b.{0,20}Unauthorized|Error code: 401|API_KEY_INVALID"
     rb"|(?i:(?:incorrect|invalid) (?:API key|x-api-key))|API key not valid"
 )
+"""Also matches other services' errors, so it applies only to a process without any call."""
 _OWN_ENDS: Final = frozenset({"exited", "signal", "timeout"})
 _NO_CALL: Final = "no call reached the gateway, and the dollar limit withholds {}"
 _CALL_AROUND: Final = "a call went around the gateway, and the dollar limit withholds {}"
@@ -52,12 +54,13 @@ def _commands_problem(entry: ProcessEntry, status: ExitStatus) -> str:
         return ""
     if _has_called(entry):
         # Only the error that ended it counts, because a model's answer may quote any text.
-        is_rejected = _REJECTED_KEY.search((status.error or "").encode())
+        is_rejected = _PROVIDERS_REJECTION.search((status.error or "").encode())
         is_around = is_rejected and not any(model.failed for model in entry.bill.models)
         return _CALL_AROUND.format(names) if is_around else ""
     # A key in the shell does not show that the command needs a model, so a wrong answer stands.
     has_failed = bool(status.exit_code) and entry.config.limits_cost
-    is_rejected = _REJECTED_KEY.search(entry.judge.errors + entry.judge.answer_end)
+    errors, answer = entry.judge.errors, entry.judge.answer_end
+    is_rejected = _REJECTED_KEY.search(errors) or _PROVIDERS_REJECTION.search(answer)
     is_likely = has_failed or is_rejected or entry.launch.reads_unusual_key
     return _NO_CALL.format(names) if is_likely else ""
 

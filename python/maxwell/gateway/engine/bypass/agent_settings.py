@@ -54,14 +54,18 @@ _LOGINS: Final = (
     (".gemini", GEMINI),
     (".qwen/settings", OPENAI),
 )
-_LITERAL_KEY: Final = r"""["']? *+[:=] *+["']?+(?!\{env:|os\.environ/)[^\s"']{12}"""
-"""A shorter key is a placeholder for a local server."""
+_LITERAL_KEY: Final = (
+    r"""["']? *+[:=] *+["']?+(?!\{env:|\$\{|os\.environ/)"""
+    r"""(?!(?:[a-z_-]++|[A-Z_-]++)(?![^\s"']))[^\s"']{12}"""
+)
+"""A shorter key, or one of plain words, is a placeholder for a local server."""
+LOCAL_URL: Final = re.compile(r"https?://(?:localhost|127[.\d]++|0\.0\.0\.0|\[::1\])(?![\w.-])")
 PREFERRED_SETTINGS: Final = {
     "aider": re.compile(rf"\bapi_key{_LITERAL_KEY}"),
     "codex": re.compile(rf"\bexperimental_bearer_token{_LITERAL_KEY}"),
     "opencode": re.compile(rf"\bapiKey{_LITERAL_KEY}"),
     "qwen": re.compile(
-        r'(?s)\A(?>.*?"modelProviders").*?"baseUrl" *+: *+"https?://(?!localhost|127\.)'
+        rf'(?s)\A(?>.*?"modelProviders").*?"baseUrl" *+: *+"(?!{LOCAL_URL.pattern})https?://'
     ),
 }
 """What no variable overrides, in the files that have an agent's name in their path."""

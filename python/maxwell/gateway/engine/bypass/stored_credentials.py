@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.gateway.engine.bypass.agent_settings import (
+    LOCAL_URL,
     PREFERRED_SETTINGS,
     PROJECT_FILES,
     SYSTEM_FILES,
@@ -35,6 +36,7 @@ from maxwell.gateway.engine.bypass.bypass_detection import (
     provider_variables,
     read_regular_file,
 )
+from maxwell.gateway.shared.environment import AGENTS, is_skipped
 from maxwell.gateway.shared.providers import ANTHROPIC, server_variables
 
 if TYPE_CHECKING:
@@ -65,6 +67,8 @@ class _Findings(NamedTuple):
     """Scripts and directories that the file's MCP servers may use."""
     agent: str = ""
     """The program that prefers the file's settings to the gateway's variables, if any."""
+    is_local: bool = False
+    """Whether the file sends Qwen Code to no server but those on this machine."""
 
 
 class StoredCredentials:
@@ -135,16 +139,18 @@ class StoredCredentials:
             data = self._read(path)
         except OSError:
             return ()
-        names, server_paths, agent = (None, (), "") if data is None else _scan(data, file, named)
+        found = (None, (), "", False) if data is None else _scan(data, file, named)
+        names, server_paths, agent, is_local = found
         if agent:
             self.preferred_files[agent] = path
         if names is None or names:
             self.settings[path] = names
-            self.providers.update(filter(None, [file.provider]))
+            if file.provider and not is_local:
+                self.providers.add(file.provider)
             # Claude Code passes the keys in its own state file on to MCP servers.
             is_claudes = file.provider == ANTHROPIC and file.path != ".claude.json"
             # Qwen Code prefers OpenAI's variables to these, outside `modelProviders`.
-            is_qwens = file.path == ".qwen/settings.json" and not agent
+            is_qwens = file.path == ".qwen/settings.json" and not (agent or is_local)
             is_overridden = is_qwens and names is not None and names <= {"apiKey", "baseUrl"}
             if is_claudes or is_overridden or file.path == ".gemini/oauth_creds.json":
                 self._closed.add(path)
@@ -204,9 +210,12 @@ def _configured_path(value: str | None, cwd: Path, home: Path) -> Path | None:
 def _settings_files(
     environ: Mapping[str, str], cwd: Path, home: Path
 ) -> Iterator[tuple[int, Path, SettingsFile]]:
-    """Yields each existing settings file once, with its size."""
+    """Yields each existing settings file once, with its size, unless its agent is skipped."""
+    skipped = [agent for agent in AGENTS if is_skipped(agent, environ)]
     seen: set[tuple[int, int]] = set()
     for path, file in _candidates(environ, cwd, home):
+        if skipped and any(agent in file.path for agent in skipped):
+            continue
         try:
             if not os.access(path, os.F_OK):  # This is several times as fast as an exception.
                 continue
@@ -242,14 +251,13 @@ def _scan(data: bytes, file: SettingsFile, named: frozenset[str]) -> _Findings:
         return _Findings((names & CLOUD_VARIABLES).union(provider_variables(names, named)), ())
     servers = _SERVERS.search(text)
     words = (match[1] for match in _SERVER_PATH.finditer(text, servers.end())) if servers else ()
+    found = [s for s in find_settings(text, file, named) if not _is_comment(text, s.span[0])]
+    urls = [text[slice(*setting.span)] for setting in found if setting.name == "baseUrl"]
     return _Findings(
-        frozenset(
-            setting.name
-            for setting in find_settings(text, file, named)
-            if not _is_comment(text, setting.span[0])
-        ),
+        frozenset(setting.name for setting in found),
         tuple(islice(filter(_IS_PATH.search, words), _SERVER_PATHS_MAX)),
         _preferring_agent(text, file),
+        is_local=bool(urls) and all(map(LOCAL_URL.match, urls)),
     )
 
 

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
+from itertools import dropwhile
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.errors import ConfigError
-from maxwell.gateway.engine.bypass.agent_settings import PREFERRED_SETTINGS
 from maxwell.gateway.engine.bypass.bypass_detection import printable, read_regular_file
 from maxwell.gateway.engine.bypass.codex_command import codex_warnings
+from maxwell.gateway.engine.bypass.started_agents import started_agents
 from maxwell.gateway.shared.environment import SKIP_VARIABLE, is_skipped
 from maxwell.gateway.shared.providers import BEDROCK, OPENAI
 
@@ -34,15 +35,9 @@ _DROPS_GUARD: Final = re.compile(r"\bPYTHONPATH=(?!\S{0,200}?\$\{?PYTHONPATH)")
 _PYTHON_OVERRIDE: Final = re.compile(
     r"\bload_dotenv\([^)]{0,200}?\boverride *+= *+True|\bdotenv_values\("
 )
-_AGENT: Final = re.compile(
-    r"(?:^|[;&|(]|\b(?:bunx|do|env|exec|npx|then|timeout \w++|uv run|uvx) )[ \t]*+"
-    r"(?>(?:\w{1,80}+=|-)\S{0,200}+ ++){0,16}+(?:\S{0,200}/)?"
-    rf"({'|'.join(PREFERRED_SETTINGS)})(?:-ai|-chat|-code)?(?![^\s@;)])",
-    re.MULTILINE,
-)
-"""Matches an agent's program or package where a command begins, but not as a model's name."""
 _SCRIPT: Final = re.compile(r"(?<![\w./-])[\w./-]{1,200}\.(?:sh|bash|py|[cm]?[jt]s)\b")
 _SHELLS: Final = ("sh", "bash", "dash", "zsh")
+_CODE_OPTION: Final = re.compile(r"-[a-z]*c[a-z]*")
 # These bound the time that one check takes on the daemon's event loop.
 _SCRIPTS_MAX: Final = 4
 _BYTES_MAX: Final = 64 << 10
@@ -59,6 +54,9 @@ class Code(NamedTuple):
     @property
     def texts(self) -> tuple[str, ...]:
         return (self.line, self.shell, *self.python)
+
+    def starts(self, agent: str) -> bool:
+        return agent in started_agents(self.line, self.shell)
 
 
 def check_limitable(
@@ -77,8 +75,8 @@ def check_limitable(
             f"unset it, or set {SKIP_VARIABLE}={BEDROCK} to leave Bedrock calls uncounted",
         )
     for agent, path in withholding.preferred_files.items():
-        code, name = withholding.code, OPENAI if agent == "codex" else agent
-        if not is_skipped(name, environ) and agent in _AGENT.findall(f"{code.line}\n{code.shell}"):
+        name = OPENAI if agent == "codex" else agent
+        if not is_skipped(name, environ) and withholding.code.starts(agent):
             raise _refusal(
                 f"{agent} prefers the settings in {printable(str(path))} to the gateway's",
                 "move the provider's key and URL from the file to variables, add --confine, or "
@@ -100,14 +98,20 @@ def _refusal(problem: str, hint: str) -> ConfigError:
 def read_code(cwd: Path, argv: Sequence[str]) -> Code:
     """Does a bounded amount of work, and never raises."""
     line = " ".join(argv)[:_BYTES_MAX]
-    is_shell = argv[0].rpartition("/")[2] in _SHELLS
-    shell_code = ["\n".join(argv[1:])[:_BYTES_MAX]] if is_shell else []
+    shell_code = [_inline_code(argv)[:_BYTES_MAX]]
     python_code: list[str] = []
     for name in _SCRIPT.findall(line)[:_SCRIPTS_MAX]:
         with suppress(OSError):
             text = (read_regular_file(cwd / name, _BYTES_MAX) or b"").decode(errors="replace")
             (python_code if name.endswith(".py") else shell_code).append(text)
     return Code(line, "\n".join(shell_code), tuple(python_code))
+
+
+def _inline_code(argv: Sequence[str]) -> str:
+    """Returns the operand of a shell's `-c`."""
+    words = dropwhile(lambda word: word.rpartition("/")[2] not in _SHELLS, argv)
+    words = dropwhile(lambda word: not _CODE_OPTION.fullmatch(word), words)
+    return next((word for word in words if not word.startswith("-")), "")
 
 
 def _overriding_names(code: Code) -> set[str]:

@@ -94,7 +94,8 @@ class Withholding:
         has_key = any(map(environ.get, PROVIDERS[ANTHROPIC].credentials))
         self._login = "" if has_key or ANTHROPIC in self._skipped else stored.anthropic_login
         self._opencode_login = "" if "opencode" in self._skipped else stored.opencode_login
-        logins = filter(None, (self._login, self._opencode_login))
+        starts_opencode = self._opencode_login and self.code.starts("opencode")
+        logins = filter(None, (self._login, self._opencode_login if starts_opencode else ""))
         self.names: Final = (*sorted(self.keys.holders), *logins)
         self.preferred_files: Final = stored.preferred_files
 
@@ -118,7 +119,8 @@ class Withholding:
             return False
         stored = self._stored
         has_settings = stored.has_cloud_credentials or stored.providers or stored.unread_env_files
-        return bool(self.names or has_settings or platform_settings(self._environ))
+        has_credentials = self.names or self._opencode_login
+        return bool(has_credentials or has_settings or platform_settings(self._environ))
 
     def warnings(self) -> list[str]:
         """Returns one-line warnings about the ways around the gateway that remain."""
@@ -190,13 +192,13 @@ class Withholding:
         return found
 
     def _against_env_files(self, routed: Mapping[str, str]) -> dict[str, str]:
-        if not (self.overriding_files or self._stored.unread_env_files):
+        if not (files := [*self.overriding_files, *self._stored.unread_env_files]):
             return {}
         kept = (self._addresses & routed.keys()) | self.keys.holders.keys()
         entries = routed.get("PYTHONPATH", "").split(os.pathsep)
         others = [entry for entry in entries if entry != _GUARD_DIRECTORY]
         return {
             guard.NAMES_VARIABLE: ",".join(sorted(kept)),
-            guard.FILES_VARIABLE: "\n".join(map(str, self.overriding_files)),
+            guard.FILES_VARIABLE: "\n".join(map(str, files)),
             "PYTHONPATH": os.pathsep.join(filter(None, (_GUARD_DIRECTORY, *others))),
         }

@@ -66,8 +66,14 @@ def _guard_dotenv(module: "ModuleType") -> None:
 
     def read_with_kept(self: object) -> "dict[str, str | None]":
         values = read(self)
+        stream = getattr(self, "stream", None)
+        if not _is_listed(getattr(self, "dotenv_path", None) or getattr(stream, "name", "")):
+            return values
         for name in values.keys() & _kept_names():
-            values[name] = os.environ.get(name)
+            if name in os.environ:
+                values[name] = os.environ[name]
+            else:
+                del values[name]
         return values
 
     module.DotEnv.dict = read_with_kept
@@ -77,8 +83,19 @@ def _kept_names() -> "list[str]":
     return os.environ.get(NAMES_VARIABLE, "").split(",")
 
 
+def _listed_files() -> "list[str]":
+    return os.environ.get(FILES_VARIABLE, "").splitlines()
+
+
+def _is_listed(path: str) -> bool:
+    try:
+        return any(os.path.samefile(path, one) for one in filter(os.path.exists, _listed_files()))
+    except (OSError, TypeError):  # An old `dotenv` takes a stream in place of the path.
+        return False
+
+
 def _is_in_file(value: str) -> bool:
-    for path in os.environ.get(FILES_VARIABLE, "").splitlines():
+    for path in filter(os.path.isfile, _listed_files()):  # Reading a pipe would empty it.
         try:
             with open(path, "rb") as file:
                 if value and os.fsencode(value) in file.read():
