@@ -5,7 +5,6 @@ from msgspec.structs import replace
 
 from maxwell.api.models import BatchProgress
 from maxwell.batch.core.verdicts import BLOCKERS
-from maxwell.cli.commands.usage_report import _all_tasks
 from maxwell.errors import NodeError
 from maxwell.observe.batch_advice import cut_warning, ending_hint
 from maxwell.observe.batch_explanation import detail_lines, excess_lines, progress_line
@@ -14,6 +13,7 @@ from maxwell.observe.process_list_format import explain_batch, short_bill
 from maxwell.observe.task_table import TaskTable
 from maxwell.records.model_bill import ModelBill
 from maxwell.records.task_results import Task, TaskResult
+from maxwell.runs.exported_tasks import all_tasks
 from observe.test_rate_limit_views import JOB
 
 TASK = Task(index=1, name="eval-1", result=TaskResult(outcome="queued"))
@@ -141,7 +141,7 @@ def test_input_columns_keep_their_values_and_stay_text():
 
 def test_table_that_breaks_off_is_an_error():
     with pytest.raises(NodeError, match="after 1 of 2 tasks"):
-        list(_all_tasks(iter([TASK]), "eval", 2))
+        list(all_tasks(iter([TASK]), "eval", 2))
 
 
 @pytest.mark.parametrize(("spent_microusd", "raises_total"), [(10**5, False), (6 * 10**6, True)])
