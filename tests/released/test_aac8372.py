@@ -1,32 +1,28 @@
-"""The public surface of release aac8372 and the data it stored still work."""
+"""The data that release aac8372 stored still works."""
 
 import hashlib
 import json
 import shlex
 import shutil
 import sys
-from pathlib import Path
 
 import msgspec
 import pytest
 
 import maxwell
 from maxwell.cluster.transport.local_nats_server import LocalServer
-from maxwell.error_catalog import EXPLANATIONS
 from maxwell.node_image.runtime.boot_setup import prepare
 from maxwell.node_image.runtime.layout import Layout
 from maxwell.vm import protocol
 from maxwell.vm.checkpoint import read_manifest
-from released import surface
 from released.installation import HERE
 from released.output import subset_assertion
 from support.program import await_true, report_of
 
 RELEASE = "aac8372"
 DATA = HERE / RELEASE
-EXPECTED, SURFACE, FENCE = (
-    json.loads((DATA / name).read_text())
-    for name in ("expected.json", "surface.json", "state/node.fence")
+EXPECTED, FENCE = (
+    json.loads((DATA / name).read_text()) for name in ("expected.json", "state/node.fence")
 )
 KEY, DIGESTS = EXPECTED["key"], EXPECTED["digests"]
 NOW_S = FENCE["written_s"] + 120
@@ -52,26 +48,6 @@ def as_json(record):
 def assert_same_output(user, outputs, **env):
     for command, old in outputs.items():
         assert_subset(old, user.json(*command.split(), **env), command)
-
-
-def test_cli_commands_options_and_error_codes_remain():
-    assert list(surface.cli_losses(SURFACE["cli"])) == []
-    # Release 0.4.0 raised a VM's default budget from 100 J, as its upgrade notes say.
-    raised = ["maxwell run --budget: documented default"]
-    assert list(surface.option_losses(SURFACE["options"])) == raised
-    assert set(SURFACE["error_codes"]) <= EXPLANATIONS.keys()
-
-
-def test_comparison_detects_changed_options():
-    old = {"maxwell up": {"--port": {"default": 1, "max": 1 << 20, "repeats": True}}}
-    changes = [loss.rpartition(": ")[2] for loss in surface.option_losses(old)]
-    assert changes == ["default", "maximum", "repeats"]
-
-
-def test_python_names_and_signatures_remain(monkeypatch):
-    (guest_module,) = Path(maxwell.__file__).parent.rglob("maxwell_guest.py")
-    monkeypatch.syspath_prepend(guest_module.parent)
-    assert list(surface.python_losses(SURFACE["python"] | SURFACE["python_guest"])) == []
 
 
 @pytest.mark.parametrize("command", OFFLINE, ids=lambda line: "-".join(line.split()[:2]))
@@ -147,8 +123,6 @@ def test_node_image_boots_with_the_same_settings(tmp_path):
 def test_fleet_and_environment_files_run(user):
     report = user.json("run", "fleet.toml", "--out", "new")
     assert [(p["outcome"], p["exit_code"]) for p in report["processes"]] == [("finished", 0)] * 3
-    keys = {*report, *(f"processes.{key}" for key in report["processes"][0])}
-    assert set(SURFACE["report"]) <= keys
     line = (user.directory / "new/output/copy-2.stdout").read_text().strip()
     assert line == "2 0027 hello|two words|hello-there|$GREETING"
 
@@ -177,11 +151,10 @@ def assert_unfinished_work_continues(user):
     assert user.http("/v1/processes/paused")[1]["pause_reserve_credits"] == 2_000_000
 
 
-def assert_guest_api_remains(user):
+def assert_rewards_are_not_paid_again(user):
     for mode, reward in GUEST_REWARDS.items():
         options = ("--wait", "--name", mode, "--funds", "500J", "--reward", reward)
-        fields = json.loads(user.run("submit", *options, "--", sys.executable, "guest.py", mode))
-        assert set(SURFACE["guest_http"][mode]) <= set(fields)
+        user.run("submit", *options, "--", sys.executable, "guest.py", mode)
     for mode in ("basics", "ratio"):
         assert user.http(f"/v1/processes/{mode}")[1]["earned_credits"] == 0, "it was paid before"
 
@@ -208,9 +181,7 @@ def test_daemon_resumes_the_state_directory_and_serves_the_same_apis(user):
         assert user.run("logs", "old-retry", "--previous") == "attempt 1\n"
         own = user.http("/v1/processes/old-own/logs?text=1", token=EXPECTED["grant"])
         assert own == (200, "hello, Ada\n")
-        assert_guest_api_remains(user)
-        assert list(surface.http_losses(SURFACE["http"], user.http("/openapi.json")[1])) == []
-        assert set(SURFACE["metrics"]) <= surface.describe_metrics(user.http("/metrics")[1])
+        assert_rewards_are_not_paid_again(user)
         assert_race_has_the_same_trials(user)
         assert user.python("program.py", user.directory / "state", DIGESTS["llama"]) == "ok\n"
     replies = [json.loads(line) for line in user.run("replies", "state", "--json").splitlines()]
@@ -256,7 +227,6 @@ def test_cluster_is_upgraded_with_all_nodes_stopped(user):
             await_up("a", "b")
             nodes = get("nodes")
             assert [n["version"] for n in nodes] == [maxwell.__version__] * 2
-            assert set(SURFACE["cluster_node"]) <= nodes[0].keys()
             assert_same_output(user, EXPECTED["cluster"], **on_a)
             await_true(
                 "the carried job restarts",

@@ -1,1 +1,0 @@
-"""Import paths of earlier releases; the simulator is in `maxwell.lab.heat.sim`."""

@@ -1,1 +1,0 @@
-"""Import paths of earlier releases; the code is in `maxwell.audit` and `maxwell.receipts`."""
