@@ -17,10 +17,11 @@ from maxwell.daemon.storage.database import Store
 from maxwell.daemon.storage.exit_archive import ArchiveRow, ExitArchive
 from maxwell.daemon.storage.exit_compression import compress_record, expand_record
 from maxwell.daemon.storage.exit_history import EXITED_HISTORY_MAX
-from maxwell.daemon.storage.redo_log import RedoLog, RedoRecord
+from maxwell.daemon.storage.redo_log import RedoLog
 from maxwell.daemon.storage.result_signer import ResultSigner
 from maxwell.errors import BadReceipt
 from maxwell.market.batch_totals import TotalSpend
+from maxwell.market.redo_records import RedoRecord
 from maxwell.receipts import result_statement
 from maxwell.receipts.key import run_signer
 from maxwell.receipts.node_writer import LogPosition

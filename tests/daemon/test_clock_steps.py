@@ -11,7 +11,8 @@ from daemon.daemon_process import DaemonProcess
 from maxwell import connect_sync
 from maxwell.api.daily_usage import read_daily_usage
 from maxwell.api.models import NewGrant
-from maxwell.daemon.storage.uploads import UPLOADS_DIR, UploadStore
+from maxwell.api.state_dir import UPLOADS_DIR
+from maxwell.daemon.storage.uploads import UploadStore
 from maxwell.errors import GrantError
 from maxwell.file_trees.directory_quota import WORK_DIRECTORIES_DIR
 from support.program import await_true

@@ -20,13 +20,13 @@ from hypothesis import strategies as st
 from daemon.fake_engine import ApiFixture, Client
 from maxwell.config import ProcessConfig
 from maxwell.daemon.rpc import messages
+from maxwell.daemon.storage.process_status_views import command_line
 from maxwell.daemon.storage.uploads import (
     RETENTION_S,
     InsufficientStorage,
     TooLarge,
     UploadError,
     UploadStore,
-    display_name,
 )
 from support.program import await_true
 
@@ -61,7 +61,7 @@ def test_upload_is_checked_stored_and_used(client: Client, served: ApiFixture) -
     (config,) = submitted.processes
     assert config.name == "agent"
     assert Path(config.module).read_bytes() == module
-    assert display_name(config.module) == "agent.wasm"
+    assert command_line(config, 100)[0] == "agent.wasm"
     assert config.stdin is not None
     assert config.stdin.read_bytes() == b""
     needed = UploadStore(folder_of(served)).digests_of(submitted.processes)
@@ -231,7 +231,7 @@ def test_sweep_keeps_what_each_grant_needs(tmp_path: Path) -> None:
         os.utime(store.directory / digest, (0, 0))
     UploadStore(uploads.directory).sweep(uploads.digests_of([config]))
     assert [store.find(digest) for store in stores] == [None, 6, None]
-    assert display_name(config.module) == "a.wasm"
+    assert command_line(config, 100)[0] == "a.wasm"
 
 
 def test_refusal_does_not_list_the_store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,7 +11,7 @@ from maxwell.batch.core import failure_groups
 from maxwell.batch.core.scores import changed, scores_of, with_scores
 from maxwell.daemon.services.batches.status import batch_status
 from maxwell.observe.batch_failures import failure_label, failure_lines
-from maxwell.observe.process_list_format import explain_batch, short_bill
+from maxwell.observe.batch_summary import explain_batch, short_bill
 from maxwell.records.task_results import TaskAttempt, TaskResult
 from observe.test_batch_views import batch
 

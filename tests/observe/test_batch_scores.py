@@ -25,7 +25,7 @@ from maxwell.observe.attempt_verdicts import verdict_lines
 from maxwell.observe.batch_advice import ending_hint
 from maxwell.observe.batch_explanation import progress_line
 from maxwell.observe.batch_format import batch_lines, batch_summary
-from maxwell.observe.process_list_format import explain_batch
+from maxwell.observe.batch_summary import explain_batch
 from maxwell.observe.task_table import TaskTable
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.task_results import Task

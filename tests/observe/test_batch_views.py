@@ -9,7 +9,7 @@ from maxwell.errors import NodeError
 from maxwell.observe.batch_advice import cut_warning, ending_hint
 from maxwell.observe.batch_explanation import detail_lines, excess_lines, progress_line
 from maxwell.observe.batch_format import batch_lines
-from maxwell.observe.process_list_format import explain_batch, short_bill
+from maxwell.observe.batch_summary import explain_batch, short_bill
 from maxwell.observe.task_table import TaskTable
 from maxwell.records.model_bill import ModelBill
 from maxwell.records.task_results import Task, TaskResult

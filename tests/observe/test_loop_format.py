@@ -8,7 +8,7 @@ from rich.console import Console
 from daemon.fake_engine import FakeEngine, process
 from maxwell.api.models import Sample
 from maxwell.cli.ui.top_view import TopView
-from maxwell.observe.process_list_format import process_lines
+from maxwell.observe.batch_summary import process_lines
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.model_bill import Loop
 

@@ -10,7 +10,8 @@ from maxwell.observe.batch_advice import ending_hint, next_step
 from maxwell.observe.batch_format import batch_summary
 from maxwell.observe.comparison_counts import Counts, Rows, kept_row
 from maxwell.observe.pick_summary import pick_summary
-from maxwell.observe.pilot_text import estimate_text, lifted_limit_notice
+from maxwell.observe.pilot_limit import lifted_limit_notice
+from maxwell.observe.pilot_text import estimate_text
 from maxwell.runs.work import describe_idle
 from observe.test_batch_scores import advised, status
 

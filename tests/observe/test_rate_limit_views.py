@@ -4,16 +4,16 @@ from msgspec.structs import replace
 
 from maxwell.api.models import BatchProgress, Process
 from maxwell.batch.active_usage import with_active_usage
-from maxwell.observe.call_spans import Caller, call_span
-from maxwell.observe.call_table import call_cells
-from maxwell.observe.node_metrics import _rate_limit_metrics
-from maxwell.observe.process_list_format import (
+from maxwell.observe.batch_summary import (
     bill_text,
     exit_status_text,
     explain_batch,
     process_lines,
     short_bill,
 )
+from maxwell.observe.call_spans import Caller, call_span
+from maxwell.observe.call_table import call_cells
+from maxwell.observe.node_metrics import _rate_limit_metrics
 from maxwell.observe.status_text import wait_notices
 from maxwell.records.call_list import CallMerger, ModelCall, call_of_event
 from maxwell.records.energy_cost_pair import NOTHING

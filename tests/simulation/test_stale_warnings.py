@@ -6,7 +6,7 @@ import pytest
 
 from maxwell.api.models import GrantLimit
 from maxwell.client import requests
-from maxwell.observe.process_list_format import exit_status_text, explain_batch
+from maxwell.observe.batch_summary import exit_status_text, explain_batch
 from maxwell.records.energy_cost_pair import Amount
 from simulation.machine.programs import Call, Script, Sleep
 from simulation.scenario import simulated

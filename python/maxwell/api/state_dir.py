@@ -23,6 +23,8 @@ from maxwell.records.run_directory import RECORDS_DIR
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+UPLOADS_DIR: Final = "uploads"
+
 NODE_VARIABLE: Final = "MAXWELL_NODE"
 """Environment variable that selects a node by state directory, socket or URL."""
 TOKEN_LENGTH_MAX: Final = 256

@@ -16,9 +16,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.api.models import Process
-    from maxwell.batch.core.results import Command
     from maxwell.cli.options.output_flags import Settings
     from maxwell.client.sync import SyncNode
+    from maxwell.records.task_results import Command
     from maxwell.runs.views import NodeView
 
 wait_option: Final = click.option(

@@ -58,7 +58,6 @@ if TYPE_CHECKING:
     from aiohttp import ClientResponse
 
     from maxwell.api.exec_models import ExecCommand
-    from maxwell.batch.core.results import Command
     from maxwell.client.cluster_nodes import ClusterNode
     from maxwell.client.exec_aio import AsyncExec
     from maxwell.client.exec_protocol import ExecResult
@@ -69,7 +68,7 @@ if TYPE_CHECKING:
     from maxwell.records.bill_groups import BillGroup
     from maxwell.records.call_list import ModelCall
     from maxwell.records.comparison import Comparison
-    from maxwell.records.task_results import Task
+    from maxwell.records.task_results import Command, Task
     from maxwell.records.threshold import Threshold
     from maxwell.records.transcript import Exchange
 

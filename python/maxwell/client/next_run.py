@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from maxwell.api.models import Process, Submission
     from maxwell.api.node_address import Address
-    from maxwell.batch.core.results import Command
+    from maxwell.records.task_results import Command
 
     _Tasks = str | os.PathLike[str] | Iterable[str | Mapping[str, object]] | TaskList
 
@@ -170,7 +170,7 @@ class NextRunRequest:
 
     def _pilot_notice(self) -> str:
         """Says what a resume starts beyond a pilot, if it may be meant for the pilot alone."""
-        from maxwell.observe.pilot_text import lifted_limit_notice
+        from maxwell.observe.pilot_limit import lifted_limit_notice
 
         if self._has_new_judge or self._tasks_max is not None:
             return ""

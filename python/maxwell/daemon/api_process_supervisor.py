@@ -20,14 +20,20 @@ from urllib.parse import quote
 import msgspec
 
 from maxwell.api.auth_token import load_or_create_token
-from maxwell.api.state_dir import CLUSTER_VARIABLE, E2B_ENV_FILE, TOKEN_VARIABLE, ConnectionInfo
+from maxwell.api.state_dir import (
+    CLUSTER_VARIABLE,
+    E2B_ENV_FILE,
+    TOKEN_VARIABLE,
+    UPLOADS_DIR,
+    ConnectionInfo,
+)
 from maxwell.daemon.http.bind_address import BACKLOG
 from maxwell.daemon.http.key_port import KeyPort
 from maxwell.daemon.http.listeners import Listeners
 from maxwell.daemon.rpc.channel import RpcChannel
 from maxwell.daemon.rpc.messages import Ready, RpcRequest
 from maxwell.daemon.storage.grant_files import free_grant_files
-from maxwell.daemon.storage.uploads import CLUSTER_KEY_FILE, UPLOADS_DIR, UploadStore
+from maxwell.daemon.storage.uploads import CLUSTER_KEY_FILE, UploadStore
 from maxwell.daemon.storage.work_directories import WorkDirectories
 from maxwell.energy.core_power import CORE_POWER_VARIABLE, default_core_power
 from maxwell.engine.core.temp_dirs import child_environment

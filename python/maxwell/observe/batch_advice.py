@@ -6,15 +6,15 @@ import shlex
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, Literal
 
+from maxwell.api.batch_progress import progress_of, scores_of
 from maxwell.config.batches import member_name
 from maxwell.config.variants import variants
 from maxwell.observe.batch_estimates import higher_total_microusd
 from maxwell.observe.batch_explanation import avoided_lines
-from maxwell.observe.batch_scores import progress_of, scores_of
 from maxwell.observe.call_table import escaped
 from maxwell.observe.limit_advice import cost_argument, cut_notice, cut_text, higher_limit
 from maxwell.observe.pick_text import failure_clauses
-from maxwell.observe.pilot_text import pilot_option
+from maxwell.observe.pilot_limit import pilot_option
 from maxwell.records.model_bill import error_status, total
 from maxwell.units import format_count
 

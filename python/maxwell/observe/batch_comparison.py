@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.api.batch_progress import progress_of
 from maxwell.batch.core.pick_report import pick_report
 from maxwell.config.variants import added_columns, combinations, variants, varied_names
 from maxwell.errors import ConfigError, choices_hint
-from maxwell.observe.batch_scores import progress_of
 from maxwell.observe.comparison_counts import Counts, Rows, kept_row
 from maxwell.observe.comparison_format import group_labels
 from maxwell.observe.grade_scale import GradeScale

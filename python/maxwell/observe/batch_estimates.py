@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.observe.batch_scores import progress_of, scores_of
+from maxwell.api.batch_progress import progress_of, scores_of
 from maxwell.records.model_bill import total
 
 if TYPE_CHECKING:

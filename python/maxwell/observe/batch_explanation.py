@@ -5,9 +5,10 @@ from __future__ import annotations
 import shlex
 from typing import TYPE_CHECKING
 
+from maxwell.api.batch_progress import progress_of
 from maxwell.config.batches import member_name
 from maxwell.observe.batch_estimates import payable_tasks, seconds_per_task
-from maxwell.observe.batch_scores import judge_error_text, progress_of, run_counts
+from maxwell.observe.batch_scores import judge_error_text, run_counts
 from maxwell.observe.batch_shares import confirmed_energy_uj, share_lines
 from maxwell.observe.call_table import label
 from maxwell.observe.limit_advice import limit_suffix

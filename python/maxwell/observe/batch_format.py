@@ -5,18 +5,18 @@ from __future__ import annotations
 from textwrap import wrap
 from typing import TYPE_CHECKING
 
-from maxwell.observe.batch_scores import loss_text, progress_of, run_counts, score_notes, score_text
+from maxwell.api.batch_progress import progress_of
+from maxwell.observe.batch_scores import loss_text, run_counts, score_notes, score_text
 from maxwell.observe.column_fitting import Column, plain_lines, short_name
 from maxwell.observe.number_format import joules, seconds
 from maxwell.observe.pick_text import pick_clause
+from maxwell.observe.process_list_format import cost_columns, wait_columns
 from maxwell.observe.status_text import model_error_suffix
-from maxwell.units import format_cost
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from maxwell.api.models import Process
-    from maxwell.records.run_metrics import ProcessRecord
 
 _COUNTERS = {"queued": 0, "active": 0, "solved": 0, "unsolved": 0, "unscored": 0, "skipped": 2}
 """The counts to show, with their column ranks."""
@@ -44,26 +44,6 @@ def batch_lines(batches: Sequence[Process], width: int | None) -> list[str]:
             line = f"{short_name(batch.name)}: {'; '.join(notes)}"
             lines += wrap(line, width, subsequent_indent="  ") if width else [line]
     return lines
-
-
-def cost_columns(processes: Sequence[Process | ProcessRecord]) -> list[Column]:
-    """Returns columns with the cost of model calls and its unconfirmed part, unless they are 0."""
-    parts = {
-        "cost": [sum(model.cost_microusd for model in p.models) for p in processes],
-        "unconfirmed": [sum(model.unconfirmed_microusd for model in p.models) for p in processes],
-    }
-    return [
-        Column(title=title, cells=[format_cost(cost) if cost else "–" for cost in costs], rank=rank)
-        for rank, (title, costs) in enumerate(parts.items())
-        if any(costs)
-    ]
-
-
-def wait_columns(processes: Sequence[Process]) -> list[Column]:
-    """Returns a column with the age of the oldest held model call, or none if no call is held."""
-    waits = [process.call_wait for process in processes]
-    cells = ["–" if wait is None else seconds(wait.waited_ms / 1_000) for wait in waits]
-    return [Column(title="call wait", cells=cells, rank=1)] if any(waits) else []
 
 
 def batch_summary(status: Process) -> str:

@@ -4,28 +4,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from maxwell.api.batch_progress import scores_of
 from maxwell.config.variants import varied_names
 from maxwell.observe.call_table import escaped
-from maxwell.records.old_scores import estimated_scores
 from maxwell.units import format_count
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from maxwell.api.models import BatchProgress, Process
-    from maxwell.records.task_results import Scores
+    from maxwell.api.models import BatchProgress
 
 _SCORES: Final = ("solved", "unsolved", "unscored")
-
-
-def progress_of(batch: Process) -> BatchProgress:
-    assert batch.batch, "BUG: not a batch"
-    return batch.batch
-
-
-def scores_of(progress: BatchProgress) -> Scores:
-    """Returns the scores that advice rests on, which are estimates for an old status."""
-    return progress.scores or estimated_scores(progress.failures, progress.steps)
 
 
 def run_counts(progress: BatchProgress) -> dict[str, int]:

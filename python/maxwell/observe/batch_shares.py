@@ -6,7 +6,7 @@ from collections import defaultdict
 from textwrap import wrap
 from typing import TYPE_CHECKING, Final
 
-from maxwell.observe.batch_scores import progress_of
+from maxwell.api.batch_progress import progress_of
 from maxwell.observe.column_fitting import GAP, Column, plain_lines, short_name
 from maxwell.observe.number_format import joules, share, significant
 from maxwell.records.energy_kind import rests_on_default

@@ -6,10 +6,10 @@ import shlex
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
+from maxwell.api.batch_progress import progress_of
 from maxwell.batch.pick_options import threshold_conflict
 from maxwell.config.variants import combinations, varied_names
 from maxwell.errors import ConfigError
-from maxwell.observe.batch_scores import progress_of
 from maxwell.observe.call_table import label
 from maxwell.records.judging import NOT_SCORED
 from maxwell.records.scored_runs import scored_run

@@ -5,10 +5,10 @@ from __future__ import annotations
 import shlex
 from typing import TYPE_CHECKING, Final
 
+from maxwell.api.batch_progress import progress_of
 from maxwell.config.variants import variants
 from maxwell.observe.batch_advice import next_step
 from maxwell.observe.batch_estimates import higher_total_microusd
-from maxwell.observe.batch_scores import progress_of
 from maxwell.observe.limit_advice import cost_argument
 from maxwell.observe.number_format import joules
 from maxwell.observe.pick_text import (
@@ -18,7 +18,7 @@ from maxwell.observe.pick_text import (
     table_size_text,
     variant_labels,
 )
-from maxwell.observe.pilot_text import pilot_option
+from maxwell.observe.pilot_limit import pilot_option
 from maxwell.records.comparison import PickSummary
 from maxwell.records.pick import MARGIN_POINTS
 from maxwell.units import format_cost, format_count

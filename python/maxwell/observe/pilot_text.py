@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from maxwell.api.batch_progress import progress_of, scores_of
 from maxwell.config.variants import original_task
-from maxwell.observe.batch_scores import progress_of, scores_of
 from maxwell.observe.model_call_format import uncounted_text
 from maxwell.observe.number_format import joules
 from maxwell.records.model_bill import total
@@ -15,13 +15,6 @@ if TYPE_CHECKING:
     from maxwell.api.models import BatchProgress, Process
 
 _JUDGE_OBSTACLES: Final = ("judge_failed", "judge_declined", "no_grade")
-
-
-def pilot_option(progress: BatchProgress) -> str:
-    """Returns the option that keeps a `resume` within the pilot, after a space; or else nothing."""
-    if progress.tasks_max is None:
-        return ""
-    return f" --tasks-max {original_task(progress.vary, progress.tasks_max)}"
 
 
 def estimate_text(batch: Process) -> str:
@@ -40,26 +33,6 @@ def estimate_text(batch: Process) -> str:
     else:
         caveat = f"chosen at random (--shuffle {progress.shuffle.seed})"
     return f"{text}; a rough estimate from {sample}, {caveat}"
-
-
-def lifted_limit_notice(batch: Process, *, ends_pick: bool = False) -> str:
-    """Says what a `resume` without `--tasks-max` runs, if the pilot is unfinished; otherwise empty.
-
-    `ends_pick` says that it has `--pick none`, for which the skipped rows are unfinished too.
-    """
-    progress = progress_of(batch)
-    rows = progress.count - progress.succeeded - scores_of(progress).unsolved.count
-    in_pilot = rows - progress.outside_pilot
-    if progress.tasks_max is None or in_pilot <= (0 if ends_pick else progress.skipped):
-        return ""
-    limit = format_count(original_task(progress.vary, progress.tasks_max), "task")
-    remaining = format_count(rows, "run" if progress.vary else "task")
-    if progress.pick is not None and not ends_pick:
-        remaining = f"up to {remaining}"
-    return (
-        f"this lifts the pilot's limit of {limit}, so {remaining} remain instead of {in_pilot:,}; "
-        f"to finish only the pilot, pass{pilot_option(progress)}"
-    )
 
 
 def _rows_text(progress: BatchProgress, rows: int) -> str:

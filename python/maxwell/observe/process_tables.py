@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
-from maxwell.observe.batch_format import cost_columns
 from maxwell.observe.column_fitting import Column, build_table, short_name
 from maxwell.observe.explain_linux_process import gpu_lines
 from maxwell.observe.model_call_format import fleet_bills
@@ -20,6 +19,7 @@ from maxwell.observe.number_format import (
     uncertainty,
     watts,
 )
+from maxwell.observe.process_list_format import cost_columns
 from maxwell.observe.status_text import outcome_label, state_label
 from maxwell.observe.unconfirmed_format import unconfirmed_columns
 from maxwell.units import NS_PER_S, format_cost

@@ -15,6 +15,32 @@ if TYPE_CHECKING:
     from maxwell.records.rate_limits import RateLimit
     from maxwell.records.run_metrics import ProcessRecord
 
+CAUSE_WORDS: Final = {
+    "wrong_answer": "wrong answer",
+    "signal": "ended by a signal",
+    "trap": "trapped",
+    "start_failed": "could not be started",
+    "budget_exhausted": "ran out of credits",
+    "energy_max": "reached --energy-max",
+    "spend_max": "reached --spend-max",
+    "loop": "stopped in a loop",
+    "memory_max": "reached the memory limit",
+    "host_memory": "killed by the host for lack of memory",
+    "processes_max": "reached the limit on processes",
+    "output_max": "reached the 64 MiB limit on standard output",
+    "output_lost": "the answer could not be stored",
+    "timeout": "timed out",
+    "kill_requested": "killed on request",
+    "grant_ended": "the grant ended",
+    "node_shutdown": "the node shut down",
+    "node_lost": "the node was lost",
+    "supervisor_lost": "the supervisor was lost",
+    "vm_failed": "the VM failed",
+    "restore_failed": "could not be restored",
+    "judge_failed": "the judge gave no verdict",
+    "results_missing": "the results are missing",
+}
+
 NOTICE_AGE_MS: Final = 1_000
 """Any job may wait this long to start."""
 AWAITING_REPLIES: Final = (

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from maxwell.api.batch_progress import progress_of
 from maxwell.api.task_outputs import has_judge, was_judged
 from maxwell.observe.attempt_verdicts import verdict_label
-from maxwell.observe.batch_scores import progress_of
 from maxwell.observe.discount_format import replies_text
 from maxwell.observe.number_format import joules
 from maxwell.observe.text_excerpts import Excerpt, fit

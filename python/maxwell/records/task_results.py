@@ -9,6 +9,8 @@ import msgspec
 
 from maxwell.records.judging import NO_JUDGE_COST, AttemptWork, JudgeCost, Verdict
 
+Command: TypeAlias = Literal["resume", "retry"]
+
 TaskState: TypeAlias = Literal["queued", "active", "succeeded", "failed", "cancelled"]
 Score: TypeAlias = Literal["solved", "unsolved", "unscored"]
 PIDS_MAX: Final = 64

@@ -27,7 +27,7 @@ from maxwell.runs.untrusted_database import UntrustedDatabase
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from maxwell.batch.core.results import Command
+    from maxwell.records.task_results import Command
 
 
 class _BatchRecord(msgspec.Struct):

@@ -26,7 +26,7 @@ from maxwell.config.batches import member_name, task_key
 from maxwell.config.tasks import TaskTemplate
 from maxwell.daemon.storage.exit_archive import ARCHIVE_FILE
 from maxwell.daemon.storage.exit_compression import expand_record
-from maxwell.daemon.storage.redo_log import FILE_BYTES
+from maxwell.market.redo_records import FILE_BYTES
 from maxwell.records.task_results import Task, TaskResult
 from maxwell.runs.results import NoResults, RunStatus, SavedJob, check_size, task_count
 from maxwell.runs.unfinished_batch import unfinished_batch

@@ -43,7 +43,7 @@ class SavedProcess:
 
     def why(self) -> str:
         if (status := self.info()).batch:
-            from maxwell.observe.process_list_format import explain_batch
+            from maxwell.observe.batch_summary import explain_batch
 
             return explain_batch(status)
         return self._explain_job()

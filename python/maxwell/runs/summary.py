@@ -21,7 +21,7 @@ def bill_lines(node: SyncNode, process: Process, verbose: int = 0) -> list[str]:
     from maxwell.observe.batch_advice import cut_warning, ending_hint, is_clean_pilot
     from maxwell.observe.batch_explanation import step_lines
     from maxwell.observe.batch_scores import judge_error_text
-    from maxwell.observe.process_list_format import short_bill
+    from maxwell.observe.batch_summary import short_bill
     from maxwell.observe.status_text import shown_lines
 
     is_pilot_done = is_clean_pilot(process.batch) if process.batch else False

@@ -9,11 +9,11 @@ from msgspec.structs import replace
 
 from maxwell.batch.core.cursor import BatchCursor, cancelled
 from maxwell.batch.core.template import BatchTemplate
-from maxwell.daemon.storage.database import decode_path
-from maxwell.daemon.storage.redo_log import decode_records
+from maxwell.market.redo_records import decode_records
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.job_usage import NO_SANDBOXES, NO_USAGE, JobUsage, SandboxBill
 from maxwell.records.model_bill import Bill, ModelBill, worst_case
+from maxwell.records.stored_paths import decode_path
 from maxwell.runs.results import check_size
 
 if TYPE_CHECKING:

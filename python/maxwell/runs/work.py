@@ -17,10 +17,9 @@ if TYPE_CHECKING:
 
     from maxwell.api.models import Process, Submission
     from maxwell.api.node_address import Address
-    from maxwell.batch.core.results import Command
     from maxwell.client.submission import Terms
     from maxwell.client.sync import SyncNode
-    from maxwell.records.task_results import TaskList
+    from maxwell.records.task_results import Command, TaskList
 
 
 def with_task_list(
@@ -145,7 +144,7 @@ def next_submission(
 def describe_idle(command: Command, status: Process) -> str:
     """Explains why a `resume` or a `retry` has nothing to run."""
     from maxwell.observe.batch_advice import row_noun
-    from maxwell.observe.pilot_text import pilot_option
+    from maxwell.observe.pilot_limit import pilot_option
 
     name, batch = status.name, status.batch
     assert batch, "BUG: not a batch"

@@ -15,7 +15,6 @@ from maxwell.batch.core.node_tallies import NodeTally
 from maxwell.batch.core.step_totals import StepTotals, counted_attempts, extended_curve
 from maxwell.batch.core.unfinished_repeats import declined_attempt
 from maxwell.config.batches import member_name
-from maxwell.file_trees.write_back.report import RENAMED
 from maxwell.records.exit_causes import Cancellation, is_old_stop_at_total
 from maxwell.records.judging import NOT_SCORED
 from maxwell.records.model_bill import Bill, ModelBill, last_errors, total, with_last_errors
@@ -32,6 +31,7 @@ if TYPE_CHECKING:
     from maxwell.api.models import Process
     from maxwell.batch.core.template import BatchTemplate
 
+_CONFLICTS: Final = "conflicting results saved under new names"
 FAILED_INDEXES_MAX: Final = 1_000
 """Number of failed jobs whose indexes are recorded. The cursor is rewritten after every job."""
 FAILURE_GROUPS_MAX: Final = 20
@@ -443,4 +443,4 @@ def _failure_group(exited: Process | None, result: TaskResult) -> str:
     is_cut = exited.outcome == "finished" and bill.truncated
     if bill.blocker or is_cut:
         return result.reason
-    return RENAMED if exited.has_conflicts else result.cause
+    return _CONFLICTS if exited.has_conflicts else result.cause

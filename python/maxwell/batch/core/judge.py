@@ -17,6 +17,8 @@ from maxwell.records.request_errors import is_about_input
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from maxwell.config import ProcessConfig
+    from maxwell.records.exit_causes import Cause
     from maxwell.records.model_bill import ModelBill
 
 SHELL_FAILURES: Final = {126: "a program cannot be used", 127: "a program was not found"}
@@ -179,3 +181,20 @@ def _problem(judge: ExitStatus) -> str:
     if judge.cause == "signal" and not code:
         return judge.reason or judge.cause
     return ""
+
+
+def cut_reply_status(config: ProcessConfig, bill: ModelBill) -> ExitStatus:
+    """Returns the status of a job that has failed because a limit cut one of its replies."""
+    cause, limit = _cut_by(config, bill)
+    return ExitStatus("bankrupt", cause, f"a reply was shortened to fit in {limit}")
+
+
+def _cut_by(config: ProcessConfig, bill: ModelBill) -> tuple[Cause, str]:
+    """Names the limits that may have shortened a job's reply."""
+    if bill.may_have_reached(config.own_spend_max_microusd):
+        return "spend_max", "--spend-max"
+    if bill.may_have_reached(config.conversation_spend_max_microusd):
+        return "spend_max", "--conversation-spend-max or another limit"
+    if config.total_spend_max_microusd is not None:
+        return "spend_max", "--total-spend-max or another limit"
+    return "budget_exhausted", "its energy, a grant or a daily limit"

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Literal, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 
 from maxwell.api.models import Process
-from maxwell.records.task_results import TaskResult
+from maxwell.records.task_results import Command, TaskResult
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     from maxwell.batch.core.cursor import BatchCursor
     from maxwell.records.call_approvals import CallUsage
 
-Command: TypeAlias = Literal["resume", "retry"]
 NOT_RUN: Final = TaskResult(outcome="queued")
 """The result of a task before its first attempt."""
 

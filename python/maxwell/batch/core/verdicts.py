@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from msgspec.structs import replace
 
 from maxwell.batch.core.fair_chance import ANSWERS, declines_score, had_fair_chance, is_spoiled
+from maxwell.batch.core.judge import cut_reply_status
 from maxwell.batch.core.obstacles import obstacle_of
-from maxwell.records.exit_status import ExitStatus
 from maxwell.records.function_command import function_of
 from maxwell.records.judging import Judgement
 from maxwell.records.model_bill import (
@@ -25,8 +25,8 @@ from maxwell.records.model_bill import (
 if TYPE_CHECKING:
     from maxwell.api.models import Process
     from maxwell.batch.core.template import BatchTemplate
-    from maxwell.config import ProcessConfig
     from maxwell.records.exit_causes import Cause
+    from maxwell.records.exit_status import ExitStatus
     from maxwell.records.model_bill import ModelBill
 
 
@@ -162,20 +162,3 @@ def _blocked(bill: ModelBill) -> Failure:
     if bill.error and bill.blocker in {"credit", "key"}:
         return Failure(failure.cause, f"{failure.reason} ({bill.error})")
     return failure
-
-
-def cut_reply_status(config: ProcessConfig, bill: ModelBill) -> ExitStatus:
-    """Returns the status of a job that has failed because a limit cut one of its replies."""
-    cause, limit = _cut_by(config, bill)
-    return ExitStatus("bankrupt", cause, f"a reply was shortened to fit in {limit}")
-
-
-def _cut_by(config: ProcessConfig, bill: ModelBill) -> tuple[Cause, str]:
-    """Names the limits that may have shortened a job's reply."""
-    if bill.may_have_reached(config.own_spend_max_microusd):
-        return "spend_max", "--spend-max"
-    if bill.may_have_reached(config.conversation_spend_max_microusd):
-        return "spend_max", "--conversation-spend-max or another limit"
-    if config.total_spend_max_microusd is not None:
-        return "spend_max", "--total-spend-max or another limit"
-    return "budget_exhausted", "its energy, a grant or a daily limit"

@@ -31,7 +31,7 @@ def command(*, json: bool, samples: bool, node: str | None) -> int:
     import msgspec
 
     from maxwell.api.models import Change
-    from maxwell.observe.process_list_format import exit_status_text
+    from maxwell.observe.batch_summary import exit_status_text
 
     if samples and not json:
         raise click.UsageError(

@@ -61,7 +61,7 @@ def command(
             if not 0 < index <= counts.get(batch, 0):
                 sys.stdout.write(f"{process.name}\n")
     elif processes or not names:
-        from maxwell.observe.process_list_format import process_lines
+        from maxwell.observe.batch_summary import process_lines
         from maxwell.observe.status_text import wait_notices
 
         sys.stdout.writelines(

@@ -96,7 +96,7 @@ def command(*, json: bool, node: str | None) -> int:
 
 def _print_snapshot(sample: Sample) -> None:
     from maxwell.observe.batch_shares import share_table
-    from maxwell.observe.process_list_format import process_lines
+    from maxwell.observe.batch_summary import process_lines
 
     width = terminal_width(sys.stdout)
     lines = process_lines(sample.processes, width)

@@ -62,7 +62,7 @@ def command(
     from maxwell.client.requests import returncode
     from maxwell.observe.batch_advice import cut_warning, ending_hint
     from maxwell.observe.batch_failures import failure_lines
-    from maxwell.observe.process_list_format import exit_status_text
+    from maxwell.observe.batch_summary import exit_status_text
     from maxwell.runs.pause_notices import warn_while_waiting
 
     failures: list[int] = []

@@ -136,7 +136,7 @@ class LocalHandlers(Handlers):
     async def why(self, request: Request) -> Response:
         """Explains a local process's state, its moves, and why it has not left this node."""
         if (batch := await self._spread_batch(request)) is not None:
-            from maxwell.observe.process_list_format import explain_batch
+            from maxwell.observe.batch_summary import explain_batch
 
             text = explain_batch(batch) + self._describe_provider_wait(batch.name)
             text += self._describe_unreachable(batch.name)
@@ -534,7 +534,7 @@ class ClusterHandlers(LocalHandlers):
             row = row or await self._pruned_job(request)
             if error.code not in ("MX2002", "MX2031") or not row or row.state != "ended":
                 raise
-        from maxwell.observe.process_list_format import short_bill
+        from maxwell.observe.batch_summary import short_bill
 
         note = f"no further details: node {row.node} is down or no longer has them\n"
         text = "\n".join((*short_bill(self._lister.status_of(row)), note))

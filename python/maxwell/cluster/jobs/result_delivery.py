@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api.models import Submission
+from maxwell.api.state_dir import UPLOADS_DIR
 from maxwell.batch.directories.claims import refusal
 from maxwell.cluster.core.job_status import (
     download_advice,
@@ -35,7 +36,7 @@ from maxwell.cluster.jobs.workdir_transfer import (
 )
 from maxwell.config.exclusions import requested_patterns
 from maxwell.config.job_rules import is_enabled
-from maxwell.daemon.storage.uploads import UPLOADS_DIR, InsufficientStorage, UploadStore
+from maxwell.daemon.storage.uploads import InsufficientStorage, UploadStore
 from maxwell.errors import MaxwellError
 from maxwell.records.task_results import RESULT_DAYS
 from maxwell.util.ticks import until_tick_s

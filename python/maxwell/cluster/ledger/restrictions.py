@@ -19,8 +19,8 @@ import msgspec
 from maxwell.batch.core.cursor import BatchCursor
 from maxwell.batch.core.template import BatchTemplate
 from maxwell.config.variants import REPETITION
-from maxwell.daemon.storage.database import decode_path
 from maxwell.daemon.storage.task_store import BatchRecord
+from maxwell.records.stored_paths import decode_path
 
 if TYPE_CHECKING:
     from collections.abc import Callable

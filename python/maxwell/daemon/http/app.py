@@ -19,6 +19,7 @@ from starlette.exceptions import HTTPException
 from starlette.routing import Route, Router
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
+from maxwell.api.state_dir import UPLOADS_DIR
 from maxwell.daemon.e2b.settings import E2bSettings
 from maxwell.daemon.http.auth import TokenAuthMiddleware
 from maxwell.daemon.http.certificate import Certificate
@@ -39,7 +40,7 @@ from maxwell.daemon.http.unix_socket_auth import PeerAuthProtocol
 from maxwell.daemon.http.validation import TooLarge, load_parser
 from maxwell.daemon.rpc.channel import RpcChannel
 from maxwell.daemon.rpc.messages import Done, EngineMessage, RepliesDelivered
-from maxwell.daemon.storage.uploads import UPLOADS_DIR, UploadError, UploadStore
+from maxwell.daemon.storage.uploads import UploadError, UploadStore
 from maxwell.errors import ConfigError, MaxwellError
 from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.version import __version__

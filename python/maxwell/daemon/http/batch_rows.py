@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from maxwell.api.batch_progress import progress_of
 from maxwell.api.models import API, Process
 from maxwell.client.task_decoder import TaskDecoder
 from maxwell.daemon.http.internal_request import internal_get
 from maxwell.errors import NodeError
-from maxwell.observe.batch_scores import progress_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable

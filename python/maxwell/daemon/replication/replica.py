@@ -11,13 +11,13 @@ from maxwell.api.models import Process
 from maxwell.batch.core.cursor import BatchCursor
 from maxwell.batch.core.template import BatchTemplate
 from maxwell.config.account_names import join_account
-from maxwell.daemon.storage.database import decode_path, encode_path
 from maxwell.daemon.storage.state import AccountRow, GrantRow, RemoteCallsRow
 from maxwell.daemon.storage.task_store import BatchRecord
 from maxwell.gateway.shared.conversation_state import ConversationState
 from maxwell.grants.token import PREFIX
 from maxwell.market.daily_limits import DailySpend
 from maxwell.market.grant_limits import Allowance
+from maxwell.records.stored_paths import decode_path, encode_path
 
 if TYPE_CHECKING:
     from maxwell.daemon.rpc.ledger_messages import Rows

@@ -8,11 +8,11 @@ from msgspec.structs import replace
 
 from maxwell.api.daily_usage import Used
 from maxwell.daemon.rpc import messages
-from maxwell.daemon.storage.checkpoints import with_sandboxes
 from maxwell.daemon.storage.process_status_views import (
     process_status,
 )
 from maxwell.daemon.storage.usage import final_usage
+from maxwell.engine.core.process_reports import with_sandboxes
 from maxwell.engine.core.working_balance import NEEDED_CPU_MS
 from maxwell.records.call_approvals import call_counts
 from maxwell.records.model_bill import total, unpaid_credits

@@ -150,7 +150,7 @@ class JobQueries:
 
     def _explain(self, name: str, *, bill: bool) -> str:
         if (batch := self._find_batch(name)) is not None:
-            from maxwell.observe.process_list_format import explain_batch
+            from maxwell.observe.batch_summary import explain_batch
 
             waiting = self._batches.starts.waiting_job(name)
             why = "" if waiting is None else explain_process(self._engine.refresh(waiting))

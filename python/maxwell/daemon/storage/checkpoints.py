@@ -12,13 +12,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import msgspec
-from msgspec.structs import replace
 
 from maxwell.engine.core.job import Continuation
-from maxwell.engine.core.process_reports import process_record
+from maxwell.engine.core.process_reports import process_record, total_record
 from maxwell.engine.drivers.vm.launch_setup import has_manifest
-from maxwell.records.job_usage import NO_SANDBOXES, NO_USAGE
-from maxwell.records.preload_bill import add_preload_bills
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
@@ -32,13 +29,6 @@ if TYPE_CHECKING:
 CHECKPOINTS_DIR: Final = "checkpoints"
 CLUSTER_CHECKPOINTS_DIR: Final = "cluster.checkpoints"
 """The directory, in the state directory, for the checkpoints that the cluster owns."""
-_CUMULATIVE_FIELDS: Final = (
-    *("energy_uj", "uncollected_uj", "paid_credits", "earned_credits", "rent_credits"),
-    *("tax_credits", "premium_credits", "erased_bits", "freed_bits", "memory_byte_ns", "results"),
-    *("bits_q32", "beliefs", "beliefs_refused", "information_credits", "stake_lost_credits"),
-    *("slices", "cpu_ns", "stdout_bytes", "requests", "request_credits", "inferences", "macs"),
-    *("inference_uj", "proof_uj", "claims_paid", "claims_refused"),
-)
 
 
 class PausedVm(msgspec.Struct, frozen=True, kw_only=True):
@@ -102,38 +92,6 @@ def give_to_cluster(checkpoint: Path, state: Path, number: int, image_digest: st
             pin_image(image.path, target)
     except OSError:
         shutil.rmtree(checkpoint, ignore_errors=True)  # The job follows its restart policy.
-
-
-def total_record(record: ProcessRecord, earlier: ProcessRecord | None) -> ProcessRecord:
-    """Returns a VM's record with its usage in earlier boots added, for its bill.
-
-    The ledger, the receipts and the usage report count each boot separately.
-    """
-    if earlier is None:
-        return record
-    return replace(
-        record,
-        **{name: getattr(earlier, name) + getattr(record, name) for name in _CUMULATIVE_FIELDS},
-        memory_bytes_max=max(earlier.memory_bytes_max, record.memory_bytes_max),
-        born_ns=record.born_ns - (earlier.died_ns - earlier.born_ns),
-        models=NO_USAGE.plus(0, (*earlier.models, *record.models)).models,
-        prior=earlier.prior,
-        preload_bill=add_preload_bills(earlier.preload_bill, record.preload_bill),
-        sandboxes=record.sandboxes.plus(earlier.sandboxes or NO_SANDBOXES)
-        if record.sandboxes
-        else earlier.sandboxes,
-        conversations=earlier.conversations or record.conversations,
-        replies=earlier.replies if record.replies is None else record.replies.plus(earlier.replies),
-    )
-
-
-def with_sandboxes(record: ProcessRecord) -> ProcessRecord:
-    """Returns a record that counts the usage of its sandboxes as its own."""
-    if (bill := record.sandboxes) is None:
-        return record
-    names = "energy_uj", "paid_credits", "request_credits", "cpu_ns", "models"
-    sums = {name: getattr(record, name) + getattr(bill, name) for name in names}
-    return replace(record, **sums, sandboxes=None)
 
 
 def continuation_of(entry: ProcessEntry) -> Continuation:

@@ -26,6 +26,7 @@ import msgspec
 
 from maxwell.api.database_version import DATABASE_VERSION, check_database_version
 from maxwell.errors import NodeError
+from maxwell.records.stored_paths import decode_path, encode_path
 from maxwell.util.clock import SYSTEM_CLOCK
 
 if TYPE_CHECKING:
@@ -605,18 +606,3 @@ def _mtime_s(path: Path) -> float:
         return path.stat().st_mtime
     except OSError:
         return 0.0
-
-
-def encode_path(value: object) -> object:
-    """Encodes a path as a string; a non-UTF-8 path becomes NUL followed by hex bytes."""
-    text = str(value)
-    try:
-        text.encode()
-    except UnicodeEncodeError:
-        return f"\0{os.fsencode(text).hex()}"
-    return text
-
-
-def decode_path(kind: type[Any], text: str) -> object:
-    """Reverses `encode_path`."""
-    return kind(os.fsdecode(bytes.fromhex(text[1:])) if text.startswith("\0") else text)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.daemon.storage.uploads import UPLOADS_DIR, UploadStore
+from maxwell.api.state_dir import UPLOADS_DIR
+from maxwell.daemon.storage.uploads import UploadStore
 from maxwell.daemon.storage.work_directories import WorkDirectories
 from maxwell.file_trees.directory_quota import WORK_DIRECTORIES_DIR
 

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import replace
@@ -17,10 +18,15 @@ from maxwell.api.abridged_text import (
 )
 from maxwell.api.models import Network, Process, PublishedPort, Sandbox
 from maxwell.api.sandbox_label import LABEL, describe_sandbox, without_token
-from maxwell.daemon.storage.checkpoints import total_record, with_sandboxes
-from maxwell.daemon.storage.uploads import display_name
+from maxwell.api.state_dir import UPLOADS_DIR
 from maxwell.engine.core.judged_exits import judging_of
-from maxwell.engine.core.process_reports import current_warnings, process_record, process_view
+from maxwell.engine.core.process_reports import (
+    current_warnings,
+    process_record,
+    process_view,
+    total_record,
+    with_sandboxes,
+)
 from maxwell.engine.core.process_waits import waiting_reason
 from maxwell.engine.core.spending_limits import has_spent_default_budget
 from maxwell.engine.drivers.model_calls.key_driver import NO_WORKLOAD
@@ -37,6 +43,9 @@ if TYPE_CHECKING:
     from maxwell.config.schema import SandboxConfig
     from maxwell.energy import NodeReading
     from maxwell.engine.core.process_state import ProcessEntry
+
+_UPLOAD_DIRECTORY: Final = re.compile(rf"(?s)\A.*/{UPLOADS_DIR}/[0-9a-f]{{64}}/(?!.*/)")
+"""A module is shown without the path that it has in the store of uploads."""
 
 KEY_COMMAND = "(model key)"
 """The `what` of a model key's process."""
@@ -78,7 +87,7 @@ def command_line(config: ProcessConfig, bytes_max: int) -> tuple[str, str]:
         return abridge(text, bytes_max), abridge(shlex.join(config.command), bytes_max)
     if config.index:
         bytes_max = min(bytes_max, BRIEF_BYTES_MAX)
-    argv = config.command or (display_name(config.module), *config.args)
+    argv = config.command or (_UPLOAD_DIRECTORY.sub("", config.module), *config.args)
     kept = abridge_arguments(argv, bytes_max)
     return abridge(" ".join(kept), bytes_max), abridge(shlex.join(kept), bytes_max)
 
@@ -286,12 +295,12 @@ def format_bill(exited: ExitedProcess, reading: NodeReading) -> str:
 
 
 def _previous_attempt_text(before: ExitedProcess, entry: ProcessEntry) -> str:
-    from maxwell.observe.process_list_format import exit_status_text
+    from maxwell.observe.process_list_format import job_status_text
 
     noun = "time" if entry.job.restarts == 1 else "times"
     return (
         f"Restarted {entry.job.restarts:,} {noun}. Previous attempt: "
-        f"{exit_status_text(before.process)}\n"
+        f"{job_status_text(before.process)}\n"
     )
 
 

@@ -4,51 +4,31 @@ A record takes one synchronous write to a preallocated file, where a commit rewr
 the audit log's open batch. The next commit includes all that the records say. It also stores a new
 generation, which makes them obsolete, so the file is then reused from its start.
 
-A run's node signs what it replays, so it ends each record with a newline and an HMAC.
-
 A database that leaves the state directory, such as a backup, takes its records along in a table.
 """
 
 from __future__ import annotations
 
-import hmac
 import os
-import struct
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
-from zlib import crc32
-
-import msgspec
 
 from maxwell.api.state_dir import REDO_FILE
 from maxwell.errors import NodeError
-from maxwell.market.batch_totals import TotalSpend
-from maxwell.market.daily_limits import DailySpend
-from maxwell.records.call_event import CallEvent
-from maxwell.records.model_bill import CallStep, ModelBill
+from maxwell.market.redo_records import (
+    FILE_BYTES,
+    RedoRecord,
+    decode_records,
+    encode_record,
+)
 from maxwell.util.durability import sync_path
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
     from pathlib import Path
 
     from maxwell.daemon.storage.database import Store
 
-FILE_BYTES: Final = 1 << 20
-"""Holds about 500 calls. When it is full, the next call commits the database."""
-_HEADER: Final = struct.Struct(">QII")
-"""A record's generation, length and CRC-32."""
 _GENERATION_TABLE: Final = "redo_generation"
-
-
-class RedoRecord(msgspec.Struct, frozen=True, array_like=True):
-    """The changes that model calls have made since the previous record or commit."""
-
-    bills: dict[int, tuple[tuple[ModelBill, ...], list[CallStep]]]
-    """The settled calls and the reservations of each process, by its number."""
-    daily_spend: dict[str, DailySpend | None]
-    batch_totals: dict[str, TotalSpend | None]
-    events: list[CallEvent]
 
 
 class RedoLog:
@@ -60,7 +40,6 @@ class RedoLog:
         self._generations = store.table(_GENERATION_TABLE, int)
         self._embedded = store.table("redo_records", list[RedoRecord])
         self._generation = self._generations.get(0) or 0
-        self._encoder = msgspec.json.Encoder()
         self._descriptor: int | None = None
         self._write_key = self._read_key = b""
         self.used_bytes = 0
@@ -88,10 +67,7 @@ class RedoLog:
 
     def append(self, record: RedoRecord) -> bool:
         """Returns whether the record is on disk. If not, the caller must commit instead."""
-        body = self._encoder.encode(record)
-        if self._write_key:
-            body += b"\n" + _tag(self._write_key, self._generation, self.used_bytes, body)
-        data = _HEADER.pack(self._generation, len(body), crc32(body)) + body
+        data = encode_record(record, self._generation, self.used_bytes, self._write_key)
         offset, self.used_bytes = self.used_bytes, self.used_bytes + len(data)
         if self.used_bytes > FILE_BYTES or self._store.is_disk_full:
             return False
@@ -126,26 +102,6 @@ class RedoLog:
             os.fsync(file.fileno())
         sync_path(self._path.parent)
         return os.open(self._path, os.O_WRONLY | os.O_DSYNC)
-
-
-def _tag(key: bytes, generation: int, offset: int, content: bytes) -> bytes:
-    return hmac.digest(key, b"%d %d %b" % (generation, offset, content), "sha256")
-
-
-def decode_records(data: bytes, generation: int, key: bytes = b"") -> Iterator[RedoRecord]:
-    """Yields a file's records of a generation. Stops at a torn one, which was never acted on."""
-    offset = 0
-    while (start := offset + _HEADER.size) <= len(data):
-        found, length, checksum = _HEADER.unpack_from(data, offset)
-        body, offset = data[start : start + length], start + length
-        if found != generation or not body or crc32(body) != checksum:
-            break
-        content, _, tag = body.partition(b"\n")
-        if key and not hmac.compare_digest(
-            tag, _tag(key, generation, start - _HEADER.size, content)
-        ):
-            break
-        yield msgspec.json.decode(content, type=RedoRecord)
 
 
 def read_redo_file(database: Path) -> bytes:

@@ -20,25 +20,21 @@ from maxwell.batch.core.template import BatchTemplate
 from maxwell.batch.submission import without_secrets
 from maxwell.config.schema import ProcessConfig, RewardConfig
 from maxwell.daemon.rpc.ledger_messages import Holding
-from maxwell.daemon.storage.checkpoints import (
-    PausedVm,
-    judge_continuation,
-    paused_vm_of,
-    total_record,
-)
+from maxwell.daemon.storage.checkpoints import PausedVm, judge_continuation, paused_vm_of
 from maxwell.daemon.storage.interrupted_calls import InterruptedCalls
 from maxwell.daemon.storage.process_status_views import ExitedProcess, exited_process
-from maxwell.daemon.storage.redo_log import RedoLog, RedoRecord
+from maxwell.daemon.storage.redo_log import RedoLog
 from maxwell.daemon.storage.stored_clock import StoredClock
 from maxwell.daemon.storage.task_store import TaskStore
 from maxwell.engine.core.exit_facts import decision_for
 from maxwell.engine.core.host_kills import command_lacked_memory
 from maxwell.engine.core.job import Continuation, Job
-from maxwell.engine.core.process_reports import process_record
+from maxwell.engine.core.process_reports import process_record, total_record
 from maxwell.gateway.shared.conversation_state import ConversationState
 from maxwell.market.batch_totals import TotalSpend
 from maxwell.market.daily_limits import DailySpend
 from maxwell.market.grant_limits import Allowance
+from maxwell.market.redo_records import RedoRecord
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
 from maxwell.records.call_approvals import CallUsage
 from maxwell.records.energy_cost_pair import NOTHING, Amount

@@ -27,6 +27,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, ClassVar, Final
 
+from maxwell.api.state_dir import UPLOADS_DIR
 from maxwell.client.upload_selection import UploadFile, digest_and_size
 from maxwell.daemon.storage.stored_clock import read_clock
 from maxwell.errors import ConfigError
@@ -45,7 +46,6 @@ if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
     from maxwell.util.clock import Clock
 
-UPLOADS_DIR: Final = "uploads"
 CLUSTER_KEY_FILE: Final = "cluster.key"
 """Exists in the state directory of every node that has ever been started with `--join`."""
 FILE_BYTES_MAX: Final = 1 << 30
@@ -59,7 +59,6 @@ FILES_MAX: Final = 10_000
 RETENTION_S: Final = 3_600
 """How long an unused upload is retained after it was last requested."""
 DIGEST: Final = re.compile(r"[0-9a-f]{64}")
-_ENTRY_PATH: Final = re.compile(rf"/{UPLOADS_DIR}/{DIGEST.pattern}$")
 _DATA: Final = "data"
 _LINKS_DIR: Final = "files"
 _PART: Final = ".part"
@@ -571,12 +570,6 @@ def quota_text(used: Usage, limit: Usage, quota: Usage) -> str:
         f"{used.files:,} files totalling {used.size_bytes:,} bytes (maximum {limit.files:,} files "
         f"and {size_text(limit.size_bytes)}{why})"
     )
-
-
-def display_name(module: str) -> str:
-    """Returns a module's display name, without the upload store's path."""
-    directory, _, name = module.rpartition("/")
-    return name if _ENTRY_PATH.search(directory) is not None else module
 
 
 @contextmanager

@@ -13,13 +13,11 @@ from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.market import batch_weights as policy
 from maxwell.market.batch_weights import Evidence
 from maxwell.records.batch_standing import STANDING_S, Standing
-from maxwell.records.model_bill import total
 from maxwell.units import NS_PER_S, PPM
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from maxwell.batch.core.batch import Batch
     from maxwell.config import ProcessConfig
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
@@ -45,20 +43,24 @@ class HeldBatch(Protocol):
     """A batch whose progress this node stores."""
 
     @property
-    def core(self) -> Batch: ...
+    def config(self) -> ProcessConfig: ...
+    @property
+    def tally(self) -> BatchTally: ...
     def on_weighed(self, standing: Standing) -> None: ...
 
 
-class _Usage(NamedTuple):
+class BatchUsage(NamedTuple):
+    """What some of a batch's jobs have used."""
+
     used_uj: int = 0
     metered_uj: int = 0
     """The part without model calls, and without rent, which would count against slow tasks."""
     cost_microusd: int = 0
 
-    def plus(self, job: ProcessEntry) -> _Usage:
+    def plus(self, job: ProcessEntry) -> BatchUsage:
         usage, earlier = job.bill.usage, job.job.earlier_usage
         metered_uj = job.energy_uj + (0 if earlier is None else earlier.energy_uj)
-        return _Usage(
+        return BatchUsage(
             self.used_uj + usage.used_uj,
             self.metered_uj + metered_uj + job.sandboxes.bill().energy_uj,
             self.cost_microusd + sum(model.cost_microusd for model in usage.models),
@@ -74,12 +76,12 @@ class _Usage(NamedTuple):
                 return self.cost_microusd
 
 
-class _Tally(NamedTuple):
+class BatchTally(NamedTuple):
     """A batch's tasks that have ended."""
 
     solved: int = 0
     ended: int = 0
-    usage: _Usage = _Usage()
+    usage: BatchUsage = BatchUsage()
     last_exit_ns: int = 0
 
 
@@ -98,7 +100,7 @@ class BatchWeights(Subsystem):
         self._engine = engine
         self.held: Mapping[str, HeldBatch] = {}
         self.patience: Final = BatchPatience()
-        self._tallies: dict[str, _Tally] = {}
+        self._tallies: dict[str, BatchTally] = {}
         """Those of the cluster's batches, ordered by their latest exit."""
         self._running: dict[str, dict[ProcessEntry, None]] = {}
         """The jobs that have started, by batch."""
@@ -120,11 +122,11 @@ class BatchWeights(Subsystem):
     def has_default_parallel(self, name: str) -> bool:
         """Returns whether a batch has no `parallel` of its own. Only its holder knows that."""
         batch = self.held.get(name)
-        return batch is not None and batch.core.config.has_default_parallel
+        return batch is not None and batch.config.has_default_parallel
 
     def evidence(self, name: str, measure: Measure) -> Evidence:
         """Returns a judged batch's record, including the usage of its jobs on this node."""
-        tally, jobs, running = self._tally(name), self._running.get(name, ()), _Usage()
+        tally, jobs, running = self._tally(name), self._running.get(name, ()), BatchUsage()
         for job in jobs:
             running = running.plus(job)
         return Evidence(
@@ -205,23 +207,19 @@ class BatchWeights(Subsystem):
             self._count_exit(name, entry)
 
     def _count_exit(self, name: str, entry: ProcessEntry) -> None:
-        solved, ended, usage, _ = self._tallies.pop(name, _Tally())
+        solved, ended, usage, _ = self._tallies.pop(name, BatchTally())
         if not entry.judge.is_next:  # Otherwise, the judge's usage will include the command's.
             judging = judging_of(entry)
             solved += judging is not None and judging.is_accepted
             ended += 1
             usage = usage.plus(entry)
-        self._tallies[name] = _Tally(solved, ended, usage, self._engine.clock.elapsed_ns)
+        self._tallies[name] = BatchTally(solved, ended, usage, self._engine.clock.elapsed_ns)
         if len(self._tallies) > _TALLIES_MAX:
             del self._tallies[next(iter(self._tallies))]
 
-    def _tally(self, name: str) -> _Tally:
-        if (batch := self.held.get(name)) is None:
-            return self._tallies.get(name, _Tally())
-        cursor = batch.core.cursor
-        ended = cursor.succeeded + cursor.failed + cursor.requeued
-        usage = _Usage(cursor.used_uj, cursor.energy_uj, total(cursor.models).cost_microusd)
-        return _Tally(cursor.succeeded, ended, usage)
+    def _tally(self, name: str) -> BatchTally:
+        batch = self.held.get(name)
+        return self._tallies.get(name, BatchTally()) if batch is None else batch.tally
 
     def _account_of(self, config: ProcessConfig) -> str:
         """Returns the account or grant that pays. All nodes' default accounts count as one."""
@@ -234,7 +232,7 @@ class BatchWeights(Subsystem):
         batch, other = self.held.get(name), self.held.get(rival)
         if batch is None or other is None:
             return self._engine.config.verdict_weights == "account"
-        return self._account_of(other.core.config) == self._account_of(batch.core.config)
+        return self._account_of(other.config) == self._account_of(batch.config)
 
 
 def _has_own_bid(config: ProcessConfig) -> bool:

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, cast
 
+from msgspec.structs import replace
+
 from maxwell.engine.core.process_state import STATES
 from maxwell.engine.core.process_waits import waiting_reason
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.job_usage import NO_SANDBOXES, NO_USAGE
+from maxwell.records.preload_bill import add_preload_bills
 from maxwell.records.run_metrics import ProcessRecord, VmRecord
 from maxwell.records.status_snapshot import ProcessView
 from maxwell.rent import rent_per_second
@@ -16,6 +19,14 @@ if TYPE_CHECKING:
     from maxwell._native import Slot
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.records.states import ProcessState
+
+_CUMULATIVE_FIELDS: Final = (
+    *("energy_uj", "uncollected_uj", "paid_credits", "earned_credits", "rent_credits"),
+    *("tax_credits", "premium_credits", "erased_bits", "freed_bits", "memory_byte_ns", "results"),
+    *("bits_q32", "beliefs", "beliefs_refused", "information_credits", "stake_lost_credits"),
+    *("slices", "cpu_ns", "stdout_bytes", "requests", "request_credits", "inferences", "macs"),
+    *("inference_uj", "proof_uj", "claims_paid", "claims_refused"),
+)
 
 
 class _Zeros:
@@ -172,3 +183,35 @@ def _vm_record(entry: ProcessEntry) -> VmRecord | None:
         command=shlex.join(entry.config.command),
         backend="" if entry.vm is None else entry.vm.backend,
     )
+
+
+def total_record(record: ProcessRecord, earlier: ProcessRecord | None) -> ProcessRecord:
+    """Returns a VM's record with its usage in earlier boots added, for its bill.
+
+    The ledger, the receipts and the usage report count each boot separately.
+    """
+    if earlier is None:
+        return record
+    return replace(
+        record,
+        **{name: getattr(earlier, name) + getattr(record, name) for name in _CUMULATIVE_FIELDS},
+        memory_bytes_max=max(earlier.memory_bytes_max, record.memory_bytes_max),
+        born_ns=record.born_ns - (earlier.died_ns - earlier.born_ns),
+        models=NO_USAGE.plus(0, (*earlier.models, *record.models)).models,
+        prior=earlier.prior,
+        preload_bill=add_preload_bills(earlier.preload_bill, record.preload_bill),
+        sandboxes=record.sandboxes.plus(earlier.sandboxes or NO_SANDBOXES)
+        if record.sandboxes
+        else earlier.sandboxes,
+        conversations=earlier.conversations or record.conversations,
+        replies=earlier.replies if record.replies is None else record.replies.plus(earlier.replies),
+    )
+
+
+def with_sandboxes(record: ProcessRecord) -> ProcessRecord:
+    """Returns a record that counts the usage of its sandboxes as its own."""
+    if (bill := record.sandboxes) is None:
+        return record
+    names = "energy_uj", "paid_credits", "request_credits", "cpu_ns", "models"
+    sums = {name: getattr(record, name) + getattr(bill, name) for name in names}
+    return replace(record, **sums, sandboxes=None)

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from maxwell.observe.batch_failures import CAUSE_WORDS
+from maxwell.observe.status_text import CAUSE_WORDS
 
 _SCRIPT: Final = re.compile(r'<script src="([\w./]+)"></script>')
 _STYLESHEET: Final = re.compile(r'<link rel="stylesheet" href="([\w./]+)">')

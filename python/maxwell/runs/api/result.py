@@ -7,8 +7,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Self
 
+from maxwell.api.batch_progress import progress_of
 from maxwell.errors import ConfigError, MaxwellError, NodeError
-from maxwell.observe.batch_scores import progress_of
 from maxwell.observe.pick_text import pick_clause
 from maxwell.observe.task_table import TaskTable
 from maxwell.records.batch_run import read_batch_run
@@ -32,8 +32,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.api.models import Process
-    from maxwell.batch.core.results import Command
     from maxwell.records.comparison import Comparison, PickSummary
+    from maxwell.records.task_results import Command
     from maxwell.records.threshold import Threshold
     from maxwell.runs.views import ProcessView
 

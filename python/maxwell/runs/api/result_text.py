@@ -9,9 +9,9 @@ import msgspec
 
 from maxwell.observe.batch_advice import ending_hint
 from maxwell.observe.batch_explanation import progress_line
+from maxwell.observe.batch_summary import short_bill
 from maxwell.observe.call_table import escaped
 from maxwell.observe.comparison_format import SUMMARY_GROUPS_MAX, comparison_lines
-from maxwell.observe.process_list_format import short_bill
 from maxwell.records.comparison import Comparison
 from maxwell.runs.advice import completed_advice
 

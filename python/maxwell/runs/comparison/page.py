@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from maxwell.api.batch_progress import progress_of
 from maxwell.config.variants import rows_per_task
-from maxwell.observe.batch_scores import progress_of
 from maxwell.observe.comparison_format import change_lines
 from maxwell.runs.comparison.builder import RunComparisonBuilder, as_one_batch
 from maxwell.runs.comparison.matching import Matches

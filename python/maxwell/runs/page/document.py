@@ -8,11 +8,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from maxwell.api.batch_progress import progress_of
 from maxwell.config.variants import has_repetitions
 from maxwell.errors import ConfigError
 from maxwell.observe.batch_comparison import ComparisonBuilder
 from maxwell.observe.batch_failures import failure_lines
-from maxwell.observe.batch_scores import judge_error_text, loss_text, progress_of, score_text
+from maxwell.observe.batch_scores import judge_error_text, loss_text, score_text
 from maxwell.observe.batch_threshold import threshold_text
 from maxwell.observe.discount_format import reuse_text
 from maxwell.observe.pages.assembly import assembled_page, content_policy, script_json

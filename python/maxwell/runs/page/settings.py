@@ -8,9 +8,9 @@ import shlex
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
+from maxwell.api.batch_progress import progress_of
 from maxwell.batch.redaction import Redactor
 from maxwell.config.variants import REPETITION, varied_names
-from maxwell.observe.batch_scores import progress_of
 from maxwell.observe.code_format import code_rows
 from maxwell.runs.page.contents import Settings
 from maxwell.runs.page.excerpts import encodable

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from maxwell.api.batch_progress import progress_of
 from maxwell.api.output_text import mark
 from maxwell.api.task_outputs import missing_outputs, split_log
 from maxwell.config.variants import (
@@ -16,7 +17,6 @@ from maxwell.config.variants import (
 )
 from maxwell.errors import MaxwellError
 from maxwell.observe.batch_failures import failure_label
-from maxwell.observe.batch_scores import progress_of
 from maxwell.observe.comparison_format import group_labels
 from maxwell.records.grades import task_grade
 from maxwell.records.task_results import Score, TaskOutputs

@@ -62,7 +62,7 @@ class KeyBills:
 
     async def explain(self, parts: list[Process]) -> Response:
         """Returns a key's whole bill, and the details of its part that is in use."""
-        from maxwell.observe.process_list_format import short_bill
+        from maxwell.observe.batch_summary import short_bill
 
         key, nodes = total_of(parts), ", ".join(str(part.node) for part in parts)
         _, *bill = short_bill(key)

@@ -9,14 +9,17 @@ from msgspec.structs import replace
 from maxwell.api.abridged_text import TEXT_BYTES_MAX
 from maxwell.config.account_names import split_account
 from maxwell.daemon.services.batches.status import batch_status
+from maxwell.engine.core.batch_weights import BatchTally, BatchUsage
 from maxwell.records.batch_holds import HOLD_REASONS, Hold
 from maxwell.records.batch_standing import STANDING_S
+from maxwell.records.model_bill import total
 from maxwell.records.pick import AWAITS_RESULTS
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from maxwell.api.models import Process
     from maxwell.batch.core.batch import Batch
+    from maxwell.config import ProcessConfig
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.records.batch_standing import Resource, Standing
@@ -94,6 +97,18 @@ class ActiveBatch:
         if now_s >= self._held_until_s.get(hold, 0.0):
             self._held_from_s[hold] = now_s
         self._held_until_s[hold] = now_s + HELD_GAP_S
+
+    @property
+    def config(self) -> ProcessConfig:
+        return self.core.config
+
+    @property
+    def tally(self) -> BatchTally:
+        """Its tasks that have ended, by which it is weighed against other batches."""
+        cursor = self.core.cursor
+        ended = cursor.succeeded + cursor.failed + cursor.requeued
+        usage = BatchUsage(cursor.used_uj, cursor.energy_uj, total(cursor.models).cost_microusd)
+        return BatchTally(cursor.succeeded, ended, usage)
 
     def on_weighed(self, standing: Standing) -> None:
         """Records its place among the batches that want a resource."""

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from maxwell.batch.code_digests import found_code
 from maxwell.batch.core.versions import TrackedCode, describe_files, has_answer, has_verdict
 from maxwell.config.variants import variant_numbers, variant_of
 from maxwell.errors import ConfigError
@@ -14,17 +12,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from maxwell.batch.core.versions import Code, FoundCode
-    from maxwell.config import ProcessConfig
-    from maxwell.config.tasks import TaskTemplate
     from maxwell.config.variants import Vary
-    from maxwell.daemon.rpc.messages import Submit
     from maxwell.records.task_results import TaskResult
-
-
-def code_of(config: ProcessConfig, request: Submit, tasks: TaskTemplate | None) -> FoundCode | None:
-    """Returns a submitted batch's code. Another node may have its directory, and have read it."""
-    is_elsewhere = bool(request.cluster_job) and config.folder == Path("/")
-    return request.found_code if is_elsewhere else found_code(config, tasks)
 
 
 class CodeChange:

@@ -14,9 +14,8 @@ from maxwell.batch.directories.layout import identified
 from maxwell.batch.private_terms import OPTIONS, with_process, with_variables
 from maxwell.batch.submission import has_job_limit
 from maxwell.config.account_names import split_account
-from maxwell.daemon.services.batches.code_checks import code_of
 from maxwell.daemon.services.batches.first_run import first_cursor
-from maxwell.daemon.services.batches.retries import judge_digest, paused_by_owner
+from maxwell.daemon.services.batches.retries import code_of, judge_digest, paused_by_owner
 from maxwell.daemon.services.job_limits import check_raise
 from maxwell.daemon.storage.task_store import BatchRecord
 from maxwell.errors import ConfigError

@@ -5,10 +5,12 @@ from __future__ import annotations
 import hashlib
 from functools import partial
 from itertools import chain
+from pathlib import Path
 from typing import TYPE_CHECKING, Literal, cast
 
 from msgspec.structs import replace
 
+from maxwell.batch.code_digests import found_code
 from maxwell.batch.core.next_run import NextRun, RunRequest
 from maxwell.batch.core.results import has_succeeded
 from maxwell.batch.core.template import step_values
@@ -19,7 +21,7 @@ from maxwell.batch.withheld_variables import check_withheld
 from maxwell.config.job_names import unqualified_name
 from maxwell.config.task_rows import EncodedRows
 from maxwell.config.tasks import LIST_BYTES_MAX, OTHER_ID_COLUMNS, check_tasks
-from maxwell.daemon.services.batches.code_checks import CodeChange, code_of
+from maxwell.daemon.services.batches.code_checks import CodeChange
 from maxwell.daemon.services.batches.pick_checks import check_next_pick
 from maxwell.daemon.services.batches.queries import missing_tasks
 from maxwell.daemon.storage.task_store import StoredResults
@@ -33,7 +35,7 @@ if TYPE_CHECKING:
 
     from maxwell.api.models import BatchProgress, Process
     from maxwell.batch.core.cursor import BatchCursor
-    from maxwell.batch.core.versions import TrackedCode
+    from maxwell.batch.core.versions import FoundCode, TrackedCode
     from maxwell.config import ProcessConfig
     from maxwell.config.tasks import TaskTemplate
     from maxwell.daemon.rpc.messages import Submit
@@ -310,3 +312,9 @@ def _missing_submission(name: str, ended: BatchProgress) -> ConfigError:
         code="MX1009",
         hint="submit a new batch for further tasks or another judge",
     )
+
+
+def code_of(config: ProcessConfig, request: Submit, tasks: TaskTemplate | None) -> FoundCode | None:
+    """Returns a submitted batch's code. Another node may have its directory, and have read it."""
+    is_elsewhere = bool(request.cluster_job) and config.folder == Path("/")
+    return request.found_code if is_elsewhere else found_code(config, tasks)
