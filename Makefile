@@ -137,12 +137,12 @@ $(NATIVE_STAMP): $(VENV_STAMP) $(CRATES_STAMP) pyproject.toml
 	@touch $@
 
 # Compiled after the native module, because both may have to invalidate the target directory.
-AGENT := python/maxwell/vm/bin/maxwell-vm-agent
+AGENT := python/maxwell/runtimes/vm/bin/maxwell-vm-agent
 $(AGENT): $(CRATES_STAMP) tools/build_agent.py tools/rust_executable.py
 	$(share_target_dir)
 	@$(PY) tools/build_agent.py
 
-SUPERVISOR := python/maxwell/executor/bin/maxwell-supervisor
+SUPERVISOR := python/maxwell/runtimes/command/bin/maxwell-supervisor
 $(SUPERVISOR): $(CRATES_STAMP) tools/build_supervisor.py tools/rust_executable.py
 	$(share_target_dir)
 	@$(PY) tools/build_supervisor.py

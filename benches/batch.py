@@ -16,7 +16,7 @@ from typing import Final
 
 import maxwell
 from harness import emit, emit_machine, note
-from maxwell.daemon.storage.exit_history import EXITED_HISTORY_MAX
+from maxwell.node.storage.exit_history import EXITED_HISTORY_MAX
 from node import POWER, cpu_s, daemon_pids, private_kib
 
 COUNT: Final = 10_000

@@ -26,13 +26,13 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import maxwell
 from harness import emit, note, parse_options, percentile
-from maxwell.api.state_dir import read_connection_info
 from maxwell.client.sync import connect_sync
-from maxwell.daemon.storage.backups import RollbackFence
-from maxwell.daemon.storage.database import Store
-from maxwell.daemon.storage.state import BootRecord, PersistentState
 from maxwell.market.ledger import Ledger
 from maxwell.market.rewards import RewardBook
+from maxwell.node.storage.backups import RollbackFence
+from maxwell.node.storage.database import Store
+from maxwell.node.storage.state import BootRecord, PersistentState
+from maxwell.records.api.state_dir import read_connection_info
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -26,12 +26,12 @@ from typing import Any, Final, NamedTuple
 from harness import REPOSITORY, emit, emit_machine, percentile
 from maxwell.config import ProcessConfig
 from maxwell.config.batches import COUNT_MAX
-from maxwell.daemon.rpc.messages import Submit
-from maxwell.daemon.services.batches.service import BatchServices
-from maxwell.daemon.storage.database import Store
-from maxwell.daemon.storage.task_store import TaskStore
 from maxwell.engine.core.process_waits import Waits
 from maxwell.market.batch_totals import BatchTotals
+from maxwell.node.rpc.messages import Submit
+from maxwell.node.services.batches.service import BatchServices
+from maxwell.node.storage.database import Store
+from maxwell.node.storage.task_store import TaskStore
 
 sys.path.append(str(REPOSITORY / "tests"))
 from support.provider import Limiter

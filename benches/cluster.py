@@ -24,12 +24,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from harness import emit, emit_machine, note
-from maxwell.api.node_address import Address
-from maxwell.api.state_dir import SOCKET_FILE, read_connection_info
 from maxwell.client.sync import SyncNode
 from maxwell.client.temporary_node import LocalNode
 from maxwell.cluster.node_api_models import nodes
 from maxwell.cluster.transport.local_nats_server import LocalServer
+from maxwell.records.api.node_address import Address
+from maxwell.records.api.state_dir import SOCKET_FILE, read_connection_info
 from node import cpu_s, daemon_pids
 
 if TYPE_CHECKING:

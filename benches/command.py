@@ -23,10 +23,10 @@ from statistics import median
 from typing import TYPE_CHECKING, cast
 
 from harness import emit, note, parse_options
-from maxwell.executor.cgroups import METERS
-from maxwell.executor.fork_client import ForkClient
-from maxwell.executor.handle import NO_CEILING_NS, SupervisorHandle
-from maxwell.executor.process_tree import parent_pid
+from maxwell.runtimes.command.cgroups import METERS
+from maxwell.runtimes.command.fork_client import ForkClient
+from maxwell.runtimes.command.handle import NO_CEILING_NS, SupervisorHandle
+from maxwell.runtimes.command.process_tree import parent_pid
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

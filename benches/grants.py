@@ -20,8 +20,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from harness import emit, note, parse_options, percentile
 from maxwell.errors import GrantError
-from maxwell.grants.token import GrantIssuer, Terms, Token, narrow
 from maxwell.market.grant_limits import Allowance
+from maxwell.market.grants.token import GrantIssuer, Terms, Token, narrow
 from maxwell.market.ledger import Ledger
 
 if TYPE_CHECKING:

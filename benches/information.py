@@ -18,7 +18,7 @@ import wasmtime
 
 from harness import REPOSITORY, emit, note, parse_options
 from maxwell.config import parse_fleet
-from maxwell.runner.fleet import run_fleet
+from maxwell.engine.runner.fleet import run_fleet
 from maxwell.util.fixed_point import ONE
 
 if TYPE_CHECKING:

@@ -43,8 +43,8 @@ from harness.vms import (
     vm_launch,
 )
 from maxwell.client.temporary_node import LocalNode
-from maxwell.vm.monitors.factory import create_monitor
-from maxwell.vm.monitors.selection import select_backend
+from maxwell.runtimes.vm.monitors.factory import create_monitor
+from maxwell.runtimes.vm.monitors.selection import select_backend
 from node import daemon_pids
 
 if TYPE_CHECKING:

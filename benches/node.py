@@ -23,8 +23,8 @@ from typing import TYPE_CHECKING, Final
 
 import maxwell
 from harness import GUESTS, emit, note, parse_options, percentile
-from maxwell.api.models import Change
-from maxwell.api.state_dir import read_connection_info
+from maxwell.records.api.models import Change
+from maxwell.records.api.state_dir import read_connection_info
 
 if TYPE_CHECKING:
     from maxwell.client.aio import AsyncNode

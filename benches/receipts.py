@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, NamedTuple, ParamSpec, TypeVar
 from harness import REPOSITORY, emit, note, parse_options
 from maxwell.config import parse_fleet
 from maxwell.config.table_reader import Source
-from maxwell.runner.fleet import run_fleet
+from maxwell.engine.runner.fleet import run_fleet
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -79,8 +79,8 @@ def children_ns() -> int:
 def run(processes: int, seconds: float, folder: Path) -> Cost:
     """Runs a fleet of busy loops and measures the cost of its receipts."""
     from maxwell.engine.subsystems.receipts import RunReceipts
-    from maxwell.receipts.store import read_file
-    from maxwell.receipts.verify import Verifier
+    from maxwell.market.receipts.store import read_file
+    from maxwell.market.receipts.verify import Verifier
 
     running, once = Stopwatch(), Stopwatch()
     originals = {
@@ -120,7 +120,7 @@ def run(processes: int, seconds: float, folder: Path) -> Cost:
 
 def signature_ns(rounds: int) -> float:
     """CPU time of one signature."""
-    from maxwell.receipts.key import node_signer
+    from maxwell.market.receipts.key import node_signer
 
     signer = node_signer()
     payload = bytes(400)
@@ -132,7 +132,7 @@ def signature_ns(rounds: int) -> float:
 
 def verify_rate(folder: Path) -> float:
     """Receipts verified in a second of CPU time."""
-    from maxwell.receipts.verify import Verifier
+    from maxwell.market.receipts.verify import Verifier
 
     data = (folder / "receipts.cbor").read_bytes()
     start = time.thread_time_ns()

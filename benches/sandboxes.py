@@ -27,8 +27,8 @@ from e2b import Sandbox
 from harness import emit, note, parse_options
 from harness.vms import process_tree
 from maxwell.client.temporary_node import LocalNode
-from maxwell.vm.kept_disks import disks_directory
-from maxwell.vm.monitors.selection import select_backend
+from maxwell.runtimes.vm.kept_disks import disks_directory
+from maxwell.runtimes.vm.monitors.selection import select_backend
 
 if TYPE_CHECKING:
     from maxwell.client.sync import SyncNode

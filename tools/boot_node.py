@@ -28,7 +28,7 @@ from maxwell.node_image.build.qemu import (
 )
 from maxwell.node_image.runtime.config import load_config
 from maxwell.node_image.runtime.layout import CONFIG_FILE
-from maxwell.vm.monitors.selection import MONITOR_VARIABLE, select_backend
+from maxwell.runtimes.vm.monitors.selection import MONITOR_VARIABLE, select_backend
 
 if TYPE_CHECKING:
     from subprocess import Popen

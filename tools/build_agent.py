@@ -1,4 +1,4 @@
-"""Compiles the VM guest agent into python/maxwell/vm/bin as a static executable.
+"""Compiles the VM guest agent into python/maxwell/runtimes/vm/bin as a static executable.
 
 It also serves `exec` and `cp` in confined commands. A host that cannot build it still gets a
 working Maxwell, which then rejects those and `--vm`, and says why.
@@ -11,7 +11,7 @@ import sys
 
 from rust_executable import REPOSITORY, build, lacks_static_libc
 
-OUTPUT = REPOSITORY / "python/maxwell/vm/bin/maxwell-vm-agent"
+OUTPUT = REPOSITORY / "python/maxwell/runtimes/vm/bin/maxwell-vm-agent"
 
 
 def unsupported_reason() -> str | None:

@@ -1,4 +1,4 @@
-"""Compiles the supervisor of commands into python/maxwell/executor/bin.
+"""Compiles the supervisor of commands into python/maxwell/runtimes/command/bin.
 
 It is linked statically where possible, which makes it portable and cheaper to fork.
 """
@@ -9,7 +9,7 @@ import sys
 
 from rust_executable import REPOSITORY, build, lacks_static_libc
 
-OUTPUT = REPOSITORY / "python/maxwell/executor/bin/maxwell-supervisor"
+OUTPUT = REPOSITORY / "python/maxwell/runtimes/command/bin/maxwell-supervisor"
 
 if __name__ == "__main__":
     # A wheel for other machines must not depend on this one's C library.

@@ -13,8 +13,8 @@ import tomllib
 from pathlib import Path
 
 from maxwell.config import parse_fleet
+from maxwell.engine.runner.fleet import run_fleet
 from maxwell.errors import MaxwellError
-from maxwell.runner.fleet import run_fleet
 
 FLEET = Path(__file__).resolve().parent.parent / "examples" / "fleet.toml"
 COPIED_KEYS = ("name", "module", "args", "dirs")

@@ -3,7 +3,7 @@
 Usage: `python tools/prepare_fleet.py [--engine maxwell|wasmtime] [--force]`
 
 `--engine wasmtime` runs synthesis on stock Wasmtime, the tests' reference engine. See
-`maxwell.prepare` for the output files.
+`maxwell.config.prepare` for the output files.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ import os
 import sys
 from pathlib import Path
 
+from maxwell.config.prepare.build_example_inputs import prepare
 from maxwell.errors import MaxwellError
-from maxwell.prepare.build_example_inputs import prepare
 from maxwell.util.cache_dir import cache_dir
 
 RUNNER = Path(__file__).resolve().with_name("reference_runner.py")

@@ -20,7 +20,7 @@ from statistics import fmean, geometric_mean, quantiles
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.lab.race_replay import CORE_POWER_MW, Curve, Search, maxwell_race, sequential
-from maxwell.rent import rent_per_second
+from maxwell.market.rent import rent_per_second
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

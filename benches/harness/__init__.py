@@ -19,15 +19,15 @@ from typing import TYPE_CHECKING, Final
 from maxwell._native import ENGINE_VERSION
 from maxwell.config import parse_fleet
 from maxwell.config.table_reader import Source
-from maxwell.runner.fleet import run_fleet
+from maxwell.engine.runner.fleet import run_fleet
 from maxwell.util.machine_label import cores, processor, today
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from maxwell.observe.report import Report
     from maxwell.records.status_snapshot import NodeView
+    from maxwell.views.report import Report
 
 REPOSITORY: Final = Path(__file__).resolve().parents[2]
 GUESTS: Final = REPOSITORY / "build" / "guests"

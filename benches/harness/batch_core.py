@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.api.models import Process
+from maxwell.records.api.models import Process
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping

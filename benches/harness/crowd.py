@@ -18,8 +18,8 @@ from harness import REPOSITORY, note
 from maxwell.client.temporary_node import LocalNode
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Process
     from maxwell.client.sync import SyncNode
+    from maxwell.records.api.models import Process
 
 FRAMEWORKS: Final = REPOSITORY / "build" / "frameworks"
 AGENT: Final = Path(__file__).with_name("crowd_agent.py")

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, NamedTuple
 from harness import GUESTS, REPOSITORY, SAMPLES, note
 from maxwell._native import measure
 from maxwell.config import load_fleet
+from maxwell.config.module_resolver import resolve_module
 from maxwell.errors import MaxwellError
-from maxwell.module_resolver import resolve_module
 
 if TYPE_CHECKING:
     from os import PathLike

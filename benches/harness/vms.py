@@ -18,23 +18,23 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.config import ProcessConfig
-from maxwell.executor.confine.bubblewrap_sandbox import Confinement
-from maxwell.executor.handle import SupervisorHandle
-from maxwell.executor.process_tree import TICK_NS, stat_fields
-from maxwell.vm.disk.directory import prepare_disk
-from maxwell.vm.launch import prepare_vm, wrap
-from maxwell.vm.monitors.base import BOOT_TIMEOUT_S
-from maxwell.vm.monitors.factory import create_monitor
-from maxwell.vm.session import Session, SessionState
-from maxwell.vm.spec import Launch
-from maxwell.vm.timeout import ActiveTimeout
+from maxwell.runtimes.command.confine.bubblewrap_sandbox import Confinement
+from maxwell.runtimes.command.handle import SupervisorHandle
+from maxwell.runtimes.command.process_tree import TICK_NS, stat_fields
+from maxwell.runtimes.vm.disk.directory import prepare_disk
+from maxwell.runtimes.vm.launch import prepare_vm, wrap
+from maxwell.runtimes.vm.monitors.base import BOOT_TIMEOUT_S
+from maxwell.runtimes.vm.monitors.factory import create_monitor
+from maxwell.runtimes.vm.session import Session, SessionState
+from maxwell.runtimes.vm.spec import Launch
+from maxwell.runtimes.vm.timeout import ActiveTimeout
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Sequence
 
-    from maxwell.executor.supervisor_protocol import Message
-    from maxwell.vm.launch import VmLaunch
-    from maxwell.vm.spec import RunnerSpec
+    from maxwell.runtimes.command.supervisor_protocol import Message
+    from maxwell.runtimes.vm.launch import VmLaunch
+    from maxwell.runtimes.vm.spec import RunnerSpec
 
 BARE: Final = (sys.executable, "-m", "harness.vms")
 _REAPED_TICKS: Final = slice(13, 15)

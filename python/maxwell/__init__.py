@@ -19,11 +19,17 @@ from maxwell.util.lazy import lazy_names
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
+    from maxwell.batch.api.entry_points import compare_runs, open_run, run_batch
+    from maxwell.batch.api.result import BatchResult, BatchScore
+    from maxwell.batch.replay.outcome import ReplayOutcome
     from maxwell.client.aio import connect
     from maxwell.client.process_limit import spend_limit
     from maxwell.client.sync import connect_sync
     from maxwell.client.temporary_node import local_node
     from maxwell.config import FleetConfig, load_fleet
+    from maxwell.engine.runner.command.api import CompletedCommand, run, run_async
+    from maxwell.engine.runner.fleet import run_fleet
+    from maxwell.engine.runner.fleet_api import Hypervisor, Process
     from maxwell.errors import (
         AuctionError,
         BadReceipt,
@@ -42,20 +48,14 @@ if TYPE_CHECKING:
         NodeError,
         ProofError,
     )
-    from maxwell.observe.report import Report
     from maxwell.race.api import run_race, run_race_async
     from maxwell.race.result import RaceResult
     from maxwell.records.run_metrics import CellRecord, ProcessRecord, RunRecord
     from maxwell.records.status_snapshot import NodeView, ProcessView
-    from maxwell.runner.command.api import CompletedCommand, run, run_async
-    from maxwell.runner.fleet import run_fleet
-    from maxwell.runner.fleet_api import Hypervisor, Process
-    from maxwell.runs.api.entry_points import compare_runs, open_run, run_batch
-    from maxwell.runs.api.result import BatchResult, BatchScore
-    from maxwell.runs.replay.outcome import ReplayOutcome
+    from maxwell.views.report import Report
 
 _LAZY_EXPORTS: Final = {
-    "maxwell.runner.command.api": ("CompletedCommand", "run", "run_async"),
+    "maxwell.engine.runner.command.api": ("CompletedCommand", "run", "run_async"),
     "maxwell.config": ("FleetConfig", "load_fleet"),
     "maxwell.errors": (
         "AuctionError",
@@ -75,20 +75,20 @@ _LAZY_EXPORTS: Final = {
         "NodeError",
         "ProofError",
     ),
-    "maxwell.runner.fleet_api": ("Hypervisor", "Process"),
-    "maxwell.runner.fleet": ("run_fleet",),
+    "maxwell.engine.runner.fleet_api": ("Hypervisor", "Process"),
+    "maxwell.engine.runner.fleet": ("run_fleet",),
     "maxwell.records.run_metrics": ("CellRecord", "ProcessRecord", "RunRecord"),
     "maxwell.records.status_snapshot": ("NodeView", "ProcessView"),
-    "maxwell.observe.report": ("Report",),
+    "maxwell.views.report": ("Report",),
     "maxwell.race.api": ("run_race", "run_race_async"),
     "maxwell.race.result": ("RaceResult",),
     "maxwell.client.aio": ("connect",),
     "maxwell.client.process_limit": ("spend_limit",),
     "maxwell.client.sync": ("connect_sync",),
     "maxwell.client.temporary_node": ("local_node",),
-    "maxwell.runs.api.entry_points": ("compare_runs", "open_run", "run_batch"),
-    "maxwell.runs.api.result": ("BatchResult", "BatchScore"),
-    "maxwell.runs.replay.outcome": ("ReplayOutcome",),
+    "maxwell.batch.api.entry_points": ("compare_runs", "open_run", "run_batch"),
+    "maxwell.batch.api.result": ("BatchResult", "BatchScore"),
+    "maxwell.batch.replay.outcome": ("ReplayOutcome",),
 }
 __getattr__, __dir__ = lazy_names(__name__, _LAZY_EXPORTS, also=("__version__",))
 

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from typing import Protocol
 
     class UnreachedNode(Protocol):
-        """The fields of `maxwell.api.models.UnreachedNode`."""
+        """The fields of `maxwell.records.api.models.UnreachedNode`."""
 
         @property
         def node(self) -> str: ...

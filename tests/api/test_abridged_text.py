@@ -6,17 +6,17 @@ import msgspec
 import pytest
 
 from daemon.fake_engine import process
-from maxwell.api.abridged_text import (
+from maxwell.batch.quotas import BATCHES_MAX
+from maxwell.client.aio import LINE_BYTES_MAX
+from maxwell.node.main_loop import PROCESSES_MAX
+from maxwell.records.api.abridged_text import (
     BRIEF_BYTES_MAX,
     TEXT_BYTES_MAX,
     abridge,
     abridge_warnings,
     listed_bytes_max,
 )
-from maxwell.api.models import Kill, Process
-from maxwell.batch.quotas import BATCHES_MAX
-from maxwell.client.aio import LINE_BYTES_MAX
-from maxwell.daemon.main_loop import PROCESSES_MAX
+from maxwell.records.api.models import Kill, Process
 
 NATS_BYTES_MAX = 1 << 20
 characters = pytest.mark.parametrize("character", ["x", "\x01", "\U0001f600", '"'])

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
-from maxwell.api.node_address import Address, find_node
-from maxwell.daemon.http.bind_address import BindAddress, parse_bind_address
 from maxwell.errors import ConfigError
+from maxwell.node.http.bind_address import BindAddress, parse_bind_address
+from maxwell.records.api.node_address import Address, find_node
 from maxwell.util.ip_classification import is_loopback
 
 hosts = st.one_of(

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.api.state_dir import ConnectionInfo, StateDirectory, read_connection_info
 from maxwell.errors import ConfigError
+from maxwell.records.api.state_dir import ConnectionInfo, StateDirectory, read_connection_info
 from maxwell.records.log_files import STDOUT, LogWriter
 
 

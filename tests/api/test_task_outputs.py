@@ -8,14 +8,14 @@ import tracemalloc
 
 import pytest
 
-from maxwell.api.output_text import shortened
-from maxwell.api.task_outputs import LogSplitter, judging_notice, read_outputs, split_log
+from maxwell.batch.runs.exported_tasks import exported_tasks
+from maxwell.batch.views.task_table import TaskTable
 from maxwell.errors import NodeError
-from maxwell.observe.task_table import TaskTable
+from maxwell.records.api.output_text import shortened
+from maxwell.records.api.task_outputs import LogSplitter, judging_notice, read_outputs, split_log
 from maxwell.records.judging import AttemptWork
 from maxwell.records.log_files import NOTE, STDERR, STDOUT, LogWriter
 from maxwell.records.task_results import Task, TaskAttempt, TaskOutputs, TaskResult
-from maxwell.runs.exported_tasks import exported_tasks
 from observe.test_batch_views import batch
 
 JUDGED = TaskAttempt(number=1, verdict="unsolved", pid=7, work=AttemptWork())

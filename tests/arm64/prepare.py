@@ -15,9 +15,9 @@ import sys
 import tempfile
 from pathlib import Path
 
-from maxwell.vm.images.apt import Apt
-from maxwell.vm.images.boot_files import CpioEntry, cpio_archive
-from maxwell.vm.images.kernel_package import kernel_packages, read_modules, unpack_packages
+from maxwell.runtimes.vm.images.apt import Apt
+from maxwell.runtimes.vm.images.boot_files import CpioEntry, cpio_archive
+from maxwell.runtimes.vm.images.kernel_package import kernel_packages, read_modules, unpack_packages
 from support.guests import REPOSITORY
 
 KERNELS = {"4k": "linux-image-arm64", "16k": "linux-image-arm64-16k"}

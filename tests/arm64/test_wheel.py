@@ -16,7 +16,10 @@ from support.guests import REPOSITORY, program, write
 
 pytestmark = pytest.mark.slow
 
-EXECUTABLES = ("maxwell/vm/bin/maxwell-vm-agent", "maxwell/executor/bin/maxwell-supervisor")
+EXECUTABLES = (
+    "maxwell/runtimes/vm/bin/maxwell-vm-agent",
+    "maxwell/runtimes/command/bin/maxwell-supervisor",
+)
 RELEASED = REPOSITORY / "tests/released"
 ASK = "python examples/agents/ask.py gpt-4.1 'Add 2 and 3.'"
 

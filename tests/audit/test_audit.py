@@ -16,12 +16,12 @@ from hypothesis import strategies as st
 
 from maxwell.audit.run import Audit, audit_folder
 from maxwell.errors import ConfigError, MaxwellError
-from maxwell.receipts.cbor import encode
-from maxwell.receipts.cose import Signer, read_sign1
-from maxwell.receipts.key import node_signer
-from maxwell.receipts.statements import Summary, read_summary
-from maxwell.receipts.store import read_items
-from maxwell.receipts.verify import Verifier
+from maxwell.market.receipts.cbor import encode
+from maxwell.market.receipts.cose import Signer, read_sign1
+from maxwell.market.receipts.key import node_signer
+from maxwell.market.receipts.statements import Summary, read_summary
+from maxwell.market.receipts.store import read_items
+from maxwell.market.receipts.verify import Verifier
 from receipts import reference_verifier
 from receipts.synthetic_run import signer
 from support.fleets import process, run
@@ -179,7 +179,7 @@ def test_a_process_that_could_not_be_placed_has_no_receipts(tmp_path: Path) -> N
 
 def test_run_without_report_has_no_summary(tmp_path: Path) -> None:
     from maxwell.config import parse_fleet
-    from maxwell.runner.fleet import run_fleet
+    from maxwell.engine.runner.fleet import run_fleet
 
     fleet = parse_fleet(
         {
@@ -426,8 +426,8 @@ def re_sign(folder: Path, run_signer: Signer, **fields: Any) -> None:
 
     from msgspec.structs import replace
 
-    from maxwell.receipts.merkle import leaf_hash, merkle_root
-    from maxwell.receipts.statements import read_batch, read_opening
+    from maxwell.market.receipts.merkle import leaf_hash, merkle_root
+    from maxwell.market.receipts.statements import read_batch, read_opening
 
     run_id = last = b""
     heads: dict[int, list[Any]] = {}
@@ -453,7 +453,7 @@ def re_sign(folder: Path, run_signer: Signer, **fields: Any) -> None:
             last = sha256(item[0]).digest()
 
     repack(folder, change)
-    from maxwell.receipts.statements import ChainHead
+    from maxwell.market.receipts.statements import ChainHead
 
     summary = replace(
         summary_of(folder),

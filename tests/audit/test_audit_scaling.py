@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from maxwell.audit.run import audit_folder
-from maxwell.receipts.standalone_receipt import iter_receipts
+from maxwell.market.receipts.standalone_receipt import iter_receipts
 from support.fleets import process, run
 from support.work import calls_of
 

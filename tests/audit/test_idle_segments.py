@@ -4,8 +4,8 @@ from contextlib import nullcontext
 
 import pytest
 
-from maxwell.audit.verify_credit_supply import MintLimits, MintSnapshot, SupplyAuditor
 from maxwell.errors import BadReceipt
+from maxwell.market.audit.verify_credit_supply import MintLimits, MintSnapshot, SupplyAuditor
 
 
 @pytest.mark.parametrize("excess", [0, 1])

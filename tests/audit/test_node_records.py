@@ -18,10 +18,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from maxwell.audit import node as node_audit
 from maxwell.audit.run import Audit, audit_folder
 from maxwell.cli import main
-from maxwell.receipts.store import read_items
+from maxwell.market.audit import node as node_audit
+from maxwell.market.receipts.store import read_items
 from maxwell.records.segments import DAY_NS, LogChunk, RetentionPolicy, SegmentFiles, list_segments
 from receipts.reference_auditor import verify_records
 from receipts.reference_verifier import Rejected
@@ -59,7 +59,8 @@ def test_parallel_audit_does_not_run_the_calling_script_again(tmp_path: Path) ->
     script.write_text(
         "import multiprocessing, pathlib, sys\n"
         "multiprocessing.set_start_method('forkserver')  # The default since Python 3.14.\n"
-        "from maxwell.audit import node, run\n"
+        "from maxwell.audit import run\n"
+        "from maxwell.market.audit import node\n"
         "node.SHARED_BYTES = 0\n"
         "print(run.audit_folder(pathlib.Path(sys.argv[1])).violation)\n"
     )

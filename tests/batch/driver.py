@@ -4,7 +4,6 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from maxwell.api.models import Process
 from maxwell.batch.core.batch import Batch
 from maxwell.batch.core.cursor import BatchCursor
 from maxwell.batch.core.next_run import NextRun, RunRequest
@@ -12,6 +11,7 @@ from maxwell.batch.core.template import BatchTemplate, step_values
 from maxwell.batch.core.total import Spending
 from maxwell.config import ProcessConfig
 from maxwell.config.tasks import TaskTemplate
+from maxwell.records.api.models import Process
 from maxwell.records.model_bill import ModelBill, total
 
 CENT = 10_000

@@ -4,9 +4,9 @@ import shlex
 
 import pytest
 
-from maxwell.api.models import Submission
-from maxwell.batch.task_lists.answer_keys import with_hidden_keys
+from maxwell.client.task_lists.answer_keys import with_hidden_keys
 from maxwell.errors import ConfigError
+from maxwell.records.api.models import Submission
 from maxwell.records.task_results import TaskList
 
 HUMAN_EVAL = ["task_id", "prompt", "entry_point", "canonical_solution", "test"]

@@ -5,7 +5,7 @@ from email.message import Message
 
 import pytest
 
-from maxwell.batch.task_lists.reader import read_task_list
+from maxwell.client.task_lists.reader import read_task_list
 from maxwell.errors import ConfigError
 
 

@@ -17,8 +17,8 @@ from maxwell.batch.directories.layout import task_directory
 from maxwell.batch.directories.records import RECORDS_DIR
 from maxwell.config.tasks import task_template
 from maxwell.errors import ConfigError
-from maxwell.file_trees.archive.directory_walk import open_directory, walk
 from maxwell.records.directory_use import DirectoryUse
+from maxwell.util.file_trees.archive.directory_walk import open_directory, walk
 
 PATTERNS = ["{id}/{attempt}", "{attempt}/{id}", "{id}-{attempt}", "{id}/{attempt}/src", "{attempt}"]
 

@@ -8,10 +8,10 @@ import msgspec
 import openpyxl
 import pytest
 
-from maxwell.batch.task_lists.reader import read_source
+from maxwell.client.task_lists.reader import read_source
 from maxwell.config.batches import BATCH_COUNT_MAX
-from maxwell.daemon.http.validation import _decode_with_rows
 from maxwell.errors import ConfigError
+from maxwell.node.http.validation import _decode_with_rows
 
 pytestmark = pytest.mark.slow
 

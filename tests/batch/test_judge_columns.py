@@ -5,11 +5,11 @@ import subprocess
 
 import pytest
 
-from maxwell.api.models import Submission
-from maxwell.daemon.http.validation import read_submission
 from maxwell.errors import ConfigError
-from maxwell.executor.judge_only import hidden_paths
+from maxwell.node.http.validation import read_submission
+from maxwell.records.api.models import Submission
 from maxwell.records.task_results import TaskList
+from maxwell.runtimes.command.judge_only import hidden_paths
 
 TASKS = TaskList(["ID", "hint", "Answer"], [["a", "b", "11"]])
 
@@ -99,7 +99,7 @@ def test_runs_are_hidden_however_deep_or_new_they_are(submit, tmp_path, monkeypa
         (tmp_path / name / "batch.json").write_text(content)
         (tmp_path / name / "results.csv").touch()
 
-    monkeypatch.setattr("maxwell.executor.judge_only.DIRECTORIES_MAX", 4)
+    monkeypatch.setattr("maxwell.runtimes.command.judge_only.DIRECTORIES_MAX", 4)
     make("a/b/c/deep")
     make("unrelated", "{}")
     (job,) = submit(judge_only=["answer"], confine=True, folder=str(tmp_path)).processes

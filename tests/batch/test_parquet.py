@@ -10,9 +10,9 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from maxwell.batch.task_lists import parquet
-from maxwell.batch.task_lists.parquet_survey import survey
-from maxwell.batch.task_lists.reader import read_task_list
+from maxwell.client.task_lists import parquet
+from maxwell.client.task_lists.parquet_survey import survey
+from maxwell.client.task_lists.reader import read_task_list
 from maxwell.config.batches import BATCH_COUNT_MAX
 from maxwell.errors import ConfigError
 

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from batch.driver import CENT, LOST, SOLVED, WRONG, billed, new_batch, planned, resumed, retried
 from batch.driver import spending as spent
+from maxwell.batch.comparison.groups import ComparisonBuilder
 from maxwell.batch.core import pick_queue
 from maxwell.batch.core.batch import Batch
 from maxwell.batch.core.cluster_exits import correct, count_exit
@@ -17,12 +18,11 @@ from maxwell.batch.core.cursor import BatchCursor
 from maxwell.batch.core.pick_report import pick_report
 from maxwell.batch.core.pick_rule import assess
 from maxwell.batch.core.pick_table import PickTable
+from maxwell.batch.status import batch_status
+from maxwell.batch.views.advice import ending_hint
+from maxwell.batch.views.pick_summary import pick_summary
 from maxwell.config.tasks import TaskTemplate
 from maxwell.config.variants import combinations, pilot_rows, rows_per_task, with_repeat
-from maxwell.daemon.services.batches.status import batch_status
-from maxwell.observe.batch_advice import ending_hint
-from maxwell.observe.batch_comparison import ComparisonBuilder
-from maxwell.observe.pick_summary import pick_summary
 from maxwell.records.call_approvals import CallUsage
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.judging import CLEAN_EXIT, Judging

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.api.models import Submission
 from maxwell.batch.submission import read_tasks
-from maxwell.batch.task_lists.reader import read_task_list, respelled_job
 from maxwell.batch.task_matching import added_rows, chosen_by_other_id, corrected_list
+from maxwell.client.task_lists.reader import read_task_list, respelled_job
 from maxwell.config.tasks import TaskTemplate
 from maxwell.errors import ConfigError
+from maxwell.records.api.models import Submission
 from maxwell.records.task_results import TaskList
 
 TURNS = '{"question_id": 81, "turns": ["Write é.", "Again."], "meta": {"n": [1.50]}}\n' * 2

@@ -9,7 +9,7 @@ from batch.driver import LOST, SOLVED, WRONG, new_batch, outcomes, resumed, retr
 from maxwell.batch.core.batch import Batch
 from maxwell.batch.core.cursor import BatchCursor
 from maxwell.cluster.ledger.restrictions import schema9_keys
-from maxwell.daemon.storage.task_store import BatchRecord
+from maxwell.node.storage.task_store import BatchRecord
 from maxwell.records.run_order import Shuffle
 from maxwell.records.task_results import Scores
 

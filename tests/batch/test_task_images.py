@@ -7,25 +7,25 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 
-from maxwell.api.models import Submission
-from maxwell.batch.task_lists.reader import read_task_list, respelled_job
+from maxwell.client.task_lists.reader import read_task_list, respelled_job
 from maxwell.cluster.jobs.vms.images import with_image_digest
 from maxwell.config.task_images import task_images
 from maxwell.config.tasks import task_template
-from maxwell.daemon.http.validation import read_submission
-from maxwell.daemon.services.batches.image_checks import check_task_images
 from maxwell.engine.core.prepared_workload import AdmittedVm
 from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.drivers.vm.image_holds import ImageHolds
 from maxwell.engine.drivers.vm.launch_setup import UNKNOWN_DIGEST, admitted_image
 from maxwell.errors import ConfigError, MaxwellError, VmError
-from maxwell.grants.token import PREFIX
+from maxwell.market.grants.token import PREFIX
+from maxwell.node.http.validation import read_submission
+from maxwell.node.services.batches.image_checks import check_task_images
+from maxwell.records.api.models import Submission
 from maxwell.records.task_results import TaskList
-from maxwell.vm.images.image_file import Metadata, TemplateInfo, append_metadata
-from maxwell.vm.images.job_images import obtain_job_image
-from maxwell.vm.images.origins import Origin
-from maxwell.vm.images.removal import evict_image
-from maxwell.vm.images.store import add_image
+from maxwell.runtimes.vm.images.image_file import Metadata, TemplateInfo, append_metadata
+from maxwell.runtimes.vm.images.job_images import obtain_job_image
+from maxwell.runtimes.vm.images.origins import Origin
+from maxwell.runtimes.vm.images.removal import evict_image
+from maxwell.runtimes.vm.images.store import add_image
 from support.program import await_true
 from vm.images.samples import image_file, stored_image
 

@@ -16,11 +16,11 @@ from pathlib import Path
 import openpyxl
 import pytest
 
-from maxwell.api.node_address import Address
-from maxwell.batch.task_lists.reader import read_task_list
 from maxwell.client.submission import client_submission
+from maxwell.client.task_lists.reader import read_task_list
 from maxwell.config.tasks import TaskTemplate, check_tasks
 from maxwell.errors import ConfigError
+from maxwell.records.api.node_address import Address
 
 CLEAN = 'id,prompt\n1,"Say ""é"", then\nstop"\n2,a;b\n'
 ROWS = [["1", 'Say "é", then\nstop'], ["2", "a;b"]]
@@ -128,7 +128,7 @@ def test_value_outside_the_working_directory_names_its_line():
 
 
 def test_endless_lists_are_refused(monkeypatch):
-    monkeypatch.setattr("maxwell.batch.task_lists.reader.BATCH_COUNT_MAX", 2_000)
+    monkeypatch.setattr("maxwell.client.task_lists.reader.BATCH_COUNT_MAX", 2_000)
     with pytest.raises(ConfigError, match=r"tasks\[2000\]: a list is limited to 1,000,000 tasks"):
         read_task_list([], {"tasks": itertools.repeat("x")}, pytest.fail)
     with pytest.raises(ConfigError, match=r"tasks\[1342\]: a list is limited to .* 128 MiB"):
@@ -436,7 +436,7 @@ def test_limits_apply_after_decompression():
 
 @pytest.mark.slow
 def test_oversize_list_takes_a_few_times_its_size(monkeypatch):
-    monkeypatch.setattr("maxwell.batch.task_lists.reader.LIST_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr("maxwell.client.task_lists.reader.LIST_BYTES_MAX", 1 << 20)
     rows = ({f"c{n}": str(n) for n in range(200)} for _ in itertools.count())
     tracemalloc.start()
     try:

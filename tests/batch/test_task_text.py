@@ -5,12 +5,12 @@ import subprocess
 
 import pytest
 
-from maxwell.api.models import Submission
 from maxwell.batch.submission import read_tasks
-from maxwell.batch.task_lists.reader import read_task_list
 from maxwell.batch.task_matching import added_rows
+from maxwell.client.task_lists.reader import read_task_list
 from maxwell.config.shell_quoting import filled_command
 from maxwell.errors import ConfigError
+from maxwell.records.api.models import Submission
 from maxwell.records.task_results import TaskList
 
 COLUMNS = ["id", "prompt", "answer"]

@@ -8,9 +8,9 @@ from msgspec.structs import replace
 
 from batch.driver import new_batch
 from maxwell.batch.submission import read_tasks
-from maxwell.batch.task_lists.reader import read_task_list
 from maxwell.batch.task_matching import added_rows, chosen_variants
 from maxwell.client.submission import submission
+from maxwell.client.task_lists.reader import read_task_list
 from maxwell.cluster.ledger.restrictions import restricted_keys
 from maxwell.errors import ConfigError
 

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import pytest
 
 from cli.fake_hypervisor import FakeHypervisor
-from maxwell.observe.report import Report
+from maxwell.views.report import Report
 from observe.synthetic_run import write_run
 from support.program import HANG_S
 
@@ -64,9 +64,9 @@ def maxwell(here: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> Maxwell:
 
 @pytest.fixture
 def hypervisor(monkeypatch: pytest.MonkeyPatch) -> FakeHypervisor:
-    """Replaces `maxwell.runner.fleet` with a fake."""
+    """Replaces `maxwell.engine.runner.fleet` with a fake."""
     fake = FakeHypervisor()
-    monkeypatch.setitem(sys.modules, "maxwell.runner.fleet", fake)
+    monkeypatch.setitem(sys.modules, "maxwell.engine.runner.fleet", fake)
     return fake
 
 

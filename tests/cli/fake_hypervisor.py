@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, get_args
 import msgspec
 
 from maxwell.config.reward_prices import resolve_prices
-from maxwell.observe.report import Report
 from maxwell.records.events import EventLog
 from maxwell.records.status_snapshot import NodeView, Outcome
+from maxwell.views.report import Report
 from observe.synthetic_run import Guest, SyntheticRun
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ class FakeHypervisor(ModuleType):
     """A fake hypervisor module whose attributes control the result of `run_fleet`."""
 
     def __init__(self) -> None:
-        super().__init__("maxwell.runner.fleet")
+        super().__init__("maxwell.engine.runner.fleet")
         self.conservation_ok = True
         self.interrupted = False
         self.logs_events = False

@@ -19,12 +19,12 @@ import pytest
 from cli.conftest import Maxwell, subprocess_maxwell
 from daemon.conftest import child, served
 from daemon.fake_engine import ApiFixture, FakeEngine, process
-from maxwell.api import models as api
 from maxwell.cli.ui.terminal_redraw import BEGIN
 from maxwell.cli.ui.top_view import TopView
-from maxwell.daemon.rpc import messages
-from maxwell.observe.report import Report
+from maxwell.node.rpc import messages
+from maxwell.records.api import models as api
 from maxwell.records.log_files import STDERR
+from maxwell.views.report import Report
 from observe.synthetic_run import write_run
 from support.program import CODE, HANG_S, await_true, environment
 

@@ -23,7 +23,7 @@ from maxwell.cli.doctor_hardware.trace import End, Gpu, GpuJob, GpuSample, GpuUn
 from maxwell.energy import HostPaths
 from maxwell.engine.core.gpu_locks import is_locked
 from maxwell.errors import ConfigError
-from maxwell.vm.monitors import selection
+from maxwell.runtimes.vm.monitors import selection
 from support.nvml import SOURCE, nvml
 from support.program import HANG_S, await_true, children_of, environment, is_running
 
@@ -356,7 +356,7 @@ sys.exit(main(["doctor", "--hardware"]))
         ("connect to apt.corp.example:80 (2001:db8::17)", "connect to <address>:80 (<address>)"),
         ("Could not resolve 'proxy'", "Could not resolve '<address>'"),
         ("rejected hunter22", "rejected <value>"),
-        ("libnvidia-ml.so.1 570.86.15 at 10:11:12 in maxwell.gpu.readings, intel-rapl:0:1", None),
+        ("libnvidia-ml.so.1 570.86.15 at 10:11:12 in maxwell.energy.gpu, intel-rapl:0:1", None),
     ],
 )
 def test_download_errors_are_redacted(monkeypatch, message, expected):

@@ -224,7 +224,7 @@ def test_a_full_disk_does_not_stop_a_run(tmp_path: Path) -> None:
         "import sys\n"
         "from pathlib import Path\n"
         "from maxwell.config import single_module\n"
-        "from maxwell.runner.fleet import run_fleet\n"
+        "from maxwell.engine.runner.fleet import run_fleet\n"
         "out = Path('run')\n"
         "(out / 'events.jsonl').symlink_to('/dev/full')\n"
         "fleet = single_module('samples:hello.wasm', node={'budget': '1 J'})\n"

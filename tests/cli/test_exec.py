@@ -23,8 +23,8 @@ from executor.sandbox import skip_without_sandbox
 from maxwell.cli.commands.exec import command
 from maxwell.client.aio import connect
 from maxwell.client.sync import SyncProcess
-from maxwell.daemon.http.exec_slots import STREAMS
 from maxwell.errors import ConfigError, NodeError
+from maxwell.node.http.exec_slots import STREAMS
 from support.open_transfers import check_failure, check_survival
 from support.program import CODE, HANG_S, assert_refused, await_true, environment, maxwell
 

@@ -11,10 +11,10 @@ import pytest
 from cli.conftest import Maxwell
 from daemon.conftest import child, served
 from daemon.fake_engine import ApiFixture
-from maxwell.api.models import Supply
-from maxwell.daemon.rpc import messages
-from maxwell.grants.token import GrantIssuer, Terms, read_grant
-from maxwell.observe.credit_supply_format import supply_lines
+from maxwell.market.grants.token import GrantIssuer, Terms, read_grant
+from maxwell.node.rpc import messages
+from maxwell.records.api.models import Supply
+from maxwell.views.credit_supply_format import supply_lines
 
 __all__ = ["child", "served"]
 

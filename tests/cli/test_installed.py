@@ -36,8 +36,8 @@ PACKAGED_FILES = (
     "maxwell/_native.pyi",
     "maxwell/py.typed",
     "maxwell/cli/demo.toml",
-    "maxwell/executor/confine/bin/maxwell",
-    "maxwell/prepare/guests.txt",
+    "maxwell/runtimes/command/confine/bin/maxwell",
+    "maxwell/config/prepare/guests.txt",
     "maxwell/proofs/transformers/catalog.json",
     *(
         file.relative_to(REPOSITORY / "python").as_posix()
@@ -56,8 +56,8 @@ PACKAGED_FILES = (
 )
 """Data files that the package must include: stubs, the manual, C headers, examples, the kernel
 scheduler and the node image's files."""
-AGENT = "maxwell/vm/bin/maxwell-vm-agent"
-SUPERVISOR = "maxwell/executor/bin/maxwell-supervisor"
+AGENT = "maxwell/runtimes/vm/bin/maxwell-vm-agent"
+SUPERVISOR = "maxwell/runtimes/command/bin/maxwell-supervisor"
 IS_X86_64 = platform.machine() == "x86_64"
 PROJECT = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]
 ALL_EXTRAS = f"[{','.join(PROJECT['optional-dependencies'])}]"

@@ -22,11 +22,11 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from maxwell.batch.runs.batch_run import BatchRun
 from maxwell.client.temporary_node import STOP_TIMEOUT_S
 from maxwell.errors import ConfigError
 from maxwell.records.batch_run import BatchRunFile
 from maxwell.records.run_directory import RunDirectory
-from maxwell.runs.batch_run import BatchRun
 from support.program import (
     CODE,
     HANG_S,

@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from maxwell.cgroup_limits import (
+from maxwell.cli.doctor_checks import check_cgroup
+from maxwell.energy import HostPaths
+from maxwell.energy.cgroup_limits import (
     GroupLimits,
     available_memory_bytes,
     bytes_until_group_kill,
     group_limits,
 )
-from maxwell.cli.doctor_checks import check_cgroup
-from maxwell.energy import HostPaths
-from maxwell.inference.memory_estimates import MEMORY_BYTES_MAX, memory_bytes_max
+from maxwell.engine.inference.memory_estimates import MEMORY_BYTES_MAX, memory_bytes_max
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -21,7 +21,7 @@ import sys
 from cli.fake_hypervisor import FakeHypervisor
 fake = FakeHypervisor()
 fake.epoch_s = 0.01
-sys.modules["maxwell.runner.fleet"] = fake
+sys.modules["maxwell.engine.runner.fleet"] = fake
 from maxwell.cli import main
 sys.exit(main())
 """

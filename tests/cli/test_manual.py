@@ -29,7 +29,7 @@ from cli.shell import (
 )
 from executor.sandbox import sandbox_error
 from gateway.provider import serving
-from maxwell.api.state_dir import read_connection_info
+from maxwell.records.api.state_dir import read_connection_info
 from support.program import HANG_S, await_true, started
 
 pytestmark = pytest.mark.native

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from maxwell.api.state_dir import default_state_dir
+from maxwell.records.api.state_dir import default_state_dir
 from support.program import HANG_S, REPOSITORY
 
 

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
+from maxwell.batch.runs.live_warnings import LiveWarnings
 from maxwell.cli.ui.console import print_warning
 from maxwell.cli.ui.process_notices import announce, print_bill
-from maxwell.daemon.http.validation import _ignored_keys
-from maxwell.runs.live_warnings import LiveWarnings
+from maxwell.node.http.validation import _ignored_keys
 
 
 def test_bill_omits_a_warning_that_a_task_gave_live(capsys):

@@ -12,9 +12,9 @@ import pytest
 from cli.conftest import Maxwell
 from daemon.conftest import child, served
 from daemon.fake_engine import ApiFixture
-from maxwell.api.daily_usage import TABLE, Used, usage_key
-from maxwell.api.state_dir import DATABASE_FILE
-from maxwell.daemon.storage.database import Store
+from maxwell.node.storage.database import Store
+from maxwell.records.api.daily_usage import TABLE, Used, usage_key
+from maxwell.records.api.state_dir import DATABASE_FILE
 
 __all__ = ["child", "served"]
 

@@ -6,9 +6,9 @@ import shlex
 
 import pytest
 
-from maxwell.api.models import Submission
-from maxwell.batch.redaction import Redactor
-from maxwell.runs.history import describe_run
+from maxwell.batch.runs.history import describe_run
+from maxwell.config.redaction import Redactor
+from maxwell.records.api.models import Submission
 from maxwell.version import __version__
 from support.program import maxwell
 

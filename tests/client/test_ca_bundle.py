@@ -15,12 +15,12 @@ from urllib.request import urlopen
 import pytest
 from cryptography import x509
 
-from maxwell.api.node_address import Address
 from maxwell.client.ca_bundle import BUNDLE_VARIABLES, bundle_variables
-from maxwell.daemon.http import listeners
-from maxwell.daemon.http.bind_address import BindAddress
-from maxwell.daemon.http.certificate import self_signed_certificate
 from maxwell.errors import NodeError
+from maxwell.node.http import listeners
+from maxwell.node.http.bind_address import BindAddress
+from maxwell.node.http.certificate import self_signed_certificate
+from maxwell.records.api.node_address import Address
 from support.certificates import server_tls_context
 
 NAMES = ["127.0.0.1", "::1", "box.internal", "localhost"]

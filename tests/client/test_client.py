@@ -15,12 +15,12 @@ import pytest
 
 import maxwell
 from daemon.fake_engine import TOKEN, ApiFixture
-from maxwell.api import models as api
-from maxwell.api.node_address import find_node
 from maxwell.client.aio import AsyncNode
 from maxwell.client.sync import SyncNode
-from maxwell.daemon.rpc import messages
 from maxwell.errors import ConfigError, InsufficientEnergy, MaxwellError, NodeError
+from maxwell.node.rpc import messages
+from maxwell.records.api import models as api
+from maxwell.records.api.node_address import find_node
 from maxwell.records.log_files import STDERR
 
 

@@ -16,11 +16,11 @@ import pytest
 
 import maxwell
 from executor.sandbox import skip_without_sandbox
-from maxwell.api.node_address import Address
 from maxwell.client.aio import AsyncNode
 from maxwell.client.file_transfer import Upload
 from maxwell.client.job_files import archive_url
 from maxwell.errors import MaxwellError
+from maxwell.records.api.node_address import Address
 from support.git import shell
 
 

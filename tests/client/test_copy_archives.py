@@ -14,10 +14,10 @@ from tempfile import TemporaryFile
 import pytest
 
 import maxwell
-from maxwell.file_trees.archive.skipped_paths import SkippedPaths
-from maxwell.file_trees.archive.tar_stream import stream_path, top_name
-from maxwell.file_trees.write_back import requested_copy
-from maxwell.file_trees.write_back.report import Report
+from maxwell.util.file_trees.archive.skipped_paths import SkippedPaths
+from maxwell.util.file_trees.archive.tar_stream import stream_path, top_name
+from maxwell.util.file_trees.write_back import requested_copy
+from maxwell.util.file_trees.write_back.report import Report
 from support.git import COMMIT, shell
 
 AGENT = Path(maxwell.__file__).parent / "vm/bin/maxwell-vm-agent"

@@ -5,11 +5,11 @@ import socket
 
 import pytest
 
-from maxwell.api.node_address import Address
 from maxwell.client import exec_protocol
 from maxwell.client.aio import AsyncNode
 from maxwell.client.sync import SyncNode
 from maxwell.errors import NodeError
+from maxwell.records.api.node_address import Address
 
 STARTED = b'HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nb\r\n{"id":"a"}\n\r\n'
 

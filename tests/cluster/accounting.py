@@ -7,10 +7,10 @@ from pathlib import Path
 from types import MappingProxyType
 
 from cluster.nodes import Member
-from maxwell.audit.node import segment_files
-from maxwell.receipts.receipt import Receipt
-from maxwell.receipts.standalone_receipt import iter_receipts
-from maxwell.receipts.store import read_file
+from maxwell.market.audit.node import segment_files
+from maxwell.market.receipts.receipt import Receipt
+from maxwell.market.receipts.standalone_receipt import iter_receipts
+from maxwell.market.receipts.store import read_file
 from maxwell.records.segments import find_records
 from support.program import await_true, maxwell
 

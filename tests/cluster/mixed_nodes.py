@@ -12,8 +12,8 @@ import pytest
 
 from cluster.nodes import Member
 from cluster.old_release import Release
-from maxwell.api.models import Account
 from maxwell.client.sync import SyncProcess
+from maxwell.records.api.models import Account
 from support.program import await_true, maxwell
 from support.provider import Provider
 

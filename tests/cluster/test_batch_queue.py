@@ -13,19 +13,19 @@ from cluster.nodes import Member, cluster, set_draining, tree
 from maxwell.batch.core.cursor import BatchCursor
 from maxwell.batch.core.template import BatchTemplate
 from maxwell.batch.quotas import BATCHES_MAX
+from maxwell.batch.status import batch_status
 from maxwell.cluster.core.batch_pacing import BatchPacing
 from maxwell.cluster.core.state_schema import JobRow, VmJob
 from maxwell.cluster.http.batches.jobs import PortableBatch
 from maxwell.cluster.http.batches.window import WINDOW_MIN, BatchWindow
 from maxwell.config import ProcessConfig
-from maxwell.daemon.rpc.batch_messages import (
+from maxwell.node.rpc.batch_messages import (
     BatchJobExit,
     BatchRoom,
     ClusterBatch,
     Room,
     SyncBatches,
 )
-from maxwell.daemon.services.batches.status import batch_status
 from support.money_services import MoneyServices
 from support.program import await_true
 

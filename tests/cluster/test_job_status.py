@@ -5,7 +5,6 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from maxwell.api.models import Process
 from maxwell.cluster.core.job_status import (
     describe_status,
     encode_exit_record,
@@ -14,6 +13,7 @@ from maxwell.cluster.core.job_status import (
     process_of,
 )
 from maxwell.cluster.core.state_schema import JobRow, Restart
+from maxwell.records.api.models import Process
 from maxwell.util.clock import SYSTEM_CLOCK
 
 

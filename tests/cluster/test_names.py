@@ -11,7 +11,7 @@ from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.core.state_schema import NodeRow
 from maxwell.cluster.http.job_registration import spread_out
 from maxwell.cluster.jobs.attempt_journal import AttemptJournal
-from maxwell.daemon.name_generator import NameGenerator
+from maxwell.node.name_generator import NameGenerator
 
 OTHER = NodeRow(name="b", id="id-b", epoch=1, bound=("same",))
 

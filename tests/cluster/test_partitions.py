@@ -16,8 +16,8 @@ from cluster.hosts import Link, NamespacedCluster, namespaced_cluster
 from cluster.nodes import Member, placing_on
 from cluster.probe_job import ProbeJob
 from cluster.sensors import DISCOUNT_PPM, Sensors
-from maxwell.api.models import Process
 from maxwell.cluster.core.state_schema import LEASE_MS
+from maxwell.records.api.models import Process
 from support.program import await_true
 
 pytestmark = pytest.mark.slow

@@ -10,8 +10,8 @@ import pytest
 from maxwell.cluster.transport import relay
 from maxwell.cluster.transport.connection import connect
 from maxwell.cluster.transport.local_nats_server import LocalServer
-from maxwell.daemon.http.responses import json_response
 from maxwell.errors import MaxwellError
+from maxwell.node.http.responses import json_response
 from support.program import HANG_S
 
 

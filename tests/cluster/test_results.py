@@ -10,7 +10,7 @@ from daemon.test_backups import call
 from daemon.test_disk_failures import fill, small
 from maxwell.cluster.jobs.attempt_journal import AttemptJournal
 from maxwell.cluster.transport.local_nats_server import LocalServer
-from maxwell.daemon.storage.uploads import BYTES_MAX
+from maxwell.node.storage.uploads import BYTES_MAX
 from support.program import await_true
 
 __all__ = ["small"]

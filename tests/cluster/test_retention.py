@@ -9,7 +9,7 @@ import pytest
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.jobs import file_transfer
 from maxwell.cluster.jobs.workdir_transfer import JobDirectories
-from maxwell.daemon.storage.uploads import UploadStore
+from maxwell.node.storage.uploads import UploadStore
 from maxwell.util.clock import SYSTEM_CLOCK
 
 

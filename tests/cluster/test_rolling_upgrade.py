@@ -14,10 +14,10 @@ import pytest
 from cluster.mixed_nodes import DEFAULT_OPTIONS, Agents, account, needs, numbers, prefix
 from cluster.nodes import Member, placing_on, set_draining
 from cluster.old_release import R4B6985D, RDB02973
-from maxwell.api.models import NewGrant
 from maxwell.client.sync import connect_sync
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import GrantError
+from maxwell.records.api.models import NewGrant
 from maxwell.records.model_bill import total
 from maxwell.version import __version__
 from support.program import await_true, maxwell

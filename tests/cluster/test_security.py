@@ -16,9 +16,9 @@ from maxwell.cluster.transport.jetstream import STREAM, ClusterStore
 from maxwell.cluster.transport.local_nats_server import LocalServer, verify_checksum
 from maxwell.cluster.transport.permissions import node_permissions
 from maxwell.cluster.transport.relay import Relay
-from maxwell.daemon.http.certificate import self_signed_certificate
-from maxwell.daemon.http.responses import json_response
 from maxwell.errors import ConfigError, NodeError
+from maxwell.node.http.certificate import self_signed_certificate
+from maxwell.node.http.responses import json_response
 
 
 def documented_config() -> str:

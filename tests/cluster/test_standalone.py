@@ -35,7 +35,7 @@ def test_standalone_node_imports_no_cluster_code() -> None:
     """A standalone API process imports neither NATS nor the cluster package."""
     import subprocess
 
-    code = "import sys, maxwell.cli.api_server_main, maxwell.daemon.main_loop; print(*sys.modules)"
+    code = "import sys, maxwell.cli.api_server_main, maxwell.node.main_loop; print(*sys.modules)"
     loaded = subprocess.run(
         [sys.executable, "-c", code], capture_output=True, check=True, text=True
     )

@@ -7,8 +7,8 @@ import pytest
 from cluster.nodes import cluster, placing_on
 from daemon.test_start_durability import let_jobs_run, unwritable
 from maxwell import connect_sync
-from maxwell.api.models import NewGrant
 from maxwell.errors import NodeError
+from maxwell.records.api.models import NewGrant
 from support.program import await_true
 
 pytestmark = pytest.mark.slow

@@ -14,11 +14,11 @@ import pytest
 import maxwell
 from cluster.nodes import cluster
 from daemon.fake_engine import Client
-from maxwell.api.models import NewGrant
-from maxwell.api.state_dir import read_connection_info
 from maxwell.cluster.node_api_models import drain
 from maxwell.errors import ConfigError, GrantError, InsufficientEnergy, NodeError
-from maxwell.grants.token import GrantIssuer, Terms, narrow
+from maxwell.market.grants.token import GrantIssuer, Terms, narrow
+from maxwell.records.api.models import NewGrant
+from maxwell.records.api.state_dir import read_connection_info
 from support.guests import wasm, write
 from support.program import await_true
 from support.program import maxwell as cli

@@ -15,13 +15,13 @@ import pytest
 
 from cluster.accounting import check_accounting
 from cluster.nodes import Member, cluster
-from maxwell.api.log_reader import LogFormat, LogReader
-from maxwell.api.models import Process
 from maxwell.client.sync import SyncProcess
 from maxwell.cluster.node_api_models import drain
 from maxwell.errors import MaxwellError
+from maxwell.records.api.log_reader import LogFormat, LogReader
+from maxwell.records.api.models import Process
+from maxwell.runtimes.vm.monitors.selection import select_backend
 from maxwell.units import format_energy
-from maxwell.vm.monitors.selection import select_backend
 from support.program import await_true, maxwell
 
 NAME = "counter"

@@ -22,7 +22,7 @@ from maxwell.cluster.jobs import workdir_transfer
 from maxwell.cluster.jobs.env_encryption import EnvEncryption
 from maxwell.cluster.jobs.vms.portability import PINNED_WARNING
 from maxwell.errors import ConfigError
-from maxwell.executor.confine.env_secret_masking import mask
+from maxwell.runtimes.command.confine.env_secret_masking import mask
 from maxwell.util.clock import SYSTEM_CLOCK
 
 KEY = "sk-0123456789abcdefghij"

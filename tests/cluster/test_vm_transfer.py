@@ -27,8 +27,8 @@ from maxwell.cluster.jobs.vms.download import download, require_space
 from maxwell.cluster.jobs.vms.local_vms import resumed_config, stale_checkpoints
 from maxwell.config import ProcessConfig
 from maxwell.errors import MaxwellError
-from maxwell.vm.checkpoint import MANIFEST, write_manifest
-from maxwell.vm.storage import file_digest
+from maxwell.runtimes.vm.checkpoint import MANIFEST, write_manifest
+from maxwell.runtimes.vm.storage import file_digest
 from vm.test_checkpoint import COMMAND, MACHINE
 
 CHUNKS = [b"memory", bytes(1 << 20), b"state", bytes(4_096)]

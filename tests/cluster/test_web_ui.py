@@ -10,8 +10,8 @@ import pytest
 
 from cluster.nodes import cluster
 from daemon.browser import open_page
-from maxwell.api.state_dir import read_connection_info
 from maxwell.cluster.transport.local_nats_server import LocalServer
+from maxwell.records.api.state_dir import read_connection_info
 
 
 @pytest.mark.slow

@@ -37,7 +37,7 @@ def test_examples(name: str) -> None:
         "maxwell.market.mint",
         "maxwell.energy",
         "maxwell.energy.sources",
-        "maxwell.module_resolver",
+        "maxwell.config.module_resolver",
     ],
 )
 def test_module_imports_in_fresh_interpreter(name: str) -> None:

@@ -94,7 +94,7 @@ def test_near_miss(word: str, known: list[str], expected: str | None) -> None:
 
 def test_catalog_is_loaded_on_first_use() -> None:
     code = (
-        "import sys, maxwell.cli.app, maxwell.runner.fleet\n"
+        "import sys, maxwell.cli.app, maxwell.engine.runner.fleet\n"
         "assert 'maxwell.error_catalog' not in sys.modules\n"
         "from maxwell.errors import EXPLANATIONS\n"
         "assert 'MX1301' in EXPLANATIONS\n"

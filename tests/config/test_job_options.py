@@ -11,7 +11,7 @@ import click
 import pytest
 
 import maxwell
-from maxwell.api.node_address import Address
+from maxwell.batch.runs.work import command_submission
 from maxwell.cli.app import program, run_command_line
 from maxwell.client import requests
 from maxwell.client.submission import Terms, submission
@@ -27,7 +27,7 @@ from maxwell.config.job_rules import conflicts
 from maxwell.config.schema import OnBroke, Restart
 from maxwell.config.single_command import single_command
 from maxwell.errors import ConfigError
-from maxwell.runs.work import command_submission
+from maxwell.records.api.node_address import Address
 
 CLIENT_SIDE = {"env_files"}
 """The command line reads these files itself, and passes their variables in `env`."""

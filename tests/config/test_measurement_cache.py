@@ -5,7 +5,7 @@ import os
 import msgspec
 import pytest
 
-from maxwell import measurement_cache
+from maxwell.util import measurement_cache
 
 
 class Cost(msgspec.Struct, frozen=True):

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from maxwell.config.module_resolver import resolve_folder, resolve_module
 from maxwell.errors import ModuleError
-from maxwell.module_resolver import resolve_folder, resolve_module
 from maxwell.util.cache_dir import cache_dir
 
 if TYPE_CHECKING:

@@ -19,8 +19,8 @@ from maxwell.config import (
     single_module,
 )
 from maxwell.config.schema import DirConfig
+from maxwell.engine.runner.fleet_api import Hypervisor
 from maxwell.errors import ConfigError
-from maxwell.runner.fleet_api import Hypervisor
 
 FULL = """
 [node]

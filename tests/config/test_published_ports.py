@@ -10,10 +10,10 @@ from msgspec.structs import replace
 from maxwell.config import parse_fleet
 from maxwell.config.published_ports import parse_port_mapping
 from maxwell.config.schema import PortMapping
-from maxwell.daemon.http.bind_address import PORT
-from maxwell.daemon.services.tenants import check_tenant_capacity
 from maxwell.engine.core import host_ports
 from maxwell.errors import ConfigError
+from maxwell.node.http.bind_address import PORT
+from maxwell.node.services.tenants import check_tenant_capacity
 
 
 def fleet(publish, **keys):

@@ -5,12 +5,12 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from maxwell.api.models import Submission
 from maxwell.config import parse_fleet
 from maxwell.config.schema import ENTRY_POINT
 from maxwell.config.table_reader import Source
 from maxwell.engine.subsystems.receipts import fleet_hash
 from maxwell.errors import ConfigError
+from maxwell.records.api.models import Submission
 
 
 def fleet(**keys):

@@ -6,7 +6,7 @@ import pytest
 
 import maxwell
 from e2b import SandboxException
-from maxwell.api.models import NewGrant
+from maxwell.records.api.models import NewGrant
 from support.program import HANG_S
 
 E2B = ("--e2b", "0", "--allow-emulated-tenants")

@@ -16,11 +16,11 @@ import pytest
 
 import maxwell
 from conformance.deployment import AMPLE_SUPPLY, clean_environment, cli, deploy, output_of
-from maxwell.api.models import GrantEnv, NewGrant
 from maxwell.client.grant_env import fetch_env
 from maxwell.client.sync import SyncNode
 from maxwell.gateway.engine.bypass.bypass_detection import is_provider_key
 from maxwell.gateway.shared.environment import is_provider_variable
+from maxwell.records.api.models import GrantEnv, NewGrant
 from support.program import HANG_S, await_true, children_of, is_running
 from support.provider import KEYS, Invoice, serving
 

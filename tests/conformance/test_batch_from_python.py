@@ -19,7 +19,7 @@ import pandas as pd
 import pytest
 
 import maxwell
-from maxwell.runs.api.display import RunDisplay
+from maxwell.batch.api.display import RunDisplay
 from support.program import CODE, HANG_S, await_true, environment
 
 TASKS = [{"id": "a", "word": "one", "key": "one"}, {"id": "b", "word": "two", "key": "TWO"}]
@@ -226,7 +226,7 @@ def test_terminal_gets_one_line_of_progress():
 
 def test_log_gets_a_line_a_minute(monkeypatch, capsys):
     now_s = 0
-    monkeypatch.setattr("maxwell.runs.api.display.monotonic", lambda: now_s)
+    monkeypatch.setattr("maxwell.batch.api.display.monotonic", lambda: now_s)
     display = RunDisplay(quiet=False, progress=True)
     for now_s in range(200):
         display.progress(str(now_s))

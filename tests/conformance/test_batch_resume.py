@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 import maxwell
 from conformance.deployment import cli, output_of, spawn, terminate
-from maxwell.api.models import NewGrant, Process
 from maxwell.client import requests
 from maxwell.errors import ConfigError, GrantError, NodeError
+from maxwell.records.api.models import NewGrant, Process
 from maxwell.records.task_results import TaskList
 from support.program import HANG_S, await_true
 

@@ -14,7 +14,7 @@ from conformance.steps import one_cent_call
 from conformance.test_cluster_tasks import AGENT
 from maxwell import connect_sync
 from maxwell.errors import ConfigError, NodeError
-from maxwell.file_trees.archive.index import LARGE_BYTES
+from maxwell.util.file_trees.archive.index import LARGE_BYTES
 from support.program import await_true
 from support.provider import serving
 

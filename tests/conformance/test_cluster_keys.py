@@ -16,11 +16,11 @@ import maxwell
 from cluster.mixed_nodes import needs
 from cluster.old_release import RDB02973
 from conformance.deployment import AMPLE_SUPPLY, Daemon, output_of
-from maxwell.api.models import NewGrant
 from maxwell.client import requests
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import GrantError
-from maxwell.grants.token import Terms, narrow
+from maxwell.market.grants.token import Terms, narrow
+from maxwell.records.api.models import NewGrant
 from maxwell.records.model_bill import total
 from maxwell.units import format_cost
 from support.program import HANG_S, assert_no_traceback, await_true

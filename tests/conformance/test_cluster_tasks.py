@@ -10,9 +10,9 @@ import pytest
 from conformance.deployment import deploy
 from conformance.steps import one_cent_call
 from maxwell import connect_sync
-from maxwell.api.models import NewGrant
 from maxwell.client import requests
 from maxwell.cluster.transport.env_keys import ENV_KEY_VARIABLE
+from maxwell.records.api.models import NewGrant
 from maxwell.records.task_results import TaskList
 from support.program import await_true
 from support.provider import serving

@@ -11,10 +11,10 @@ import pytest
 
 import maxwell as api
 from conformance.test_report_page import AGENTS, CHROMIUM, MARKUP, browse, open_task, with_mock
-from maxwell.runs.comparison.opening import compared_runs
-from maxwell.runs.comparison.page import comparison_page
-from maxwell.runs.observer import RunObserver
-from maxwell.runs.publishing.sources import publication_of
+from maxwell.batch.comparison.opening import compared_runs
+from maxwell.batch.comparison.page import comparison_page
+from maxwell.batch.publishing.sources import publication_of
+from maxwell.batch.runs.observer import RunObserver
 from support.program import assert_refused, await_true, maxwell, started
 
 TASKS = [

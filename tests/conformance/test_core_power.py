@@ -16,8 +16,8 @@ from energy.fakes import FakeMachine
 from maxwell.energy import EnergyModel, HostPaths
 from maxwell.energy.calibrate import Calibration
 from maxwell.energy.core_power import processor_core_power
-from maxwell.measurement_cache import store_measurement
 from maxwell.units import format_power
+from maxwell.util.measurement_cache import store_measurement
 from support.guests import REPOSITORY
 
 SPIN = (sys.executable, "-IS", "-c", "import time\nwhile time.process_time() < 3: pass")

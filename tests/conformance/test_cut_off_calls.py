@@ -7,8 +7,8 @@ import httpx
 from conformance.deployment import AMPLE_SUPPLY, Daemon
 from conformance.steps import one_cent_call
 from maxwell import connect_sync
-from maxwell.api.models import NewGrant
 from maxwell.cluster.transport.local_nats_server import LocalServer
+from maxwell.records.api.models import NewGrant
 from support.program import HANG_S, await_true
 
 CENT = 10_000

@@ -2,7 +2,7 @@
 
 import pytest
 
-from maxwell.runs.saved_run import SavedRun
+from maxwell.batch.runs.saved_run import SavedRun
 from support.program import maxwell
 
 pytestmark = pytest.mark.slow

@@ -10,8 +10,8 @@ from conformance.deployment import deploy
 from conformance.steps import one_cent_call
 from conformance.test_tasks import isolation, on  # noqa: F401
 from maxwell import connect_sync
-from maxwell.api.models import Submission
 from maxwell.errors import MaxwellError
+from maxwell.records.api.models import Submission
 from maxwell.records.task_results import TaskList
 from support.program import await_true
 

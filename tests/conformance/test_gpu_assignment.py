@@ -19,7 +19,7 @@ from maxwell.client.sync import connect_sync
 from maxwell.config import parse_fleet
 from maxwell.engine.core.gpu_locks import CardLocks, is_locked
 from maxwell.errors import ConfigError, MaxwellError
-from maxwell.executor.process_tree import parent_pid
+from maxwell.runtimes.command.process_tree import parent_pid
 from support.nvml import nvml
 from support.program import await_true
 

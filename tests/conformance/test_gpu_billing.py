@@ -16,7 +16,7 @@ import maxwell
 from conformance import only
 from conformance.deployment import AMPLE_SUPPLY, cli, deploy, output_of
 from conformance.job import toml_table
-from maxwell.gpu.inventory import PROBLEMS
+from maxwell.energy.gpu.inventory import PROBLEMS
 from support.model_server import MODEL, model_server
 from support.nvml import nvml
 from support.program import await_true

@@ -6,7 +6,7 @@ from conformance import only_in_vm
 from conformance.deployment import deploy
 from conformance.job import Job
 from conformance.test_tenant_vms import ALLOW, HTTPS, Tenant
-from maxwell.vm.images.importer import import_image
+from maxwell.runtimes.vm.images.importer import import_image
 from vm.images.samples import docker_archive, shell_layer
 from vm.images.test_settings import ACCOUNT_FILES
 

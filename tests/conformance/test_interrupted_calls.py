@@ -10,7 +10,7 @@ from conformance.deployment import spawn
 from conformance.job import Job, toml_table
 from conformance.modes import DAEMON_MODES
 from conformance.steps import chat, prompt
-from maxwell.observe.status_text import AWAITING_REPLIES
+from maxwell.views.status_text import AWAITING_REPLIES
 from support.program import HANG_S, await_true, report_of
 
 JOB = Job([chat(prompt(output_tokens=10, hold=True))] * 2, spend_max="1USD")

@@ -9,9 +9,9 @@ import pytest
 
 from conformance.deployment import cli, deploy
 from maxwell import connect_sync, run_batch
-from maxwell.api.models import Submission
 from maxwell.client import requests
 from maxwell.errors import ConfigError
+from maxwell.records.api.models import Submission
 from maxwell.records.task_results import TaskList
 from support.program import await_true
 

@@ -14,8 +14,8 @@ import openai
 
 import maxwell
 from conformance.deployment import AMPLE_SUPPLY, Daemon
-from maxwell.api.models import NewGrant
 from maxwell.cluster.transport.local_nats_server import LocalServer
+from maxwell.records.api.models import NewGrant
 from support.certificates import server_tls_context
 from support.guests import REPOSITORY
 from support.program import HANG_S, await_true

@@ -8,10 +8,10 @@ import pytest
 import maxwell
 from executor.sandbox import skip_without_sandbox
 from frameworks.small_image import serving_image
-from maxwell.executor.confine import own_names
-from maxwell.executor.confine.network import NetworkPolicy
+from maxwell.runtimes.command.confine import own_names
+from maxwell.runtimes.command.confine.network import NetworkPolicy
+from maxwell.runtimes.vm.images.importer import import_image
 from maxwell.util.host_port import parse_allowlist
-from maxwell.vm.images.importer import import_image
 from support.package_index import package_index
 
 CLIENT = """

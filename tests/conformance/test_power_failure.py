@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 
 from maxwell.audit.run import audit_folder
-from maxwell.daemon.storage.database import Store
-from maxwell.daemon.storage.process_status_views import ExitedProcess
-from maxwell.daemon.storage.result_signer import ResultSigner
-from maxwell.receipts.key import run_signer
-from maxwell.receipts.node_writer import LogPosition
-from maxwell.runs.export import withdraw_export
-from maxwell.runs.saved_run import SavedRun
+from maxwell.batch.runs.export import withdraw_export
+from maxwell.batch.runs.saved_run import SavedRun
+from maxwell.engine.job_status import ExitedProcess
+from maxwell.market.receipts.key import run_signer
+from maxwell.market.receipts.node_writer import LogPosition
+from maxwell.node.storage.database import Store
+from maxwell.node.storage.result_signer import ResultSigner
 from support.program import maxwell
 
 pytestmark = pytest.mark.slow

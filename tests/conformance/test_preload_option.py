@@ -10,9 +10,9 @@ from conformance import only
 from conformance.costly_library import IMPORT_S, install_costly_library
 from conformance.deployment import CORE_POWER_MW, cli, deploy
 from conformance.modes import DAEMON_MODES
-from maxwell.api.daily_usage import read_daily_usage
-from maxwell.api.models import NewGrant
 from maxwell.errors import ConfigError
+from maxwell.records.api.daily_usage import read_daily_usage
+from maxwell.records.api.models import NewGrant
 from support.program import await_true
 
 IMPORT_UJ = int(IMPORT_S * CORE_POWER_MW * 1_000)

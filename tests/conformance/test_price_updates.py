@@ -19,12 +19,12 @@ from cluster.mixed_nodes import needs
 from cluster.old_release import RDB02973
 from conformance.deployment import AMPLE_SUPPLY, Daemon, cli
 from conformance.test_cluster_keys import running_site
-from maxwell.api.models import NewGrant
 from maxwell.cli.commands.prices import update
 from maxwell.client.requests import ApiRequest
 from maxwell.errors import ConfigError
 from maxwell.gateway.shared.price_list.status import PriceListStatus
 from maxwell.gateway.shared.price_list.storage import LIST_BYTES_MAX
+from maxwell.records.api.models import NewGrant
 from support.price_lists import PublishedList
 from support.provider import gemini_api, openai_api
 

@@ -15,11 +15,11 @@ import pytest
 from conformance.deployment import cli, spawn
 from conformance.test_batch_functions import column, project  # noqa: F401 - a fixture
 from executor.sandbox import skip_without_sandbox
-from maxwell.api.models import Submission
-from maxwell.api.node_address import Address
-from maxwell.api.state_dir import SOCKET_FILE
 from maxwell.client.sync import SyncNode
 from maxwell.errors import ConfigError
+from maxwell.records.api.models import Submission
+from maxwell.records.api.node_address import Address
+from maxwell.records.api.state_dir import SOCKET_FILE
 from support.program import HANG_S, assert_refused, await_true, descendants, kill
 from support.provider import serving
 
@@ -360,7 +360,7 @@ def test_transcript_that_a_copy_lists_under_every_task_is_taken_once(stranger, a
     craft = """
 import runpy
 from msgspec.structs import replace
-from maxwell.runs.publishing.publication import Publication
+from maxwell.batch.publishing.publication import Publication
 
 publish, results = Publication.task, []
 

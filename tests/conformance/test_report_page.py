@@ -14,12 +14,12 @@ from msgspec.structs import replace
 
 from cluster.nodes import cluster
 from daemon.browser import open_page
-from maxwell.api.state_dir import read_connection_info
+from maxwell.batch.page.document import report_page
+from maxwell.batch.publishing.sources import publication_of
+from maxwell.batch.runs.saved_run import SavedRun
 from maxwell.client.sync import connect_sync
+from maxwell.records.api.state_dir import read_connection_info
 from maxwell.records.task_results import BY_CAUSE, TaskOutputs
-from maxwell.runs.page.document import report_page
-from maxwell.runs.publishing.sources import publication_of
-from maxwell.runs.saved_run import SavedRun
 from support.program import (
     CODE,
     HANG_S,

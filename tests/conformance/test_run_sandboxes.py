@@ -9,11 +9,11 @@ import pytest
 
 from conformance.test_sandbox_api import CALL_MODEL
 from maxwell import local_node
+from maxwell.batch.runs.node_state import RunNodeState
 from maxwell.cli import main
 from maxwell.errors import ConfigError
 from maxwell.records.batch_run import read_batch_run
-from maxwell.runs.node_state import RunNodeState
-from maxwell.vm.kept_disks import kept_disks
+from maxwell.runtimes.vm.kept_disks import kept_disks
 from support.program import HANG_S, assert_refused, await_true, maxwell, started
 from support.provider import serving
 

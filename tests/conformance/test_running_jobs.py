@@ -20,10 +20,10 @@ from conformance.deployment import CORE_POWER_MW, clean_environment, cli, deploy
 from conformance.modes import DAEMON_MODES
 from conformance.test_tenant_vms import ALLOW, HTTPS, Tenant, rejected
 from executor.sandbox import skip_without_sandbox
-from maxwell.api.models import NewGrant
 from maxwell.client.requests import process_path
 from maxwell.cluster.transport.relay import ACK_TIMEOUT_S
 from maxwell.errors import MaxwellError
+from maxwell.records.api.models import NewGrant
 from support.program import HANG_S, await_true
 
 IDLE = ["sleep", "3600"]

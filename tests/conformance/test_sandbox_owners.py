@@ -15,7 +15,7 @@ from conformance.sandbox_clients import E2B, operator_of, tenant_of
 from conformance.test_any_program import remote_url
 from conformance.test_sandbox_api import CALL_MODEL
 from e2b import Sandbox
-from maxwell.api.daily_usage import read_daily_usage
+from maxwell.records.api.daily_usage import read_daily_usage
 from maxwell.records.model_bill import total
 from support.program import HANG_S, await_true
 from support.provider import serving

@@ -15,7 +15,7 @@ import maxwell
 from conformance.deployment import AMPLE_SUPPLY, CORE_POWER_MW, Daemon, deploy, output_of
 from conformance.sandbox_clients import E2B, PATIENT, operator_of, options_from, refused, tenant_of
 from e2b import Sandbox, SandboxException, Template
-from maxwell.api.models import NewGrant
+from maxwell.records.api.models import NewGrant
 from support.package_index import package_index
 from support.program import await_true
 

@@ -9,7 +9,7 @@ import pytest
 
 from conformance.batch_interfaces import CommandLine, PlainHttp, PythonClient
 from maxwell import connect_sync
-from maxwell.api.state_dir import SOCKET_FILE
+from maxwell.records.api.state_dir import SOCKET_FILE
 from support.program import HANG_S, await_true
 
 WAYS = ("standalone", "node", "confine", "vm", "carry", "http", "python")

@@ -8,7 +8,7 @@ import pytest
 
 import maxwell
 from conformance.deployment import cli
-from maxwell.observe.batch_explanation import progress_line
+from maxwell.batch.views.explanation import progress_line
 from support.program import HANG_S
 
 REASON = "its judge reached the {} limit twice"

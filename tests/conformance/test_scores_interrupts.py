@@ -10,7 +10,7 @@ import pytest
 import maxwell
 from conformance.costly_library import install_costly_library
 from conformance.deployment import cli, deploy, spawn, terminate
-from maxwell.executor.process_tree import is_alive, parent_pid
+from maxwell.runtimes.command.process_tree import is_alive, parent_pid
 from support.program import HANG_S, await_true
 
 AGENT = """

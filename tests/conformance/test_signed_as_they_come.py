@@ -13,22 +13,22 @@ from pathlib import Path
 import pytest
 
 from maxwell.audit.run import audit_folder
-from maxwell.daemon.storage.database import Store
-from maxwell.daemon.storage.exit_archive import ArchiveRow, ExitArchive
-from maxwell.daemon.storage.exit_compression import compress_record, expand_record
-from maxwell.daemon.storage.exit_history import EXITED_HISTORY_MAX
-from maxwell.daemon.storage.redo_log import RedoLog
-from maxwell.daemon.storage.result_signer import ResultSigner
+from maxwell.batch.runs.export import export_run, withdraw_export
+from maxwell.batch.runs.saved_run import SavedRun
+from maxwell.batch.runs.signed_results import require_signed_results
 from maxwell.errors import BadReceipt
 from maxwell.market.batch_totals import TotalSpend
+from maxwell.market.receipts import result_statement
+from maxwell.market.receipts.key import run_signer
+from maxwell.market.receipts.node_writer import LogPosition
 from maxwell.market.redo_records import RedoRecord
-from maxwell.receipts import result_statement
-from maxwell.receipts.key import run_signer
-from maxwell.receipts.node_writer import LogPosition
+from maxwell.node.storage.database import Store
+from maxwell.node.storage.exit_history import EXITED_HISTORY_MAX
+from maxwell.node.storage.redo_log import RedoLog
+from maxwell.node.storage.result_signer import ResultSigner
+from maxwell.records.exit_archive import ArchiveRow, ExitArchive
+from maxwell.records.exit_compression import compress_record, expand_record
 from maxwell.records.run_files import RunFiles
-from maxwell.runs.export import export_run, withdraw_export
-from maxwell.runs.saved_run import SavedRun
-from maxwell.runs.signed_results import require_signed_results
 from support.program import await_true, children_of, is_running, kill, maxwell, started
 from support.provider import serving
 from support.sizes import sized

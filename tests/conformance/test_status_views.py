@@ -15,10 +15,10 @@ from cluster.nodes import cluster
 from conformance.deployment import Daemon
 from conformance.modes import DAEMON_MODES
 from daemon.browser import open_page
-from maxwell.api.models import NewGrant, Sample
-from maxwell.api.state_dir import read_connection_info
 from maxwell.cli.ui.top_view import TopView
 from maxwell.cluster.node_api_models import drain
+from maxwell.records.api.models import NewGrant, Sample
+from maxwell.records.api.state_dir import read_connection_info
 
 HOSTILE = '<img src=x onerror="document.title=1">\\\n'
 SLEEP = ["sh", "-c", "exec sleep 600", HOSTILE]

@@ -17,7 +17,7 @@ import pytest
 import maxwell
 from conformance.deployment import AMPLE_SUPPLY, deploy
 from conformance.test_any_program import remote_url
-from maxwell.api.models import NewGrant
+from maxwell.records.api.models import NewGrant
 from support.program import HANG_S, await_true
 from support.provider import ANSWER, openai_api, serving
 

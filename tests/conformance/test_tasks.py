@@ -17,10 +17,10 @@ from conformance.job import toml_table
 from conformance.steps import one_cent_call
 from conformance.test_options import PROBE_MODULE
 from conformance.test_tenant_vms import ALLOW, HTTPS, Tenant
-from maxwell.api.models import NewGrant, Submission
 from maxwell.client import requests
 from maxwell.client.retry import retry_submission
 from maxwell.errors import ConfigError, MaxwellError
+from maxwell.records.api.models import NewGrant, Submission
 from support import guests
 
 ISOLATIONS = [(), ("--confine",), ("--vm",)]

@@ -9,7 +9,7 @@ import pytest
 from conformance.batch_interfaces import CommandLine, PlainHttp, PythonClient
 from conformance.deployment import cli
 from maxwell import connect_sync
-from maxwell.api.state_dir import SOCKET_FILE
+from maxwell.records.api.state_dir import SOCKET_FILE
 from support.program import HANG_S
 
 AGENT = 'echo "$1" >> "$0"; echo "$1" > answer; echo "$1$MAXWELL_TASK_KEY"'

@@ -13,9 +13,9 @@ import maxwell
 from conformance.deployment import AMPLE_SUPPLY, Daemon, cli, deploy, output_of
 from conformance.job import Job
 from conformance.steps import INSPECT, one_cent_call
-from maxwell.api.models import NewGrant, Submission
 from maxwell.client import requests
 from maxwell.errors import MaxwellError
+from maxwell.records.api.models import NewGrant, Submission
 from support.package_index import package_index
 from support.program import await_true
 from support.provider import KEYS, Invoice, serving

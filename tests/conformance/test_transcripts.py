@@ -11,8 +11,8 @@ from conformance import only, steps
 from conformance.deployment import cli, output_of
 from conformance.job import Job
 from conformance.test_calls import calls, source
+from maxwell.batch.runs.saved_run import SavedRun
 from maxwell.errors import ConfigError
-from maxwell.runs.saved_run import SavedRun
 from support.provider import ANSWER, KEYS
 
 AGENT = """

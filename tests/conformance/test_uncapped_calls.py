@@ -11,7 +11,7 @@ from conformance.job import Job
 from conformance.modes import DAEMON_MODES
 from conformance.steps import chat, ignore_refusal, parallel, prompt, response
 from conformance.test_tasks import AGENT
-from maxwell.api.models import NewGrant
+from maxwell.records.api.models import NewGrant
 
 REASONING = prompt(output_tokens=30_000, ignore_maximum=True, latency_ms=200)
 GROK = chat(REASONING, model="grok-4.3", max_tokens=300)

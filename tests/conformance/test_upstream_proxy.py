@@ -9,12 +9,12 @@ from contextlib import ExitStack
 
 import pytest
 
-from maxwell.executor.confine.engine_link import EngineLink
-from maxwell.executor.confine.http_proxy import HttpProxy
-from maxwell.executor.confine.network import NetworkPolicy
-from maxwell.executor.supervisor_protocol import NETWORK_VARIABLE
-from maxwell.outbound import address_filter
-from maxwell.outbound.egress_rules import EgressRules
+from maxwell.runtimes.command.confine.engine_link import EngineLink
+from maxwell.runtimes.command.confine.http_proxy import HttpProxy
+from maxwell.runtimes.command.confine.network import NetworkPolicy
+from maxwell.runtimes.command.supervisor_protocol import NETWORK_VARIABLE
+from maxwell.runtimes.outbound import address_filter
+from maxwell.runtimes.outbound.egress_rules import EgressRules
 from support.certificates import server_tls_context
 from support.package_index import package_index
 from support.program import HANG_S

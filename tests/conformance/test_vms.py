@@ -17,7 +17,7 @@ from conformance.modes import DAEMON_MODES
 from conformance.steps import INSPECT, PAUSE, echo, exit_with, one_cent_call, spin
 from conformance.test_cores import CPUS, needs_two_cores
 from conformance.test_pause import await_paused
-from maxwell.vm.images.store import find_image
+from maxwell.runtimes.vm.images.store import find_image
 from support.program import await_true, children_of
 from support.vm_directory import copy_images
 

@@ -9,8 +9,8 @@ import pytest
 
 from cluster.nodes import cluster
 from daemon.browser import open_page
-from maxwell.api.state_dir import read_connection_info
 from maxwell.client.sync import connect_sync
+from maxwell.records.api.state_dir import read_connection_info
 from maxwell.records.task_results import TaskList
 from support.program import await_true, started
 

@@ -16,15 +16,15 @@ import numpy as np
 
 from gateway.provider import Provider
 from inference.fleet_helpers import MACS, guest, inputs, network
-from maxwell.api.models import NewGrant
 from maxwell.audit.run import audit_folder
 from maxwell.client.submission import Terms
 from maxwell.client.sync import connect_sync
-from maxwell.daemon.storage.shared_memory_counters import MeterFiles
-from maxwell.grants.token import Terms as GrantTerms
-from maxwell.grants.token import narrow
+from maxwell.market.grants.token import Terms as GrantTerms
+from maxwell.market.grants.token import narrow
+from maxwell.node.storage.shared_memory_counters import MeterFiles
 from maxwell.proofs import Model
 from maxwell.proofs.model_store import ModelStore
+from maxwell.records.api.models import NewGrant
 from maxwell.records.segments import list_segments
 from support.guests import program, wasm, write
 from support.node_process import NodeProcess

@@ -20,13 +20,13 @@ from pathlib import Path
 
 import msgspec
 
-from maxwell.api import models as api
-from maxwell.api.call_log import CALLS_STREAM
-from maxwell.api.daily_usage import Used
-from maxwell.api.metrics_snapshot import AccountMetrics, CommitMetrics, MetricsSnapshot
-from maxwell.daemon.http.listeners import Listeners
-from maxwell.daemon.rpc import messages
-from maxwell.daemon.rpc.channel import RpcChannel
+from maxwell.node.http.listeners import Listeners
+from maxwell.node.rpc import messages
+from maxwell.node.rpc.channel import RpcChannel
+from maxwell.records.api import models as api
+from maxwell.records.api.call_log import CALLS_STREAM
+from maxwell.records.api.daily_usage import Used
+from maxwell.records.api.metrics_snapshot import AccountMetrics, CommitMetrics, MetricsSnapshot
 from maxwell.records.ledger_types import Credits
 from maxwell.records.log_files import STDOUT, LogWriter
 

@@ -8,10 +8,10 @@ from typing import Any, cast
 import pytest
 
 from maxwell.config import AccountConfig, FleetConfig, NodeConfig
-from maxwell.daemon.services.accounts import AccountManager
 from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.economy import Economy
 from maxwell.errors import NodeError
+from maxwell.node.services.accounts import AccountManager
 from support.clock import FakeClock
 
 J = 1_000_000

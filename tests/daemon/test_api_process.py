@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.api.state_dir import StateDirectory, read_connection_info
 from maxwell.client.sync import connect_sync
 from maxwell.config import ProcessConfig
-from maxwell.daemon.api_process_supervisor import STALL_TIMEOUT_S, ApiProcess
-from maxwell.daemon.rpc import channel
-from maxwell.daemon.rpc.messages import ListProcesses, ProcessList, RpcResponse, SubmitResult
+from maxwell.node.api_process_supervisor import STALL_TIMEOUT_S, ApiProcess
+from maxwell.node.rpc import channel
+from maxwell.node.rpc.messages import ListProcesses, ProcessList, RpcResponse, SubmitResult
+from maxwell.records.api.state_dir import StateDirectory, read_connection_info
 from support.clock import FakeClock
 from support.program import await_true
 

@@ -9,7 +9,7 @@ import random
 from pathlib import Path
 
 from maxwell.audit.run import audit_folder
-from maxwell.daemon.storage.database import Store
+from maxwell.node.storage.database import Store
 from receipts.simulated_node import SimulatedNode
 
 

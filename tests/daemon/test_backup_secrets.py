@@ -10,10 +10,10 @@ from types import SimpleNamespace
 import pytest
 
 from daemon.test_backups import call, running_daemon
-from maxwell.daemon.storage.backups import back_up, restore
-from maxwell.daemon.storage.database import Store
 from maxwell.errors import MaxwellError
-from maxwell.receipts.key import key_path, node_key
+from maxwell.market.receipts.key import key_path, node_key
+from maxwell.node.storage.backups import back_up, restore
+from maxwell.node.storage.database import Store
 from maxwell.records.segments import LogChunk
 
 

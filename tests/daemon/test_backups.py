@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.api.models import NewGrant
-from maxwell.api.state_dir import read_connection_info
 from maxwell.client.sync import SyncNode, connect_sync
 from maxwell.errors import GrantError
-from maxwell.grants.token import Terms, narrow
+from maxwell.market.grants.token import Terms, narrow
+from maxwell.records.api.models import NewGrant
+from maxwell.records.api.state_dir import read_connection_info
 from support.program import await_true
 
 

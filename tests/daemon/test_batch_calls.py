@@ -8,8 +8,8 @@ import pytest
 from starlette.requests import Request
 from starlette.responses import JSONResponse
 
-from maxwell.daemon.http.batch_calls import BatchCalls
 from maxwell.errors import NodeError
+from maxwell.node.http.batch_calls import BatchCalls
 
 
 def lines(code, *, follow):

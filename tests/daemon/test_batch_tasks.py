@@ -10,11 +10,11 @@ from msgspec.structs import replace
 from conformance.deployment import deploy
 from conformance.steps import chat, one_cent_call, prompt
 from maxwell import connect_sync
-from maxwell.api.models import NewGrant, Submission
 from maxwell.batch.submission import retry_submission
 from maxwell.client import requests
 from maxwell.errors import ConfigError, NodeError
-from maxwell.grants.token import Terms, narrow
+from maxwell.market.grants.token import Terms, narrow
+from maxwell.records.api.models import NewGrant, Submission
 from maxwell.records.task_results import TaskList
 from support.program import await_true
 from support.provider import serving

@@ -7,9 +7,9 @@ from contextlib import closing
 import pytest
 
 import maxwell
-from maxwell.api.models import NewGrant
 from maxwell.config.batches import member_name, split_member_name
 from maxwell.errors import MaxwellError
+from maxwell.records.api.models import NewGrant
 
 HELLO = "samples:hello.wasm"
 SLEEP = ["sleep", "600"]

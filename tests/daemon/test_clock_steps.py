@@ -9,12 +9,12 @@ import pytest
 
 from daemon.daemon_process import DaemonProcess
 from maxwell import connect_sync
-from maxwell.api.daily_usage import read_daily_usage
-from maxwell.api.models import NewGrant
-from maxwell.api.state_dir import UPLOADS_DIR
-from maxwell.daemon.storage.uploads import UploadStore
 from maxwell.errors import GrantError
-from maxwell.file_trees.directory_quota import WORK_DIRECTORIES_DIR
+from maxwell.node.storage.uploads import UploadStore
+from maxwell.records.api.daily_usage import read_daily_usage
+from maxwell.records.api.models import NewGrant
+from maxwell.records.api.state_dir import UPLOADS_DIR
+from maxwell.util.file_trees.directory_quota import WORK_DIRECTORIES_DIR
 from support.program import await_true
 
 DAY_S = 86_400

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from maxwell.daemon.host import DaemonHost
-from maxwell.daemon.services.compile_queue import CompileQueue
+from maxwell.node.host import DaemonHost
+from maxwell.node.services.compile_queue import CompileQueue
 from maxwell.util.fdio import wait_readable
 from support.program import await_true
 
@@ -23,7 +23,7 @@ def test_unexpected_error_rejects_the_submission(tmp_path, monkeypatch, target, 
         raise error("injected \udcff")
 
     if target != "prepare":
-        monkeypatch.setattr(f"maxwell.daemon.services.compile_queue.{target}", fail)
+        monkeypatch.setattr(f"maxwell.node.services.compile_queue.{target}", fail)
     process = SimpleNamespace(name="one", module="samples:hello.wasm", command=(), vm=False)
     with CompileQueue(tmp_path, fail, DaemonHost().compile_threads()) as admitting:
         result = admitting.submit(1, [process], tmp_path)

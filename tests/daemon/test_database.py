@@ -9,8 +9,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from maxwell.daemon.storage.database import MIGRATIONS, Store
 from maxwell.errors import NodeError
+from maxwell.node.storage.database import MIGRATIONS, Store
 
 
 class Row(msgspec.Struct):
@@ -60,7 +60,7 @@ def test_small_change_to_a_large_row_writes_one_page(tmp_path):
 
 def test_commit_survives_sigkill(tmp_path):
     code = (
-        "import os, sys; from pathlib import Path; from maxwell.daemon.storage.database import "
+        "import os, sys; from pathlib import Path; from maxwell.node.storage.database import "
         "Store\n"
         "store = Store(Path(sys.argv[1])); table = store.table('rows', int)\n"
         "table[1] = 10; store.commit(); table[2] = 20\n"

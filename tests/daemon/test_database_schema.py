@@ -9,7 +9,7 @@ import msgspec
 from msgspec import inspect
 
 import maxwell
-from maxwell.api.database_version import DATABASE_VERSION
+from maxwell.records.api.database_version import DATABASE_VERSION
 
 FINGERPRINTS = {
     2: "3d87447f013de642",

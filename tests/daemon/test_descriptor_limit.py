@@ -9,7 +9,7 @@ import pytest
 
 import maxwell
 from gateway.provider import serving
-from maxwell.api.state_dir import read_connection_info
+from maxwell.records.api.state_dir import read_connection_info
 from support.program import CODE, HANG_S, await_true, environment
 
 OCCUPIED = 1_100

@@ -16,11 +16,11 @@ from pathlib import Path
 import pytest
 
 from daemon.daemon_process import DaemonProcess
-from maxwell.api.state_dir import RESERVE_FILE
 from maxwell.cluster.jobs.attempt_journal import AttemptJournal
-from maxwell.daemon.storage.database import Store
-from maxwell.daemon.storage.disk_reserve import DiskReserve
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.node.storage.database import Store
+from maxwell.node.storage.disk_reserve import DiskReserve
+from maxwell.records.api.state_dir import RESERVE_FILE
 from maxwell.records.log_files import STDOUT, LogWriter
 from support.program import await_true
 

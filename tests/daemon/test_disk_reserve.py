@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from maxwell.daemon.storage import disk_reserve
+from maxwell.node.storage import disk_reserve
 
 MIB = 1 << 20
 

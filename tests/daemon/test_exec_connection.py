@@ -16,12 +16,12 @@ from typing import Any
 
 import pytest
 
-from maxwell.api.exec_models import ExecEvent, ExecInput, ExecRequest
-from maxwell.daemon.http import exec_slots, job_exec
-from maxwell.daemon.http.exec_connection import ExecConnection, encode_command
 from maxwell.errors import ConfigError, NodeError
-from maxwell.vm.protocol import EXITED, STDERR, STDOUT, WINDOW_BYTES, Kind, encode
-from maxwell.vm.spec import AGENT_PATH
+from maxwell.node.http import exec_slots, job_exec
+from maxwell.node.http.exec_connection import ExecConnection, encode_command
+from maxwell.records.api.exec_models import ExecEvent, ExecInput, ExecRequest
+from maxwell.runtimes.vm.protocol import EXITED, STDERR, STDOUT, WINDOW_BYTES, Kind, encode
+from maxwell.runtimes.vm.spec import AGENT_PATH
 from support.program import HANG_S, await_true, is_running
 
 SUCCESS = encode(Kind.EXITED, 0, EXITED.pack(0, 0, False))

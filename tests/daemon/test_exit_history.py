@@ -14,18 +14,18 @@ from msgspec.structs import replace
 
 from daemon.daemon_process import DaemonProcess
 from maxwell import connect_sync
-from maxwell.api.models import NewGrant
-from maxwell.daemon.name_generator import NameGenerator
-from maxwell.daemon.services.batches.attempt_logs import find_kept_attempt
-from maxwell.daemon.storage import exit_history
-from maxwell.daemon.storage.backups import RollbackFence
-from maxwell.daemon.storage.database import Store
-from maxwell.daemon.storage.exit_archive import ARCHIVE_FILE
-from maxwell.daemon.storage.exit_compression import compress_record, expand_record
-from maxwell.daemon.storage.exit_history import ExitHistory
-from maxwell.daemon.storage.process_status_views import ExitedProcess
-from maxwell.daemon.storage.state import PersistentState
+from maxwell.engine.job_status import ExitedProcess
 from maxwell.errors import NodeError
+from maxwell.node.name_generator import NameGenerator
+from maxwell.node.services.batches.attempt_logs import find_kept_attempt
+from maxwell.node.storage import exit_history
+from maxwell.node.storage.backups import RollbackFence
+from maxwell.node.storage.database import Store
+from maxwell.node.storage.exit_history import ExitHistory
+from maxwell.node.storage.state import PersistentState
+from maxwell.records.api.models import NewGrant
+from maxwell.records.exit_archive import ARCHIVE_FILE
+from maxwell.records.exit_compression import compress_record, expand_record
 from maxwell.records.judging import AttemptWork
 from maxwell.records.log_files import STDOUT, LogWriter, frame, log_path
 from maxwell.records.log_packs import GROUP_SIZE

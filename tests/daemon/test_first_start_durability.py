@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.api.auth_token import load_or_create_token
 from maxwell.cluster.member import _load_node_secret
-from maxwell.daemon.http.certificate import self_signed_certificate
 from maxwell.energy.stored_core_power import store_core_power
-from maxwell.receipts.key import node_key
+from maxwell.market.receipts.key import node_key
+from maxwell.node.http.certificate import self_signed_certificate
+from maxwell.records.api.auth_token import load_or_create_token
 
 
 def test_files_are_flushed_before_they_get_their_names(

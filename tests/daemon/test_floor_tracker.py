@@ -6,10 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from batch.driver import SOLVED
-from maxwell.daemon.replication.floor_tracker import FloorTracker
-from maxwell.daemon.replication.offline_shares import total_key
-from maxwell.daemon.replication.replica import encode
 from maxwell.market.daily_limits import DailySpend
+from maxwell.node.replication.floor_tracker import FloorTracker
+from maxwell.node.replication.offline_shares import total_key
+from maxwell.node.replication.replica import encode
 from maxwell.records.energy_cost_pair import Amount
 
 

@@ -17,8 +17,8 @@ import pytest
 
 from daemon.daemon_process import DaemonProcess
 from maxwell.audit.run import audit_folder
-from maxwell.executor.cgroups import PREFIX
-from maxwell.executor.process_tree import parent_pid
+from maxwell.runtimes.command.cgroups import PREFIX
+from maxwell.runtimes.command.process_tree import parent_pid
 from support.program import await_true, command_cell_of, is_running
 
 pytestmark = pytest.mark.native

@@ -16,11 +16,11 @@ import pytest
 
 import maxwell
 from daemon.fake_engine import Client
-from maxwell.api.models import NewGrant
-from maxwell.api.state_dir import SOCKET_FILE, read_connection_info
 from maxwell.batch.quotas import evicted_batches
-from maxwell.daemon.storage.work_directories import WorkDirectories
-from maxwell.grants.token import Terms, narrow
+from maxwell.market.grants.token import Terms, narrow
+from maxwell.node.storage.work_directories import WorkDirectories
+from maxwell.records.api.models import NewGrant
+from maxwell.records.api.state_dir import SOCKET_FILE, read_connection_info
 from support.program import CODE, HANG_S, await_true, environment
 
 pytestmark = [pytest.mark.slow, pytest.mark.native]
@@ -29,8 +29,8 @@ HELLO = Path(maxwell.__file__).with_name("samples").joinpath("hello.wasm").read_
 SLEEPER = {"module": "samples:sleeper.wasm", "args": ["600000"], "funds": "1 J", "parallel": 1}
 SMALL_QUOTAS = """
 from maxwell.batch import quotas
-from maxwell.daemon.services import submissions
-from maxwell.daemon.storage import uploads
+from maxwell.node.services import submissions
+from maxwell.node.storage import uploads
 uploads.FILES_MAX, uploads.GRANT_BYTES_MAX = 5, 1 << 20
 quotas.GRANT_BATCHES_MAX, quotas.GRANT_TASK_BYTES_MAX = 2, 1_000
 submissions.BATCHES_MAX = 1

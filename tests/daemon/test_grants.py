@@ -22,12 +22,12 @@ from biscuit_auth import Biscuit, BlockBuilder, PublicKey
 import maxwell
 from gateway.provider import Provider, serving
 from grants.test_attenuation import EXPENSIVE
-from maxwell.api.models import Grant, NewGrant
-from maxwell.api.state_dir import read_connection_info
 from maxwell.audit.run import audit_folder
 from maxwell.client.sync import SyncNode
 from maxwell.errors import ConfigError, GrantError, InsufficientEnergy, MaxwellError, NodeError
-from maxwell.grants.token import Terms, narrow, read_grant
+from maxwell.market.grants.token import Terms, narrow, read_grant
+from maxwell.records.api.models import Grant, NewGrant
+from maxwell.records.api.state_dir import read_connection_info
 from receipts.reference_auditor import verify_records
 from support.program import CODE, HANG_S, await_true, environment
 

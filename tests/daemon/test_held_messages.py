@@ -2,7 +2,7 @@
 
 import asyncio
 
-from maxwell.daemon.rpc import channel, messages
+from maxwell.node.rpc import channel, messages
 from simulation.scenario import simulated
 from simulation.steps import IDLE
 

@@ -12,10 +12,10 @@ import msgspec
 import pytest
 
 from daemon.fake_engine import ApiFixture, Client, serving
-from maxwell.api import models as api
-from maxwell.api.log_reader import READ_BYTES
 from maxwell.config import AccountConfig
-from maxwell.daemon.rpc import messages
+from maxwell.node.rpc import messages
+from maxwell.records.api import models as api
+from maxwell.records.api.log_reader import READ_BYTES
 from maxwell.records.log_files import STDERR, STDOUT, FrameDecoder, frame
 
 

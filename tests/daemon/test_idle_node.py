@@ -7,9 +7,9 @@ from collections.abc import Iterator
 import pytest
 
 import maxwell
-from maxwell.api.models import NewGrant
 from maxwell.client.sync import SyncNode
 from maxwell.errors import InsufficientEnergy, NodeError
+from maxwell.records.api.models import NewGrant
 from support.program import await_true
 
 pytestmark = pytest.mark.native

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from maxwell.api.models import Submission
 from maxwell.client.sync import SyncNode
 from maxwell.errors import InsufficientEnergy
+from maxwell.records.api.models import Submission
 from support.guests import REPOSITORY
 from support.program import await_true
 

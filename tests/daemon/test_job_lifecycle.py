@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from maxwell.api.models import Process
-from maxwell.api.state_dir import read_connection_info
 from maxwell.client.sync import SyncNode
 from maxwell.errors import ConfigError, NodeError
+from maxwell.records.api.models import Process
+from maxwell.records.api.state_dir import read_connection_info
 from support.guests import REPOSITORY
 from support.program import await_true, cells_of, children_of, read_cmdline
 

@@ -10,8 +10,8 @@ from types import SimpleNamespace
 import pytest
 
 from daemon.daemon_process import DaemonProcess
-from maxwell.api.models import Submission
-from maxwell.daemon.storage.database import SCRUB_INTERVAL_S, Store
+from maxwell.node.storage.database import SCRUB_INTERVAL_S, Store
+from maxwell.records.api.models import Submission
 from support.program import await_true
 
 

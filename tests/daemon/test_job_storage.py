@@ -11,17 +11,17 @@ from msgspec.structs import asdict, replace
 
 from engine.driver_harness import Harness
 from maxwell.config.schema import SandboxConfig
-from maxwell.daemon.services.sandbox_keeper import SandboxKeeper
-from maxwell.daemon.storage.backups import RollbackFence
-from maxwell.daemon.storage.database import Store
-from maxwell.daemon.storage.recovery import unstarted_judge
-from maxwell.daemon.storage.state import PersistentState
 from maxwell.engine.core.job import NEW_JOB, Job
 from maxwell.engine.core.prepared_workload import AdmittedVm
 from maxwell.engine.core.process_reports import process_record
 from maxwell.engine.drivers.vm.launch_setup import admitted_image
 from maxwell.errors import ConfigError
 from maxwell.gateway.shared.conversation_state import SavedConversations
+from maxwell.node.services.sandbox_keeper import SandboxKeeper
+from maxwell.node.storage.backups import RollbackFence
+from maxwell.node.storage.database import Store
+from maxwell.node.storage.recovery import unstarted_judge
+from maxwell.node.storage.state import PersistentState
 from maxwell.records.attempts import NO_ATTEMPTS
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.job_usage import JobUsage

@@ -15,7 +15,7 @@ from maxwell.client.submission import submission
 from maxwell.cluster.jobs.spec import is_portable
 from maxwell.config import ProcessConfig
 from maxwell.errors import ConfigError
-from maxwell.executor.judge import check_judge
+from maxwell.runtimes.command.judge import check_judge
 from support.program import await_true, maxwell
 from support.provider import serving
 

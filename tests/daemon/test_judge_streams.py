@@ -6,10 +6,10 @@ import sys
 
 import pytest
 
-from maxwell.batch.core.judge import judged_task_status
-from maxwell.daemon.storage.judge_input import OutputLostError, copy_kept_stdout
 from maxwell.engine.core.judge_output import TAIL_LENGTH_MAX, JudgeOutput
+from maxwell.node.storage.judge_input import OutputLostError, copy_kept_stdout
 from maxwell.records.exit_status import ExitStatus
+from maxwell.records.judge_rules import judged_task_status
 from maxwell.records.judging import CLEAN_EXIT, KeptAttempt
 from maxwell.records.log_files import NOTE, STDERR, STDOUT, LogWriter
 from maxwell.records.model_bill import ModelBill

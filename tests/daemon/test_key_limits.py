@@ -9,10 +9,10 @@ import pytest
 
 import maxwell
 from cluster.nodes import LocalServer, cluster
-from maxwell.api.models import NewGrant
-from maxwell.daemon.services.model_keys import OPEN_KEYS_MAX
 from maxwell.engine.drivers.model_calls.billing import AWAITING_CLUSTER
-from maxwell.grants.token import Terms, narrow
+from maxwell.market.grants.token import Terms, narrow
+from maxwell.node.services.model_keys import OPEN_KEYS_MAX
+from maxwell.records.api.models import NewGrant
 from support.program import HANG_S, await_true, environment
 from support.provider import serving
 

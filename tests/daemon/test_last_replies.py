@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.daemon import last_replies
 from maxwell.gateway.engine.supervision.gateway_process import GatewayProcess
+from maxwell.node import last_replies
 from maxwell.util.clock import SYSTEM_CLOCK
 from support.program import await_true
 

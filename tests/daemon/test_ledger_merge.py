@@ -5,14 +5,14 @@ from random import Random
 
 import pytest
 
-from maxwell.api.daily_usage import UsageRow, usage_key
-from maxwell.daemon.replication.merge import merge
-from maxwell.daemon.replication.offline_shares import floors, offline_shares
-from maxwell.daemon.replication.replica import Replica
-from maxwell.daemon.services.reservations import HOLDER
-from maxwell.daemon.storage.state import AccountRow, GrantRow
 from maxwell.market.daily_limits import DailySpend
 from maxwell.market.grant_limits import Allowance
+from maxwell.node.replication.merge import merge
+from maxwell.node.replication.offline_shares import floors, offline_shares
+from maxwell.node.replication.replica import Replica
+from maxwell.node.services.reservations import HOLDER
+from maxwell.node.storage.state import AccountRow, GrantRow
+from maxwell.records.api.daily_usage import UsageRow, usage_key
 
 FUNDS = 10**9
 

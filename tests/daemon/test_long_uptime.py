@@ -14,13 +14,13 @@ from typing import Any, cast
 
 import pytest
 
-from maxwell.daemon.storage.backups import RollbackFence
-from maxwell.daemon.storage.database import Store
-from maxwell.daemon.storage.state import BootRecord, PersistentState
-from maxwell.daemon.storage.usage import UsageTracker
 from maxwell.engine.core.process_reports import process_record
 from maxwell.engine.core.process_table import ProcessTable
 from maxwell.market.rewards import RewardBook
+from maxwell.node.storage.backups import RollbackFence
+from maxwell.node.storage.database import Store
+from maxwell.node.storage.state import BootRecord, PersistentState
+from maxwell.node.storage.usage import UsageTracker
 from maxwell.records.node_clock import NodeClock
 from receipts.simulated_node import SimulatedNode
 from support.clock import FakeClock

@@ -3,11 +3,11 @@
 import pytest
 
 from maxwell.config import ProcessConfig
-from maxwell.daemon.host import DaemonHost
-from maxwell.daemon.services.batches.machine_room import MachineRoom
 from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.core.process_table import ProcessTable
 from maxwell.engine.drivers.model_calls.key_driver import NO_WORKLOAD
+from maxwell.node.host import DaemonHost
+from maxwell.node.services.batches.machine_room import MachineRoom
 from simulation.machine.cells import BLOCKED, READY, Slot, Slots
 
 GIB = 1 << 30

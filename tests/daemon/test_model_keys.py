@@ -20,13 +20,13 @@ import pytest
 
 import maxwell
 from gateway.provider import OPENAI_KEY, serving
-from maxwell.api.models import GrantEnv, NewGrant
-from maxwell.api.node_address import Address
 from maxwell.audit.run import audit_folder
 from maxwell.client.grant_env import fetch_env
 from maxwell.errors import ConfigError, GrantError
 from maxwell.gateway.shared.environment import is_provider_variable
-from maxwell.grants.token import Terms, narrow
+from maxwell.market.grants.token import Terms, narrow
+from maxwell.records.api.models import GrantEnv, NewGrant
+from maxwell.records.api.node_address import Address
 from maxwell.util.descriptor_limit import raise_descriptor_limit
 from receipts.reference_auditor import verify_records
 from support.node_process import NodeProcess
@@ -147,7 +147,7 @@ def test_the_tls_port_streams_and_opens_nothing_else(node, http, provider):
     bearer = {"authorization": f"Bearer {token}"}
     reply = http.post(f"{node.url}/v1/grants/env", json={"grant": token}, headers=bearer)
     assert OPENAI_KEY not in reply.text
-    env = maxwell.api.models.GrantEnv(**reply.json())
+    env = maxwell.records.api.models.GrantEnv(**reply.json())
     assert target(env)["url"].startswith(node.url)
     with http.stream("POST", **target(env), json=chat("step", stream=True)) as response:
         lines = response.iter_lines()

@@ -11,9 +11,9 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from daemon.fake_engine import Client
-from maxwell.api.daily_usage import read_daily_usage
-from maxwell.api.state_dir import DATABASE_FILE, read_connection_info
 from maxwell.client.sync import connect_sync
+from maxwell.records.api.daily_usage import read_daily_usage
+from maxwell.records.api.state_dir import DATABASE_FILE, read_connection_info
 from support.program import HANG_S, await_true, started
 
 pytestmark = pytest.mark.native
@@ -75,7 +75,7 @@ def test_watchdog_abort_prints_traceback(tmp_path: Path) -> None:
         )
         node.send_signal(signal.SIGABRT)
         assert node.wait(HANG_S) == -signal.SIGABRT
-    assert "maxwell/daemon/main_loop.py" in (tmp_path / "stderr").read_text()
+    assert "maxwell/node/main_loop.py" in (tmp_path / "stderr").read_text()
 
 
 @pytest.mark.slow

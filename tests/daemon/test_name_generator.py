@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from maxwell.config.table_reader import NAME_PATTERN
-from maxwell.daemon import name_generator
-from maxwell.daemon.name_generator import NameGenerator
+from maxwell.node import name_generator
+from maxwell.node.name_generator import NameGenerator
 
 
 @pytest.mark.parametrize("stem", [*("a" * n for n in (1, 61, 62, 63, 64, 65)), "a" * 62 + "-2"])

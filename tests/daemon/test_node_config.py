@@ -16,10 +16,10 @@ import numpy as np
 import pytest
 
 from inference.fleet_helpers import MLP, guest, inputs
-from maxwell.api.models import Submission
-from maxwell.api.state_dir import read_connection_info
 from maxwell.client.sync import SyncNode, connect_sync
 from maxwell.errors import ConfigError
+from maxwell.records.api.models import Submission
+from maxwell.records.api.state_dir import read_connection_info
 from outbound.conftest import Server, server
 from support.guests import REPOSITORY, write
 from support.program import assert_refused, await_true, maxwell, started

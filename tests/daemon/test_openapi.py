@@ -11,10 +11,10 @@ from jsonschema import Draft202012Validator
 from prometheus_client.parser import text_string_to_metric_families
 
 from daemon.fake_engine import ApiFixture, Client
-from maxwell.api import models as api
-from maxwell.api.call_log import encode_step
-from maxwell.daemon.http.routes import ROUTES, RUNNING_JOB_ROUTES
-from maxwell.daemon.rpc.messages import Sampled
+from maxwell.node.http.routes import ROUTES, RUNNING_JOB_ROUTES
+from maxwell.node.rpc.messages import Sampled
+from maxwell.records.api import models as api
+from maxwell.records.api.call_log import encode_step
 from maxwell.records.call_list import ModelCall
 from maxwell.records.log_files import STDOUT
 

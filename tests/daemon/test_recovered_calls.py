@@ -3,8 +3,8 @@
 from types import SimpleNamespace
 
 from maxwell.config import ProcessConfig
-from maxwell.daemon.storage.recovery import _charge_calls_in_flight
 from maxwell.market.ledger import Ledger
+from maxwell.node.storage.recovery import _charge_calls_in_flight
 from maxwell.records.model_bill import ModelBill
 
 

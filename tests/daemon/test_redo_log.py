@@ -5,10 +5,10 @@ from random import Random
 
 import pytest
 
-from maxwell.daemon.storage.database import Store
-from maxwell.daemon.storage.redo_log import RedoLog
 from maxwell.market.batch_totals import TotalSpend
 from maxwell.market.redo_records import RedoRecord
+from maxwell.node.storage.database import Store
+from maxwell.node.storage.redo_log import RedoLog
 
 RECORDS = [RedoRecord({}, {}, {"batch": TotalSpend(spent)}, []) for spent in range(5)]
 

@@ -27,18 +27,18 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 import maxwell
 from daemon.fake_engine import TOKEN, ApiFixture, Client, serving
-from maxwell.api.auth_token import ReloadingToken, load_or_create_token
-from maxwell.api.node_address import Address, find_node
 from maxwell.client import transport_aio, transport_sync
-from maxwell.daemon.http.auth import TokenAuthMiddleware
-from maxwell.daemon.http.bind_address import BindAddress, listen
-from maxwell.daemon.http.certificate import (
+from maxwell.errors import MaxwellError
+from maxwell.node.http.auth import TokenAuthMiddleware
+from maxwell.node.http.bind_address import BindAddress, listen
+from maxwell.node.http.certificate import (
     ReloadingTlsContext,
     load_certificate,
     self_signed_certificate,
 )
-from maxwell.daemon.http.listeners import Listeners
-from maxwell.errors import MaxwellError
+from maxwell.node.http.listeners import Listeners
+from maxwell.records.api.auth_token import ReloadingToken, load_or_create_token
+from maxwell.records.api.node_address import Address, find_node
 
 pytestmark = pytest.mark.slow
 

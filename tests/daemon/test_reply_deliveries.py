@@ -6,7 +6,7 @@ from itertools import count
 
 import pytest
 
-from maxwell.daemon.http.reply_deliveries import STALL_TIMEOUT_S, Delivery
+from maxwell.node.http.reply_deliveries import STALL_TIMEOUT_S, Delivery
 from support.program import HANG_S, await_true
 
 

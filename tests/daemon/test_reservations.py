@@ -7,12 +7,12 @@ from contextlib import closing
 
 import pytest
 
-from maxwell.daemon.rpc.batch_messages import Bill, ExtendGrant, ListShares, Reserve, Settle
-from maxwell.daemon.services.grants import REVOKED_KEPT, GrantManager
-from maxwell.daemon.storage.state import GrantRow
 from maxwell.engine.core.economy import Economy
 from maxwell.errors import InsufficientEnergy, NodeError
 from maxwell.market.grant_limits import Allowance
+from maxwell.node.rpc.batch_messages import Bill, ExtendGrant, ListShares, Reserve, Settle
+from maxwell.node.services.grants import REVOKED_KEPT, GrantManager
+from maxwell.node.storage.state import GrantRow
 from maxwell.util.clock import SYSTEM_CLOCK
 from support.money_services import J, MoneyServices
 

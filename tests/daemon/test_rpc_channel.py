@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from maxwell.config import parse_fleet
-from maxwell.daemon.rpc import channel
-from maxwell.daemon.rpc.channel import RpcChannel
-from maxwell.daemon.rpc.messages import EngineMessage, RpcRequest, Submit
+from maxwell.node.rpc import channel
+from maxwell.node.rpc.channel import RpcChannel
+from maxwell.node.rpc.messages import EngineMessage, RpcRequest, Submit
 
 
 @pytest.mark.parametrize("stdin", ["input.txt", b"a\xff"])

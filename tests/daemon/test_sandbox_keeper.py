@@ -8,19 +8,19 @@ import pytest
 from msgspec.structs import replace
 
 from maxwell.config.schema import ProcessConfig, SandboxConfig
-from maxwell.daemon.e2b import restarts as e2b_restarts
-from maxwell.daemon.replication import service
-from maxwell.daemon.services.sandbox_keeper import SandboxKeeper
-from maxwell.daemon.services.sandboxes import Sandboxes
 from maxwell.engine.core.job import Job
 from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.core.vm_status import VmStatus
 from maxwell.engine.drivers.model_calls.key_driver import NO_WORKLOAD
 from maxwell.errors import NodeError
+from maxwell.node.e2b import restarts as e2b_restarts
+from maxwell.node.replication import service
+from maxwell.node.services.sandbox_keeper import SandboxKeeper
+from maxwell.node.services.sandboxes import Sandboxes
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.job_usage import JobUsage
-from maxwell.vm.disk.directory import save_baselines
-from maxwell.vm.kept_disks import kept_disks
+from maxwell.runtimes.vm.disk.directory import save_baselines
+from maxwell.runtimes.vm.kept_disks import kept_disks
 
 IDLE = ("/proc/self/exe", "idle")
 

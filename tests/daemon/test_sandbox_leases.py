@@ -4,8 +4,8 @@ from contextlib import closing
 
 import pytest
 
-from maxwell.api.daily_usage import Used
-from maxwell.daemon.rpc.batch_messages import Bill, ReportCalls, Reserve, Settle
+from maxwell.node.rpc.batch_messages import Bill, ReportCalls, Reserve, Settle
+from maxwell.records.api.daily_usage import Used
 from maxwell.records.call_approvals import CallReport, CallUsage, Renewal
 from maxwell.records.energy_cost_pair import Amount
 from support.money_services import J, MoneyServices

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.daemon.sd_notify import STATUS_NS, SystemdNotifier
+from maxwell.node.sd_notify import STATUS_NS, SystemdNotifier
 from support.clock import FakeClock
 
 S = 10**9

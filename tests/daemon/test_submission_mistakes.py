@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
-from maxwell.api.models import Submission
-from maxwell.daemon.http.validation import read_submission
-from maxwell.daemon.storage.uploads import UploadStore
 from maxwell.errors import ConfigError
+from maxwell.node.http.validation import read_submission
+from maxwell.node.storage.uploads import UploadStore
+from maxwell.records.api.models import Submission
 
 
 @pytest.fixture

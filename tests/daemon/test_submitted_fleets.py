@@ -13,14 +13,14 @@ import pytest
 
 from cluster.nodes import tree
 from daemon.test_node_config import running_daemon
-from maxwell.api.models import NewGrant
-from maxwell.api.state_dir import read_connection_info
 from maxwell.client import requests
 from maxwell.client.submission import fleet_submission
 from maxwell.client.sync import SyncNode
 from maxwell.client.upload_selection import pack
-from maxwell.daemon.services.fleet_resources import LOADED_REWARDS_MAX
 from maxwell.errors import ConfigError, MaxwellError, NodeError
+from maxwell.node.services.fleet_resources import LOADED_REWARDS_MAX
+from maxwell.records.api.models import NewGrant
+from maxwell.records.api.state_dir import read_connection_info
 from support.guests import REPOSITORY
 from support.program import await_true, maxwell
 

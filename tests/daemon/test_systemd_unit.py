@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.daemon.event_loop import VM_DRAIN_TIMEOUT_NS
-from maxwell.daemon.systemd_unit import quoted, unit_text
+from maxwell.node.event_loop import VM_DRAIN_TIMEOUT_NS
+from maxwell.node.systemd_unit import quoted, unit_text
 
 OPTIONS = ["--power", "12W", "--state", '/srv/a "b" 100% $HOME;é']
 
@@ -51,7 +51,7 @@ def test_unit_waits_for_the_last_replies_before_it_kills_what_remains(system: bo
     unit = unit_text([], system=system)
     wait, kill = (line for line in unit.splitlines() if line.startswith("ExecStopPost=-"))
     assert (fields(unit)["KillMode"], fields(unit)["NotifyAccess"]) == ("process", "exec")
-    assert wait.endswith(" -m maxwell.daemon.last_replies")
+    assert wait.endswith(" -m maxwell.node.last_replies")
     assert kill.endswith(" kill --signal=SIGKILL %n")
     assert ("--user" in kill) != system
 

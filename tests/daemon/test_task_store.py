@@ -12,8 +12,8 @@ from maxwell.batch.core.batch import Batch
 from maxwell.batch.core.packed_results import PackedResults
 from maxwell.config.batches import BATCH_COUNT_MAX
 from maxwell.config.task_rows import EncodedRows, rows_as_json
-from maxwell.daemon.storage.database import Store
-from maxwell.daemon.storage.task_store import BatchRecord, StoredResults, TaskStore
+from maxwell.node.storage.database import Store
+from maxwell.node.storage.task_store import BatchRecord, StoredResults, TaskStore
 from maxwell.records.task_results import TaskAttempt, TaskResult
 
 SOLVED = TaskResult(outcome="succeeded", history=(TaskAttempt(number=1, verdict="solved"),))

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from maxwell.api.models import NewGrant, Submission
 from maxwell.cli import main
 from maxwell.client.sync import SyncNode
 from maxwell.errors import ConfigError, NodeError
+from maxwell.records.api.models import NewGrant, Submission
 from support.program import await_true
 
 pytestmark = pytest.mark.native

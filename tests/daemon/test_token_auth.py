@@ -12,7 +12,7 @@ import pytest
 from starlette.responses import Response
 
 from daemon.fake_engine import TOKEN, ApiFixture, Client, serving
-from maxwell.daemon.http.auth import TokenAuthMiddleware
+from maxwell.node.http.auth import TokenAuthMiddleware
 
 
 @pytest.fixture

@@ -19,9 +19,9 @@ from hypothesis import strategies as st
 
 from daemon.fake_engine import ApiFixture, Client
 from maxwell.config import ProcessConfig
-from maxwell.daemon.rpc import messages
-from maxwell.daemon.storage.process_status_views import command_line
-from maxwell.daemon.storage.uploads import (
+from maxwell.engine.job_status import command_line
+from maxwell.node.rpc import messages
+from maxwell.node.storage.uploads import (
     RETENTION_S,
     InsufficientStorage,
     TooLarge,

@@ -15,13 +15,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from maxwell._native import Slot
-from maxwell.api.daily_usage import Used, read_daily_usage
 from maxwell.config.schema import ProcessConfig
-from maxwell.daemon.storage import usage
-from maxwell.daemon.storage.database import Store
-from maxwell.daemon.storage.usage import UsageTracker
 from maxwell.engine.core.process_reports import process_record
 from maxwell.engine.core.process_state import ProcessEntry
+from maxwell.node.storage import usage
+from maxwell.node.storage.database import Store
+from maxwell.node.storage.usage import UsageTracker
+from maxwell.records.api.daily_usage import Used, read_daily_usage
 from maxwell.records.node_clock import NodeClock
 from support.clock import FakeClock
 

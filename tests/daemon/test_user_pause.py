@@ -21,10 +21,10 @@ from daemon.test_vm_restart import (
     descendants,
     lines,
 )
-from maxwell.api.models import NewGrant
 from maxwell.client.sync import connect_sync
 from maxwell.errors import GrantError, MaxwellError
-from maxwell.vm.kept_disks import kept_disks
+from maxwell.records.api.models import NewGrant
+from maxwell.runtimes.vm.kept_disks import kept_disks
 from support.program import await_true, read_cmdline, started
 
 WRITES_HOOK = ["sh", "-c", "mkdir -p .git/hooks; echo exit > .git/hooks/pre-commit"]

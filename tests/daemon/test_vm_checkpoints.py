@@ -6,13 +6,13 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.config import ProcessConfig
-from maxwell.daemon.storage.checkpoints import remove_stale_checkpoints
-from maxwell.daemon.storage.state import ProcessRow
 from maxwell.engine.core.job import Continuation
 from maxwell.engine.core.prepared_workload import AdmittedVm
 from maxwell.engine.core.process_reports import process_record, total_record
 from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.drivers.vm.launch_setup import admitted_image
+from maxwell.node.storage.checkpoints import remove_stale_checkpoints
+from maxwell.node.storage.state import ProcessRow
 from maxwell.records.job_usage import JobUsage
 
 CONFIG = ProcessConfig(name="vm", account="a", funds_uj=100, command=("true",), vm=True)

@@ -14,7 +14,7 @@ import pytest
 from daemon.daemon_process import DaemonProcess
 from daemon.test_vm_restart import assert_audit_passes, descendants, lines
 from maxwell.errors import NodeError
-from maxwell.vm.kept_disks import disks_directory
+from maxwell.runtimes.vm.kept_disks import disks_directory
 from support.program import HANG_S, await_true, maxwell, read_cmdline
 
 pytestmark = pytest.mark.usefixtures("vm_environment")

@@ -15,11 +15,11 @@ from msgspec.structs import replace
 
 from daemon.browser import open_page
 from daemon.fake_engine import TOKEN, ApiFixture
-from maxwell.api import models as api
 from maxwell.cluster.node_api_models import MEMBERSHIP
-from maxwell.daemon.http.routes import ROUTES
-from maxwell.daemon.http.web_ui import page_response
-from maxwell.daemon.rpc.messages import Sampled
+from maxwell.node.http.routes import ROUTES
+from maxwell.node.http.web_ui import page_response
+from maxwell.node.rpc.messages import Sampled
+from maxwell.records.api import models as api
 
 PAGE = bytes(page_response().body).decode()
 EVIL = "<img src=x onerror=\"document.title='run'\">"

@@ -13,10 +13,10 @@ import pytest
 
 from daemon.browser import open_page
 from daemon.fake_engine import TOKEN, Client, serving
-from maxwell.api.state_dir import read_connection_info
 from maxwell.client.sync import connect_sync
-from maxwell.daemon.http.bind_address import BindAddress
-from maxwell.daemon.http.listeners import Listeners
+from maxwell.node.http.bind_address import BindAddress
+from maxwell.node.http.listeners import Listeners
+from maxwell.records.api.state_dir import read_connection_info
 from support.program import await_true, started
 
 CHROMIUM = shutil.which("chromium")

@@ -10,17 +10,17 @@ from types import SimpleNamespace
 
 import pytest
 
-from maxwell.api.models import Submission
 from maxwell.client.work_directory import pack_directory, write_results
 from maxwell.cluster.jobs.workdir_transfer import JobDirectories
 from maxwell.config import ProcessConfig
-from maxwell.daemon.http.work_directories import WorkDirectoryService
-from maxwell.daemon.rpc import messages
-from maxwell.daemon.storage import work_directories
-from maxwell.daemon.storage.power_failures import PowerFailureDetector
-from maxwell.daemon.storage.uploads import UploadError, UploadStore
-from maxwell.daemon.storage.work_directories import RETENTION_S, WorkDirectories
 from maxwell.errors import ConfigError, NodeError
+from maxwell.node.http.work_directories import WorkDirectoryService
+from maxwell.node.rpc import messages
+from maxwell.node.storage import work_directories
+from maxwell.node.storage.power_failures import PowerFailureDetector
+from maxwell.node.storage.uploads import UploadError, UploadStore
+from maxwell.node.storage.work_directories import RETENTION_S, WorkDirectories
+from maxwell.records.api.models import Submission
 from maxwell.util.clock import SYSTEM_CLOCK
 from support.git import COMMIT, shell
 from support.vm_files import read_tree, write_tree

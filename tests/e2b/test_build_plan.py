@@ -2,9 +2,9 @@
 
 import pytest
 
-from maxwell.daemon.e2b.build_plan import Definition, Settings, Step
-from maxwell.daemon.e2b.errors import E2bError
-from maxwell.vm.images.image_file import TemplateInfo
+from maxwell.node.e2b.build_plan import Definition, Settings, Step
+from maxwell.node.e2b.errors import E2bError
+from maxwell.runtimes.vm.images.image_file import TemplateInfo
 
 LONG = Step("ENV", ["A", "a" * 3_000])
 

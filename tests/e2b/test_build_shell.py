@@ -4,11 +4,11 @@ import subprocess
 
 import pytest
 
-from maxwell.daemon.e2b.build_plan import Settings, Step
-from maxwell.executor.confine.network import NetworkPolicy
-from maxwell.executor.supervisor_protocol import NETWORK_VARIABLE
 from maxwell.gateway.shared.environment import key_variables, new_key, variables
 from maxwell.gateway.shared.providers import PROVIDERS
+from maxwell.node.e2b.build_plan import Settings, Step
+from maxwell.runtimes.command.confine.network import NetworkPolicy
+from maxwell.runtimes.command.supervisor_protocol import NETWORK_VARIABLE
 
 KEY, NAMES = new_key(), [*PROVIDERS, "mine"]
 GATEWAY = variables(40_001, KEY, {}, NAMES) | key_variables(KEY, {}, NAMES)

@@ -10,17 +10,17 @@ from starlette.datastructures import Headers
 from starlette.requests import Request
 from starlette.responses import Response
 
-from maxwell.api.file_models import FileEvent
-from maxwell.daemon.e2b import file_transfer, watchers
-from maxwell.daemon.e2b.connect_rpc import Call
-from maxwell.daemon.e2b.errors import E2bError
-from maxwell.daemon.e2b.guest_router import GuestRouter
-from maxwell.daemon.e2b.node_calls import NodeCalls
-from maxwell.daemon.e2b.sandbox import Record, Sandbox, sandbox_of
-from maxwell.daemon.e2b.settings import E2bSettings
-from maxwell.daemon.e2b.upload_bodies import read_upload
-from maxwell.daemon.http.responses import encode, error_response
 from maxwell.errors import ConfigError
+from maxwell.node.e2b import file_transfer, watchers
+from maxwell.node.e2b.connect_rpc import Call
+from maxwell.node.e2b.errors import E2bError
+from maxwell.node.e2b.guest_router import GuestRouter
+from maxwell.node.e2b.node_calls import NodeCalls
+from maxwell.node.e2b.sandbox import Record, Sandbox, sandbox_of
+from maxwell.node.e2b.settings import E2bSettings
+from maxwell.node.e2b.upload_bodies import read_upload
+from maxwell.node.http.responses import encode, error_response
+from maxwell.records.api.file_models import FileEvent
 from maxwell.util.clock import SYSTEM_CLOCK
 from support.program import HANG_S
 

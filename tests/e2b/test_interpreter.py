@@ -23,7 +23,7 @@ import maxwell
 from e2b import ConnectionConfig, NotFoundException, SandboxException
 from support.program import HANG_S
 
-GUEST = Path(maxwell.__file__).parent / "daemon/e2b/guest"
+GUEST = Path(maxwell.__file__).parent / "node/e2b/guest"
 
 
 class Interpreter:

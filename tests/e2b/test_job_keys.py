@@ -6,15 +6,15 @@ from types import SimpleNamespace
 import pytest
 from starlette.requests import Request
 
-from maxwell.api.auth_token import ReloadingToken
 from maxwell.config import ProcessConfig
-from maxwell.daemon.e2b.callers import Caller, Callers
-from maxwell.daemon.e2b.errors import E2bError
-from maxwell.daemon.e2b.job_variables import with_sandbox_access
-from maxwell.daemon.e2b.keys import JobKey, issue_job_key, issue_key, open_job_key, open_key
 from maxwell.engine.core.process_reports import process_record
 from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.drivers.model_calls.key_driver import NO_WORKLOAD
+from maxwell.node.e2b.callers import Caller, Callers
+from maxwell.node.e2b.errors import E2bError
+from maxwell.node.e2b.job_variables import with_sandbox_access
+from maxwell.node.e2b.keys import JobKey, issue_job_key, issue_key, open_job_key, open_key
+from maxwell.records.api.auth_token import ReloadingToken
 from maxwell.records.model_bill import ModelBill, total
 
 URL, TOKEN = "http://127.0.0.1:7655", "token"

@@ -6,8 +6,8 @@ import pytest
 
 from maxwell.engine.core.spending_limits import GRACE_NS
 from maxwell.engine.drivers.process.state_machine import LAST_REPORT_TIMEOUT_NS, CommandMonitor
-from maxwell.executor.handle import SupervisorChannel
 from maxwell.records.exit_status import ExitStatus
+from maxwell.runtimes.command.handle import SupervisorChannel
 from support.fleets import run
 
 LOW = ExitStatus("bankrupt", "budget_exhausted", "low")

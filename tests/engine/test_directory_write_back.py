@@ -18,8 +18,8 @@ from pathlib import Path
 import pytest
 
 from maxwell.engine.drivers.wasm.dir_copies import DirectoryCopies
-from maxwell.file_trees.write_back.report import RENAMED
 from maxwell.records.status_snapshot import NodeView
+from maxwell.util.file_trees.write_back.report import RENAMED
 from support.file_guest import file_guest
 from support.fleets import Run, process, run
 from support.guests import write

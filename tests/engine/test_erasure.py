@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 from maxwell.config import load_fleet
-from maxwell.observe.exit_explanation import explain_process
+from maxwell.engine.runner.fleet import run_fleet
 from maxwell.records.report_json import erased_bits_by_tier
 from maxwell.records.run_metrics import ProcessRecord
-from maxwell.runner.fleet import run_fleet
+from maxwell.views.exit_explanation import explain_process
 from support.fleets import process, run
 from support.guests import IMPORTS, REPOSITORY, program, wasm, write
 

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from maxwell.config.module_resolver import resolve_module
 from maxwell.config.schema import AccountConfig, FleetConfig, NodeConfig, ProcessConfig
 from maxwell.engine.auction_engine import AuctionEngine
 from maxwell.engine.core.clock import RunClock
@@ -16,7 +17,6 @@ from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.engine.drivers.wasm.module_compiler import ModuleCompiler
 from maxwell.errors import LedgerError
-from maxwell.module_resolver import resolve_module
 from maxwell.util.cache_dir import cache_dir
 from maxwell.util.clock import SYSTEM_CLOCK
 from support.exit_causes import KILLED

@@ -9,9 +9,9 @@ import pytest
 
 from maxwell.engine.core.gap_billing import CpuUsage, bill_gap
 from maxwell.engine.drivers.process.crash_records import collect_usage, create_record, record_prefix
-from maxwell.executor.cgroups import Cgroup
-from maxwell.executor.usage_file import append_usage
 from maxwell.market.ledger import Ledger
+from maxwell.runtimes.command.cgroups import Cgroup
+from maxwell.runtimes.command.usage_file import append_usage
 
 if TYPE_CHECKING:
     from pathlib import Path

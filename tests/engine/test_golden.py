@@ -171,7 +171,7 @@ def test_deterministic_output_matches_golden_hashes(
     (tmp_path / "node.key").write_bytes(pem)
     (tmp_path / "node.key").chmod(0o600)
     monkeypatch.setenv("MAXWELL_DATA_DIR", str(tmp_path))
-    for module in ("runner.run_record", "engine.subsystems.receipts"):
+    for module in ("engine.runner.run_record", "engine.subsystems.receipts"):
         monkeypatch.setattr(f"maxwell.{module}.__version__", RECORDED_VERSION)
     out = tmp_path / "run"
     run(**fleet(tmp_path), out=out, plots=True)

@@ -13,9 +13,9 @@ from maxwell.config.schema import DirConfig
 from maxwell.engine.core import host_usage
 from maxwell.engine.core.process_reports import process_view
 from maxwell.engine.subsystems import host_limits
-from maxwell.executor.fork_client import ForkClient, ForkedSupervisor
-from maxwell.executor.handle import channel_pair
-from maxwell.executor.supervisor_protocol import send
+from maxwell.runtimes.command.fork_client import ForkClient, ForkedSupervisor
+from maxwell.runtimes.command.handle import channel_pair
+from maxwell.runtimes.command.supervisor_protocol import send
 from support.exit_causes import KILLED
 
 pytestmark = pytest.mark.native

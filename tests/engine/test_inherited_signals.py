@@ -10,8 +10,8 @@ import pytest
 
 import maxwell
 from executor.meters import AVAILABLE_METERS
-from maxwell.api.state_dir import read_connection_info
-from maxwell.executor.handle import SupervisorHandle
+from maxwell.records.api.state_dir import read_connection_info
+from maxwell.runtimes.command.handle import SupervisorHandle
 from support.guests import wasm, write
 from support.program import (
     CODE,

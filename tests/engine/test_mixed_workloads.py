@@ -11,7 +11,7 @@ import tomllib
 import pytest
 
 from maxwell.config import parse_fleet
-from maxwell.runner.fleet import run_fleet
+from maxwell.engine.runner.fleet import run_fleet
 from support.fleets import check_sums, run
 from support.guests import REPOSITORY
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from maxwell.observe.exit_explanation import explain_process
+from maxwell.views.exit_explanation import explain_process
 from support.fleets import process, run
 
 if TYPE_CHECKING:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from maxwell.config import load_fleet
-from maxwell.module_resolver import resolve_module
+from maxwell.config.module_resolver import resolve_module
 from support.fleets import consumed, process, run
 from support.guests import (
     REPOSITORY,

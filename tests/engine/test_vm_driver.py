@@ -17,8 +17,8 @@ from maxwell.engine.drivers.vm import overrun, suspension
 from maxwell.engine.drivers.vm.state_machine import VmMonitor
 from maxwell.engine.drivers.vm.suspension import PAUSE_DELAY_NS
 from maxwell.records.exit_status import ExitStatus
-from maxwell.vm.disk.recovery import recover
-from maxwell.vm.kept_disks import kept_disks
+from maxwell.runtimes.vm.disk.recovery import recover
+from maxwell.runtimes.vm.kept_disks import kept_disks
 from support.exit_causes import KILLED
 from support.fleets import run
 from support.program import HANG_S

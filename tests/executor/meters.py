@@ -6,8 +6,8 @@ import os
 from pathlib import Path
 from typing import Final
 
-from maxwell.executor.cgroups import METERS, Cgroup
-from maxwell.executor.handle import NO_CEILING_NS, SupervisorHandle
+from maxwell.runtimes.command.cgroups import METERS, Cgroup
+from maxwell.runtimes.command.handle import NO_CEILING_NS, SupervisorHandle
 
 
 def _cgroup_of(meter: str) -> Cgroup | None:

@@ -14,7 +14,7 @@ import pytest
 import maxwell
 from executor.forked_task import forked_task
 from maxwell.errors import ConfigError
-from maxwell.executor.confine.probe import checked_bubblewrap
+from maxwell.runtimes.command.confine.probe import checked_bubblewrap
 from support.program import HANG_S
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from maxwell.config.schema import ProcessConfig
 from maxwell.config.tasks import column_variables
-from maxwell.executor.judge import judge_config
+from maxwell.runtimes.command.judge import judge_config
 
 COLUMNS = ["id", "answer", "test", "rubric"]
 FILES = {

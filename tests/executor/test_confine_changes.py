@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from executor.sandbox import skip_without_sandbox
-from maxwell.executor.confine.private_paths import SecretScan
+from maxwell.runtimes.command.confine.private_paths import SecretScan
 from maxwell.util.path_text import real_path
 from support.program import HANG_S
 
@@ -85,7 +85,7 @@ def test_root_that_appears_later_is_scanned(root):
 
 
 def test_unchanged_directories_are_not_listed_again(root, monkeypatch):
-    monkeypatch.setattr("maxwell.executor.confine.private_paths._AGE_MAX_S", HANG_S)
+    monkeypatch.setattr("maxwell.runtimes.command.confine.private_paths._AGE_MAX_S", HANG_S)
     scan, listed, scandir = watching(root), [], os.scandir
     monkeypatch.setattr(os, "scandir", lambda path: listed.append(path) or scandir(path))
     mounts = Path("/proc/self/mountinfo").read_text()

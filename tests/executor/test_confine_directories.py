@@ -17,7 +17,7 @@ import pytest
 import maxwell
 from executor.sandbox import run_confined, skip_without_sandbox
 from maxwell.errors import ConfigError
-from maxwell.executor.confine.git_repository import find_repository
+from maxwell.runtimes.command.confine.git_repository import find_repository
 
 pytestmark = pytest.mark.slow
 

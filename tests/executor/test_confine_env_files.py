@@ -11,12 +11,12 @@ from hypothesis import strategies as st
 
 from executor.sandbox import Workspace, skip_without_sandbox
 from maxwell.errors import ConfigError
-from maxwell.executor.confine import env_secret_masking
-from maxwell.executor.confine.bubblewrap_sandbox import Confinement, GatewayAddress
-from maxwell.executor.confine.env_secret_masking import mask, mask_env_files
-from maxwell.executor.confine.mounts import MountPlan
 from maxwell.gateway.shared.environment import KEY_PREFIX, new_key
 from maxwell.gateway.shared.providers import PROVIDERS
+from maxwell.runtimes.command.confine import env_secret_masking
+from maxwell.runtimes.command.confine.bubblewrap_sandbox import Confinement, GatewayAddress
+from maxwell.runtimes.command.confine.env_secret_masking import mask, mask_env_files
+from maxwell.runtimes.command.confine.mounts import MountPlan
 
 SECRET = "sk-s3cret-0123456789"
 CONTENT = f"COHERE_API_KEY={SECRET}\nDATABASE=hunter2\n"

@@ -17,9 +17,9 @@ import pytest
 
 from executor.sandbox import Workspace, run_confined
 from maxwell.errors import ConfigError
-from maxwell.executor.confine.http_proxy import HEAD_BYTES_MAX, parse_request
-from maxwell.executor.confine.network import NetworkPolicy
-from maxwell.outbound.errors import OutboundError
+from maxwell.runtimes.command.confine.http_proxy import HEAD_BYTES_MAX, parse_request
+from maxwell.runtimes.command.confine.network import NetworkPolicy
+from maxwell.runtimes.outbound.errors import OutboundError
 from maxwell.util.host_port import parse_allowlist, parse_endpoint
 from support.package_index import PROXIED_HOST, package_index
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from executor.sandbox import Workspace
-from maxwell.executor.confine.interpreter import find_program
+from maxwell.runtimes.command.confine.interpreter import find_program
 
 PRINT_PREFIXES = "import os, sys; print(sys.prefix, sys.base_prefix, os.listdir(sys.argv[1]))"
 

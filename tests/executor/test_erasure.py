@@ -6,7 +6,7 @@ import pytest
 
 import maxwell
 from maxwell.engine.direct.usage_counters import CommandSlot
-from maxwell.executor.handle import Erasure
+from maxwell.runtimes.command.handle import Erasure
 
 MIB = 1 << 20
 PRELUDE = """

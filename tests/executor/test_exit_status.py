@@ -148,7 +148,7 @@ def test_unaffordable_rent_kills_command() -> None:
 
 
 def test_missing_supervisor_is_explained(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("maxwell.executor.handle.SUPERVISOR_PATH", "/no/such/supervisor")
+    monkeypatch.setattr("maxwell.runtimes.command.handle.SUPERVISOR_PATH", "/no/such/supervisor")
     with pytest.raises(maxwell.MaxwellError, match="failed to start /no/such/supervisor") as caught:
         maxwell.run(["true"])
     assert caught.value.code == "MX1901"

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from executor.meters import AVAILABLE_METERS
-from maxwell.executor.handle import SupervisorHandle
+from maxwell.runtimes.command.handle import SupervisorHandle
 
 FORK_BOMB = """
 import os

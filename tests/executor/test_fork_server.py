@@ -12,15 +12,15 @@ import pytest
 
 from executor.meters import AVAILABLE_METERS
 from executor.users import as_nobody
-from maxwell.executor.fork_client import ForkClient
-from maxwell.executor.handle import NO_CEILING_NS
-from maxwell.executor.process_tree import stat_fields
+from maxwell.runtimes.command.fork_client import ForkClient
+from maxwell.runtimes.command.handle import NO_CEILING_NS
+from maxwell.runtimes.command.process_tree import stat_fields
 from support.program import await_true, environment, is_running
 
 DAEMONISE = "setsid sleep 100 & echo $! $PPID; wait"
 OWNER = f"""
 import os, time
-from maxwell.executor.fork_client import ForkClient
+from maxwell.runtimes.command.fork_client import ForkClient
 client = ForkClient()
 job = client.spawn("/", 0)
 job.prepare(["sh", "-c", {DAEMONISE!r}], is_held=True)

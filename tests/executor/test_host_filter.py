@@ -8,14 +8,14 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from maxwell.daemon.e2b.errors import E2bError
-from maxwell.daemon.e2b.network import NetworkRules, read_rules
-from maxwell.executor.confine.engine_link import EngineLink
-from maxwell.executor.confine.http_proxy import HttpProxy
-from maxwell.executor.confine.network import NetworkPolicy
-from maxwell.executor.supervisor_protocol import NETWORK_VARIABLE
-from maxwell.outbound import address_filter
-from maxwell.outbound.egress_rules import EgressRules, parse_rule
+from maxwell.node.e2b.errors import E2bError
+from maxwell.node.e2b.network import NetworkRules, read_rules
+from maxwell.runtimes.command.confine.engine_link import EngineLink
+from maxwell.runtimes.command.confine.http_proxy import HttpProxy
+from maxwell.runtimes.command.confine.network import NetworkPolicy
+from maxwell.runtimes.command.supervisor_protocol import NETWORK_VARIABLE
+from maxwell.runtimes.outbound import address_filter
+from maxwell.runtimes.outbound.egress_rules import EgressRules, parse_rule
 from maxwell.util.host_port import PROVIDER_DOMAINS, narrow_allowlist, parse_allowlist
 from maxwell.util.ip_classification import parse_ip
 from support.program import HANG_S

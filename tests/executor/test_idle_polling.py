@@ -13,8 +13,8 @@ import pytest
 import maxwell
 from executor.meters import MEMORY_METERS
 from executor.users import as_nobody
-from maxwell.executor.handle import SupervisorHandle
-from maxwell.executor.process_tree import parent_pid
+from maxwell.runtimes.command.handle import SupervisorHandle
+from maxwell.runtimes.command.process_tree import parent_pid
 from maxwell.util.fdio import wait_readable
 from support.program import HANG_S, await_true, children_of
 

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from maxwell.executor.confine import interpreter
+from maxwell.runtimes.command.confine import interpreter
 
 
 @pytest.fixture

@@ -3,8 +3,8 @@
 import os
 import socket
 
-from maxwell.executor.confine.mounts import MountPlan
-from maxwell.executor.job_listeners import EXEC_SERVICE, ListenerSpec, open_listeners
+from maxwell.runtimes.command.confine.mounts import MountPlan
+from maxwell.runtimes.command.job_listeners import EXEC_SERVICE, ListenerSpec, open_listeners
 
 
 def test_long_path_can_be_bound_again_by_a_repeated_start(tmp_path, monkeypatch):

@@ -7,7 +7,7 @@ import pytest
 
 import maxwell
 from executor.meters import AVAILABLE_METERS, MEMORY_METERS
-from maxwell.executor import handle
+from maxwell.runtimes.command import handle
 
 MIB = 1 << 20
 FILL_MEMFD = """

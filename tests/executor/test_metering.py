@@ -11,7 +11,7 @@ import pytest
 
 import maxwell
 from executor.trees import BURN, TREES
-from maxwell.executor.cgroups import METERS
+from maxwell.runtimes.command.cgroups import METERS
 
 pytestmark = pytest.mark.slow
 

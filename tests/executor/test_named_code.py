@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from maxwell.executor import named_code as named_code_module
-from maxwell.executor import python_modules
-from maxwell.executor.named_code import named_code
-from maxwell.executor.own_files import named_paths
+from maxwell.runtimes.command import named_code as named_code_module
+from maxwell.runtimes.command import python_modules
+from maxwell.runtimes.command.named_code import named_code
+from maxwell.runtimes.command.own_files import named_paths
 
 if TYPE_CHECKING:
     from pathlib import Path

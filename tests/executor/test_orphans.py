@@ -17,7 +17,7 @@ import pytest
 
 from executor.meters import AVAILABLE_METERS
 from executor.users import NOBODY
-from maxwell.executor import handle
+from maxwell.runtimes.command import handle
 from support.program import CODE, await_true, children_of, is_running, started
 
 PROCESS_TREE = """

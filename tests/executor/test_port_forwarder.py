@@ -5,8 +5,8 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from maxwell.executor.confine.port_forwarder import PortForwarder
-from maxwell.executor.confine.relay import Relay, wait_for_events
+from maxwell.runtimes.command.confine.port_forwarder import PortForwarder
+from maxwell.runtimes.command.confine.relay import Relay, wait_for_events
 from support.program import HANG_S
 
 

@@ -14,7 +14,7 @@ import pytest
 
 from executor.meters import cgroups_of
 from executor.users import NOBODY, as_nobody
-from maxwell.executor.handle import NO_CEILING_NS, SupervisorHandle
+from maxwell.runtimes.command.handle import NO_CEILING_NS, SupervisorHandle
 
 if TYPE_CHECKING:
     from collections.abc import Generator

@@ -6,7 +6,7 @@ import struct
 
 import pytest
 
-from maxwell.executor.confine.seccomp import seccomp_filter
+from maxwell.runtimes.command.confine.seccomp import seccomp_filter
 
 X86_64, I386, AARCH64, RISCV64 = 0xC000003E, 0x40000003, 0xC00000B7, 0xC00000F3
 ALLOW, NO_SUCH_CALL = 0x7FFF0000, 0x00050026

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from executor.meters import AVAILABLE_METERS
-from maxwell.executor.handle import SupervisorHandle
+from maxwell.runtimes.command.handle import SupervisorHandle
 
 IGNORES_SIGCHLD = """
 import os, signal, time

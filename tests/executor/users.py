@@ -10,7 +10,7 @@ import traceback
 from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
-from maxwell.executor import fork_client, handle
+from maxwell.runtimes.command import fork_client, handle
 
 if TYPE_CHECKING:
     from collections.abc import Callable

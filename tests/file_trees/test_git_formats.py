@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from maxwell.file_trees.write_back.git.config_file import disable_config, parse_config
-from maxwell.file_trees.write_back.git.index_file import clean_index
+from maxwell.util.file_trees.write_back.git.config_file import disable_config, parse_config
+from maxwell.util.file_trees.write_back.git.index_file import clean_index
 from support.git import shell
 from support.vm_files import write_tree
 

@@ -9,8 +9,8 @@ import pytest
 from maxwell.config.exclusion_warnings import WARNINGS_MAX, exclusion_warnings
 from maxwell.config.exclusions import directory_patterns
 from maxwell.errors import ConfigError
-from maxwell.file_trees.archive.ignore_rules import IgnoreRules, parse_pattern, patterns_below
-from maxwell.file_trees.archive.largest_entry import exclusion_hint
+from maxwell.util.file_trees.archive.ignore_rules import IgnoreRules, parse_pattern, patterns_below
+from maxwell.util.file_trees.archive.largest_entry import exclusion_hint
 from support.git import shell
 from support.vm_files import write_tree
 

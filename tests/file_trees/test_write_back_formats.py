@@ -11,10 +11,10 @@ import msgspec
 import pytest
 
 from maxwell.client.work_directory import write_results
-from maxwell.daemon.storage.work_directories import WorkDirectories
-from maxwell.file_trees.archive.directory_tarball import write_archive
-from maxwell.vm.files.shares import plan_shares
-from maxwell.vm.files.transfer import FileTransfer
+from maxwell.node.storage.work_directories import WorkDirectories
+from maxwell.runtimes.vm.files.shares import plan_shares
+from maxwell.runtimes.vm.files.transfer import FileTransfer
+from maxwell.util.file_trees.archive.directory_tarball import write_archive
 from support.vm_files import change_set, deleted, file, read_tree, started_transfer, write_tree
 
 FILES = dict.fromkeys(["kept", "edited", "both", "removed", "d/b"], "old")

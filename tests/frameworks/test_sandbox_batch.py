@@ -10,7 +10,7 @@ import pytest
 import maxwell
 from conformance.deployment import deploy
 from frameworks.project import PROGRAMS
-from maxwell.api.daily_usage import read_daily_usage
+from maxwell.records.api.daily_usage import read_daily_usage
 from support.program import await_true
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("vm_environment")]

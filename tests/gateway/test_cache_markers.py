@@ -13,7 +13,7 @@ from typing_extensions import is_typeddict
 
 from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.worker.caching import cache_discount, marker_places
-from maxwell.observe.discount_format import discount_lines
+from maxwell.views.discount_format import discount_lines
 from support.bedrock_provider import SONNET, serving_bedrock
 from support.provider import ANSWER, MarkedCache, billing, directive
 

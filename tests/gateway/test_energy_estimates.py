@@ -5,8 +5,8 @@ import re
 import pytest
 
 from maxwell.gateway.worker.pricing.model_rate_lookup import Tariff
-from maxwell.observe.model_call_format import omissions
 from maxwell.records.model_bill import ModelBill
+from maxwell.views.model_call_format import omissions
 
 from .conftest import KILOJOULE
 from .session import session

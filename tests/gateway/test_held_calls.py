@@ -9,11 +9,11 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from maxwell.batch.core.judge import provider_error
 from maxwell.gateway.engine.handle import Gateway
 from maxwell.gateway.engine.scheduling import job_calls
 from maxwell.gateway.worker.calls import call_demand
 from maxwell.gateway.worker.model_servers.call_share import CallShare
+from maxwell.records.judge_rules import provider_error
 from maxwell.records.model_bill import total
 from support.program import HANG_S
 from support.provider import Limiter, PromptCache, directive

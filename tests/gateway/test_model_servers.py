@@ -15,6 +15,8 @@ import openai
 import pytest
 
 from maxwell.config.model_servers import parse_model_servers
+from maxwell.energy.gpu.monitor import GpuMonitor
+from maxwell.energy.gpu.readings import POLL_NS, Reading
 from maxwell.engine.drivers.process.state_machine import start_failure
 from maxwell.errors import ConfigError
 from maxwell.gateway.engine.funds.budget import Purse
@@ -24,13 +26,11 @@ from maxwell.gateway.shared.server_selection import with_model_servers
 from maxwell.gateway.worker.model_servers import call_share
 from maxwell.gateway.worker.model_servers.call_share import CallShare
 from maxwell.gateway.worker.model_servers.server_gpus import ServerGpus
-from maxwell.gpu.monitor import GpuMonitor
-from maxwell.gpu.readings import POLL_NS, Reading
-from maxwell.observe.explain_linux_process import energy_method
-from maxwell.observe.model_call_format import total_energy_line
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.model_bill import total
 from maxwell.util.loopback_address import parse_loopback_address
+from maxwell.views.explain_linux_process import energy_method
+from maxwell.views.model_call_format import total_energy_line
 from support.model_server import MODEL, model_server
 from support.nvml import nvml
 from support.program import await_true

@@ -9,14 +9,14 @@ import pytest
 
 from maxwell.cluster.jobs.vms.directory_filter import VmDirectoryFilter
 from maxwell.errors import ConfigError
-from maxwell.executor.confine.env_secret_masking import mask, mask_settings
-from maxwell.executor.confine.network import NetworkPolicy
 from maxwell.gateway.engine.bypass.agent_settings import SettingsFile
 from maxwell.gateway.engine.bypass.bypass_detection import bypass_warnings, gateway_variables
 from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.shared.environment import gateway_key, providers, with_providers, without_keys
 from maxwell.gateway.shared.tariff_file import read_tariff_file
 from maxwell.gateway.worker.pricing.model_rate_lookup import Tariff
+from maxwell.runtimes.command.confine.env_secret_masking import mask, mask_settings
+from maxwell.runtimes.command.confine.network import NetworkPolicy
 from support.provider import KEYS, serving
 
 from .conftest import GatewayHarness, ThreadGateway

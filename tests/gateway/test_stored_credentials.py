@@ -9,10 +9,10 @@ import pytest
 
 from maxwell.config import ProcessConfig
 from maxwell.engine.drivers.model_calls.warnings import start_warnings
-from maxwell.executor.confine.env_secret_masking import mask_env_files, mask_settings
-from maxwell.executor.confine.mounts import MountPlan
 from maxwell.gateway.engine.bypass.agent_settings import PROJECT_FILES
 from maxwell.gateway.engine.bypass.stored_credentials import StoredCredentials
+from maxwell.runtimes.command.confine.env_secret_masking import mask_env_files, mask_settings
+from maxwell.runtimes.command.confine.mounts import MountPlan
 
 SECRET = "sk-s3cret-0123456789"
 GATEWAY = {"ANTHROPIC_API_KEY": "KEY", "ANTHROPIC_BASE_URL": "URL", "OPENAI_API_KEY": "KEY"}

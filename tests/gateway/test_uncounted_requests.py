@@ -6,11 +6,11 @@ import threading
 import httpx2
 import pytest
 
-from maxwell.batch.core.judge import provider_error
 from maxwell.gateway.worker.calls.uncounted_requests import ENDPOINTS_MAX
-from maxwell.observe.model_call_format import omissions, spending_line
 from maxwell.records.energy_cost_pair import NOTHING
+from maxwell.records.judge_rules import provider_error
 from maxwell.records.model_bill import UNCOUNTED, Bill, CallRecord, total
+from maxwell.views.model_call_format import omissions, spending_line
 from support.program import HANG_S
 
 from .scripted_provider import KEY, scripted

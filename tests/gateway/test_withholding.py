@@ -446,7 +446,7 @@ def test_payers_limit_blocks_a_login_without_any_key(project):
     project.environ = {n: v for n, v in project.environ.items() if not n.startswith("OPENAI")}
     code = """
 import sys
-from maxwell.api.models import NewGrant
+from maxwell.records.api.models import NewGrant
 from maxwell.client.sync import SyncNode
 from maxwell.client.temporary_node import LocalNode
 with LocalNode(["--cells=1"]) as local, SyncNode(local.address) as node:

@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from maxwell.gpu.card_meter import CardMeter
-from maxwell.gpu.readings import POLL_NS, Sample
+from maxwell.energy.gpu.card_meter import CardMeter
+from maxwell.energy.gpu.readings import POLL_NS, Sample
 
 JOULE = 1_000_000
 

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.gpu import inventory as inventory_module
-from maxwell.gpu.inventory import missing_requirement
-from maxwell.gpu.monitor import GpuMonitor, read_inventory
+from maxwell.energy.gpu import inventory as inventory_module
+from maxwell.energy.gpu.inventory import missing_requirement
+from maxwell.energy.gpu.monitor import GpuMonitor, read_inventory
 from support.nvml import FakeNvml, nvml
 
 __all__ = ["nvml"]
@@ -130,7 +130,7 @@ def test_a_hung_worker_dies_with_its_parent(nvml):
 
     nvml.set(hung=True)
     program = (
-        "from maxwell.gpu.worker_process import WorkerProcess\n"
+        "from maxwell.energy.gpu.worker_process import WorkerProcess\n"
         "worker = WorkerProcess(); print(worker._child.pid, flush=True); input()"
     )
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}

@@ -17,8 +17,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from grants.test_tokens import MINT, NOW_S, ROOT_TERMS, A, B, grant, split_token, use
 from maxwell.errors import GrantError
-from maxwell.grants.datalog.decode import _Message
-from maxwell.grants.token import BLOCKS_MAX, MODULES_MAX, Terms, Token, narrow, read_grant
+from maxwell.market.grants.datalog.decode import _Message
+from maxwell.market.grants.token import BLOCKS_MAX, MODULES_MAX, Terms, Token, narrow, read_grant
 
 KEY = PublicKey(f"ed25519/{MINT.name}")
 

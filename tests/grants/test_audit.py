@@ -17,7 +17,7 @@ import pytest
 from maxwell.audit.run import Audit, audit_folder
 from maxwell.errors import ConfigError
 from maxwell.market.grant_limits import Allowance
-from maxwell.receipts.checkpoint import Checkpoint, read_checkpoint
+from maxwell.market.receipts.checkpoint import Checkpoint, read_checkpoint
 from maxwell.records.segments import list_segments
 from receipts.reference_auditor import verify_records
 from receipts.reference_verifier import Rejected

@@ -16,7 +16,7 @@ import pytest
 from biscuit_auth import Biscuit, BlockBuilder, PublicKey
 
 from maxwell.errors import ConfigError, GrantError
-from maxwell.grants.token import (
+from maxwell.market.grants.token import (
     BLOCKS_MAX,
     GrantIssuer,
     Terms,

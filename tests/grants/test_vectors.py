@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from maxwell.errors import GrantError
-from maxwell.grants.token import GrantIssuer, read_grant
+from maxwell.market.grants.token import GrantIssuer, read_grant
 
 VECTORS = json.loads(
     (Path(__file__).resolve().parents[2] / "vectors/grants.json").read_text("utf-8")

@@ -9,7 +9,7 @@ import base64
 import json
 import sys
 
-from maxwell.grants.token import GrantIssuer, Terms, narrow, read_grant
+from maxwell.market.grants.token import GrantIssuer, Terms, narrow, read_grant
 
 SECRET = bytes(range(32))
 EXPIRES_S = 4_102_444_800

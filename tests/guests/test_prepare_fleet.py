@@ -1,4 +1,4 @@
-"""Tests incremental builds, corruption detection and archive handling in `maxwell.prepare`.
+"""Tests incremental builds, corruption detection and archive handling in `maxwell.config.prepare`.
 
 The tests use small generated files and need no downloads or Wasm engine.
 """
@@ -16,9 +16,9 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.module_resolver import resolve_folder
-from maxwell.prepare import cpython, netlist, pypi_downloads
-from maxwell.prepare.step_cache import PrepareError, StepCache, run_command
+from maxwell.config.module_resolver import resolve_folder
+from maxwell.config.prepare import cpython, netlist, pypi_downloads
+from maxwell.config.prepare.step_cache import PrepareError, StepCache, run_command
 from support.program import HANG_S
 
 REPOSITORY = Path(__file__).resolve().parents[2]

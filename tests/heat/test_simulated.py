@@ -14,8 +14,8 @@ from maxwell.config import FleetConfig, HeatConfig, fleet_warnings, parse_fleet
 from maxwell.engine.subsystems.thermal import PPM, NodeHeat
 from maxwell.errors import ConfigError
 from maxwell.heat.simulated_cpu import DIE_SHARE, DIE_TAU_S, SINK_TAU_S, SimulatedCpu
-from maxwell.observe.process_tables import heat_text
-from maxwell.observe.prometheus_textfile import prometheus_lines
+from maxwell.views.process_tables import heat_text
+from maxwell.views.prometheus_textfile import prometheus_lines
 from support.fleets import Run, process, run
 
 pytestmark = pytest.mark.slow

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from inference.fleet_helpers import inputs, network
+from maxwell.engine.inference.prover_main import RECENT_HEADERS_MAX, _LoadedModel  # pyright: ignore[reportPrivateUsage]
 from maxwell.errors import ProofError
-from maxwell.inference.prover_main import RECENT_HEADERS_MAX, _LoadedModel  # pyright: ignore[reportPrivateUsage]
 from maxwell.proofs import Model, ModelStore, Proof
 
 pytestmark = pytest.mark.native

@@ -19,13 +19,13 @@ import pytest
 
 from inference.fleet_helpers import MLP, inference_process, inputs, network, run_inference_fleet
 from maxwell.config import ModelConfig
+from maxwell.engine.inference.cpu_estimates import ModelDimensions
+from maxwell.engine.inference.memory_estimates import BASE_BYTES, job_bytes, registered_bytes
+from maxwell.engine.inference.model_loader import RunModel, load_models
+from maxwell.engine.inference.prover_client import Prover
+from maxwell.engine.inference.prover_protocol import Job, JobResult
 from maxwell.engine.subsystems.inference_jobs import batch_max
 from maxwell.errors import ConfigError
-from maxwell.inference.cpu_estimates import ModelDimensions
-from maxwell.inference.memory_estimates import BASE_BYTES, job_bytes, registered_bytes
-from maxwell.inference.model_loader import RunModel, load_models
-from maxwell.inference.prover_client import Prover
-from maxwell.inference.prover_protocol import Job, JobResult
 from maxwell.proofs import Model, ModelStore, ProofModel
 from maxwell.proofs.model import Dense, Requant, Table
 from maxwell.proofs.native_backend import to_bytes
@@ -121,12 +121,12 @@ def test_oversized_model_is_rejected_before_registration(
     loaded = load_models([config], MLP.parent, tmp_path / "a", bytes_max=BASE_BYTES + needed)
     assert loaded["digits"].job_bytes_max < needed
     assert batch_max(loaded["digits"]) >= 1
-    monkeypatch.setattr("maxwell.inference.model_loader.Model", registers)
+    monkeypatch.setattr("maxwell.engine.inference.model_loader.Model", registers)
     for count, limit in ((1, needed - 1), (2, needed), (1, 0)):
         models = [msgspec.structs.replace(config, name=f"m{i}") for i in range(count)]
         with monkeypatch.context() as first:
             if count == 2:
-                first.setattr("maxwell.inference.model_loader.Model", Model)
+                first.setattr("maxwell.engine.inference.model_loader.Model", Model)
             with pytest.raises(ConfigError) as caught:
                 load_models(models, MLP.parent, tmp_path / "b", bytes_max=BASE_BYTES + limit)
         assert caught.value.code == "MX1732"

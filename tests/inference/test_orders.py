@@ -21,13 +21,12 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from inference.fleet_helpers import MACS, MLP, inputs, network
 from maxwell.config import ModelConfig, RewardConfig
 from maxwell.config.proof_reward_options import parse_proof
-from maxwell.errors import ConfigError, LedgerError, ProofError
-from maxwell.inference.claim_signer import ClaimSigner
-from maxwell.inference.cpu_estimates import ModelDimensions
-from maxwell.inference.guest_abi import pack_response, parse_delivery
-from maxwell.inference.model_loader import RunModel, load_models
-from maxwell.inference.order_queue import ATTEMPTS_MAX, SCAN_MAX, UNDELIVERED_MAX
-from maxwell.inference.orders import (
+from maxwell.engine.inference.claim_signer import ClaimSigner
+from maxwell.engine.inference.cpu_estimates import ModelDimensions
+from maxwell.engine.inference.guest_abi import pack_response, parse_delivery
+from maxwell.engine.inference.model_loader import RunModel, load_models
+from maxwell.engine.inference.order_queue import ATTEMPTS_MAX, SCAN_MAX, UNDELIVERED_MAX
+from maxwell.engine.inference.orders import (
     INPUT_BYTES_MAX,
     IssuedOrder,
     NoOrder,
@@ -35,8 +34,9 @@ from maxwell.inference.orders import (
     payee_id,
     read_inputs,
 )
-from maxwell.inference.prover_main import Worker
-from maxwell.inference.prover_protocol import Job
+from maxwell.engine.inference.prover_main import Worker
+from maxwell.engine.inference.prover_protocol import Job
+from maxwell.errors import ConfigError, LedgerError, ProofError
 from maxwell.market.ledger import Ledger
 from maxwell.proofs.freivalds_check import SecretVectors, sums_of
 from maxwell.proofs.model import ProofModel
@@ -482,7 +482,7 @@ def test_failed_audit_regenerates_secret_in_same_job(
         made.append(SecretVectors(model))
         return made[-1]
 
-    monkeypatch.setattr("maxwell.inference.prover_main.SecretVectors", make)
+    monkeypatch.setattr("maxwell.engine.inference.prover_main.SecretVectors", make)
     digest = load_models([ModelConfig(name="digits", onnx=MLP.name)], MLP.parent, tmp_path)[
         "digits"
     ].digest

@@ -8,8 +8,8 @@ from contextlib import suppress
 
 import pytest
 
+from maxwell.engine.inference.prompt_file import read_prompts
 from maxwell.errors import ConfigError
-from maxwell.inference.prompt_file import read_prompts
 
 SENTENCES = ["Hello, world", "Yes, please", "Why?", 'Say "hi", twice', "a; b | c", "[1, 2] + [3]"]
 

@@ -9,12 +9,12 @@ from contextlib import suppress
 import pytest
 
 from inference.reply_helpers import MODEL, SPONSOR, agent, reply_reward
-from maxwell.api.models import Submission
 from maxwell.client.upload_selection import pack
 from maxwell.config import parse_fleet
 from maxwell.config.reply_reward_options import parse_replies
+from maxwell.engine.inference.prompt_file import LINE_LENGTH_MAX, PROMPTS_MAX, read_prompts
 from maxwell.errors import ConfigError
-from maxwell.inference.prompt_file import LINE_LENGTH_MAX, PROMPTS_MAX, read_prompts
+from maxwell.records.api.models import Submission
 
 AUDITED = {"tier": "T2", "audit_probability": 0.25}
 INVALID_OPTIONS = {

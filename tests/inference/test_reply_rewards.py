@@ -18,13 +18,13 @@ from maxwell.cli.commands import replies
 from maxwell.cli.options.output_flags import Settings
 from maxwell.config.reply_reward_options import minimum_stake_credits
 from maxwell.config.schema import SponsorConfig
-from maxwell.daemon.services.reward_funding import fund_configured_sponsors
 from maxwell.engine.subsystems import inference_jobs
 from maxwell.engine.subsystems.reply_orders import is_drawn
 from maxwell.errors import MaxwellError
-from maxwell.observe.interrupted_run import unfinished_process
+from maxwell.node.services.reward_funding import fund_configured_sponsors
 from maxwell.proofs import TransformerModel
 from maxwell.records.reply_record import ReplyRecord
+from maxwell.views.interrupted_run import unfinished_process
 from support.fleets import process, run
 from support.guests import REPOSITORY
 from support.tiny_transformers import write_checkpoint

@@ -28,13 +28,13 @@ from inference.fleet_helpers import (
     run_inference_fleet,
 )
 from maxwell.engine.core.process_state import ProcessEntry
+from maxwell.engine.inference.prover_client import Prover
 from maxwell.engine.placement import Placement
-from maxwell.inference.prover_client import Prover
-from maxwell.observe.interrupted_run import unfinished_process
 from maxwell.proofs import Model, semantics
 from maxwell.proofs.freivalds_check import sums_of
 from maxwell.records.run_metrics import ProcessRecord
 from maxwell.records.status_snapshot import NodeView
+from maxwell.views.interrupted_run import unfinished_process
 from support.fleets import Run
 from support.guests import REPOSITORY, write
 from support.program import cells_of, is_running, maxwell, report_of
@@ -337,7 +337,7 @@ def provers() -> list[int]:
             words = (entry / "cmdline").read_bytes().split(b"\0")
         except (OSError, IndexError):
             continue
-        if parent == str(os.getpid()) and b"maxwell.inference.prover_main" in words:
+        if parent == str(os.getpid()) and b"maxwell.engine.inference.prover_main" in words:
             found.append(int(entry.name))
     return found
 

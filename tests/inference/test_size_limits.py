@@ -8,11 +8,11 @@ import pytest
 from inference.fleet_helpers import network
 from maxwell.engine.cells.handle import batches_of
 from maxwell.engine.core.worker_protocol import FRAME_BYTES_MAX, Message, encode_frame
+from maxwell.engine.inference.cpu_estimates import ModelDimensions
+from maxwell.engine.inference.guest_abi import CALL_BYTES_MAX
+from maxwell.engine.inference.model_loader import RunModel
 from maxwell.engine.subsystems.inference_jobs import CALL_NS_MAX, batch_max
 from maxwell.errors import ProofError
-from maxwell.inference.cpu_estimates import ModelDimensions
-from maxwell.inference.guest_abi import CALL_BYTES_MAX
-from maxwell.inference.model_loader import RunModel
 from maxwell.proofs.optional_imports import import_optional
 from maxwell.proofs.signed_claims import SignedClaim
 from maxwell.proofs.verification_tiers import Tier

@@ -26,13 +26,13 @@ from inference.fleet_helpers import (
     run_inference_fleet,
 )
 from inference.test_run import ENOENT, price, provers, spent
-from maxwell.inference.cpu_estimates import ModelDimensions
-from maxwell.inference.prover_client import Prover
-from maxwell.inference.prover_protocol import Job
-from maxwell.observe.interrupted_run import unfinished_process
+from maxwell.engine.inference.cpu_estimates import ModelDimensions
+from maxwell.engine.inference.prover_client import Prover
+from maxwell.engine.inference.prover_protocol import Job
 from maxwell.proofs.freivalds_check import sums_of
 from maxwell.proofs.verification_tiers import Tier
 from maxwell.records.status_snapshot import NodeView
+from maxwell.views.interrupted_run import unfinished_process
 from support.guests import write
 from support.program import (
     HANG_S,
@@ -53,7 +53,7 @@ def prover_pid(pid: int) -> int | None:
         children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
         for child in children:
             words = Path(f"/proc/{child}/cmdline").read_bytes().split(b"\0")
-            if b"maxwell.inference.prover_main" in words:
+            if b"maxwell.engine.inference.prover_main" in words:
                 return int(child)
     except OSError:
         pass

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from itertools import pairwise
 from typing import Final
 
-from maxwell.reference import LEVELS_PER_OCTAVE, PPM, Auction, grid_level
+from maxwell.market.reference import LEVELS_PER_OCTAVE, PPM, Auction, grid_level
 
 SIGNIFICANCE: Final = 1e-6
 PRICE_BINS: Final = 6

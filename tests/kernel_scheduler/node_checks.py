@@ -25,11 +25,11 @@ from kernel_scheduler.testbed import second_cpu_offline
 from maxwell._native import Slots
 from maxwell.audit.run import audit_folder
 from maxwell.cli.doctor_checks import check_kernel_scheduler
-from maxwell.daemon.storage.shared_memory_counters import MeterFiles
 from maxwell.energy import HostPaths
 from maxwell.engine.kernel.capabilities import CAP_BPF, CAP_PERFMON, PR_CAP_AMBIENT
 from maxwell.errors import NodeError
-from maxwell.executor.process_tree import parent_pid
+from maxwell.node.storage.shared_memory_counters import MeterFiles
+from maxwell.runtimes.command.process_tree import parent_pid
 from support.program import await_true, cells_of, children_of, command_cell_of, maxwell
 
 require_outer_guest()

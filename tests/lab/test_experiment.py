@@ -22,12 +22,12 @@ from cli.conftest import Maxwell, here, maxwell
 from maxwell.config.schema import NodeConfig
 from maxwell.energy import EnergyModel
 from maxwell.engine.drivers.wasm.calibration import energy_model
+from maxwell.engine.runner.fleet import run_fleet
 from maxwell.errors import LabError
 from maxwell.lab import Experiment, Plan, maxwell_runner, scheduler_comparison, scientist_vs_leech
 from maxwell.lab import experiment_workload as plans
 from maxwell.lab.scheduler_comparison import run_side, solo_cost
 from maxwell.lab.scheduler_comparison_result import SideName
-from maxwell.runner.fleet import run_fleet
 from maxwell.util.primes import is_prime
 from support.program import await_true, cells_of, children_of, is_running, started
 

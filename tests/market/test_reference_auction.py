@@ -1,8 +1,8 @@
 """Tests the reference auction's distribution, incentives and agreement with the kernel.
 
-``maxwell.reference`` is checked on its own and against ``vectors/auction.json``, which the Rust
-auction generates. The grid and draws use exact integer arithmetic. Distribution tests use fixed
-seeds and a tolerance of five standard errors. Incentive tests use counterfactual bids.
+``maxwell.market.reference`` is checked on its own and against ``vectors/auction.json``, which the
+Rust auction generates. The grid and draws use exact integer arithmetic. Distribution tests use
+fixed seeds and a tolerance of five standard errors. Incentive tests use counterfactual bids.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from maxwell import reference
-from maxwell.reference import PPM, Auction, Decision, grid_level, grid_ppm, seeded_draw
+from maxwell.market import reference
+from maxwell.market.reference import PPM, Auction, Decision, grid_level, grid_ppm, seeded_draw
 from support.siphash import cell_key, siphash
 
 ROOT = Path(__file__).parents[2]

@@ -6,8 +6,8 @@ import json
 from dataclasses import dataclass, field
 from random import Random
 
-from maxwell.api.models import Process
 from maxwell.client.sync import SyncNode
+from maxwell.records.api.models import Process
 
 FUNDS_CREDITS = 50_000_000
 JOBS = (

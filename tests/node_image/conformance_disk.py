@@ -12,8 +12,8 @@ from typing import Final
 
 from maxwell.node_image.build.packages import package_tree
 from maxwell.node_image.build.python_environment import PREFIX, dependency_environment, requirements
-from maxwell.vm.images.chroot import run_in_tree
-from maxwell.vm.images.staging import no_progress
+from maxwell.runtimes.vm.images.chroot import run_in_tree
+from maxwell.runtimes.vm.images.staging import no_progress
 from support.guests import REPOSITORY
 from vm.nested.root_disk import find_program
 

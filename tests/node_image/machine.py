@@ -18,7 +18,7 @@ import msgspec
 from maxwell.client.sync import SyncNode, connect_sync
 from maxwell.node_image.build.partitions import BOOT_LABEL, Partition, read_partitions
 from maxwell.node_image.build.qemu import CONSOLE_NAME, LOG_NAME, qemu_command, running_qemu
-from maxwell.vm.monitors.selection import select_backend
+from maxwell.runtimes.vm.monitors.selection import select_backend
 from support.program import CliResult, assert_no_traceback, maxwell
 from vm.nested import command_server
 from vm.nested.outer_guest import Completed, OuterGuest

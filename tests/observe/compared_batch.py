@@ -4,10 +4,10 @@ import re
 
 import msgspec
 
-from maxwell.api.models import BatchProgress, Process
+from maxwell.batch.comparison.groups import ComparisonBuilder
+from maxwell.batch.comparison.text_format import comparison_lines
 from maxwell.config.variants import combinations
-from maxwell.observe.batch_comparison import ComparisonBuilder
-from maxwell.observe.comparison_format import comparison_lines
+from maxwell.records.api.models import BatchProgress, Process
 from maxwell.records.task_results import StepResult, Task, TaskAttempt, TaskResult
 
 VERDICTS = {"s": "solved", "u": "unsolved", "i": "interrupted"}

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from maxwell.observe.report import Report
+from maxwell.views.report import Report
 from observe.synthetic_run import write_run
 
 if TYPE_CHECKING:

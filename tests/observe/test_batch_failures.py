@@ -9,9 +9,9 @@ from msgspec.structs import replace
 from batch.driver import LOST, SOLVED, new_batch, run
 from maxwell.batch.core import failure_groups
 from maxwell.batch.core.scores import changed, scores_of, with_scores
-from maxwell.daemon.services.batches.status import batch_status
-from maxwell.observe.batch_failures import failure_label, failure_lines
-from maxwell.observe.batch_summary import explain_batch, short_bill
+from maxwell.batch.status import batch_status
+from maxwell.batch.views.failures import failure_label, failure_lines
+from maxwell.batch.views.summary import explain_batch, short_bill
 from maxwell.records.task_results import TaskAttempt, TaskResult
 from observe.test_batch_views import batch
 

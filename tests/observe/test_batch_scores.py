@@ -20,13 +20,13 @@ from batch.driver import (
     spending,
 )
 from batch.test_resume import ACCEPTED, DECLINED, REJECTED, judged, pass_delay
-from maxwell.daemon.services.batches.status import batch_status
-from maxwell.observe.attempt_verdicts import verdict_lines
-from maxwell.observe.batch_advice import ending_hint
-from maxwell.observe.batch_explanation import progress_line
-from maxwell.observe.batch_format import batch_lines, batch_summary
-from maxwell.observe.batch_summary import explain_batch
-from maxwell.observe.task_table import TaskTable
+from maxwell.batch.status import batch_status
+from maxwell.batch.views.advice import ending_hint
+from maxwell.batch.views.attempt_verdicts import verdict_lines
+from maxwell.batch.views.explanation import progress_line
+from maxwell.batch.views.progress_format import batch_lines, batch_summary
+from maxwell.batch.views.summary import explain_batch
+from maxwell.batch.views.task_table import TaskTable
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.task_results import Task
 

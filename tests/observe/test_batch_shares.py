@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from maxwell.observe.batch_shares import OVERRIDE_HINT, share_lines, share_table
+from maxwell.batch.views.shares import OVERRIDE_HINT, share_lines, share_table
 from maxwell.records.batch_holds import HOLD_REASONS
 from maxwell.records.batch_standing import Standing
 from observe.test_batch_views import batch

@@ -3,17 +3,17 @@
 import pytest
 from msgspec.structs import replace
 
-from maxwell.api.models import BatchProgress
 from maxwell.batch.core.verdicts import BLOCKERS
+from maxwell.batch.runs.exported_tasks import all_tasks
+from maxwell.batch.views.advice import cut_warning, ending_hint
+from maxwell.batch.views.explanation import detail_lines, excess_lines, progress_line
+from maxwell.batch.views.progress_format import batch_lines
+from maxwell.batch.views.summary import explain_batch, short_bill
+from maxwell.batch.views.task_table import TaskTable
 from maxwell.errors import NodeError
-from maxwell.observe.batch_advice import cut_warning, ending_hint
-from maxwell.observe.batch_explanation import detail_lines, excess_lines, progress_line
-from maxwell.observe.batch_format import batch_lines
-from maxwell.observe.batch_summary import explain_batch, short_bill
-from maxwell.observe.task_table import TaskTable
+from maxwell.records.api.models import BatchProgress
 from maxwell.records.model_bill import ModelBill
 from maxwell.records.task_results import Task, TaskResult
-from maxwell.runs.exported_tasks import all_tasks
 from observe.test_rate_limit_views import JOB
 
 TASK = Task(index=1, name="eval-1", result=TaskResult(outcome="queued"))

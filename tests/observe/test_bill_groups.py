@@ -4,16 +4,16 @@ import pickle
 
 import pytest
 
-from maxwell.api.call_log import CallLogDecoder, encode_step
 from maxwell.engine.drivers.model_calls.conversation_bills import ConversationBills
-from maxwell.observe.call_spans import Caller, call_span
-from maxwell.observe.call_table import group_lines
-from maxwell.observe.dollar_breakdown import batch_sections, break_down
+from maxwell.records.api.call_log import CallLogDecoder, encode_step
 from maxwell.records.bill_groups import split_bill
 from maxwell.records.call_list import ModelCall
 from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.log_files import STDOUT, frame
 from maxwell.records.model_bill import CallRecord, CallStep, ModelBill
+from maxwell.views.call_spans import Caller, call_span
+from maxwell.views.call_table import group_lines
+from maxwell.views.dollar_breakdown import batch_sections, break_down
 
 
 def costs(calls, /, **billed):

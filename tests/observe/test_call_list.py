@@ -5,14 +5,14 @@ import random
 
 import pytest
 
-from maxwell.api.call_log import CallLogDecoder, encode_step
-from maxwell.api.log_reader import LogFormat, LogReader
 from maxwell.errors import ConfigError
-from maxwell.observe.call_table import call_cells
-from maxwell.observe.dollar_breakdown import PARTS_MAX, Part, break_down, breakdown_sections
-from maxwell.observe.saved_calls import read_calls
+from maxwell.records.api.call_log import CallLogDecoder, encode_step
+from maxwell.records.api.log_reader import LogFormat, LogReader
 from maxwell.records.call_list import CallGap, ModelCall
 from maxwell.records.log_files import STDOUT, LogWriter, frame, log_path
+from maxwell.views.call_table import call_cells
+from maxwell.views.dollar_breakdown import PARTS_MAX, Part, break_down, breakdown_sections
+from maxwell.views.saved_calls import read_calls
 
 
 def event_log(tmp_path, *events):

@@ -4,15 +4,15 @@ import csv
 
 import pytest
 
-from maxwell.errors import ConfigError
-from maxwell.observe.batch_comparison import GROUPS_MAX
-from maxwell.observe.comparison_csv import comparison_csv
-from maxwell.observe.share_intervals import (
+from maxwell.batch.comparison.csv_format import comparison_csv
+from maxwell.batch.comparison.groups import GROUPS_MAX
+from maxwell.batch.comparison.share_intervals import (
     paired_interval,
     sample_of,
     share_interval,
     unpaired_interval,
 )
+from maxwell.errors import ConfigError
 from maxwell.records.model_bill import ModelBill
 from observe.compared_batch import compare, text
 

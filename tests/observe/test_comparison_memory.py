@@ -3,8 +3,8 @@
 import gc
 import tracemalloc
 
-from maxwell.api.models import BatchProgress, Process
-from maxwell.observe.batch_comparison import ComparisonBuilder
+from maxwell.batch.comparison.groups import ComparisonBuilder
+from maxwell.records.api.models import BatchProgress, Process
 from maxwell.records.task_results import Task, TaskAttempt, TaskResult
 from observe.compared_batch import record
 

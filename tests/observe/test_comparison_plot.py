@@ -2,7 +2,7 @@
 
 from xml.etree import ElementTree as ET
 
-from maxwell.observe.comparison_plot import comparison_svg
+from maxwell.batch.comparison.plot import comparison_svg
 from maxwell.records.comparison import ComparedGroup, Comparison, Estimate
 
 NOTE = "The energy is estimated."

@@ -9,8 +9,8 @@ import re
 import msgspec
 import pytest
 
-from maxwell.observe.comparison_csv import comparison_csv
-from maxwell.observe.comparison_plot import comparison_svg
+from maxwell.batch.comparison.csv_format import comparison_csv
+from maxwell.batch.comparison.plot import comparison_svg
 from maxwell.records.comparison import Comparison, PossibleRange
 from maxwell.records.task_results import Scores
 from observe.compared_batch import compare, text

@@ -5,12 +5,12 @@ from msgspec.structs import replace
 
 from batch.driver import SOLVED, billed, new_batch, run
 from batch.test_pick import drive, model_of, picking, status
+from maxwell.batch.comparison.csv_format import comparison_csv
+from maxwell.batch.comparison.groups import ComparisonBuilder
+from maxwell.batch.comparison.plot import comparison_svg
+from maxwell.batch.comparison.text_format import comparison_lines
 from maxwell.batch.core.batch import Batch
-from maxwell.observe.batch_comparison import ComparisonBuilder
-from maxwell.observe.batch_shares import share_lines
-from maxwell.observe.comparison_csv import comparison_csv
-from maxwell.observe.comparison_format import comparison_lines
-from maxwell.observe.comparison_plot import comparison_svg
+from maxwell.batch.views.shares import share_lines
 from maxwell.records.task_results import Task
 
 JOULE = 1_000_000

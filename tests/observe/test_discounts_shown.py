@@ -2,12 +2,12 @@
 
 import pytest
 
-from maxwell.observe.call_table import call_cells
-from maxwell.observe.discount_format import discount_lines
 from maxwell.records.call_event import CallEvent
 from maxwell.records.call_list import call_of_event
 from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.model_bill import Bill, CallRecord, CallStep, total
+from maxwell.views.call_table import call_cells
+from maxwell.views.discount_format import discount_lines
 
 DOLLAR = Amount(0, 1_000_000)
 

@@ -7,9 +7,9 @@ import re
 import msgspec
 import pytest
 
-from maxwell.observe.exit_summary import exit_summary_lines
-from maxwell.observe.report import Report
 from maxwell.records.run_metrics import ProcessRecord
+from maxwell.views.exit_summary import exit_summary_lines
+from maxwell.views.report import Report
 from support.fleets import process, run
 
 pytestmark = pytest.mark.native

@@ -10,18 +10,18 @@ import msgspec
 import pytest
 from rich.console import Console
 
-from maxwell.observe.exit_explanation import (
+from maxwell.records.job_usage import SandboxBill
+from maxwell.records.run_metrics import VmRecord
+from maxwell.records.status_snapshot import Outcome
+from maxwell.views.exit_explanation import (
     RULES,
     explain_process,
     explain_record,
     explanation_json,
     opening_credits,
 )
-from maxwell.observe.explain_text import explanation_view
-from maxwell.observe.report import Report
-from maxwell.records.job_usage import SandboxBill
-from maxwell.records.run_metrics import VmRecord
-from maxwell.records.status_snapshot import Outcome
+from maxwell.views.explain_text import explanation_view
+from maxwell.views.report import Report
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -8,9 +8,9 @@ from msgspec.structs import replace
 from maxwell.config import ProcessConfig
 from maxwell.engine.core.process_reports import process_record
 from maxwell.engine.core.process_state import ProcessEntry
-from maxwell.observe.event_log_replay import ProcessHistory
-from maxwell.observe.exit_explanation import explain_record
 from maxwell.records.exit_status import NODE_CRASH, ExitStatus
+from maxwell.views.event_log_replay import ProcessHistory
+from maxwell.views.exit_explanation import explain_record
 
 
 def explain(status, *, vm, **usage):

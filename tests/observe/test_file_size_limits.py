@@ -16,9 +16,9 @@ from maxwell.config import load_fleet
 from maxwell.engine.drivers.wasm.module_compiler import MODULE_BYTES_MAX, ModuleCompiler
 from maxwell.errors import MaxwellError
 from maxwell.lab.heat.demo_node import read_secret
-from maxwell.observe.report import Report
-from maxwell.receipts.store import read_file as read_receipts
+from maxwell.market.receipts.store import read_file as read_receipts
 from maxwell.util.user_file_io import read_file, size_text
+from maxwell.views.report import Report
 
 if TYPE_CHECKING:
     from collections.abc import Callable

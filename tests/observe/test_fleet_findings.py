@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from msgspec.structs import replace
 
-from maxwell.observe.event_log_replay import History, ProcessHistory, Sample
-from maxwell.observe.fleet_findings import NAMED_MAX, findings
 from maxwell.records.reply_record import ReplyRecord
+from maxwell.views.event_log_replay import History, ProcessHistory, Sample
+from maxwell.views.fleet_findings import NAMED_MAX, findings
 
 if TYPE_CHECKING:
-    from maxwell.observe.report import Report
     from maxwell.records.run_metrics import ProcessRecord
+    from maxwell.views.report import Report
 
 PLAIN: dict[str, Any] = {
     "outcome": "finished",

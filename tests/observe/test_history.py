@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from maxwell.errors import ConfigError
-from maxwell.observe.event_log_replay import LAST_SAMPLES, POINTS_MAX, read_history
 from maxwell.records.events import EventLog
+from maxwell.views.event_log_replay import LAST_SAMPLES, POINTS_MAX, read_history
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -9,8 +9,8 @@ from statistics import NormalDist, fmean
 import numpy as np
 import pytest
 
-from maxwell.observe.grade_scale import GradeScale
-from maxwell.observe.group_ranking import GroupTally, ranked_groups
+from maxwell.batch.comparison.grade_scale import GradeScale
+from maxwell.batch.comparison.group_ranking import GroupTally, ranked_groups
 
 pytestmark = pytest.mark.slow
 

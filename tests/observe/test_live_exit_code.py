@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from maxwell import NodeView, load_fleet, run_fleet
-from maxwell.observe.status_text import outcome_label
+from maxwell.views.status_text import outcome_label
 
 FLEET = """
 [node]

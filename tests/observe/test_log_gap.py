@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from maxwell.observe.exit_explanation import explain_process
-from maxwell.observe.report import Report
+from maxwell.views.exit_explanation import explain_process
+from maxwell.views.report import Report
 from support.fleets import process, run
 from support.program import maxwell
 

@@ -6,9 +6,9 @@ import pytest
 from rich.console import Console
 
 from daemon.fake_engine import FakeEngine, process
-from maxwell.api.models import Sample
+from maxwell.batch.views.summary import process_lines
 from maxwell.cli.ui.top_view import TopView
-from maxwell.observe.batch_summary import process_lines
+from maxwell.records.api.models import Sample
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.model_bill import Loop
 

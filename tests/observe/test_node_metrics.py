@@ -16,13 +16,18 @@ from prometheus_client import Metric
 from prometheus_client.parser import text_string_to_metric_families
 
 from daemon.fake_engine import process
-from maxwell.api.daily_usage import Used
-from maxwell.api.metrics_snapshot import AccountMetrics, CommitMetrics, DollarLimit, MetricsSnapshot
-from maxwell.api.models import Node
-from maxwell.observe.grafana_dashboard import WIDTH, dashboard_json
-from maxwell.observe.node_metrics import metrics_text
+from maxwell.records.api.daily_usage import Used
+from maxwell.records.api.metrics_snapshot import (
+    AccountMetrics,
+    CommitMetrics,
+    DollarLimit,
+    MetricsSnapshot,
+)
+from maxwell.records.api.models import Node
 from maxwell.records.ledger_types import Credits
 from maxwell.records.rate_limits import RateLimit
+from maxwell.views.grafana_dashboard import WIDTH, dashboard_json
+from maxwell.views.node_metrics import metrics_text
 
 SPECIAL_CHARS = 'a"b\\c\nd}{=,é'
 UNITS = ("joules", "credits", "seconds", "watts", "bytes", "ratio", "dollars")

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from maxwell.observe import column_fitting, number_format, process_list_format
 from maxwell.records import events, json_integers, run_directory
+from maxwell.views import column_fitting, number_format, process_list_format
 
 
 @pytest.mark.parametrize(

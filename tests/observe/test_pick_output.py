@@ -2,9 +2,9 @@
 
 import pytest
 
-from maxwell.api.models import BatchProgress, Process
-from maxwell.observe.batch_advice import ending_hint
-from maxwell.observe.batch_explanation import progress_line
+from maxwell.batch.views.advice import ending_hint
+from maxwell.batch.views.explanation import progress_line
+from maxwell.records.api.models import BatchProgress, Process
 from maxwell.records.pick import Pick
 from maxwell.records.task_results import Scores, TaskGroup
 from observe.compared_batch import compare, record, text

@@ -6,13 +6,13 @@ from msgspec.structs import replace
 from batch.driver import CENT, LOST, billed, new_batch, resumed, run
 from batch.test_pick import MODELS, agent, drive, picking, report
 from batch.test_resume import ACCEPTED, REJECTED
-from maxwell.observe.batch_advice import ending_hint, next_step
-from maxwell.observe.batch_format import batch_summary
-from maxwell.observe.comparison_counts import Counts, Rows, kept_row
-from maxwell.observe.pick_summary import pick_summary
-from maxwell.observe.pilot_limit import lifted_limit_notice
-from maxwell.observe.pilot_text import estimate_text
-from maxwell.runs.work import describe_idle
+from maxwell.batch.comparison.counts import Counts, Rows, kept_row
+from maxwell.batch.runs.work import describe_idle
+from maxwell.batch.views.advice import ending_hint, next_step
+from maxwell.batch.views.pick_summary import pick_summary
+from maxwell.batch.views.pilot_text import estimate_text
+from maxwell.batch.views.progress_format import batch_summary
+from maxwell.views.pilot_limit import lifted_limit_notice
 from observe.test_batch_scores import advised, status
 
 

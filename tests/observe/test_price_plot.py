@@ -7,9 +7,9 @@ from xml.etree import ElementTree
 
 import pytest
 
-from maxwell.observe.event_log_replay import History, read_history
-from maxwell.observe.price_plot import NAMED_MAX, prices_svg
-from maxwell.observe.report import Report
+from maxwell.views.event_log_replay import History, read_history
+from maxwell.views.price_plot import NAMED_MAX, prices_svg
+from maxwell.views.report import Report
 from observe.synthetic_run import SyntheticRun, large_fleet, write_run
 
 if TYPE_CHECKING:

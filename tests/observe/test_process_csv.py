@@ -8,8 +8,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from maxwell.observe.process_csv import escape_formula, processes_csv, struct_csv
-from maxwell.observe.report import Report
+from maxwell.views.process_csv import escape_formula, processes_csv, struct_csv
+from maxwell.views.report import Report
 from observe.synthetic_run import write_run
 from support.fleets import process, run
 

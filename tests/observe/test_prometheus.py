@@ -14,9 +14,9 @@ from prometheus_client.parser import text_string_to_metric_families
 from lab.heat.test_udp import live
 from maxwell.heat.counters import HeatCounters
 from maxwell.heat.counters import prometheus_lines as heat_lines
-from maxwell.observe.prometheus_textfile import PrometheusFile, prometheus_lines
 from maxwell.records.status_snapshot import HeatView
 from maxwell.util.prometheus import metric_lines
+from maxwell.views.prometheus_textfile import PrometheusFile, prometheus_lines
 from support.fleets import Run, process, run
 
 

@@ -2,19 +2,15 @@
 
 from msgspec.structs import replace
 
-from maxwell.api.models import BatchProgress, Process
 from maxwell.batch.active_usage import with_active_usage
-from maxwell.observe.batch_summary import (
+from maxwell.batch.views.summary import (
     bill_text,
     exit_status_text,
     explain_batch,
     process_lines,
     short_bill,
 )
-from maxwell.observe.call_spans import Caller, call_span
-from maxwell.observe.call_table import call_cells
-from maxwell.observe.node_metrics import _rate_limit_metrics
-from maxwell.observe.status_text import wait_notices
+from maxwell.records.api.models import BatchProgress, Process
 from maxwell.records.call_list import CallMerger, ModelCall, call_of_event
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.model_bill import (
@@ -25,6 +21,10 @@ from maxwell.records.model_bill import (
     omission_label,
 )
 from maxwell.records.rate_limits import CallWait, RateLimit
+from maxwell.views.call_spans import Caller, call_span
+from maxwell.views.call_table import call_cells
+from maxwell.views.node_metrics import _rate_limit_metrics
+from maxwell.views.status_text import wait_notices
 
 LIMIT = RateLimit(
     provider="openai",

@@ -15,10 +15,10 @@ from hypothesis import strategies as st
 
 from maxwell.energy import EnergySplit
 from maxwell.errors import ConfigError
-from maxwell.observe.report import Report
 from maxwell.records.ledger_types import Credits
 from maxwell.records.report_json import report_from_json, report_text, report_to_json
 from maxwell.records.run_metrics import CellRecord, ProcessRecord, RunRecord
+from maxwell.views.report import Report
 from observe.synthetic_run import SyntheticRun
 
 SCHEMA_FILE = Path(__file__).resolve().parents[2] / "docs/reference/report.schema.json"

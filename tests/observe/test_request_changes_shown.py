@@ -5,16 +5,16 @@ import json
 
 import msgspec
 
-from maxwell.observe.call_spans import Caller, call_span
-from maxwell.observe.call_table import call_cells
-from maxwell.observe.model_call_format import spending_line
-from maxwell.observe.process_csv import struct_csv
-from maxwell.observe.request_change_format import change_lines
 from maxwell.records.call_event import CallEvent
 from maxwell.records.call_list import ModelCall, call_of_event
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.json_integers import to_json
 from maxwell.records.model_bill import Bill, CallRecord, CallStep, RequestChange, total
+from maxwell.views.call_spans import Caller, call_span
+from maxwell.views.call_table import call_cells
+from maxwell.views.model_call_format import spending_line
+from maxwell.views.process_csv import struct_csv
+from maxwell.views.request_change_format import change_lines
 
 USAGE = RequestChange("usage", "stream_options.include_usage", None, True)
 TRIAL = RequestChange("trial_max", "max_tokens", 32_000, 4_096)

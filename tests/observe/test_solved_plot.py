@@ -4,8 +4,8 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from maxwell.api.models import BatchProgress
-from maxwell.observe.solved_plot import solved_svg
+from maxwell.batch.views.solved_plot import solved_svg
+from maxwell.records.api.models import BatchProgress
 from maxwell.records.task_results import CurvePoint, StepResult
 
 from .compared_batch import record

@@ -6,10 +6,10 @@ import sys
 import pytest
 from opentelemetry.semconv._incubating.attributes import gen_ai_attributes
 
-from maxwell.observe.call_spans import PROVIDER_NAMES, Caller, call_span
-from maxwell.observe.span_export import QUEUE_SPANS_MAX, SpanExport, is_export_on
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import CallRecord, CallStep, Loop
+from maxwell.views.call_spans import PROVIDER_NAMES, Caller, call_span
+from maxwell.views.span_export import QUEUE_SPANS_MAX, SpanExport, is_export_on
 from support.collector import attributes_of, collecting
 from support.program import HANG_S, await_true
 
@@ -148,7 +148,7 @@ def test_full_queue_drops_and_counts(collector, monkeypatch):
 
 @pytest.mark.usefixtures("collector")
 def test_missing_extra_is_named_once(monkeypatch):
-    monkeypatch.delitem(sys.modules, "maxwell.observe.otlp_sender", raising=False)
+    monkeypatch.delitem(sys.modules, "maxwell.views.otlp_sender", raising=False)
     monkeypatch.setitem(sys.modules, "opentelemetry.sdk.trace", None)
     assert "the `otel` extra is missing; install it with" in warning_after(span_of(), span_of())
 

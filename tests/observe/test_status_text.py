@@ -14,13 +14,13 @@ import pytest
 from msgspec.structs import replace
 
 from maxwell.cli.ui.console import print_warning
-from maxwell.daemon.http.web_ui import page_response
-from maxwell.observe.exit_explanation import explain_process, explanation_json
-from maxwell.observe.exit_summary import exit_summary_lines
-from maxwell.observe.notebook import report_html
-from maxwell.observe.report import Report
-from maxwell.observe.status_text import LABELS, exit_text, outcome_label, shown_reason, state_label
+from maxwell.node.http.web_ui import page_response
 from maxwell.records.states import ProcessState
+from maxwell.views.exit_explanation import explain_process, explanation_json
+from maxwell.views.exit_summary import exit_summary_lines
+from maxwell.views.notebook import report_html
+from maxwell.views.report import Report
+from maxwell.views.status_text import LABELS, exit_text, outcome_label, shown_reason, state_label
 
 PAGE = bytes(page_response().body).decode()
 

@@ -9,11 +9,11 @@ import pytest
 from rich.console import Console, Group, RenderableType
 
 from maxwell.energy import EnergySplit
-from maxwell.observe.number_format import joules
-from maxwell.observe.process_tables import energy_line, live_table, report_table, run_line, summary
-from maxwell.observe.report import Report
 from maxwell.records.model_bill import ModelBill
 from maxwell.records.status_snapshot import NodeView
+from maxwell.views.number_format import joules
+from maxwell.views.process_tables import energy_line, live_table, report_table, run_line, summary
+from maxwell.views.report import Report
 from observe.synthetic_run import SyntheticRun, large_fleet
 
 

@@ -6,7 +6,7 @@ from unicodedata import east_asian_width
 import pytest
 from msgspec.structs import replace
 
-from maxwell.observe.task_summary import TaskFacts, summary_lines
+from maxwell.batch.views.task_summary import TaskFacts, summary_lines
 from maxwell.records.judging import AttemptWork, Judgement
 from maxwell.records.model_bill import ModelBill
 from maxwell.records.task_results import Task, TaskAttempt, TaskOutputs, TaskResult

@@ -4,10 +4,10 @@ import random
 
 import pytest
 
-from maxwell.observe.transcript_turns import turns
-from maxwell.observe.turn_format import turn_lines
 from maxwell.records.call_list import CallGap
 from maxwell.records.transcript import Exchange
+from maxwell.views.transcript_turns import turns
+from maxwell.views.turn_format import turn_lines
 
 CALL = {"name": "look_up", "arguments": '{"river":"Nile"}'}
 ARGUMENTS = {"river": "Nile"}

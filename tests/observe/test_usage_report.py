@@ -7,8 +7,8 @@ from io import StringIO
 
 import pytest
 
-from maxwell.api.daily_usage import AccountDay
-from maxwell.observe.daily_usage_report import csv_text, usage_lines
+from maxwell.records.api.daily_usage import AccountDay
+from maxwell.views.daily_usage_report import csv_text, usage_lines
 
 
 def day(account: str, **figures: int) -> AccountDay:

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.observe.prometheus_textfile import PrometheusFile
 from maxwell.proofs.input_commitment_secret import InputOpening
 from maxwell.util.user_file_io import write_file
+from maxwell.views.prometheus_textfile import PrometheusFile
 
 
 def regular(path: Path) -> None:

@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from maxwell.config import RequestConfig
-from maxwell.outbound.errors import ECONNREFUSED, EPROTO, ETIMEDOUT
-from maxwell.outbound.request_executor import Broker, RequestResult
+from maxwell.runtimes.outbound.errors import ECONNREFUSED, EPROTO, ETIMEDOUT
+from maxwell.runtimes.outbound.request_executor import Broker, RequestResult
 from maxwell.util.fdio import wait_readable
 from support.certificates import server_tls_context
 

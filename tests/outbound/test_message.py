@@ -7,10 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from maxwell.config import RequestConfig
-from maxwell.outbound import address_filter
-from maxwell.outbound.errors import EACCES, EHOSTUNREACH, EINVAL, OutboundError
-from maxwell.outbound.guest_message_codec import encode_response, parse_request
-from maxwell.outbound.rules import find_rule, price_credits, reservation_terms
+from maxwell.runtimes.outbound import address_filter
+from maxwell.runtimes.outbound.errors import EACCES, EHOSTUNREACH, EINVAL, OutboundError
+from maxwell.runtimes.outbound.guest_message_codec import encode_response, parse_request
+from maxwell.runtimes.outbound.rules import find_rule, price_credits, reservation_terms
 from maxwell.util.url_parser import parse_target
 
 RULE = RequestConfig(name="api", url="https://api.example.com/v1/", price_credits=100)

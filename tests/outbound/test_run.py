@@ -11,7 +11,7 @@ from maxwell.config import RequestConfig
 from maxwell.engine.cells.handle import batches_of
 from maxwell.engine.core.worker_protocol import Message, encode_frame
 from maxwell.errors import ConfigError
-from maxwell.outbound.request_executor import Broker, RequestResult
+from maxwell.runtimes.outbound.request_executor import Broker, RequestResult
 from maxwell.util.fdio import wait_readable
 from outbound.conftest import DRIP_BYTES, Server
 from support.fleets import Run, process, run
@@ -293,7 +293,7 @@ def test_request_that_times_out_in_queue_is_not_sent(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The guest has already timed out, so sending its request would only waste credits."""
-    monkeypatch.setattr("maxwell.outbound.request_executor.THREADS", 1)
+    monkeypatch.setattr("maxwell.runtimes.outbound.request_executor.THREADS", 1)
     slow = RequestConfig(name="slow", url=server.url, local=True, timeout_ns=1_000_000_000)
     hasty = RequestConfig(name="hasty", url=server.url, local=True, timeout_ns=1_000_000)
     broker = Broker({})

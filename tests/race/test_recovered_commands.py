@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from maxwell.config import ProcessConfig
-from maxwell.daemon.storage.process_status_views import command_line
+from maxwell.engine.job_status import command_line
 from maxwell.race.recovery import _ran
 
 

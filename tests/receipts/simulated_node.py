@@ -16,13 +16,13 @@ import msgspec
 
 from maxwell._native import Slot
 from maxwell.config.schema import ProcessConfig
-from maxwell.daemon.storage.audit_log import AuditLog
 from maxwell.energy import NodeReading
 from maxwell.engine.core.process_reports import process_record
 from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.direct.usage_counters import CommandSlot
 from maxwell.engine.drivers.process.program_digest import admitted_program
 from maxwell.market.ledger import Ledger
+from maxwell.node.storage.audit_log import AuditLog
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.node_clock import NodeClock
 from maxwell.records.run_metrics import exit_event_fields

@@ -9,11 +9,11 @@ from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from maxwell.receipts.cose import Signer
-from maxwell.receipts.receipt import Identity
-from maxwell.receipts.run_writer import RunReceiptWriter, Totals
-from maxwell.receipts.statements import Opening
-from maxwell.receipts.store import ReceiptFile
+from maxwell.market.receipts.cose import Signer
+from maxwell.market.receipts.receipt import Identity
+from maxwell.market.receipts.run_writer import RunReceiptWriter, Totals
+from maxwell.market.receipts.statements import Opening
+from maxwell.market.receipts.store import ReceiptFile
 
 SEED = bytes(range(32))
 S = 1_000_000_000

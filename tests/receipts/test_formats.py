@@ -13,7 +13,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from maxwell.errors import BadReceipt
-from maxwell.receipts import cbor, cose, merkle
+from maxwell.market.receipts import cbor, cose, merkle
 from receipts import reference_verifier
 from receipts.synthetic_run import signer
 from support.traced_memory import rebuild_interned_table, tracing

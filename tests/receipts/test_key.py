@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from maxwell.errors import ConfigError
-from maxwell.receipts.key import (
+from maxwell.market.receipts.key import (
     DATA_VARIABLE,
     format_public_key,
     key_path,

@@ -15,20 +15,26 @@ from hypothesis import strategies as st
 
 from maxwell.audit.run import check_summary, read_summary_file
 from maxwell.errors import BadReceipt, ConfigError, MaxwellError
-from maxwell.receipts import run_writer as books
-from maxwell.receipts.cbor import encode
-from maxwell.receipts.fields import COMPONENTS
-from maxwell.receipts.receipt import decode_receipt
-from maxwell.receipts.run_writer import RunReceiptWriter
-from maxwell.receipts.standalone_receipt import (
+from maxwell.market.receipts import run_writer as books
+from maxwell.market.receipts.cbor import encode
+from maxwell.market.receipts.fields import COMPONENTS
+from maxwell.market.receipts.receipt import decode_receipt
+from maxwell.market.receipts.run_writer import RunReceiptWriter
+from maxwell.market.receipts.standalone_receipt import (
     find_receipt,
     is_standalone,
     iter_receipts,
     verify_standalone,
 )
-from maxwell.receipts.statements import Batch, Opening, read_batch, read_opening, read_summary
-from maxwell.receipts.store import ReceiptFile, read_items
-from maxwell.receipts.verify import Verifier
+from maxwell.market.receipts.statements import (
+    Batch,
+    Opening,
+    read_batch,
+    read_opening,
+    read_summary,
+)
+from maxwell.market.receipts.store import ReceiptFile, read_items
+from maxwell.market.receipts.verify import Verifier
 from maxwell.records.run_directory import RunDirectory
 from receipts import reference_verifier
 from receipts.synthetic_run import SEED, FakeProcess, S, identity, opening, signer, write_run
@@ -208,7 +214,7 @@ def resigned(data: bytes, batch_number: int, *, key: bytes = SEED, **fields: Any
     """Re-signs one batch with modified fields, as a dishonest node could."""
     from msgspec.structs import replace
 
-    from maxwell.receipts.cose import read_sign1
+    from maxwell.market.receipts.cose import read_sign1
 
     def change(items: list[list[Any]]) -> None:
         batch = read_batch(read_sign1(items[batch_number + 1][0], what="").payload, what="")
@@ -377,7 +383,7 @@ def test_unsupported_version_is_rejected(version: int) -> None:
 
 def test_every_missing_or_mistyped_key_is_refused(made: Path) -> None:
     """Omits each key of each structure in turn, then replaces its value with other types."""
-    from maxwell.receipts.cose import read_sign1
+    from maxwell.market.receipts.cose import read_sign1
 
     items = list(read_items((made / "receipts.cbor").read_bytes(), what=""))
     summary = read_sign1((made / "summary.cbor").read_bytes(), what="").payload

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from maxwell.errors import BadReceipt
-from maxwell.receipts.score_statement import (
+from maxwell.market.receipts.score_statement import (
     BatchTotals,
     ScoreStatement,
     SignedFile,

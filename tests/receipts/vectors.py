@@ -10,9 +10,9 @@ import tempfile
 from pathlib import Path
 from typing import Any, Final
 
-from maxwell.receipts.cbor import encode
-from maxwell.receipts.standalone_receipt import find_receipt
-from maxwell.receipts.store import read_items
+from maxwell.market.receipts.cbor import encode
+from maxwell.market.receipts.standalone_receipt import find_receipt
+from maxwell.market.receipts.store import read_items
 from receipts.synthetic_run import SEED, signer, write_run
 
 FILE: Final = Path(__file__).resolve().parents[2] / "vectors" / "receipts.json"

@@ -10,13 +10,13 @@ import msgspec
 import pytest
 
 from daemon.fake_engine import process
-from maxwell.api.models import Process
 from maxwell.batch.core.cursor import BatchCursor
 from maxwell.cluster.http.job_request_router import with_node_down
-from maxwell.executor.exit_status import classify_exit
-from maxwell.observe.report import Report
+from maxwell.records.api.models import Process
 from maxwell.records.exit_causes import Cause
 from maxwell.records.exit_status import NODE_CRASH, NODE_SHUTDOWN, ExitStatus
+from maxwell.runtimes.command.exit_status import classify_exit
+from maxwell.views.report import Report
 from support.exit_causes import DOCUMENTED
 
 REPOSITORY = Path(__file__).resolve().parents[2]
@@ -140,9 +140,9 @@ EXEMPT = {
     # The attempts of released versions state only in their reasons whether they were judged.
     "batch/core/old_attempts.py",
     # Omits a warning that repeats the bill's own text.
-    "observe/explain_linux_process.py",
+    "views/explain_linux_process.py",
     # Omits text that the title already has.
-    "observe/task_summary.py",
+    "batch/views/task_summary.py",
     # Only chooses a warning to quote. Stored statuses and checkpoints have no field for it.
     "cli/transcript_output.py",
     # The `reason` with which a model finishes is an identifier.
@@ -215,5 +215,5 @@ def test_no_code_branches_on_a_reason_or_a_warning():
         and (lines := lines_that_match_prose(source))
     }
     assert found == {}
-    page = (PACKAGE / "daemon/http/page.html").read_text()
+    page = (PACKAGE / "node/http/page.html").read_text()
     assert not re.search(r"reason\??\.\w+\(|reason [!=]==?|\.test\([\w.]*reason", page)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from maxwell.observe.comparison_counts import kept_row
+from maxwell.batch.comparison.counts import kept_row
 from maxwell.records.grades import TaskGrade, lowered_floor, task_grade
 from maxwell.records.task_results import TaskAttempt, TaskResult
 

@@ -8,13 +8,13 @@ from itertools import count
 
 import pytest
 
-from maxwell.api.log_reader import LogFormat, LogReader
-from maxwell.daemon.storage.judge_input import copy_stdout
+from maxwell.batch.runs.saved_logs import LogCopies, log_name, read_frames
 from maxwell.errors import ConfigError
+from maxwell.node.storage.judge_input import copy_stdout
+from maxwell.records.api.log_reader import LogFormat, LogReader
 from maxwell.records.log_files import STDOUT, LogWriter, frame, has_log
 from maxwell.records.log_packs import GROUP_SIZE, PACKED_BYTES_MAX, PIDS_PER_PACK
 from maxwell.records.run_files import RunFiles
-from maxwell.runs.saved_logs import LogCopies, log_name, read_frames
 
 PIDS = range(PIDS_PER_PACK - 150, PIDS_PER_PACK - 150 + GROUP_SIZE)
 PID = PIDS[0]

@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from maxwell.api.log_reader import LogFormat, LogReader
+from maxwell.records.api.log_reader import LogFormat, LogReader
 from maxwell.records.log_files import NOTE, STDERR, STDOUT, FrameDecoder, LogWriter, frame, log_path
 
 FORMATS = [LogFormat(stream, text) for stream in (None, STDERR) for text in (False, True)]

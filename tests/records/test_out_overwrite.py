@@ -13,9 +13,9 @@ import pytest
 
 from maxwell.cli.lab_result_files import save_files
 from maxwell.errors import ConfigError
-from maxwell.observe.report import Report
 from maxwell.records.generated_file_detection import check_files
 from maxwell.records.run_directory import RunDirectory
+from maxwell.views.report import Report
 from observe.synthetic_run import write_run
 
 FIRST_EVENT = b'{"event":"run_started","t_ns":"0","schema":"maxwell.events/1","fleet":["a b"]}\n'

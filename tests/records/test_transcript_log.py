@@ -10,7 +10,6 @@ import pytest
 
 from gateway.transcripts import frame_of
 from maxwell.engine.core.transcript_writer import TranscriptWriter
-from maxwell.observe.transcript_turns import turns
 from maxwell.records import transcript_format
 from maxwell.records.call_list import CallGap
 from maxwell.records.transcript import Exchange
@@ -18,6 +17,7 @@ from maxwell.records.transcript_encoder import TranscriptEncoder
 from maxwell.records.transcript_format import Copies, Entry, Facts, Record
 from maxwell.records.transcript_log import DAMAGED, body_value, read_transcript
 from maxwell.util.zstd import zstd
+from maxwell.views.transcript_turns import turns
 
 FACTS = Facts("openai", "gpt-4o", "/chat/completions")
 

@@ -13,8 +13,8 @@ import maxwell
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.node_image.runtime.boot_setup import prepare
 from maxwell.node_image.runtime.layout import Layout
-from maxwell.vm import protocol
-from maxwell.vm.checkpoint import read_manifest
+from maxwell.runtimes.vm import protocol
+from maxwell.runtimes.vm.checkpoint import read_manifest
 from released.installation import HERE
 from released.output import subset_assertion
 from support.program import await_true, report_of

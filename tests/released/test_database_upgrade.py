@@ -8,11 +8,11 @@ from contextlib import closing
 
 import pytest
 
-from maxwell.api.daily_usage import read_daily_usage
-from maxwell.api.database_version import DATABASE_VERSION
-from maxwell.daemon.storage.backups import REPLACED_DATABASE_FILE, back_up, restore
-from maxwell.daemon.storage.database import MIGRATIONS, Store
 from maxwell.errors import NodeError
+from maxwell.node.storage.backups import REPLACED_DATABASE_FILE, back_up, restore
+from maxwell.node.storage.database import MIGRATIONS, Store
+from maxwell.records.api.daily_usage import read_daily_usage
+from maxwell.records.api.database_version import DATABASE_VERSION
 from released.installation import Installation
 from support.program import HANG_S, assert_refused, maxwell
 
@@ -20,7 +20,7 @@ from support.program import HANG_S, assert_refused, maxwell
 CRASH_IN_MIGRATION = """
 import signal, sys
 from pathlib import Path
-from maxwell.daemon.storage.database import MIGRATIONS, Store
+from maxwell.node.storage.database import MIGRATIONS, Store
 
 def last(connection):
     MIGRATIONS[-1](connection)

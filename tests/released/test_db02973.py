@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.api.state_dir import fits_socket_address
-from maxwell.daemon.storage.database import Store
 from maxwell.errors import NodeError
+from maxwell.node.storage.database import Store
+from maxwell.records.api.state_dir import fits_socket_address
 
 RELEASE = "db02973"
 AGENT = """#!/bin/sh

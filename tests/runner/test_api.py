@@ -55,7 +55,7 @@ def test_on_compile_reports_compilation(tmp_path: Path, monkeypatch: pytest.Monk
     """With a minimal progress delay, every compilation triggers `on_compile`."""
     from maxwell.config import single_module
     from maxwell.engine.drivers.wasm import module_compiler
-    from maxwell.runner.fleet import run_fleet
+    from maxwell.engine.runner.fleet import run_fleet
 
     monkeypatch.setattr(module_compiler, "PROGRESS_DELAY_S", 0.001)
     monkeypatch.setenv("MAXWELL_CACHE_DIR", str(tmp_path))
@@ -88,7 +88,7 @@ def test_setup_energy_is_reported_separately() -> None:
 @pytest.mark.slow
 def test_power_cap_warns_without_income_shares_but_funds_single_module() -> None:
     from maxwell.config import single_module
-    from maxwell.runner.fleet import run_fleet
+    from maxwell.engine.runner.fleet import run_fleet
 
     with make_hypervisor(budget=None, power="12 W") as hypervisor:
         hypervisor.spawn("samples:hello.wasm", funds="1 J")

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from conformance.deployment import cli
-from maxwell.vm.images.import_source import parse_source
+from maxwell.runtimes.vm.images.import_source import parse_source
 from support.guests import REPOSITORY
 
 EXAMPLE = REPOSITORY / "examples/harbor"

@@ -28,9 +28,9 @@ from maxwell.config import NodeConfig
 from maxwell.engine.direct_engine import command_model
 from maxwell.engine.drivers.model_calls.last_replies import LastReplies
 from maxwell.errors import ConfigError
-from maxwell.observe.exit_explanation import explain_process, explain_unfinished
-from maxwell.observe.model_call_format import call_lines
-from maxwell.observe.report import Report
+from maxwell.views.exit_explanation import explain_process, explain_unfinished
+from maxwell.views.model_call_format import call_lines
+from maxwell.views.report import Report
 
 pytestmark = pytest.mark.slow
 

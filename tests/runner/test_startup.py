@@ -10,9 +10,9 @@ import sys
 
 import pytest
 
+from maxwell.config.module_resolver import resolve_module
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.engine.drivers.wasm.module_compiler import ModuleCompiler
-from maxwell.module_resolver import resolve_module
 
 pytestmark = pytest.mark.slow
 

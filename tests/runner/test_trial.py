@@ -12,9 +12,9 @@ import maxwell
 from maxwell.config import parse_fleet
 from maxwell.engine.drivers.wasm.calibration import recalibrate
 from maxwell.engine.drivers.wasm.dir_copies import DirectoryCopies
+from maxwell.engine.runner.fleet import priced_fleet
+from maxwell.engine.runner.trial_cache_key import TrialInputs
 from maxwell.errors import ConfigError
-from maxwell.runner.fleet import priced_fleet
-from maxwell.runner.trial_cache_key import TrialInputs
 from support.fleets import process, run
 from support.guests import REPOSITORY, program, write
 
@@ -34,7 +34,7 @@ SCIENTIST = process(
 def _cache(monkeypatch, tmp_path_factory):
     """Uses an empty measurement cache but keeps the compiled module cache."""
     monkeypatch.setattr(
-        "maxwell.measurement_cache.CACHE_SUBDIR", str(tmp_path_factory.mktemp("measured"))
+        "maxwell.util.measurement_cache.CACHE_SUBDIR", str(tmp_path_factory.mktemp("measured"))
     )
 
 
@@ -300,7 +300,7 @@ def test_startup_cost_is_amortised_over_results(tmp_path):
 
 
 def test_trial_waits_for_slow_first_result(tmp_path, monkeypatch):
-    monkeypatch.setattr("maxwell.runner.reward_pricing_trial.TRIAL_CPU_NS_MAX", 10_000_000)
+    monkeypatch.setattr("maxwell.engine.runner.reward_pricing_trial.TRIAL_CPU_NS_MAX", 10_000_000)
     assert slow_starter_cost(tmp_path, 500_000_000, 10) > 0
 
 

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from maxwell.runs.functions import prepare
+from maxwell.batch.functions import prepare
 
 pytestmark = pytest.mark.slow
 

@@ -9,10 +9,10 @@ import threading
 
 import pytest
 
+from maxwell.batch.functions import prepare
+from maxwell.batch.functions.own_modules import own_modules
 from maxwell.errors import ConfigError
 from maxwell.records.function_command import function_of
-from maxwell.runs.functions import prepare
-from maxwell.runs.functions.own_modules import own_modules
 
 KEY = "sk-fake-0123456789"
 ADDRESS = "http://127.0.0.1:1"

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from maxwell.runs.functions.runner import answer_of, answer_text, verdict_of
+from maxwell.batch.functions.runner import answer_of, answer_text, verdict_of
 
 JSON = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False) | st.text(),

@@ -9,9 +9,9 @@ import numpy as np
 import pytest
 
 import maxwell
+from maxwell.batch.api.keywords import keywords_of, read_command, read_keywords
 from maxwell.cli.commands import resume, retry, run
 from maxwell.cli.run_tasks import private_node_command
-from maxwell.runs.api.keywords import keywords_of, read_command, read_keywords
 
 ONLY_FLAGS = {"json", "verbose", "debug", "count", "wait", "run", "node"}
 """They format a command's output, select a node, or cannot be used with tasks."""

@@ -13,16 +13,16 @@ from urllib.parse import quote, quote_plus
 import msgspec
 import pytest
 
-from maxwell.api.models import Process
 from maxwell.batch.private_terms import with_path, with_process, with_variables
+from maxwell.batch.publishing.logs import published_output
+from maxwell.batch.publishing.masking import Masker, SecretFound
+from maxwell.batch.publishing.publication import Publication
+from maxwell.batch.publishing.withholding import without_judge_quotes
+from maxwell.records.api.models import Process
 from maxwell.records.log_files import NOTE, STDERR, STDOUT
 from maxwell.records.private_terms import PrivateTerms
 from maxwell.records.transcript import Exchange
 from maxwell.records.withheld import Withheld
-from maxwell.runs.publishing.logs import published_output
-from maxwell.runs.publishing.masking import Masker, SecretFound
-from maxwell.runs.publishing.publication import Publication
-from maxwell.runs.publishing.withholding import without_judge_quotes
 
 ESCAPES = [
     lambda text: json.dumps(text)[1:-1],

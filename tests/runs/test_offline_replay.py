@@ -2,11 +2,11 @@
 
 import msgspec
 
-from maxwell.api.models import Submission
+from maxwell.batch.replay.baseline import BASELINE_FILE, Baseline
+from maxwell.batch.replay.offline import with_placeholders
 from maxwell.gateway.shared.environment import configured_providers, providers
 from maxwell.gateway.shared.providers import PROVIDERS
-from maxwell.runs.replay.baseline import BASELINE_FILE, Baseline
-from maxwell.runs.replay.offline import with_placeholders
+from maxwell.records.api.models import Submission
 
 
 def test_every_recorded_provider_is_routed_without_a_key(tmp_path):

@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from maxwell.observe.pages.assembly import script_json
-from maxwell.runs.page.excerpts import Excerpts
+from maxwell.batch.page.excerpts import Excerpts
+from maxwell.views.pages.assembly import script_json
 
 ALPHABETS = ("ab", "<", '\x1b"\n', "é😀x")
 

@@ -18,16 +18,16 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from maxwell.batch.runs.export import export_run
+from maxwell.batch.runs.results import RunStatus
+from maxwell.batch.runs.saved_run import SavedRun
 from maxwell.cli import main
-from maxwell.daemon.storage.process_status_views import ExitedProcess
+from maxwell.engine.job_status import ExitedProcess
 from maxwell.errors import ConfigError
 from maxwell.records.log_files import NOTE, STDOUT, LogWriter, frame
 from maxwell.records.run_directory import RunDirectory
 from maxwell.records.run_files import RunFiles
 from maxwell.records.task_results import Task
-from maxwell.runs.export import export_run
-from maxwell.runs.results import RunStatus
-from maxwell.runs.saved_run import SavedRun
 from support.program import CliResult, assert_no_traceback, assert_refused
 from support.sizes import sized
 

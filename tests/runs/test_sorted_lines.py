@@ -6,8 +6,8 @@ from contextlib import closing
 
 import pytest
 
+from maxwell.batch.runs.sorted_lines import SortedLines
 from maxwell.records.run_files import RunFiles
-from maxwell.runs.sorted_lines import SortedLines
 
 
 @pytest.mark.parametrize("count", [0, 1, 2, 3, 50])

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from conformance.deployment import cli, spawn, terminate
 from maxwell import connect_sync
-from maxwell.runs.reading import read_run
+from maxwell.batch.runs.reading import read_run
 from scores.transcript import note
 from scores.user import BATCH
 from support.program import HANG_S, assert_no_traceback, await_true, children_of, kill

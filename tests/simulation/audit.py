@@ -10,11 +10,11 @@ from maxwell.audit.run import audit_folder
 from maxwell.cluster.core import row_versions
 from maxwell.cluster.ledger.store import Head
 from maxwell.cluster.transport.jetstream import SUBJECTS
-from maxwell.daemon.main_loop import OPENING_S, PROCESSES_MAX
 from maxwell.errors import InternalError
-from maxwell.grants.token import PREFIX
+from maxwell.market.grants.token import PREFIX
+from maxwell.market.rent import rent_per_second
+from maxwell.node.main_loop import OPENING_S, PROCESSES_MAX
 from maxwell.records.model_bill import total
-from maxwell.rent import rent_per_second
 from simulation import charges
 from simulation.charges import Bounds
 from simulation.machine.host import MEMORY_BYTES

@@ -2,14 +2,14 @@
 
 import asyncio
 
-from maxwell.api import models as api
-from maxwell.api.daily_usage import AccountDay
-from maxwell.api.missing_nodes import MISSING_NODES_HEADER
-from maxwell.api.node_address import Address
 from maxwell.client import requests
 from maxwell.client.aio import AsyncProcess
 from maxwell.cluster import node_api_models
 from maxwell.errors import MaxwellError
+from maxwell.records.api import models as api
+from maxwell.records.api.daily_usage import AccountDay
+from maxwell.records.api.missing_nodes import MISSING_NODES_HEADER
+from maxwell.records.api.node_address import Address
 from maxwell.records.call_list import CallGap, ModelCall
 from maxwell.records.task_results import Task
 

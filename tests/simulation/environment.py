@@ -13,9 +13,9 @@ from unittest.mock import patch
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from maxwell.daemon.http.grant_auth import issuer_key
 from maxwell.engine.core.temp_dirs import SHARED_MEMORY
-from maxwell.receipts.key import install_key, key_path
+from maxwell.market.receipts.key import install_key, key_path
+from maxwell.node.http.grant_auth import issuer_key
 
 CORE_POWER_MW = 5_000
 

@@ -1,8 +1,8 @@
 """The true history of each submitted job, against which Maxwell's answers are checked."""
 
-from maxwell.api.models import Submission
 from maxwell.config.batches import INDEX_VARIABLE, member_name
-from maxwell.executor.judge import EXIT_CODE_VARIABLE
+from maxwell.records.api.models import Submission
+from maxwell.runtimes.command.judge import EXIT_CODE_VARIABLE
 from maxwell.units import parse_cost_microusd, parse_energy_uj
 
 PROVIDER_KEY = {"OPENAI_API_KEY": "sk-simulated"}

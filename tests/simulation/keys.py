@@ -2,10 +2,10 @@
 
 import asyncio
 
-from maxwell.api.auth_token import TOKEN_FILE, ReloadingToken
-from maxwell.daemon.rpc.messages import KeyTerms, UseKey
 from maxwell.engine.drivers.model_calls.key_driver import KeyDriver
 from maxwell.errors import MaxwellError
+from maxwell.node.rpc.messages import KeyTerms, UseKey
+from maxwell.records.api.auth_token import TOKEN_FILE, ReloadingToken
 from maxwell.records.energy_cost_pair import NOTHING
 from simulation.jobs import PROVIDER_KEY
 

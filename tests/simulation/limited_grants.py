@@ -1,6 +1,6 @@
 """Grants whose limits allow an exact number of calls."""
 
-from maxwell.grants.token import Terms, narrow
+from maxwell.market.grants.token import Terms, narrow
 from maxwell.records.energy_cost_pair import Amount
 from simulation.machine.programs import Call
 from simulation.money import dollars, limit_lab

@@ -5,12 +5,12 @@ import os
 import shutil
 from contextlib import ExitStack, closing, contextmanager, suppress
 
-from maxwell.api.state_dir import StateDirectory
 from maxwell.cluster.member import ATTEMPTS_FILE
 from maxwell.config import parse_node
 from maxwell.config.table_reader import Source
-from maxwell.daemon.main_loop import Daemon
 from maxwell.errors import MaxwellError
+from maxwell.node.main_loop import Daemon
+from maxwell.records.api.state_dir import StateDirectory
 from maxwell.records.attempts import FENCE_VARIABLE
 from simulation.client import Client
 from simulation.machine.clock import SimulatedClock

@@ -9,10 +9,10 @@ import asyncio
 import os
 from operator import methodcaller
 
-from maxwell.api.models import GrantLimit
 from maxwell.client import requests
-from maxwell.daemon.rpc.messages import KeyTerms
-from maxwell.grants.token import Terms, narrow
+from maxwell.market.grants.token import Terms, narrow
+from maxwell.node.rpc.messages import KeyTerms
+from maxwell.records.api.models import GrantLimit
 from maxwell.records.call_approvals import SILENCE_S
 from maxwell.records.energy_cost_pair import Amount
 from simulation import faults

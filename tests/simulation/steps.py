@@ -5,11 +5,11 @@ from contextlib import asynccontextmanager, contextmanager
 
 import pytest
 
-from maxwell.api.models import NewAccount
 from maxwell.client import requests
 from maxwell.cluster.core import row_versions
 from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS
 from maxwell.errors import MaxwellError
+from maxwell.records.api.models import NewAccount
 from simulation.machine.programs import Compute, Script, Sleep
 from simulation.world import J, attempted
 

@@ -6,9 +6,9 @@ from msgspec.structs import replace
 
 from maxwell.client import requests
 from maxwell.config.batches import INDEX_VARIABLE, member_name
-from maxwell.executor.judge import EXIT_CODE_VARIABLE
 from maxwell.records.log_files import STDERR
 from maxwell.records.task_results import TaskList
+from maxwell.runtimes.command.judge import EXIT_CODE_VARIABLE
 from simulation.jobs import PROVIDER_KEY, Job
 from simulation.machine.programs import Script, Sleep
 

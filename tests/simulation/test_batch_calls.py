@@ -3,7 +3,7 @@
 import pytest
 
 from maxwell.client import requests
-from maxwell.daemon.http import batch_calls
+from maxwell.node.http import batch_calls
 from simulation.machine.programs import Call, Script
 from simulation.scenario import simulated
 from simulation.steps import SHORT, funded_cluster

@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from maxwell.cluster.http.batches.window import PACED_ROWS_PER_NODE
-from maxwell.daemon.services.batches.active_batch import HELD_NOTICE_S
+from maxwell.node.services.batches.active_batch import HELD_NOTICE_S
 from maxwell.records.batch_holds import HOLD_REASONS
 from simulation.machine.programs import Script, Sleep
 from simulation.nats.broker import Broker

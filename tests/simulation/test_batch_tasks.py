@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from maxwell.client import requests
 from maxwell.cluster.core import job_watch
-from maxwell.daemon.storage.backups import back_up, restore
+from maxwell.node.storage.backups import back_up, restore
 from maxwell.records.task_results import TaskList
 from simulation.machine.programs import Call, Script, Sleep, Write
 from simulation.scenario import simulated

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from maxwell.batch.task_lists.multiplication import multiplied
 from maxwell.client import requests
+from maxwell.client.task_lists.multiplication import multiplied
 from maxwell.records.task_results import TaskList
 from simulation.machine.programs import Script
 from simulation.scenario import simulated

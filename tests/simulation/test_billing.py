@@ -13,7 +13,7 @@ import pytest
 from maxwell.client import requests
 from maxwell.cluster.jobs.bill_delivery import SETTLE_PATH
 from maxwell.cluster.transport.relay import Relay
-from maxwell.daemon.rpc.batch_messages import Bill, Settle
+from maxwell.node.rpc.batch_messages import Bill, Settle
 from simulation.machine.programs import Compute, Script, Sleep
 from simulation.scenario import simulated
 from simulation.steps import (

@@ -5,12 +5,12 @@ from contextlib import closing
 
 import pytest
 
-from maxwell.api.call_log import CallLogDecoder
 from maxwell.client import requests
-from maxwell.daemon import startup
-from maxwell.daemon.storage import redo_log
-from maxwell.daemon.storage.backups import back_up, restore
-from maxwell.daemon.storage.database import Store
+from maxwell.node import startup
+from maxwell.node.storage import redo_log
+from maxwell.node.storage.backups import back_up, restore
+from maxwell.node.storage.database import Store
+from maxwell.records.api.call_log import CallLogDecoder
 from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.model_bill import total
 from simulation.machine.disk import Crash

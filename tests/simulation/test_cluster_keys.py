@@ -7,11 +7,11 @@ from contextlib import suppress
 
 import pytest
 
-from maxwell.api.models import UnreachedNode
 from maxwell.client import requests
-from maxwell.daemon.http.gateway_link import LocalLinks
-from maxwell.daemon.http.key_cipher import new_key, secret_of
-from maxwell.daemon.rpc.messages import KeyTerms
+from maxwell.node.http.gateway_link import LocalLinks
+from maxwell.node.http.key_cipher import new_key, secret_of
+from maxwell.node.rpc.messages import KeyTerms
+from maxwell.records.api.models import UnreachedNode
 from maxwell.records.model_bill import total
 from simulation.jobs import PROVIDER_KEY
 from simulation.keys import Key, in_api

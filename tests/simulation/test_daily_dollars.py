@@ -6,10 +6,10 @@ from random import Random
 import pytest
 
 from maxwell.client import requests
-from maxwell.daemon.services.batches.batch_pace import STALL_S_MIN
-from maxwell.daemon.services.batches.daily_dollars import LEAVING
 from maxwell.engine.drivers.model_calls.runaway_calls import WAITING_AS_RUNAWAY
 from maxwell.market.daily_limits import DAY_S
+from maxwell.node.services.batches.batch_pace import STALL_S_MIN
+from maxwell.node.services.batches.daily_dollars import LEAVING
 from simulation import faults
 from simulation.daily_rivals import (
     ACCOUNT,

@@ -6,7 +6,7 @@ import pytest
 
 from maxwell.client import requests
 from maxwell.engine import engine
-from maxwell.observe.status_text import wait_notices
+from maxwell.views.status_text import wait_notices
 from simulation.machine.host import MEMORY_BYTES
 from simulation.machine.programs import Allocate, Compute, Script, Sleep
 from simulation.scenario import simulated

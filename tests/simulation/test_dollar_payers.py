@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from maxwell.api.models import GrantLimit, NewGrant
 from maxwell.client import requests
-from maxwell.grants.token import Terms, narrow
+from maxwell.market.grants.token import Terms, narrow
+from maxwell.records.api.models import GrantLimit, NewGrant
 from maxwell.records.limit_pairs import UNLIMITED_UJ
 from simulation.machine.programs import Call, Compute, Script
 from simulation.scenario import simulated

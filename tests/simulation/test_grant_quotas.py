@@ -4,9 +4,9 @@ import hashlib
 
 import pytest
 
-from maxwell.api.models import Upload
 from maxwell.client import requests
-from maxwell.daemon.storage import uploads
+from maxwell.node.storage import uploads
+from maxwell.records.api.models import Upload
 from simulation.scenario import simulated
 from simulation.steps import SHORT, await_holder, funded_cluster, join, refused
 

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from maxwell.observe.status_text import AWAITING_REPLIES
 from maxwell.records.model_bill import total
+from maxwell.views.status_text import AWAITING_REPLIES
 from simulation.machine.programs import Call, Compute, Script, Sleep
 from simulation.scenario import simulated
 from simulation.steps import drain, funded_cluster, running

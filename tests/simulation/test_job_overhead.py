@@ -2,8 +2,8 @@
 
 from collections import Counter
 
-from maxwell.daemon.services import job_events
-from maxwell.daemon.storage.database import Store
+from maxwell.node.services import job_events
+from maxwell.node.storage.database import Store
 from simulation.machine.programs import Script
 from simulation.scenario import simulated
 

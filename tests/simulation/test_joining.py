@@ -5,12 +5,12 @@ from contextlib import suppress
 
 import pytest
 
-from maxwell.api.models import Submission
 from maxwell.client import requests
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.jobs.queue_worker import QueueWorker
 from maxwell.cluster.node_api_models import membership
 from maxwell.errors import MaxwellError
+from maxwell.records.api.models import Submission
 from simulation.scenario import simulated
 from simulation.world import ViolationError, World
 

@@ -7,15 +7,15 @@ import asyncio
 
 import pytest
 
-from maxwell.api.state_dir import LATE_USAGE_DIR
 from maxwell.client import requests
 from maxwell.gateway.shared.usage_files import usage_files
-from maxwell.grants.token import Terms, narrow
-from maxwell.observe.paid_replies import node_event_logs
-from maxwell.observe.saved_calls import read_calls
+from maxwell.market.grants.token import Terms, narrow
+from maxwell.records.api.state_dir import LATE_USAGE_DIR
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import total
 from maxwell.records.segments import find_records
+from maxwell.views.paid_replies import node_event_logs
+from maxwell.views.saved_calls import read_calls
 from simulation.audit import DAY_S
 from simulation.keys import Key
 from simulation.machine.programs import Call, Script, Sleep

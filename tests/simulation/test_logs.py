@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from maxwell.api.state_dir import LOGS_DIR
 from maxwell.client import requests
+from maxwell.records.api.state_dir import LOGS_DIR
 from maxwell.records.log_files import STDOUT, frame, log_path
 from simulation.client import NoReplyError
 from simulation.machine.programs import Call, Script

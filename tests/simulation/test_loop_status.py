@@ -3,9 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from maxwell.observe.loop_format import loop_notice
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.model_bill import Loop
+from maxwell.views.loop_format import loop_notice
 from simulation.machine import gateway
 from simulation.machine.programs import Call, Script, Sleep
 from simulation.scenario import simulated

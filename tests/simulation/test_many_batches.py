@@ -2,7 +2,7 @@
 
 import pytest
 
-from maxwell.daemon.services.batches.active_batch import ActiveBatch
+from maxwell.node.services.batches.active_batch import ActiveBatch
 from simulation.scenario import simulated
 from simulation.steps import SHORT, drained, funded_cluster
 

@@ -5,9 +5,9 @@ from contextlib import closing
 import msgspec
 import pytest
 
-from maxwell.api.state_dir import OWNERS_FILE
 from maxwell.client import requests
 from maxwell.gateway.shared.object_owners import FOREVER, SHARE_PATH, OwnerFile, Record
+from maxwell.records.api.state_dir import OWNERS_FILE
 from simulation.scenario import simulated
 from simulation.steps import funded_cluster
 

@@ -4,13 +4,13 @@ import asyncio
 
 import pytest
 
-from maxwell.api.models import GrantLimit
 from maxwell.client import requests
 from maxwell.cluster.ledger.store import LedgerStore
-from maxwell.daemon.replication.floor_tracker import FloorTracker
-from maxwell.daemon.replication.service import STALL_S
-from maxwell.daemon.storage.database import Store
 from maxwell.errors import NodeError
+from maxwell.node.replication.floor_tracker import FloorTracker
+from maxwell.node.replication.service import STALL_S
+from maxwell.node.storage.database import Store
+from maxwell.records.api.models import GrantLimit
 from simulation.keys import Key
 from simulation.limited_grants import (
     CALL,

@@ -5,8 +5,8 @@ import shutil
 
 import pytest
 
+from maxwell.batch.views.advice import ending_hint
 from maxwell.client import requests
-from maxwell.observe.batch_advice import ending_hint
 from maxwell.records.call_approvals import SILENCE_S
 from maxwell.records.model_bill import total
 from simulation.charges import LEASE_FACTOR

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from maxwell.config.schema import MEMORY_MAX_BYTES_DEFAULT
-from maxwell.rent import TAX_PER_KIB
+from maxwell.market.rent import TAX_PER_KIB
 from simulation.machine.programs import Allocate, Compute, Script, Sleep
 from simulation.scenario import simulated
 from simulation.steps import IDLE, SHORT, SPIN, drain, join, open_unaudited, reserved, running

@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
-from maxwell.api.daily_usage import Used
 from maxwell.cluster.core.state_schema import JobRow, RemoteAttempt
 from maxwell.cluster.jobs.bill_delivery import BillSender, bills_of
 from maxwell.errors import NodeError
+from maxwell.records.api.daily_usage import Used
 from simulation.machine.programs import Call, Script
 from simulation.scenario import simulated
 from simulation.steps import IDLE, drain, funded_cluster, join, settled

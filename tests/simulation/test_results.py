@@ -7,12 +7,12 @@ from unittest.mock import patch
 
 import pytest
 
-from maxwell.api.state_dir import LOGS_DIR
 from maxwell.client import requests
 from maxwell.client.aio import AsyncProcess
 from maxwell.cluster.core import job_watch
 from maxwell.cluster.jobs import result_store
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.records.api.state_dir import LOGS_DIR
 from maxwell.records.log_files import STDOUT, LogWriter
 from simulation.machine.programs import Script, Sleep, Write
 from simulation.scenario import simulated

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from maxwell.daemon.replication.importer import LedgerImporter
+from maxwell.node.replication.importer import LedgerImporter
 from simulation.machine.programs import Call, Script
 from simulation.scenario import simulated
 from simulation.steps import await_holder, funded_cluster, join, open_unaudited, total_given

@@ -6,10 +6,10 @@ not expect its calls on another job's bill, so these scenarios run without that 
 
 import asyncio
 
-from maxwell.observe.call_table import call_cells
-from maxwell.observe.paid_replies import node_event_logs
-from maxwell.observe.saved_calls import read_calls
 from maxwell.records.segments import find_records
+from maxwell.views.call_table import call_cells
+from maxwell.views.paid_replies import node_event_logs
+from maxwell.views.saved_calls import read_calls
 from simulation.machine.programs import Call, Script, Sleep
 from simulation.steps import funded_cluster
 from simulation.world import World

@@ -6,7 +6,7 @@ import pytest
 
 from maxwell.client import requests
 from maxwell.gateway.engine.handle import Gateway
-from maxwell.grants.token import Terms, narrow
+from maxwell.market.grants.token import Terms, narrow
 from maxwell.records.energy_cost_pair import Amount
 from simulation.machine.programs import Call, Script, Sleep
 from simulation.scenario import simulated

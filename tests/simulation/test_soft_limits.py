@@ -5,10 +5,10 @@ import random
 
 import pytest
 
+from maxwell.batch.views.summary import explain_batch, short_bill
 from maxwell.client import requests
 from maxwell.engine.drivers.model_calls.retries import REFUSED_NS
 from maxwell.gateway.shared.billing_ipc import Forecast
-from maxwell.observe.batch_summary import explain_batch, short_bill
 from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.model_bill import total
 from maxwell.records.overruns import soft_overrun_text

@@ -7,8 +7,8 @@ import pytest
 
 from maxwell.cluster.jobs import call_reports
 from maxwell.cluster.jobs.remote_billing import RemoteBilling
-from maxwell.daemon.replication.exporter import INCOME_INTERVAL_S
-from maxwell.daemon.services.remote_call_queue import RemoteCallQueue
+from maxwell.node.replication.exporter import INCOME_INTERVAL_S
+from maxwell.node.services.remote_call_queue import RemoteCallQueue
 from maxwell.records.call_approvals import LEASE_AHEAD_S, REPORT_INTERVAL_S, SILENCE_S
 from maxwell.records.energy_cost_pair import Amount
 from simulation.machine.programs import Call, Script, Sleep

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from maxwell.api.models import GrantLimit
+from maxwell.batch.views.summary import exit_status_text, explain_batch
 from maxwell.client import requests
-from maxwell.observe.batch_summary import exit_status_text, explain_batch
+from maxwell.records.api.models import GrantLimit
 from maxwell.records.energy_cost_pair import Amount
 from simulation.machine.programs import Call, Script, Sleep
 from simulation.scenario import simulated

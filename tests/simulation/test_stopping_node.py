@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from maxwell.client import cluster_nodes, requests
-from maxwell.daemon.http.readiness import READY_PATH
-from maxwell.daemon.services.batches.start_gate import QUIESCE_TIMEOUT_S
+from maxwell.node.http.readiness import READY_PATH
+from maxwell.node.services.batches.start_gate import QUIESCE_TIMEOUT_S
 from simulation.client import TIMEOUT_S
 from simulation.machine.programs import Call, Script, Sleep
 from simulation.scenario import simulated

@@ -83,7 +83,7 @@ async def test_process_id_is_not_published_before_it_is_committed(world):
 @simulated
 async def test_running_a_job_searches_for_no_spelling_suggestion(world):
     a, _ = await funded_cluster(world, "ab")
-    target = "maxwell.daemon.services.job_queries.near_miss"
+    target = "maxwell.node.services.job_queries.near_miss"
     with mock.patch(target, wraps=near_miss) as search:
         await world.running(await world.submit(a, "job", IDLE, kind="carried"))
     assert search.call_args_list == []

@@ -6,10 +6,10 @@ import shutil
 import pytest
 
 from maxwell.client import requests
-from maxwell.daemon.replication.offline_guard import PAUSED_WARNING
-from maxwell.daemon.storage.backups import back_up, restore
 from maxwell.errors import GrantError
-from maxwell.grants.token import Terms, narrow
+from maxwell.market.grants.token import Terms, narrow
+from maxwell.node.replication.offline_guard import PAUSED_WARNING
+from maxwell.node.storage.backups import back_up, restore
 from simulation.machine.programs import Call, Compute, Script, Sleep
 from simulation.scenario import simulated
 from simulation.steps import (

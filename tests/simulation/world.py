@@ -12,10 +12,10 @@ import zlib
 from collections import Counter
 from contextlib import contextmanager
 
-from maxwell.api.models import NewAccount, NewGrant
 from maxwell.client import requests
 from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS
 from maxwell.errors import MaxwellError
+from maxwell.records.api.models import NewAccount, NewGrant
 from simulation.audit import Audit
 from simulation.client import NoReplyError
 from simulation.environment import CORE_POWER_MW, isolated

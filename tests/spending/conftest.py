@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from maxwell.daemon.storage.database import Store
+from maxwell.node.storage.database import Store
 from spending.parts import ManualClock
 
 

@@ -9,15 +9,15 @@ from msgspec.structs import replace
 
 from maxwell.batch.core.cursor import BatchCursor
 from maxwell.batch.core.template import BatchTemplate
-from maxwell.daemon.replication.replica import Replica, ReplicatedTotal
-from maxwell.daemon.replication.service import LedgerService
-from maxwell.daemon.rpc import ledger_messages as rpc
-from maxwell.daemon.rpc.ledger_messages import OWN, Holding
-from maxwell.daemon.rpc.messages import Lease
-from maxwell.daemon.services import node_services
-from maxwell.daemon.storage.state import AccountRow, GrantRow
 from maxwell.market.daily_limits import DailySpend
 from maxwell.market.grant_limits import Allowance
+from maxwell.node.replication.replica import Replica, ReplicatedTotal
+from maxwell.node.replication.service import LedgerService
+from maxwell.node.rpc import ledger_messages as rpc
+from maxwell.node.rpc.ledger_messages import OWN, Holding
+from maxwell.node.rpc.messages import Lease
+from maxwell.node.services import node_services
+from maxwell.node.storage.state import AccountRow, GrantRow
 from maxwell.units import NS_PER_S
 from simulation.machine.programs import Script, Sleep
 from simulation.steps import open_unaudited

@@ -5,11 +5,11 @@ from types import SimpleNamespace
 from msgspec.structs import asdict
 
 from maxwell.config import ProcessConfig
-from maxwell.daemon.replication.replica import encode
 from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.gateway.shared.billing_ipc import Reserve
 from maxwell.market.daily_limits import DAY_S
 from maxwell.market.ledger import Ledger
+from maxwell.node.replication.replica import encode
 from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.model_bill import CallRecord
 from maxwell.units import NS_PER_S

@@ -8,15 +8,15 @@ from msgspec.structs import replace
 
 from batch.driver import SOLVED, billed, new_batch, run
 from maxwell.batch.core.cursor import BatchCursor
-from maxwell.daemon.replication.replica import ReplicatedTotal
-from maxwell.daemon.rpc.batch_messages import SyncBatches
-from maxwell.daemon.services.batches.archive import BatchArchive
-from maxwell.daemon.services.batches.charges import TaskCharges
-from maxwell.daemon.services.batches.daily_dollars import LEARNING
-from maxwell.daemon.services.batches.status import batch_status
-from maxwell.daemon.storage.state import PersistentState
-from maxwell.daemon.storage.task_store import BatchRecord, StoredResults
+from maxwell.batch.status import batch_status
 from maxwell.market.batch_totals import BatchTotals
+from maxwell.node.replication.replica import ReplicatedTotal
+from maxwell.node.rpc.batch_messages import SyncBatches
+from maxwell.node.services.batches.archive import BatchArchive
+from maxwell.node.services.batches.charges import TaskCharges
+from maxwell.node.services.batches.daily_dollars import LEARNING
+from maxwell.node.storage.state import PersistentState
+from maxwell.node.storage.task_store import BatchRecord, StoredResults
 from maxwell.records.call_approvals import CallUsage
 from maxwell.records.task_results import TaskResult
 from simulation.daily_rivals import open_lab, submit_rivals

@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from maxwell.daemon.storage.interrupted_calls import InterruptedCall
 from maxwell.market.daily_limits import DAY_S, DailyLimits, DailySpend
+from maxwell.node.storage.interrupted_calls import InterruptedCall
 from maxwell.records.bill_corrections import BillCorrection, CallChange
 from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.job_usage import JobUsage

@@ -6,20 +6,20 @@ import pytest
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from maxwell.api.call_log import encode_step
-from maxwell.api.models import Account, Grant, UnreachedNode
 from maxwell.cluster.http.revocations import _describe_risk
-from maxwell.daemon.replication.key_handover import KeyHandover
-from maxwell.daemon.replication.replica import OfflineShare, Replica
-from maxwell.daemon.replication.unreached import UnreachedHomes
-from maxwell.daemon.rpc.ledger_messages import OWN, Holding
-from maxwell.daemon.services.conversation_totals import restore_totals
-from maxwell.daemon.services.key_conversations import KeyConversations
 from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.engine.funds.budget_hooks import PurseOwner
 from maxwell.gateway.engine.funds.call_admission import CallAdmission
 from maxwell.gateway.shared.conversation_state import ConversationState, SavedConversations
 from maxwell.market.grant_limits import Allowance
+from maxwell.node.replication.key_handover import KeyHandover
+from maxwell.node.replication.replica import OfflineShare, Replica
+from maxwell.node.replication.unreached import UnreachedHomes
+from maxwell.node.rpc.ledger_messages import OWN, Holding
+from maxwell.node.services.conversation_totals import restore_totals
+from maxwell.node.services.key_conversations import KeyConversations
+from maxwell.records.api.call_log import encode_step
+from maxwell.records.api.models import Account, Grant, UnreachedNode
 from maxwell.records.call_list import ModelCall
 from maxwell.records.limit_pairs import UNLIMITED_UJ
 from maxwell.records.log_files import STDOUT, LogWriter

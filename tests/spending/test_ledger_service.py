@@ -5,22 +5,22 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from maxwell.api.daily_usage import UsageRow, usage_key
-from maxwell.daemon.replication.offline_guard import PAUSED_WARNING
-from maxwell.daemon.replication.replica import (
-    OfflineShare,
-    Replica,
-    decode_replica,
-)
-from maxwell.daemon.replication.service import GUARD_INTERVAL_S, STALL_S
-from maxwell.daemon.rpc import ledger_messages as rpc
-from maxwell.daemon.rpc.ledger_messages import OWN
-from maxwell.daemon.storage.state import AccountRow
 from maxwell.engine.drivers.model_calls.billing import AWAITING_CLUSTER
 from maxwell.engine.drivers.model_calls.takeover_gate import GatedCalls
 from maxwell.errors import InsufficientEnergy, NodeError
 from maxwell.gateway.engine.call_state import Call
 from maxwell.gateway.shared.billing_ipc import Withdraw
+from maxwell.node.replication.offline_guard import PAUSED_WARNING
+from maxwell.node.replication.replica import (
+    OfflineShare,
+    Replica,
+    decode_replica,
+)
+from maxwell.node.replication.service import GUARD_INTERVAL_S, STALL_S
+from maxwell.node.rpc import ledger_messages as rpc
+from maxwell.node.rpc.ledger_messages import OWN
+from maxwell.node.storage.state import AccountRow
+from maxwell.records.api.daily_usage import UsageRow, usage_key
 from spending.frozen_node import CLAIMED, GRANT, LEASE_S, frozen_node, peer
 from spending.parts import CALL, cost, job_config, job_entry, request
 

@@ -5,15 +5,15 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from maxwell.api.daily_usage import UsageRow, usage_key
 from maxwell.batch.core.template import BatchTemplate
-from maxwell.daemon.replication.merge import merge, merged_total
-from maxwell.daemon.replication.replica import Replica, ReplicatedTotal
-from maxwell.daemon.services.reservations import HOLDER
-from maxwell.daemon.storage.state import AccountRow, GrantRow, RemoteCallsRow
 from maxwell.gateway.shared.conversation_state import ConversationState
 from maxwell.market.daily_limits import DailySpend
 from maxwell.market.grant_limits import Allowance
+from maxwell.node.replication.merge import merge, merged_total
+from maxwell.node.replication.replica import Replica, ReplicatedTotal
+from maxwell.node.services.reservations import HOLDER
+from maxwell.node.storage.state import AccountRow, GrantRow, RemoteCallsRow
+from maxwell.records.api.daily_usage import UsageRow, usage_key
 from maxwell.records.call_approvals import CallUsage
 from spending.parts import job_config
 

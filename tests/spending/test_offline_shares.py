@@ -8,18 +8,18 @@ from msgspec.structs import replace
 from batch.driver import SOLVED
 from daemon.test_floor_tracker import MemoryTable
 from maxwell.batch.core.template import BatchTemplate
-from maxwell.daemon.replication.floor_tracker import FloorTracker
-from maxwell.daemon.replication.offline_shares import (
+from maxwell.market.daily_limits import DailySpend
+from maxwell.market.grant_limits import Allowance
+from maxwell.node.replication.floor_tracker import FloorTracker
+from maxwell.node.replication.offline_shares import (
     Floor,
     floors,
     offline_shares,
     pinned_payers,
     total_shares,
 )
-from maxwell.daemon.replication.replica import OfflineShare, Replica, ReplicatedTotal
-from maxwell.daemon.storage.state import AccountRow, GrantRow, RemoteCallsRow
-from maxwell.market.daily_limits import DailySpend
-from maxwell.market.grant_limits import Allowance
+from maxwell.node.replication.replica import OfflineShare, Replica, ReplicatedTotal
+from maxwell.node.storage.state import AccountRow, GrantRow, RemoteCallsRow
 from maxwell.records.energy_cost_pair import Amount
 from spending.parts import job_config, rows_of
 

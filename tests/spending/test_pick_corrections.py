@@ -7,11 +7,11 @@ import pytest
 from batch.driver import CENT, SOLVED, billed
 from batch.test_pick import drive, in_turn, picking, status
 from maxwell.batch.core.batch import Batch
-from maxwell.daemon.services.batches.archive import BatchArchive
-from maxwell.daemon.services.batches.charges import TaskCharges
-from maxwell.daemon.storage.state import PersistentState
-from maxwell.daemon.storage.task_store import BatchRecord, StoredResults
 from maxwell.market.batch_totals import BatchTotals
+from maxwell.node.services.batches.archive import BatchArchive
+from maxwell.node.services.batches.charges import TaskCharges
+from maxwell.node.storage.state import PersistentState
+from maxwell.node.storage.task_store import BatchRecord, StoredResults
 from maxwell.records.call_approvals import CallUsage
 
 

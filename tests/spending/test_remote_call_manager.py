@@ -6,14 +6,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from maxwell.daemon.rpc.batch_messages import ReportCalls, Reserve
-from maxwell.daemon.services.remote_calls import RemoteCallManager
-from maxwell.daemon.storage.state import PersistentState, RemoteCallsRow
-from maxwell.daemon.storage.usage import UsageTracker
 from maxwell.engine.drivers.model_calls.scheduler import CallScheduler
 from maxwell.gateway.engine.funds.concurrent_shares import COST, ENERGY
 from maxwell.market.batch_totals import CostMeter
 from maxwell.market.daily_limits import DAY_S
+from maxwell.node.rpc.batch_messages import ReportCalls, Reserve
+from maxwell.node.services.remote_calls import RemoteCallManager
+from maxwell.node.storage.state import PersistentState, RemoteCallsRow
+from maxwell.node.storage.usage import UsageTracker
 from maxwell.records.call_approvals import (
     SILENCE_S,
     CallAnswer,

@@ -10,12 +10,12 @@ from typing import Any
 from maxwell.audit.run import audit_folder
 from maxwell.config import parse_fleet
 from maxwell.config.node import CELLS_MAX
-from maxwell.observe.report import Report
-from maxwell.receipts.key import node_signer
+from maxwell.engine.runner.fleet import run_fleet
+from maxwell.market.receipts.key import node_signer
 from maxwell.records.events import Event, read_events
 from maxwell.records.run_metrics import ProcessRecord
 from maxwell.records.status_snapshot import NodeView
-from maxwell.runner.fleet import run_fleet
+from maxwell.views.report import Report
 
 Table = Mapping[str, object]
 

@@ -44,9 +44,8 @@ PROGRAMS = (
 LAUNCHERS = {"run", "up", "race", "demo", "maxwell.cli.local_node_main"}
 """Subcommands and programs that start other `PROGRAMS`, and therefore get a server of their own."""
 PRELOADED_PACKAGES = (
-    "api", "audit", "batch", "cli", "client", "cluster", "config", "daemon", "energy", "engine",
-    "executor", "file_trees", "gateway", "grants", "heat", "inference", "market", "observe",
-    "outbound", "race", "receipts", "records", "runner", "util",
+    "audit", "batch", "cli", "client", "cluster", "config", "energy", "engine", "gateway", "heat",
+    "market", "node", "race", "records", "runtimes.command", "runtimes.outbound", "util", "views",
 )  # fmt: skip
 PRELOADED_LIBRARIES = (
     "anyio._backends._asyncio", "ecologits.tracers.utils", "genai_prices.data",

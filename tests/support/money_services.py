@@ -5,18 +5,18 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from maxwell.config import AccountConfig, FleetConfig, NodeConfig
-from maxwell.daemon.services.accounts import AccountManager
-from maxwell.daemon.services.batches.service import BatchServices
-from maxwell.daemon.services.grants import GrantManager
-from maxwell.daemon.services.remote_calls import RemoteCallManager
-from maxwell.daemon.services.reservations import ReservationManager
-from maxwell.daemon.storage.database import Store
-from maxwell.daemon.storage.state import PersistentState
-from maxwell.daemon.storage.usage import UsageTracker
 from maxwell.engine.core.batch_patience import BatchPatience
 from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.economy import Economy
 from maxwell.engine.drivers.model_calls.scheduler import CallScheduler
+from maxwell.node.services.accounts import AccountManager
+from maxwell.node.services.batches.service import BatchServices
+from maxwell.node.services.grants import GrantManager
+from maxwell.node.services.remote_calls import RemoteCallManager
+from maxwell.node.services.reservations import ReservationManager
+from maxwell.node.storage.database import Store
+from maxwell.node.storage.state import PersistentState
+from maxwell.node.storage.usage import UsageTracker
 from maxwell.util.clock import SYSTEM_CLOCK
 
 J = 1_000_000

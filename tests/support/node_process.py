@@ -8,7 +8,7 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
-from maxwell.api.state_dir import read_connection_info
+from maxwell.records.api.state_dir import read_connection_info
 from support.program import HANG_S, await_true
 
 

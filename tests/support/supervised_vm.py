@@ -5,10 +5,10 @@ import subprocess
 from contextlib import contextmanager
 
 from maxwell.config import ProcessConfig
-from maxwell.executor.confine.bubblewrap_sandbox import Confinement
-from maxwell.executor.handle import SupervisorHandle
-from maxwell.executor.job_listeners import NO_LISTENERS
-from maxwell.vm.launch import prepare_restore, prepare_vm, wrap
+from maxwell.runtimes.command.confine.bubblewrap_sandbox import Confinement
+from maxwell.runtimes.command.handle import SupervisorHandle
+from maxwell.runtimes.command.job_listeners import NO_LISTENERS
+from maxwell.runtimes.vm.launch import prepare_restore, prepare_vm, wrap
 
 ECHO = 'while read line; do n=$((n + 1)); echo "$n $line"; echo $n > count; done'
 

@@ -16,10 +16,10 @@ def vm_environment() -> Path:
     tests/conftest.py sets MAXWELL_VM_DIR and MAXWELL_VM_MONITOR=emulation. A test that removes or
     corrupts files must set MAXWELL_VM_DIR to a directory of its own.
     """
-    from maxwell.vm.images.kernel import cached_kernel
-    from maxwell.vm.images.store import find_image
-    from maxwell.vm.spec import AGENT_PATH
-    from maxwell.vm.storage import vm_directory
+    from maxwell.runtimes.vm.images.kernel import cached_kernel
+    from maxwell.runtimes.vm.images.store import find_image
+    from maxwell.runtimes.vm.spec import AGENT_PATH
+    from maxwell.runtimes.vm.storage import vm_directory
 
     prerequisites = {
         "QEMU": os.environ["MAXWELL_VM_MONITOR"] == "firecracker"

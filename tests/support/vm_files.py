@@ -12,11 +12,11 @@ from pathlib import Path
 
 import msgspec
 
-from maxwell.file_trees.archive.directory_walk import remove_tree
-from maxwell.vm.disk.base_image import BaseIndex, write_base
-from maxwell.vm.files.stream import COMPLETE, Kind, Record
-from maxwell.vm.files.transfer import FileTransfer
-from maxwell.vm.spec import AGENT_PATH
+from maxwell.runtimes.vm.disk.base_image import BaseIndex, write_base
+from maxwell.runtimes.vm.files.stream import COMPLETE, Kind, Record
+from maxwell.runtimes.vm.files.transfer import FileTransfer
+from maxwell.runtimes.vm.spec import AGENT_PATH
+from maxwell.util.file_trees.archive.directory_walk import remove_tree
 
 LIMIT_BYTES = 1 << 20
 NAMES = ("a", "b", "c", "µ \n", os.fsdecode(b"\xff\xfe"), "n" * 255)

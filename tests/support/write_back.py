@@ -12,17 +12,17 @@ import tempfile
 from pathlib import Path
 from types import SimpleNamespace
 
-from maxwell.api.models import Submission
 from maxwell.client.work_directory import pack_directory, write_results
 from maxwell.cluster.core.state_schema import VmJob
 from maxwell.cluster.jobs.workdir_transfer import JobDirectories
 from maxwell.config.exclusions import directory_patterns
-from maxwell.daemon.storage.uploads import UploadStore
-from maxwell.daemon.storage.work_directories import WorkDirectories
 from maxwell.engine.drivers.wasm.dir_copies import DirectoryCopies
 from maxwell.errors import ConfigError
-from maxwell.vm.files.shares import plan_shares
-from maxwell.vm.files.stream import ChangeParser, Kind
+from maxwell.node.storage.uploads import UploadStore
+from maxwell.node.storage.work_directories import WorkDirectories
+from maxwell.records.api.models import Submission
+from maxwell.runtimes.vm.files.shares import plan_shares
+from maxwell.runtimes.vm.files.stream import ChangeParser, Kind
 from support.vm_files import Guest
 
 JOB = "job"

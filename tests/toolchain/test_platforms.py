@@ -12,7 +12,7 @@ from maxwell.cli import main
 from maxwell.cli.doctor_vm_checks import check_images, check_monitor
 from maxwell.config import load_fleet, node
 from maxwell.errors import ConfigError
-from maxwell.vm.monitors import selection
+from maxwell.runtimes.vm.monitors import selection
 from support.guests import REPOSITORY
 
 WAYS = ("runs only on Linux", "Linux VM", "WSL 2", "maxwell grant env")

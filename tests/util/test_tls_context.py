@@ -11,15 +11,19 @@ import pytest
 from truststore import _openssl
 from yarl import URL
 
-from maxwell.api.node_address import Address
 from maxwell.client.tls import context_for
 from maxwell.cluster.transport.credentials import tls_context
 from maxwell.errors import ConfigError
-from maxwell.executor.confine.upstream_proxy import UpstreamError, UpstreamProxy, UpstreamSettings
 from maxwell.gateway.shared.price_list.download import download
 from maxwell.gateway.worker.http_client.dial import Dialer
 from maxwell.gateway.worker.http_client.errors import NotSent
-from maxwell.outbound.connection import connection_to
+from maxwell.records.api.node_address import Address
+from maxwell.runtimes.command.confine.upstream_proxy import (
+    UpstreamError,
+    UpstreamProxy,
+    UpstreamSettings,
+)
+from maxwell.runtimes.outbound.connection import connection_to
 from maxwell.util.tls_context import provider_context, verifying_context
 from support.certificates import server_tls_context
 

@@ -8,10 +8,15 @@ import pytest
 from msgspec.structs import replace
 
 from maxwell.errors import VmError
-from maxwell.vm.checkpoint import MANIFEST, incompatibility, verify_snapshot, write_manifest
-from maxwell.vm.monitors.qemu import machine_arguments
-from maxwell.vm.spec import Backend, GuestCommand, Machine
-from maxwell.vm.templates import template_path
+from maxwell.runtimes.vm.checkpoint import (
+    MANIFEST,
+    incompatibility,
+    verify_snapshot,
+    write_manifest,
+)
+from maxwell.runtimes.vm.monitors.qemu import machine_arguments
+from maxwell.runtimes.vm.spec import Backend, GuestCommand, Machine
+from maxwell.runtimes.vm.templates import template_path
 
 BACKEND = Backend(
     monitor="qemu", accelerator="kvm", executable="/q", version="7.2.1", cpu="a", tsc_khz=3_000_000

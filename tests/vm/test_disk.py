@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from maxwell.errors import VmError
-from maxwell.vm.disk import base_cache, base_image
-from maxwell.vm.disk.recovery import recover
-from maxwell.vm.disk.sparse import BLOCK_BYTES, RECORD_BYTES, Unpacker, link_or_copy, pack
-from maxwell.vm.files.shares import plan_shares
-from maxwell.vm.images.tools import find_tool
+from maxwell.runtimes.vm.disk import base_cache, base_image
+from maxwell.runtimes.vm.disk.recovery import recover
+from maxwell.runtimes.vm.disk.sparse import BLOCK_BYTES, RECORD_BYTES, Unpacker, link_or_copy, pack
+from maxwell.runtimes.vm.files.shares import plan_shares
+from maxwell.runtimes.vm.images.tools import find_tool
 from support.program import await_true
 from support.vm_files import read_tree, started_transfer, write_tree
 
@@ -127,7 +127,7 @@ def test_file_created_during_the_copy_is_not_cached(
 
 def test_recently_changed_directory_is_not_cached(tmp_path, monkeypatch):
     monkeypatch.setattr(base_cache, "BASE_BYTES_MIN", 0)
-    monkeypatch.setattr("maxwell.vm.storage._SETTLED_NS", 1 << 60)
+    monkeypatch.setattr("maxwell.runtimes.vm.storage._SETTLED_NS", 1 << 60)
     shares = plan_shares(write_tree(tmp_path / "work", {"a": ""}), (), {})
     base_cache.provide_base(tmp_path / "base", shares, (0, 0), tmp_path / "cache")
     assert sorted(os.listdir(tmp_path)) == ["base", "work"]

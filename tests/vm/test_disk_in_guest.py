@@ -9,8 +9,8 @@ import signal
 
 import pytest
 
-from maxwell.vm.disk.directory import is_consistent, mark_consistent
-from maxwell.vm.disk.recovery import recover
+from maxwell.runtimes.vm.disk.directory import is_consistent, mark_consistent
+from maxwell.runtimes.vm.disk.recovery import recover
 from support.program import await_true, children_of
 from support.supervised_vm import started
 from support.vm_files import NAMES, mutate, read_tree, snapshot, write_tree

@@ -10,18 +10,18 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.executor.confine.network import NetworkPolicy
-from maxwell.executor.supervisor_protocol import NETWORK_VARIABLE
-from maxwell.vm import services
-from maxwell.vm.endpoints import Connection
-from maxwell.vm.spec import GuestCommand, Services
+from maxwell.runtimes.command.confine.network import NetworkPolicy
+from maxwell.runtimes.command.supervisor_protocol import NETWORK_VARIABLE
+from maxwell.runtimes.vm import services
+from maxwell.runtimes.vm.endpoints import Connection
+from maxwell.runtimes.vm.spec import GuestCommand, Services
 from support.program import HANG_S, environment
 
 PROXY_PORT = 3128
 
 
 def run_python(program, **streams):
-    program = f"from maxwell.vm.endpoints import *\n{program}"
+    program = f"from maxwell.runtimes.vm.endpoints import *\n{program}"
     argv = [sys.executable, "-c", program]
     return subprocess.run(argv, env=environment(), timeout=HANG_S, check=False, **streams)
 

@@ -6,7 +6,7 @@ import tempfile
 
 import pytest
 
-from maxwell.vm.files import unflushed
+from maxwell.runtimes.vm.files import unflushed
 from support.vm_files import change_set, deleted, directory, file, symlink, write_tree
 from vm.test_files_write_back import start, write_failure
 

@@ -8,10 +8,10 @@ import pytest
 
 from maxwell.config.schema import DirConfig
 from maxwell.errors import VmError
-from maxwell.file_trees.write_back.git.layout import has_signature
-from maxwell.vm.files import share_tree
-from maxwell.vm.files.shares import plan_shares
-from maxwell.vm.files.transfer import FileTransfer
+from maxwell.runtimes.vm.files import share_tree
+from maxwell.runtimes.vm.files.shares import plan_shares
+from maxwell.runtimes.vm.files.transfer import FileTransfer
+from maxwell.util.file_trees.write_back.git.layout import has_signature
 from support.git import shell
 from support.vm_files import change_set, deleted, directory, file, read_tree, symlink, write_tree
 from vm.test_files_write_back import start

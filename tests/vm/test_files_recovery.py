@@ -6,9 +6,9 @@ import errno
 
 import pytest
 
-from maxwell.vm.files.shares import plan_shares
-from maxwell.vm.files.stream import Kind, Record
-from maxwell.vm.files.transfer import FileTransfer
+from maxwell.runtimes.vm.files.shares import plan_shares
+from maxwell.runtimes.vm.files.stream import Kind, Record
+from maxwell.runtimes.vm.files.transfer import FileTransfer
 from support.vm_files import (
     LIMIT_BYTES,
     change_set,

@@ -13,10 +13,10 @@ from pathlib import Path
 import pytest
 
 from maxwell.config.schema import DirConfig
-from maxwell.file_trees.archive.directory_tarball import write_archive
-from maxwell.file_trees.archive.directory_walk import remove_tree
-from maxwell.file_trees.write_back.archive_reader import extract_all
-from maxwell.vm.files.shares import plan_shares
+from maxwell.runtimes.vm.files.shares import plan_shares
+from maxwell.util.file_trees.archive.directory_tarball import write_archive
+from maxwell.util.file_trees.archive.directory_walk import remove_tree
+from maxwell.util.file_trees.write_back.archive_reader import extract_all
 from support.vm_files import LIMIT_BYTES, Guest, mutate, read_tree, snapshot, write_tree
 
 

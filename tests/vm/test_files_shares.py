@@ -8,10 +8,10 @@ import pytest
 
 from maxwell.config.schema import DirConfig
 from maxwell.errors import ConfigError, VmError
-from maxwell.executor.confine import env_secret_masking
-from maxwell.executor.confine.bubblewrap_sandbox import Confinement
-from maxwell.vm.files import share_tree
-from maxwell.vm.files.shares import plan_shares
+from maxwell.runtimes.command.confine import env_secret_masking
+from maxwell.runtimes.command.confine.bubblewrap_sandbox import Confinement
+from maxwell.runtimes.vm.files import share_tree
+from maxwell.runtimes.vm.files.shares import plan_shares
 from support.vm_files import base_of, started_transfer, write_tree
 
 KEY = "sk-secret-0123456789abcdef"

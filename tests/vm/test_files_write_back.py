@@ -16,13 +16,13 @@ import pytest
 
 from maxwell.config.schema import DirConfig
 from maxwell.errors import VmError
-from maxwell.executor.confine.bubblewrap_sandbox import Confinement
-from maxwell.file_trees.archive.directory_walk import remove_tree
-from maxwell.vm.files import change_applier
-from maxwell.vm.files.shares import plan_shares
-from maxwell.vm.files.stream import HEADER, INCOMPLETE, Kind, Record
-from maxwell.vm.files.transfer import FileTransfer
-from maxwell.vm.spec import Share
+from maxwell.runtimes.command.confine.bubblewrap_sandbox import Confinement
+from maxwell.runtimes.vm.files import change_applier
+from maxwell.runtimes.vm.files.shares import plan_shares
+from maxwell.runtimes.vm.files.stream import HEADER, INCOMPLETE, Kind, Record
+from maxwell.runtimes.vm.files.transfer import FileTransfer
+from maxwell.runtimes.vm.spec import Share
+from maxwell.util.file_trees.archive.directory_walk import remove_tree
 from support.descriptors import descriptors_in
 from support.vm_files import (
     change_set,

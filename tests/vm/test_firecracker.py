@@ -18,21 +18,21 @@ import msgspec
 import pytest
 
 from maxwell.errors import VmError
-from maxwell.executor.confine.probe import checked_bubblewrap
-from maxwell.vm.channel import AgentChannel
-from maxwell.vm.images.boot_files import boot_files
-from maxwell.vm.monitors.firecracker import Firecracker
-from maxwell.vm.monitors.firecracker_api import (
+from maxwell.runtimes.command.confine.probe import checked_bubblewrap
+from maxwell.runtimes.vm.channel import AgentChannel
+from maxwell.runtimes.vm.images.boot_files import boot_files
+from maxwell.runtimes.vm.monitors.firecracker import Firecracker
+from maxwell.runtimes.vm.monitors.firecracker_api import (
     API_SOCKET,
     SOCKET_DIRECTORY,
     VSOCK_SOCKET,
     ApiClient,
     RequestRejectedError,
 )
-from maxwell.vm.monitors.process import MonitorProcess
-from maxwell.vm.monitors.selection import select_backend
-from maxwell.vm.spec import Backend, Machine
-from maxwell.vm.timeout import ActiveTimeout
+from maxwell.runtimes.vm.monitors.process import MonitorProcess
+from maxwell.runtimes.vm.monitors.selection import select_backend
+from maxwell.runtimes.vm.spec import Backend, Machine
+from maxwell.runtimes.vm.timeout import ActiveTimeout
 from support.program import HANG_S
 
 IS_REAL = os.environ.get("MAXWELL_VM_MONITOR") == "firecracker"
@@ -187,7 +187,9 @@ def test_vm_continues_after_the_snapshot_cannot_be_stored(restore, template, tmp
 
 def test_vm_continues_after_firecracker_fails_to_write(restore, template, tmp_path, monkeypatch):
     monitor = restore(template)
-    monkeypatch.setattr("maxwell.vm.monitors.firecracker._inherited_path", lambda _: "/dev/full")
+    monkeypatch.setattr(
+        "maxwell.runtimes.vm.monitors.firecracker._inherited_path", lambda _: "/dev/full"
+    )
     with pytest.raises(OSError, match="No space left on device"):
         monitor.save(tmp_path, timeout())
     monitor.resume(timeout())

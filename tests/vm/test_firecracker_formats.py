@@ -7,9 +7,9 @@ from contextlib import suppress
 import pytest
 
 from maxwell.errors import VmError
-from maxwell.vm.monitors import firecracker_memory
-from maxwell.vm.monitors.firecracker_api import parse_response
-from maxwell.vm.monitors.firecracker_memory import BLOCK_BYTES
+from maxwell.runtimes.vm.monitors import firecracker_memory
+from maxwell.runtimes.vm.monitors.firecracker_api import parse_response
+from maxwell.runtimes.vm.monitors.firecracker_memory import BLOCK_BYTES
 
 # Recorded from Firecracker 1.16.1.
 REJECTION = (

@@ -23,7 +23,7 @@ import pytest
 
 from maxwell.cli import main
 from maxwell.cli.commands import guest
-from maxwell.vm.spec import AGENT_PATH
+from maxwell.runtimes.vm.spec import AGENT_PATH
 
 TENSOR = base64.b64encode(struct.pack("<3h", 1, -32_768, 7)).decode()
 STATUS = {

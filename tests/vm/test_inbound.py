@@ -7,12 +7,12 @@ from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
 
-from maxwell.api.exec_models import ExecRequest
-from maxwell.daemon.http.exec_connection import encode_command
-from maxwell.executor.job_listeners import BACKLOG, ListenerSpec, send_ports
-from maxwell.vm.endpoints import Connection
-from maxwell.vm.inbound import PUBLISHED_MAX
-from maxwell.vm.protocol import (
+from maxwell.node.http.exec_connection import encode_command
+from maxwell.records.api.exec_models import ExecRequest
+from maxwell.runtimes.command.job_listeners import BACKLOG, ListenerSpec, send_ports
+from maxwell.runtimes.vm.endpoints import Connection
+from maxwell.runtimes.vm.inbound import PUBLISHED_MAX
+from maxwell.runtimes.vm.protocol import (
     EXITED,
     FIRST_INBOUND,
     WINDOW_BYTES,
@@ -21,7 +21,7 @@ from maxwell.vm.protocol import (
     Kind,
     encode,
 )
-from maxwell.vm.streams import Streams, StreamState
+from maxwell.runtimes.vm.streams import Streams, StreamState
 from support.program import HANG_S
 from support.supervised_vm import started
 

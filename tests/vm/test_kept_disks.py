@@ -9,10 +9,9 @@ from types import SimpleNamespace
 import pytest
 
 from maxwell.engine.drivers.vm.results import crash_warning, crashed_disks
-from maxwell.util.clock import SYSTEM_CLOCK
-from maxwell.vm.disk import directory
-from maxwell.vm.disk.directory import is_recoverable
-from maxwell.vm.kept_disks import (
+from maxwell.runtimes.vm.disk import directory
+from maxwell.runtimes.vm.disk.directory import is_recoverable
+from maxwell.runtimes.vm.kept_disks import (
     GROUP_DISKS_MAX,
     RETENTION_DAYS,
     DiskOwner,
@@ -20,7 +19,8 @@ from maxwell.vm.kept_disks import (
     expire_disks,
     kept_disks,
 )
-from maxwell.vm.spec import DRIVES
+from maxwell.runtimes.vm.spec import DRIVES
+from maxwell.util.clock import SYSTEM_CLOCK
 from support.program import maxwell
 
 

@@ -12,10 +12,10 @@ from types import SimpleNamespace
 import pytest
 
 from maxwell.errors import VmError
-from maxwell.vm import protocol
-from maxwell.vm import session as session_module
-from maxwell.vm.inbound import EXECS_MAX, PUBLISHED_MAX, Inbound
-from maxwell.vm.protocol import (
+from maxwell.runtimes.vm import protocol
+from maxwell.runtimes.vm import session as session_module
+from maxwell.runtimes.vm.inbound import EXECS_MAX, PUBLISHED_MAX, Inbound
+from maxwell.runtimes.vm.protocol import (
     FIRST_INBOUND,
     WINDOW_BYTES,
     Frame,
@@ -24,11 +24,11 @@ from maxwell.vm.protocol import (
     encode,
     printable,
 )
-from maxwell.vm.services import CONNECTIONS_MAX
-from maxwell.vm.session import Session, SessionState
-from maxwell.vm.spec import GuestCommand, Services, Share
-from maxwell.vm.streams import Endpoint, Streams
-from maxwell.vm.timeout import ActiveTimeout
+from maxwell.runtimes.vm.services import CONNECTIONS_MAX
+from maxwell.runtimes.vm.session import Session, SessionState
+from maxwell.runtimes.vm.spec import GuestCommand, Services, Share
+from maxwell.runtimes.vm.streams import Endpoint, Streams
+from maxwell.runtimes.vm.timeout import ActiveTimeout
 
 GUEST_KINDS = [kind for kind in Kind if not Kind.WAKE <= kind <= Kind.USER]
 RUNNING = encode(Kind.READY, protocol.VERSION) + encode(Kind.STARTED)

@@ -4,11 +4,11 @@ import os
 
 import pytest
 
-from maxwell.daemon.storage.uploads import InsufficientStorage
-from maxwell.daemon.storage.work_directories import WorkDirectories
-from maxwell.file_trees.tenant_space import OPERATOR_RESERVE
-from maxwell.vm.disk import result_space
-from maxwell.vm.spec import Share
+from maxwell.node.storage.uploads import InsufficientStorage
+from maxwell.node.storage.work_directories import WorkDirectories
+from maxwell.runtimes.vm.disk import result_space
+from maxwell.runtimes.vm.spec import Share
+from maxwell.util.file_trees.tenant_space import OPERATOR_RESERVE
 from support.vm_files import change_set, file, started_transfer
 
 MIB = 1 << 20
@@ -40,7 +40,7 @@ def test_results_over_the_quota_wait_for_free_space(tmp_path, monkeypatch, earli
 
 
 def test_results_in_a_subdirectory_count_against_the_quota(tmp_path, monkeypatch):
-    monkeypatch.setattr("maxwell.daemon.storage.work_directories.QUOTA_FILES", 10)
+    monkeypatch.setattr("maxwell.node.storage.work_directories.QUOTA_FILES", 10)
     store = WorkDirectories(tmp_path / "workdirs")
     work = store.path(store.create("alice", None))
     (work / "out").mkdir()

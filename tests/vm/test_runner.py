@@ -2,7 +2,7 @@
 
 from unittest.mock import MagicMock
 
-from maxwell.vm.runner import Runner
+from maxwell.runtimes.vm.runner import Runner
 
 
 def test_orphans_are_reported_as_for_a_command_on_the_host():

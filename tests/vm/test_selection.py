@@ -7,13 +7,13 @@ import pytest
 from msgspec.structs import replace
 
 from maxwell.errors import ConfigError, VmError
-from maxwell.vm.checkpoint import incompatibility, move_incompatibility
-from maxwell.vm.images.kernel import ensure_kernel
-from maxwell.vm.monitors import selection
-from maxwell.vm.monitors.selection import known_backends, select_backend
-from maxwell.vm.spec import Machine
-from maxwell.vm.templates import template_path
-from maxwell.vm.timeout import ActiveTimeout
+from maxwell.runtimes.vm.checkpoint import incompatibility, move_incompatibility
+from maxwell.runtimes.vm.images.kernel import ensure_kernel
+from maxwell.runtimes.vm.monitors import selection
+from maxwell.runtimes.vm.monitors.selection import known_backends, select_backend
+from maxwell.runtimes.vm.spec import Machine
+from maxwell.runtimes.vm.templates import template_path
+from maxwell.runtimes.vm.timeout import ActiveTimeout
 from support.program import HANG_S
 from vm.images.samples import kernel_tree
 

@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 
 from maxwell.config import ProcessConfig
-from maxwell.vm import templates
-from maxwell.vm.channel import AgentChannel
-from maxwell.vm.disk.blank import create_disk
-from maxwell.vm.launch import prepare_vm
-from maxwell.vm.monitors.factory import create_monitor
-from maxwell.vm.timeout import ActiveTimeout
+from maxwell.runtimes.vm import templates
+from maxwell.runtimes.vm.channel import AgentChannel
+from maxwell.runtimes.vm.disk.blank import create_disk
+from maxwell.runtimes.vm.launch import prepare_vm
+from maxwell.runtimes.vm.monitors.factory import create_monitor
+from maxwell.runtimes.vm.timeout import ActiveTimeout
 from support.program import HANG_S, await_true, children_of
 from support.supervised_vm import started
 from support.vm_files import write_tree
@@ -52,7 +52,7 @@ def test_snapshot_taken_with_nested_virtualisation_resumes_without_it(tmp_path, 
     old = tmp_path / "templates/old"
     old.parent.mkdir()
     with monkeypatch.context() as patch:
-        patch.setattr("maxwell.vm.monitors.qemu._NO_NESTING", "svm=on")
+        patch.setattr("maxwell.runtimes.vm.monitors.qemu._NO_NESTING", "svm=on")
         templates._build(old, prepared.machine, prepared.sandbox)
     # Checkpoints of version 0.1.0 have this name for their processor.
     assert prepared.machine.backend.cpu == "qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+rdrand"

@@ -2,8 +2,8 @@
 
 from types import SimpleNamespace
 
-from maxwell.vm import templates
-from maxwell.vm.checkpoint import MANIFEST
+from maxwell.runtimes.vm import templates
+from maxwell.runtimes.vm.checkpoint import MANIFEST
 from support.vm_files import write_tree
 
 

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from maxwell.executor.confine.relay import wait_for_events
+from maxwell.runtimes.command.confine.relay import wait_for_events
 from support.program import (
     CODE,
     HANG_S,
@@ -92,7 +92,7 @@ def test_shell_has_job_control_a_size_and_hidden_input(tmp_path):
 
 
 def runner_of(pid):
-    if b"maxwell.vm.runner" in read_cmdline(pid):
+    if b"maxwell.runtimes.vm.runner" in read_cmdline(pid):
         return pid
     return next(filter(None, map(runner_of, children_of(pid))), None)
 

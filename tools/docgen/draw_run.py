@@ -9,8 +9,8 @@ import sys
 from pathlib import Path
 
 from docgen import DOCS
-from maxwell.observe.price_plot import save_prices
-from maxwell.observe.report import Report
+from maxwell.views.price_plot import save_prices
+from maxwell.views.report import Report
 
 PICTURE = DOCS / "images/run.svg"
 

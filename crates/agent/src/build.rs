@@ -1,6 +1,6 @@
 //! The `build` role: the steps of a template build, and the capture of their results.
 //!
-//! It runs as root in a sandbox, for `daemon/e2b/build_plan.py`.
+//! It runs as root in a sandbox, for `node/e2b/build_plan.py`.
 
 mod copy;
 mod layer;

@@ -1,6 +1,6 @@
 //! The `exec` role: runs one command for the host, which is connected to descriptor 0.
 //!
-//! `python/maxwell/daemon/http/exec_connection.py` describes the frames. This process has the
+//! `python/maxwell/node/http/exec_connection.py` describes the frames. This process has the
 //! job's privileges. When the job ends, all its processes receive SIGTERM. This one keeps relaying
 //! output during the grace period, and tells the host that the command was interrupted.
 //!

@@ -1,4 +1,4 @@
-//! The `file` role: inspects and changes single paths for `daemon/http/job_files.py`.
+//! The `file` role: inspects and changes single paths for `node/http/job_files.py`.
 //!
 //! It runs inside the sandbox as the requested user, and prints results as lines of JSON.
 

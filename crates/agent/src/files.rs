@@ -1,6 +1,6 @@
 //! Mounts the host's directories in the guest and sends the changes back.
 //!
-//! `maxwell.vm.files` is the host side and documents the stream format.
+//! `maxwell.runtimes.vm.files` is the host side and documents the stream format.
 
 mod changes;
 pub(crate) mod layers;

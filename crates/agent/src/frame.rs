@@ -1,4 +1,4 @@
-//! The frames of the agent protocol. `python/maxwell/vm/protocol.py` documents each kind.
+//! The frames of the agent protocol. `python/maxwell/runtimes/vm/protocol.py` documents each kind.
 //!
 //! A frame is a 32-bit length, an 8-bit kind, a 32-bit argument and a payload, in little-endian
 //! byte order. The length counts everything after itself.

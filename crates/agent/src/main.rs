@@ -67,7 +67,7 @@ fn main() -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Reports the result of a tool. `daemon/http/agent_tool.py` interprets the exit status.
+/// Reports the result of a tool. `node/http/agent_tool.py` interprets the exit status.
 fn finish(result: io::Result<()>) -> ExitCode {
     let Err(error) = result else { return ExitCode::SUCCESS };
     eprintln!("{error}");

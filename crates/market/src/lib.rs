@@ -2,7 +2,7 @@
 //!
 //! Integer arithmetic only, no clock, no global randomness, no allocation on the slice path: the
 //! same configuration and calls give the same winners and prices on every machine. The
-//! mechanism is explained by `python/maxwell/reference.py`; the arithmetic and its error bounds
+//! mechanism is explained by `python/maxwell/market/reference.py`; the arithmetic and its error bounds
 //! by `docs/design/economy.md`.
 //!
 //! Back of the envelope, per decision: 6 SipHash rounds, one logarithm and one root of about 5

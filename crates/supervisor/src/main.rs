@@ -7,7 +7,7 @@
 //!
 //! Each command has its own supervisor process, which adopts the command's orphans. Its parent
 //! cleans up if it crashes: a watchdog for a standalone command, or the fork server of a fleet or
-//! node. `maxwell.executor.handle` is the other end of the channel. No process has a second thread.
+//! node. `maxwell.runtimes.command.handle` is the other end of the channel. No process has a second thread.
 
 mod cgroup;
 mod cgroup_delegation;

@@ -1,6 +1,6 @@
 //! The messages between Maxwell and a supervisor: MessagePack arrays that start with a name.
 //!
-//! `maxwell.executor.supervisor_protocol` documents their meaning.
+//! `maxwell.runtimes.command.supervisor_protocol` documents their meaning.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -26,7 +26,7 @@ pub(crate) struct Strings {
     pub(crate) bytes: Vec<u8>,
 }
 
-/// See `maxwell.executor.supervisor_protocol.Sandbox`.
+/// See `maxwell.runtimes.command.supervisor_protocol.Sandbox`.
 #[derive(Debug)]
 pub(crate) struct Sandbox {
     pub(crate) files: Vec<Vec<u8>>,

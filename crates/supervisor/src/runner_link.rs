@@ -1,4 +1,4 @@
-//! The supervisor's connection to a VM's runner. `maxwell.vm.runner` lists the messages.
+//! The supervisor's connection to a VM's runner. `maxwell.runtimes.vm.runner` lists the messages.
 
 use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;

@@ -4,7 +4,7 @@
 //! forks the command's process, and then executes this program to become its supervisor. Jobs thus
 //! have the same ancestors as ordinary ones, and do not depend on the shared process once they run.
 //!
-//! `maxwell.executor.preload.interpreter.forking` is the other end of each link.
+//! `maxwell.runtimes.command.preload.interpreter.forking` is the other end of each link.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};

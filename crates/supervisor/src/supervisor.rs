@@ -78,7 +78,7 @@ pub(crate) fn run(settings: Settings, mut inherited: Inheritance) -> ! {
     sys::exit(0)
 }
 
-/// Appends a reading to a usage file, if it exists; see `maxwell.executor.usage_file`.
+/// Appends a reading to a usage file, if it exists; see `maxwell.runtimes.command.usage_file`.
 pub(crate) fn append_usage(path: Option<&Path>, cpu_ns: u64) {
     if let Some(Ok(mut file)) = path.map(|path| File::options().append(true).open(path)) {
         let _ = file.write(format!("{cpu_ns}\n").as_bytes());

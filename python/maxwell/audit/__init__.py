@@ -1,1 +1,4 @@
-"""`maxwell audit`: verifies a run's or a node's files against their signed receipts."""
+"""`maxwell audit`: verifies the directory of a run, a batch or a node against its signed records.
+
+The books are checked by `maxwell.market.audit`, and scores by `maxwell.batch.audit`.
+"""

@@ -13,29 +13,29 @@ from __future__ import annotations
 from hashlib import file_digest, sha256
 from typing import TYPE_CHECKING, Final
 
-from maxwell.audit.node import audit_records
-from maxwell.audit.overruns import overrun_warnings, overruns_in
-from maxwell.audit.report_cross_check import ReceiptIndex, check_report
-from maxwell.audit.result import Audit, Check, Violation
 from maxwell.audit.verify_run_events import check_events
-from maxwell.audit.verify_score import is_batch_directory, missing_score, no_signed_tasks
+from maxwell.batch.audit.verify_score import is_batch_directory, missing_score, no_signed_tasks
+from maxwell.batch.runs.run_audit import audit_run
 from maxwell.errors import BadReceipt, ConfigError
-from maxwell.receipts.cose import check_sign1, read_sign1
-from maxwell.receipts.fields import CREDITS
-from maxwell.receipts.key import format_public_key
-from maxwell.receipts.statements import Summary, read_summary
-from maxwell.receipts.store import SUMMARY_BYTES_MAX, read_file
-from maxwell.receipts.verify import VerifiedState, Verifier
+from maxwell.market.audit.node import audit_records
+from maxwell.market.audit.overruns import overrun_warnings, overruns_in
+from maxwell.market.audit.report_cross_check import ReceiptIndex, check_report
+from maxwell.market.audit.result import Audit, Check, Violation
+from maxwell.market.receipts.cose import check_sign1, read_sign1
+from maxwell.market.receipts.fields import CREDITS
+from maxwell.market.receipts.key import format_public_key
+from maxwell.market.receipts.statements import Summary, read_summary
+from maxwell.market.receipts.store import SUMMARY_BYTES_MAX, read_file
+from maxwell.market.receipts.verify import VerifiedState, Verifier
 from maxwell.records.run_directory import RunDirectory
 from maxwell.records.segments import find_records
-from maxwell.runs.run_audit import audit_run
 from maxwell.units import NS_PER_S
 from maxwell.util import user_file_io
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.receipts.checkpoint import Checkpoint
+    from maxwell.market.receipts.checkpoint import Checkpoint
 
 REPORT_BYTES_MAX: Final = 1 << 30
 

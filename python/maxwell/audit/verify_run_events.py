@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, cast
 
-from maxwell.audit.report_cross_check import DERIVED, NAMES
 from maxwell.errors import BadReceipt, MaxwellError
+from maxwell.market.audit.report_cross_check import DERIVED, NAMES
 from maxwell.records.events import as_integer, read_events
 from maxwell.records.reply_record import count_event
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.audit.report_cross_check import ReceiptIndex
-    from maxwell.receipts.statements import Summary
-    from maxwell.receipts.verify import VerifiedState
+    from maxwell.market.audit.report_cross_check import ReceiptIndex
+    from maxwell.market.receipts.statements import Summary
+    from maxwell.market.receipts.verify import VerifiedState
     from maxwell.records.events import Event
     from maxwell.records.reply_record import ReplyRecord
     from maxwell.records.run_metrics import RunRecord

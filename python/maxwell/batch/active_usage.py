@@ -13,7 +13,7 @@ from maxwell.records.model_bill import Bill, last_errors, with_last_errors
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from maxwell.api.models import Process
+    from maxwell.records.api.models import Process
 
 
 def _with_jobs(batch: Process, jobs: Iterable[Process]) -> Process:

@@ -19,8 +19,8 @@ from maxwell.batch.core.template import step_values
 from maxwell.batch.core.versions import Code, FoundCode
 from maxwell.config.tasks import TaskTemplate
 from maxwell.config.variants import variants
-from maxwell.executor.named_code import named_code
 from maxwell.records.function_command import function_of
+from maxwell.runtimes.command.named_code import named_code
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -12,13 +12,13 @@ from maxwell.batch.directories.shared_files import (
     check_unshared,
     workdir_option,
 )
-from maxwell.batch.task_lists.judge_columns import check_judge_columns
+from maxwell.client.task_lists.judge_columns import check_judge_columns
 from maxwell.config.tasks import variable_name
 from maxwell.errors import ConfigError
-from maxwell.executor.confine.project_view import uv_environment, uv_projects
-from maxwell.executor.judge import check_judge
-from maxwell.executor.judge_only import list_files, real, tracking_repositories
-from maxwell.executor.own_files.ownership import Ownership
+from maxwell.runtimes.command.confine.project_view import uv_environment, uv_projects
+from maxwell.runtimes.command.judge import check_judge
+from maxwell.runtimes.command.judge_only import list_files, real, tracking_repositories
+from maxwell.runtimes.command.own_files.ownership import Ownership
 
 if TYPE_CHECKING:
     from maxwell.config.schema import ProcessConfig

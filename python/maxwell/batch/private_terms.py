@@ -10,7 +10,7 @@ from urllib.parse import unquote
 
 from msgspec.structs import replace
 
-from maxwell.batch.redaction import (
+from maxwell.config.redaction import (
     REDACTED,
     SECRET_FORMS,
     SECRET_LENGTH_MIN,

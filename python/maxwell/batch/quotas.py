@@ -6,13 +6,13 @@ from collections import Counter, deque
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError
-from maxwell.grants.token import PREFIX, grant_of
+from maxwell.market.grants.token import PREFIX, grant_of
 from maxwell.util.user_file_io import size_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
-    from maxwell.api.models import Process
+    from maxwell.records.api.models import Process
 
 BATCHES_MAX: Final = 1_000
 """Maximum number of the operator's unfinished batches, and of finished batches to retain."""

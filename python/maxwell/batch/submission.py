@@ -8,11 +8,10 @@ from typing import TYPE_CHECKING, Any, Final, cast
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.batch.pick_options import check_margin_unit, check_pick, check_pick_values
-from maxwell.batch.redaction import SECRET_NAME, SECRET_VALUE
 from maxwell.config.batches import COUNT_MAX
 from maxwell.config.escalation import parse_escalation
 from maxwell.config.job_rules import runs_command
+from maxwell.config.redaction import SECRET_NAME, SECRET_VALUE
 from maxwell.config.tasks import (
     TaskTemplate,
     check_tasks,
@@ -26,6 +25,7 @@ from maxwell.errors import ConfigError
 from maxwell.gateway.shared.environment import is_provider_variable
 from maxwell.gateway.shared.providers import server_variables
 from maxwell.records.function_command import OPTIONAL_GRADE
+from maxwell.records.pick_options import check_margin_unit, check_pick, check_pick_values
 from maxwell.records.run_order import SEED_MAX
 from maxwell.records.threshold import parse_solved_min
 from maxwell.units import format_cost, parse_cost_microusd
@@ -33,8 +33,8 @@ from maxwell.units import format_cost, parse_cost_microusd
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from maxwell.api.models import Submission
     from maxwell.batch.core.template import BatchTemplate
+    from maxwell.records.api.models import Submission
 
 _COLUMN: Final = re.compile(r"\{([\w .-]+)\}")
 
@@ -100,8 +100,8 @@ def with_transcripts_decided(body: Submission, *, default: bool = True) -> Submi
 def _check_placeholders(
     process: Mapping[str, object], tasks: TaskTemplate, rows: Sequence[list[str]]
 ) -> None:
-    from maxwell.batch.task_lists.task_values import check_values
-    from maxwell.batch.task_lists.unknown_names import check_command, check_settings
+    from maxwell.client.task_lists.task_values import check_values
+    from maxwell.client.task_lists.unknown_names import check_command, check_settings
 
     words = [str(word) for key in ("command", "args") for word in _items(process.get(key))]
     check_command(words, tasks)

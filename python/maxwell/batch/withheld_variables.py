@@ -10,7 +10,7 @@ from maxwell.errors import ConfigError
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from maxwell.api.models import Submission
+    from maxwell.records.api.models import Submission
 
 _OF_ONE_TERMINAL: Final = re.compile(
     r"SSH_AUTH_SOCK|(XDG|STARSHIP)_SESSION_\w+|(VSCODE|KITTY|GNOME_KEYRING)_\w+"

@@ -11,13 +11,13 @@ from pathlib import Path
 
 import msgspec
 
-from maxwell.api.auth_token import ReloadingToken
-from maxwell.api.state_dir import CLUSTER_VARIABLE, TOKEN_VARIABLE
+from maxwell.records.api.auth_token import ReloadingToken
+from maxwell.records.api.state_dir import CLUSTER_VARIABLE, TOKEN_VARIABLE
 from maxwell.util.descriptor_limit import raise_descriptor_limit
 from maxwell.util.startup_imports import startup_imports
 
 with startup_imports():
-    from maxwell.daemon.http.app import ApiProcessConfig, serve
+    from maxwell.node.http.app import ApiProcessConfig, serve
 
 
 def main() -> None:

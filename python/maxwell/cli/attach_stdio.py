@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from maxwell.batch.runs.pause_notices import warn_while_waiting
+from maxwell.batch.views.advice import cut_warning
 from maxwell.cli.ui.batch_progress import show_batch_progress
 from maxwell.cli.ui.console import print_maxwell_error, print_note, print_warning
 from maxwell.cli.ui.process_notices import announce, print_bill
@@ -20,9 +22,7 @@ from maxwell.cli.ui.threshold_outcome import report_exit_code
 from maxwell.cli.ui.vm_progress import show_vm_preparation
 from maxwell.config.job_rules import requests_vm
 from maxwell.errors import MaxwellError, NodeError
-from maxwell.observe.batch_advice import cut_warning
 from maxwell.records.log_files import STDERR, STDOUT
-from maxwell.runs.pause_notices import warn_while_waiting
 from maxwell.util import fdio
 from maxwell.util.signal_wakeup import wake_on_signals
 
@@ -30,9 +30,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
     from types import FrameType
 
-    from maxwell.api.models import Process, Submission
     from maxwell.cli.options.output_flags import Settings
     from maxwell.client.sync import SyncNode, SyncProcess
+    from maxwell.records.api.models import Process, Submission
 
 EXIT_INTERRUPTED: Final = 130
 EXIT_PIPE: Final = 141

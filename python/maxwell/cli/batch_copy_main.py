@@ -1,4 +1,4 @@
-"""Entry point of the process in which a node makes a shared copy; see `daemon.http.batch_copy`.
+"""Entry point of the process in which a node makes a shared copy; see `node.http.batch_copy`.
 
 Usage: `python -m maxwell.cli.batch_copy_main STATE BATCH DIRECTORY [--with-judge]`. It writes a
 tar archive to stdout, or else an API error to the file `error` in the directory.
@@ -12,10 +12,10 @@ from pathlib import Path
 
 import msgspec
 
-from maxwell.api.models import Error
+from maxwell.batch.runs.share import write_batch_copy
 from maxwell.client.sync import connect_sync
 from maxwell.errors import MaxwellError
-from maxwell.runs.share import write_batch_copy
+from maxwell.records.api.models import Error
 
 
 def main() -> int:

@@ -5,17 +5,17 @@ from __future__ import annotations
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
-from maxwell.api.missing_nodes import ALL_PEERS, describe_missing
 from maxwell.cli.daemon_connection import print_json
 from maxwell.cli.ui.console import print_warning
 from maxwell.errors import MaxwellError
+from maxwell.records.api.missing_nodes import ALL_PEERS, describe_missing
 
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-    from maxwell.api.models import Account, Grant
     from maxwell.client.sync import SyncNode
     from maxwell.cluster.node_api_models import Membership
+    from maxwell.records.api.models import Account, Grant
 
 UNKNOWN_ROUTE: Final = "MX1001"
 """The error with which a standalone node answers a cluster request."""

@@ -19,11 +19,11 @@ if TYPE_CHECKING:
 
     from click.shell_completion import CompletionItem
 
-    from maxwell.api.models import Process
+    from maxwell.batch.runs.batch_run import BatchRun
+    from maxwell.batch.runs.views import NodeView
     from maxwell.cli.options.output_flags import Settings
     from maxwell.client.sync import SyncNode, SyncProcess
-    from maxwell.runs.batch_run import BatchRun
-    from maxwell.runs.views import NodeView
+    from maxwell.records.api.models import Process
 
 _Command = TypeVar("_Command", bound="Callable[..., object]")
 
@@ -101,9 +101,9 @@ def connect(node: str | None) -> SyncNode:
 
 def batch_run(run: Path, node: str | None, settings: Settings | None = None) -> BatchRun:
     """Opens the batch that `--run` selects, in order to continue it."""
+    from maxwell.batch.runs.batch_run import BatchRun
     from maxwell.cli.ui.run_notices import RunNotices
     from maxwell.records.run_directory import RunDirectory
-    from maxwell.runs.batch_run import BatchRun
 
     _reject_node(node)
     return BatchRun(RunDirectory(run), observer=RunNotices(settings))
@@ -111,8 +111,8 @@ def batch_run(run: Path, node: str | None, settings: Settings | None = None) -> 
 
 def reading_run(run: Path, node: str | None) -> AbstractContextManager[NodeView]:
     """Opens the run that `--run` selects, in order to read it."""
+    from maxwell.batch.runs.reading import read_run
     from maxwell.cli.ui.run_notices import RunNotices
-    from maxwell.runs.reading import read_run
 
     _reject_node(node)
     return read_run(run, RunNotices())
@@ -154,7 +154,7 @@ def print_process(process: Process, *, json: bool) -> None:
     if json:
         print_json(process)
         return
-    from maxwell.observe.process_list_format import bid_text
+    from maxwell.views.process_list_format import bid_text
 
     sys.stdout.write(f"{bid_text(process)}\n")
 

@@ -203,7 +203,7 @@ def check_temperature(host: HostPaths) -> Check:
 
 def check_gpu() -> Check:
     """Lists the NVIDIA cards that `--gpus` can assign, and the reasons why others are unusable."""
-    from maxwell.gpu.monitor import read_inventory
+    from maxwell.energy.gpu.monitor import read_inventory
 
     found = read_inventory()
     counts = Counter(card.name for card in found.usable)
@@ -246,8 +246,8 @@ def check_model() -> Check:
 def model_text(found: Calibration) -> str:
     """Formats the energy model with its source and calibration time."""
     from maxwell.engine.drivers.wasm.calibration import is_cached
-    from maxwell.observe.number_format import uncertainty
     from maxwell.util.local_time import format_timestamp
+    from maxwell.views.number_format import uncertainty
 
     cache_status = (
         "and cached" if is_cached(found) else "but not cached (the cache is not writable)"
@@ -335,7 +335,7 @@ def check_shared_memory(directory: Path) -> Check:
 
 def check_cgroup(host: HostPaths) -> Check:
     """Reports cgroup CPU and memory limits."""
-    from maxwell.cgroup_limits import group_limits
+    from maxwell.energy.cgroup_limits import group_limits
 
     found = group_limits(host)
     limits: list[str] = []
@@ -368,7 +368,7 @@ def check_kernel_scheduler(paths: HostPaths) -> Check:
 def check_confine() -> Check:
     """Checks sandbox support by starting an empty sandbox."""
     from maxwell.errors import ConfigError
-    from maxwell.executor.confine.probe import checked_bubblewrap
+    from maxwell.runtimes.command.confine.probe import checked_bubblewrap
 
     try:
         path = checked_bubblewrap()[0]

@@ -8,9 +8,9 @@ from maxwell.errors import MaxwellError
 
 def check_monitor() -> Check:
     """Names the monitor that `--vm` would use."""
-    from maxwell.vm.images.boot_files import require_agent
-    from maxwell.vm.images.tools import install_hint
-    from maxwell.vm.monitors.selection import known_backends, kvm_problem
+    from maxwell.runtimes.vm.images.boot_files import require_agent
+    from maxwell.runtimes.vm.images.tools import install_hint
+    from maxwell.runtimes.vm.monitors.selection import known_backends, kvm_problem
 
     try:
         backends = known_backends()
@@ -41,13 +41,13 @@ def check_monitor() -> Check:
 
 def check_images() -> Check:
     """Reports the stored images, and the missing tools for building and importing more."""
+    from maxwell.runtimes.vm.images import tools
+    from maxwell.runtimes.vm.images.kernel import cached_kernel
+    from maxwell.runtimes.vm.images.names import DEFAULT_NAME
+    from maxwell.runtimes.vm.images.process import OUTDATED_DEFAULT, is_outdated_default
+    from maxwell.runtimes.vm.images.store import list_images
+    from maxwell.runtimes.vm.storage import vm_directory
     from maxwell.units import format_bytes
-    from maxwell.vm.images import tools
-    from maxwell.vm.images.kernel import cached_kernel
-    from maxwell.vm.images.names import DEFAULT_NAME
-    from maxwell.vm.images.process import OUTDATED_DEFAULT, is_outdated_default
-    from maxwell.vm.images.store import list_images
-    from maxwell.vm.storage import vm_directory
 
     name = "VM images"
     try:

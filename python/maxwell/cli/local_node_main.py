@@ -21,7 +21,7 @@ def main() -> int:
     if not _follow(owner):
         return 1
     with startup_imports():
-        import maxwell.daemon.main_loop as _  # noqa: F401
+        import maxwell.node.main_loop as _  # noqa: F401
     atexit.register(gc.freeze)  # The owner would wait for the final garbage collections.
     return run(["up", *options])
 

@@ -15,11 +15,11 @@ from maxwell.config.job_rules import check_values, process_table
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.api.models import Process
+    from maxwell.batch.runs.views import NodeView
     from maxwell.cli.options.output_flags import Settings
     from maxwell.client.sync import SyncNode
+    from maxwell.records.api.models import Process
     from maxwell.records.task_results import Command
-    from maxwell.runs.views import NodeView
 
 wait_option: Final = click.option(
     "--wait", is_flag=True, help="Wait for the batch, and exit as `maxwell wait` does."
@@ -66,10 +66,10 @@ class RunStarter:
 
     def finish_if_idle(self, run: Path, name: str) -> tuple[Process, int] | None:
         """Returns the status and the exit code of a run that has nothing to do, and says so."""
+        from maxwell.batch.runs.idle_run import is_idle
+        from maxwell.batch.runs.work import describe_idle
+        from maxwell.batch.views.threshold import check_takes_threshold
         from maxwell.cli.daemon_connection import batch_name, reading_run
-        from maxwell.observe.batch_threshold import check_takes_threshold
-        from maxwell.runs.idle_run import is_idle
-        from maxwell.runs.work import describe_idle
 
         if name != batch_name(run, None) or not is_idle(run, self._command, self._terms):
             return None
@@ -83,8 +83,8 @@ class RunStarter:
 
     def start(self, client: SyncNode, status: Process) -> int:
         """Submits a finished batch's next run, if it has one. Returns the exit code."""
+        from maxwell.batch.runs.work import describe_idle, next_submission
         from maxwell.cli.commands.submit import send_work, start_work
-        from maxwell.runs.work import describe_idle, next_submission
 
         work = next_submission(
             client, self._command, status, self._terms, self._env_files, on_warning=print_warning
@@ -104,9 +104,9 @@ class RunStarter:
 
     def follow(self, client: SyncNode, status: Process, note: str) -> int:
         """Explains why no run was submitted. If it waits, returns the batch's own exit code."""
+        from maxwell.batch.runs.pause_notices import warn_while_waiting
         from maxwell.cli.ui.batch_progress import show_batch_progress
         from maxwell.cli.ui.process_notices import print_bill
-        from maxwell.runs.pause_notices import warn_while_waiting
         from maxwell.util.signal_wakeup import wake_on_signals
 
         if not self._settings.quiet:

@@ -8,14 +8,14 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from maxwell.api.models import API
-from maxwell.api.state_dir import NODE_VARIABLE
 from maxwell.cli.cluster_status import UNKNOWN_ROUTE, read_membership
 from maxwell.cli.daemon_connection import connect
 from maxwell.client.cluster_nodes import nodes
 from maxwell.client.requests import ApiRequest
 from maxwell.errors import MaxwellError
 from maxwell.gateway.shared.price_list.status import PriceListStatus
+from maxwell.records.api.models import API
+from maxwell.records.api.state_dir import NODE_VARIABLE
 
 if TYPE_CHECKING:
     from maxwell.client.sync import SyncNode

@@ -8,24 +8,24 @@ from typing import TYPE_CHECKING
 
 import click
 
+from maxwell.batch.comparison.page import comparison_page
+from maxwell.batch.page.document import page_rows, report_page
+from maxwell.batch.publishing.sources import publication_of
+from maxwell.batch.runs.exported_tasks import batch_status
 from maxwell.cli.options.output_flags import Settings
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.errors import ConfigError
-from maxwell.observe.call_table import escaped
-from maxwell.runs.comparison.page import comparison_page
-from maxwell.runs.exported_tasks import batch_status
-from maxwell.runs.page.document import page_rows, report_page
-from maxwell.runs.publishing.sources import publication_of
 from maxwell.units import format_bytes
 from maxwell.util.user_file_io import write_file
+from maxwell.views.call_table import escaped
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from maxwell.runs.comparison.opening import ComparedRun
-    from maxwell.runs.page.document import ReportPage
-    from maxwell.runs.publishing.publication import Publication
-    from maxwell.runs.views import ProcessView
+    from maxwell.batch.comparison.opening import ComparedRun
+    from maxwell.batch.page.document import ReportPage
+    from maxwell.batch.publishing.publication import Publication
+    from maxwell.batch.runs.views import ProcessView
 
 
 def write_page(

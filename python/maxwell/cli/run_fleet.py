@@ -6,6 +6,8 @@ import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from maxwell.batch.runs.directories import claim_run_directory
+from maxwell.batch.runs.live_warnings import LiveWarnings
 from maxwell.cli.ui.console import (
     print_data,
     print_hint,
@@ -17,20 +19,18 @@ from maxwell.cli.ui.console import (
 )
 from maxwell.cli.ui.run_progress import header, observer_for
 from maxwell.errors import ConfigError, MaxwellError
-from maxwell.observe.number_format import joules, watts
 from maxwell.records.output_file_writer import OutputFiles
 from maxwell.records.states import exit_code
-from maxwell.runs.directories import claim_run_directory
-from maxwell.runs.live_warnings import LiveWarnings
+from maxwell.views.number_format import joules, watts
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.cli.options.output_flags import Settings
     from maxwell.config import FleetConfig
-    from maxwell.observe.report import Report
     from maxwell.records.run_directory import RunDirectory
     from maxwell.records.status_snapshot import NodeView
+    from maxwell.views.report import Report
 
 
 EXIT_OK: Final = 0
@@ -63,12 +63,12 @@ def run_and_show(
     Raises:
         ConfigError: The run directory is not writable. Raised before any process starts.
     """
-    from maxwell.observe.limit_advice import cut_notice
-    from maxwell.runner.fleet import priced_fleet, run_fleet
+    from maxwell.engine.runner.fleet import priced_fleet, run_fleet
+    from maxwell.views.limit_advice import cut_notice
 
     exported = None
     if metrics is not None:
-        from maxwell.observe.prometheus_textfile import PrometheusFile
+        from maxwell.views.prometheus_textfile import PrometheusFile
 
         exported = PrometheusFile(metrics)
     replaced = claim_run_directory(run_dir, quiet=settings.quiet)
@@ -193,7 +193,7 @@ def show_report(
     if json:
         sys.stdout.write(report.to_text())
     else:
-        from maxwell.observe.process_tables import report_table, run_line, summary
+        from maxwell.views.process_tables import report_table, run_line, summary
 
         width = stdout_console().width
         print_data(run_line(report.record))
@@ -220,8 +220,8 @@ def _show_findings(report: Report) -> None:
     from rich.padding import Padding
     from rich.text import Text
 
-    from maxwell.observe.event_log_replay import History
-    from maxwell.observe.fleet_findings import findings
+    from maxwell.views.event_log_replay import History
+    from maxwell.views.fleet_findings import findings
 
     try:
         history = report.history

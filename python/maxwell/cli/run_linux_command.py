@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 
     from maxwell.cli.options.output_flags import Settings
     from maxwell.engine.core.process_state import ProcessEntry
-    from maxwell.observe.report import Report
     from maxwell.records.run_directory import RunDirectory
+    from maxwell.views.report import Report
 
 EXIT_INTERNAL: Final = 125
 _UNSUPPORTED_OPTIONS: Final = {
@@ -94,7 +94,7 @@ def _run(
         raise click.UsageError("--cores and --cells are mutually exclusive")
     from subprocess import DEVNULL
 
-    from maxwell.runner.command.launch import Command, run_command
+    from maxwell.engine.runner.command.launch import Command, run_command
 
     files = cast("tuple[str, ...]", options["env_files"])
     variables = read_variables(cast("tuple[str, ...]", options["env"]), files)
@@ -102,8 +102,8 @@ def _run(
         _announce_vm(options, settings)
     run_dir = replaced = None
     if options["out"] is not None:
+        from maxwell.batch.runs.directories import claim_run_directory
         from maxwell.records.run_directory import RunDirectory
-        from maxwell.runs.directories import claim_run_directory
 
         run_dir = RunDirectory(cast("Path", options["out"]))
         replaced = claim_run_directory(run_dir, quiet=settings.quiet)
@@ -137,7 +137,7 @@ def _run(
             if entry.cards.uuids:
                 _print_status(f"{entry.name}: assigned {', '.join(entry.cards.uuids)}")
             for port, host_port in entry.endpoints.ports.items():
-                from maxwell.executor.job_listeners import published_text
+                from maxwell.runtimes.command.job_listeners import published_text
 
                 _print_status(published_text(entry.name, port, host_port))
         for warning in entry.admitted.warnings if settings.quiet else entry.warnings:
@@ -192,9 +192,9 @@ def _show(
     as_json: bool,
 ) -> bool:
     """Saves the report and prints the cost summary. Returns False if saving failed."""
-    from maxwell.observe.exit_summary import exit_summary_lines
-    from maxwell.observe.limit_advice import cut_notice
-    from maxwell.observe.status_text import shown_lines
+    from maxwell.views.exit_summary import exit_summary_lines
+    from maxwell.views.limit_advice import cut_notice
+    from maxwell.views.status_text import shown_lines
 
     saved = True
     if run_dir is not None:

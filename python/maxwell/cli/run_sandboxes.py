@@ -6,8 +6,8 @@ from typing import Any
 
 import click
 
+from maxwell.batch.runs.sandboxes import RunSandboxes
 from maxwell.cli.options.workload_argument import HintedUsage, is_command_target, is_fleet
-from maxwell.runs.sandboxes import RunSandboxes
 
 
 def take_sandbox_options(target: str, options: dict[str, Any]) -> RunSandboxes | None:

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from maxwell.api.node_address import PRIVATE_NODE
+from maxwell.batch.runs.batch_run import BatchRun
+from maxwell.batch.runs.launch import NODE_FLAGS, claim_new_run, take_node_flags
 from maxwell.cli.commands import submit
 from maxwell.cli.daemon_connection import print_json
 from maxwell.cli.options.help_layout import Option
@@ -21,11 +22,10 @@ from maxwell.cli.ui.run_notices import RunNotices
 from maxwell.cli.ui.step_progress import step_progress
 from maxwell.config import process_name
 from maxwell.config.job_options import BATCHES, HEADINGS
+from maxwell.records.api.node_address import PRIVATE_NODE
 from maxwell.records.batch_run import BatchRunFile
-from maxwell.runs.batch_run import BatchRun
-from maxwell.runs.launch import NODE_FLAGS, claim_new_run, take_node_flags
+from maxwell.runtimes.vm.images.cache_limit import set_limit
 from maxwell.units import parse_energy_uj
-from maxwell.vm.images.cache_limit import set_limit
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -115,7 +115,7 @@ def _run(
     work = submit.build_work(target, options | {"carry": False}, PRIVATE_NODE)
     notices, plan = RunNotices(settings), None
     if replay is not None:
-        from maxwell.runs.replay.preparation import plan_replay
+        from maxwell.batch.replay.preparation import plan_replay
 
         plan = plan_replay(replay, work, notices)
         work = plan.work

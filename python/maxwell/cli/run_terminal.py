@@ -66,7 +66,7 @@ def explicit_line_endings() -> Generator[None]:
 
 def reset_screen() -> None:
     """Undoes the screen modes of a guest that was ended, and leaves its last line."""
-    from maxwell.executor.terminal import LEAVE_SCREEN
+    from maxwell.runtimes.command.terminal import LEAVE_SCREEN
 
     if os.isatty(2):
         with suppress(OSError):

@@ -47,7 +47,7 @@ def find_python(environ: Mapping[str, str]) -> Path:
     Raises:
         ModuleError: MX1105 when there is none.
     """
-    from maxwell.executor.confine.interpreter import find_program
+    from maxwell.runtimes.command.confine.interpreter import find_program
 
     active = environ.get("VIRTUAL_ENV")
     names = [f"{active}/bin/python"] if active else []
@@ -81,7 +81,7 @@ def sandboxed(name: str, args: tuple[str, ...]) -> Sandboxed:
         ConfigError: MX1060 if the directory is unsafe to expose.
         ModuleError: MX1105 if the script is missing; MX1109 if the download fails.
     """
-    from maxwell.executor.confine.mounts import check_working_directory
+    from maxwell.runtimes.command.confine.mounts import check_working_directory
     from maxwell.util.cache_dir import cache_dir, make_cache
 
     script = _existing(name)
@@ -95,8 +95,8 @@ def sandboxed(name: str, args: tuple[str, ...]) -> Sandboxed:
         )
     cache = cache_dir(os.environ).absolute()
     if not all((cache / part).is_file() for part in (_MODULE, _LIBRARY)):
-        from maxwell.prepare.cpython import prepare_cpython
-        from maxwell.prepare.step_cache import StepCache
+        from maxwell.config.prepare.cpython import prepare_cpython
+        from maxwell.config.prepare.step_cache import StepCache
 
         make_cache(cache / "fleet")
         prepare_cpython(StepCache(cache / "fleet", force=False), cache)

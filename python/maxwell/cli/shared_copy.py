@@ -7,18 +7,18 @@ from typing import TYPE_CHECKING
 
 import click
 
+from maxwell.batch.runs.saved_run import SavedRun
+from maxwell.batch.runs.share import share_batch, share_run
 from maxwell.cli.daemon_connection import connect, reading_run
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.errors import ConfigError
-from maxwell.observe.call_table import escaped
 from maxwell.records.export_files import SCORE_FILE
-from maxwell.runs.saved_run import SavedRun
-from maxwell.runs.share import share_batch, share_run
+from maxwell.views.call_table import escaped
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.audit.result import Audit
+    from maxwell.market.audit.result import Audit
 
 
 def write_shared_copy(

@@ -29,7 +29,7 @@ def service_options(command: Callable[P, int]) -> Callable[P, int]:
         context = click.get_current_context()
         flags: set[str] = context.meta.get(_FLAGS_KEY, set())
         if "print_dashboard" in flags:
-            from maxwell.observe.grafana_dashboard import dashboard_json
+            from maxwell.views.grafana_dashboard import dashboard_json
 
             sys.stdout.write(dashboard_json())
         elif "print_unit" in flags:
@@ -67,9 +67,9 @@ def _record_flag(context: click.Context, parameter: click.Parameter, is_set: boo
 
 
 def _print_unit(context: click.Context, *, system: bool) -> None:
-    from maxwell.daemon.systemd_unit import secrets_file, unit_text
     from maxwell.gateway.engine.bypass.bypass_detection import provider_variables
     from maxwell.gateway.shared.providers import SERVERS_VARIABLE, server_variables
+    from maxwell.node.systemd_unit import secrets_file, unit_text
 
     options = [*_settings(context.find_object(Settings)), *_explicit_arguments(context)]
     servers = {SERVERS_VARIABLE, *server_variables(os.environ)}

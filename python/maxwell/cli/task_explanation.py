@@ -6,19 +6,19 @@ from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from maxwell.api.task_outputs import has_judge, missing_outputs, split_log
+from maxwell.batch.views.attempt_verdicts import verdict_lines, with_limit_verdict
+from maxwell.batch.views.task_summary import TaskFacts, summary_lines
 from maxwell.cli.ui.advised_commands import with_node
 from maxwell.config.batches import split_member_name
 from maxwell.errors import MaxwellError
-from maxwell.observe.attempt_verdicts import verdict_lines, with_limit_verdict
-from maxwell.observe.task_summary import TaskFacts, summary_lines
+from maxwell.records.api.task_outputs import has_judge, missing_outputs, split_log
 from maxwell.records.judging import AttemptWork
 from maxwell.records.task_results import TaskAttempt
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Process
+    from maxwell.batch.runs.views import ProcessView
+    from maxwell.records.api.models import Process
     from maxwell.records.task_results import Task
-    from maxwell.runs.views import ProcessView
 
 
 def own_task(job: ProcessView, status: Process) -> Task | None:

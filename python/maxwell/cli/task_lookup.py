@@ -7,16 +7,16 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.batch.runs.saved_run import SavedRun
 from maxwell.config.batches import member_name
 from maxwell.config.tasks import ID_COLUMN, TaskTemplate
 from maxwell.config.variants import combinations, label_names
 from maxwell.errors import NodeError, choices_hint
-from maxwell.runs.saved_run import SavedRun
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from maxwell.runs.views import NodeView, ProcessView
+    from maxwell.batch.runs.views import NodeView, ProcessView
 
 _TASK_NUMBER: Final = re.compile(r"[1-9][0-9]{0,9}")
 _VARIANTS_MAX: Final = 32

@@ -9,22 +9,22 @@ from typing import TYPE_CHECKING
 from maxwell.cli.commands.why import chosen_run, process_of_node
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.errors import ConfigError
-from maxwell.observe.saved_transcript import saved_transcript
-from maxwell.observe.transcript_turns import turns
-from maxwell.observe.turn_format import turn_lines
 from maxwell.records.call_list import CallGap
 from maxwell.records.run_directory import RunDirectory
 from maxwell.records.segments import find_records
 from maxwell.records.transcript import INCOMPLETE
 from maxwell.util.inert_json import inert_json
+from maxwell.views.saved_transcript import saved_transcript
+from maxwell.views.transcript_turns import turns
+from maxwell.views.turn_format import turn_lines
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
     from pathlib import Path
 
+    from maxwell.batch.runs.views import ProcessView
     from maxwell.cli.options.output_flags import Settings
     from maxwell.records.transcript import Exchange
-    from maxwell.runs.views import ProcessView
 
 
 def print_transcript(

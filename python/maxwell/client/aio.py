@@ -11,7 +11,20 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from maxwell.api.models import (
+from maxwell.client import requests
+from maxwell.client.handle import START_POLL_S, Handle, always_warn, ignore_warning, published_ports
+from maxwell.client.transport_aio import ANSWER as ANSWER
+from maxwell.client.transport_aio import LINE_BYTES_MAX as LINE_BYTES_MAX
+from maxwell.client.transport_aio import STREAM_TIMEOUT as STREAM_TIMEOUT
+from maxwell.client.transport_aio import (
+    AsyncTransport,
+    file_body,
+    run_blocking,
+    sleep,
+    writing_input,
+)
+from maxwell.errors import NodeError
+from maxwell.records.api.models import (
     Account,
     Change,
     Grant,
@@ -27,20 +40,7 @@ from maxwell.api.models import (
     Submission,
     Supply,
 )
-from maxwell.api.node_address import Address, find_node
-from maxwell.client import requests
-from maxwell.client.handle import START_POLL_S, Handle, always_warn, ignore_warning, published_ports
-from maxwell.client.transport_aio import ANSWER as ANSWER
-from maxwell.client.transport_aio import LINE_BYTES_MAX as LINE_BYTES_MAX
-from maxwell.client.transport_aio import STREAM_TIMEOUT as STREAM_TIMEOUT
-from maxwell.client.transport_aio import (
-    AsyncTransport,
-    file_body,
-    run_blocking,
-    sleep,
-    writing_input,
-)
-from maxwell.errors import NodeError
+from maxwell.records.api.node_address import Address, find_node
 
 if TYPE_CHECKING:
     import os
@@ -57,7 +57,6 @@ if TYPE_CHECKING:
 
     from aiohttp import ClientResponse
 
-    from maxwell.api.exec_models import ExecCommand
     from maxwell.client.cluster_nodes import ClusterNode
     from maxwell.client.exec_aio import AsyncExec
     from maxwell.client.exec_protocol import ExecResult
@@ -65,6 +64,7 @@ if TYPE_CHECKING:
     from maxwell.client.retry import RetryTerms
     from maxwell.client.submission import Terms
     from maxwell.client.upload_selection import UploadFile
+    from maxwell.records.api.exec_models import ExecCommand
     from maxwell.records.bill_groups import BillGroup
     from maxwell.records.call_list import ModelCall
     from maxwell.records.comparison import Comparison

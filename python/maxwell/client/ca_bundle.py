@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Final
 
 from cryptography import x509
 
-from maxwell.api.node_address import unreachable_error
 from maxwell.client.tls import context_for, tls_error
 from maxwell.client.transport_sync import CONNECT_S
 from maxwell.errors import ConfigError, NodeError
+from maxwell.records.api.node_address import unreachable_error
 from maxwell.util.cache_dir import cache_dir
 from maxwell.util.ip_classification import parse_ip
 from maxwell.util.name_constraints import name_constraints
@@ -27,7 +27,7 @@ from maxwell.util.user_file_io import write_file
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from maxwell.api.node_address import Address
+    from maxwell.records.api.node_address import Address
 
 BUNDLE_VARIABLES: Final = ("SSL_CERT_FILE", *SDK_AUTHORITY_VARIABLES, "CODEX_CA_CERTIFICATE")
 _PEM: Final = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")

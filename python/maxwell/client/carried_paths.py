@@ -7,9 +7,9 @@ from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from maxwell.api.models import CarriedPaths
 from maxwell.config.job_rules import requests_vm
 from maxwell.config.tasks import split_workdir
+from maxwell.records.api.models import CarriedPaths
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -7,8 +7,8 @@ from urllib.parse import quote
 
 import msgspec
 
-from maxwell.api.models import API
 from maxwell.client.requests import ApiRequest
+from maxwell.records.api.models import API
 
 NODES: Final = f"{API}/nodes"
 Outage: TypeAlias = Literal["disconnected", "no_lease", "refused"]

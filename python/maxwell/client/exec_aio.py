@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 import aiohttp
 
-from maxwell.api.exec_models import ExecInput
 from maxwell.client import exec_protocol, requests
 from maxwell.errors import NodeError
+from maxwell.records.api.exec_models import ExecInput
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Sequence

@@ -10,14 +10,20 @@ from typing import TYPE_CHECKING, Final, TypedDict
 
 import msgspec
 
-from maxwell.api.exec_models import ExecCommand, ExecEvent, ExecInput, ExecRequest, ExecStatus
 from maxwell.client import requests
 from maxwell.errors import ConfigError, NodeError, error_of
+from maxwell.records.api.exec_models import (
+    ExecCommand,
+    ExecEvent,
+    ExecInput,
+    ExecRequest,
+    ExecStatus,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
-    from maxwell.api.node_address import Address
+    from maxwell.records.api.node_address import Address
 
 INPUT_BYTES_MAX: Final = 512 << 10
 """The input in one request. In base64, it stays below the 1 MiB at which aiohttp warns."""

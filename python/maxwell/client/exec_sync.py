@@ -7,9 +7,9 @@ from contextlib import contextmanager, suppress
 from http.client import HTTPException
 from typing import TYPE_CHECKING, Final
 
-from maxwell.api.exec_models import ExecInput
 from maxwell.client import exec_protocol, requests
 from maxwell.errors import NodeError
+from maxwell.records.api.exec_models import ExecInput
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterable, Iterator, Sequence

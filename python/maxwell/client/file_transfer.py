@@ -10,8 +10,8 @@ from typing import IO, TYPE_CHECKING, Final, Generic, TypeVar
 
 from maxwell.client.handle import always_warn
 from maxwell.errors import MaxwellError, ModuleError, NodeError, error_of
-from maxwell.file_trees.archive.skipped_paths import OUTSIDE_LINK
-from maxwell.file_trees.write_back.report import Report
+from maxwell.util.file_trees.archive.skipped_paths import OUTSIDE_LINK
+from maxwell.util.file_trees.write_back.report import Report
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Generator, Iterator

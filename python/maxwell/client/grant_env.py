@@ -6,11 +6,11 @@ import os
 import re
 from typing import TYPE_CHECKING, Final
 
-from maxwell.api.models import GrantEnv
 from maxwell.errors import NodeError
 from maxwell.gateway.shared import environment
 from maxwell.gateway.shared.aws_settings import REGION_VARIABLES, SIGNING_VARIABLES
 from maxwell.gateway.shared.providers import provider_spec
+from maxwell.records.api.models import GrantEnv
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

@@ -10,7 +10,7 @@ from maxwell.client.requests import returncode
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from maxwell.api.models import Process
+    from maxwell.records.api.models import Process
 
 START_POLL_S: Final = 0.1
 """Interval between status requests for a job that has not started."""

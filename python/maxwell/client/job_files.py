@@ -10,22 +10,22 @@ import time
 from typing import IO, TYPE_CHECKING, Final, TypeAlias
 from urllib.parse import quote
 
-from maxwell.api.auth_token import TOKEN_FILE
-from maxwell.api.state_dir import LOCK_FILE
 from maxwell.client.file_transfer import Download, Upload, local_errors, missing_files
 from maxwell.client.requests import process_path
 from maxwell.errors import ConfigError
-from maxwell.file_trees.archive.directory_tarball import END_MARKER
-from maxwell.file_trees.archive.skipped_paths import SkippedPaths
-from maxwell.file_trees.archive.tar_stream import header, padding, stream_path, top_name
-from maxwell.file_trees.write_back.report import NOT_COPIED, Report
-from maxwell.file_trees.write_back.requested_copy import Destination, open_checked
+from maxwell.records.api.auth_token import TOKEN_FILE
+from maxwell.records.api.state_dir import LOCK_FILE
+from maxwell.util.file_trees.archive.directory_tarball import END_MARKER
+from maxwell.util.file_trees.archive.skipped_paths import SkippedPaths
+from maxwell.util.file_trees.archive.tar_stream import header, padding, stream_path, top_name
+from maxwell.util.file_trees.write_back.report import NOT_COPIED, Report
+from maxwell.util.file_trees.write_back.requested_copy import Destination, open_checked
 from maxwell.util.user_file_io import CHUNK_BYTES, size_text
 
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-    from maxwell.file_trees.archive.directory_walk import TreeEntry
+    from maxwell.util.file_trees.archive.directory_walk import TreeEntry
 
 AnyPath: TypeAlias = str | os.PathLike[str]
 READ_BYTES_MAX: Final = 1 << 30

@@ -7,22 +7,22 @@ from typing import TYPE_CHECKING, Any, Final, Literal, cast
 
 from msgspec.structs import replace
 
-from maxwell.batch.pick_options import check_pick_values
 from maxwell.client import requests
 from maxwell.client.handle import always_warn
 from maxwell.client.retry import RetryTerms, has_tasks_left, missing_grant, retry_submission
 from maxwell.config.job_names import has_grant_suffix
 from maxwell.config.variants import without_repeat
 from maxwell.errors import ConfigError, NodeError, choices_hint
-from maxwell.grants.token import grant_of
+from maxwell.market.grants.token import grant_of
+from maxwell.records.pick_options import check_pick_values
 from maxwell.records.task_results import TaskList
 
 if TYPE_CHECKING:
     import os
     from collections.abc import Callable, Mapping, Sequence
 
-    from maxwell.api.models import Process, Submission
-    from maxwell.api.node_address import Address
+    from maxwell.records.api.models import Process, Submission
+    from maxwell.records.api.node_address import Address
     from maxwell.records.task_results import Command
 
     _Tasks = str | os.PathLike[str] | Iterable[str | Mapping[str, object]] | TaskList
@@ -170,7 +170,7 @@ class NextRunRequest:
 
     def _pilot_notice(self) -> str:
         """Says what a resume starts beyond a pilot, if it may be meant for the pilot alone."""
-        from maxwell.observe.pilot_limit import lifted_limit_notice
+        from maxwell.views.pilot_limit import lifted_limit_notice
 
         if self._has_new_judge or self._tasks_max is not None:
             return ""
@@ -180,7 +180,7 @@ class NextRunRequest:
 def _respelled_variables(
     env: Mapping[str, str], columns: Sequence[str]
 ) -> Mapping[str, str] | None:
-    from maxwell.batch.task_lists.reader import TaskTerms, respelled_job
+    from maxwell.client.task_lists.reader import TaskTerms, respelled_job
 
     _, terms = respelled_job([], TaskTerms(env=env), TaskList(list(columns), variables=list(env)))
     return terms.get("env")
@@ -194,7 +194,7 @@ def _read_tasks(
     layout: Mapping[str, list[str]] | None = None,
 ) -> TaskList:
     """Reads a list, and checks a job's placeholders against it, as at submission."""
-    from maxwell.batch.task_lists.reader import TaskTerms, read_task_list
+    from maxwell.client.task_lists.reader import TaskTerms, read_task_list
 
     # As `cwd`, the directory would get a warning about the batch's own files.
     words = [*job.get("command", ()), *job.get("args", ()), task_folder]
@@ -213,7 +213,7 @@ def _read_tasks(
 
 def _with_hidden_list(job: dict[str, object], source: _Tasks) -> dict[str, object]:
     """Hides a further list from the jobs of a judged batch, like its first."""
-    from maxwell.batch.task_lists.reader import TaskTerms, judge_only_files
+    from maxwell.client.task_lists.reader import TaskTerms, judge_only_files
 
     files = judge_only_files(cast("TaskTerms", job | {"tasks": source}))
     return job | {"judge_only_files": files} if files else job

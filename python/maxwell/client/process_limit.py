@@ -13,9 +13,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from maxwell.api.models import NewGrant
-from maxwell.api.node_address import Address, find_node
-from maxwell.api.state_dir import NODE_VARIABLE
 from maxwell.client.grant_env import fetch_env, missing_providers
 from maxwell.client.process_routing import routed, uncounted
 from maxwell.client.sync import SyncNode
@@ -25,7 +22,10 @@ from maxwell.config.soft_limit import grant_error
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.errors import ConfigError, GrantError, MaxwellError, NodeError
 from maxwell.gateway.shared import environment
-from maxwell.grants.token import Terms, narrow, read_grant
+from maxwell.market.grants.token import Terms, narrow, read_grant
+from maxwell.records.api.models import NewGrant
+from maxwell.records.api.node_address import Address, find_node
+from maxwell.records.api.state_dir import NODE_VARIABLE
 from maxwell.records.bill_groups import CONVERSATION, BillGroup, by_cost, split_bill
 from maxwell.records.model_bill import total
 from maxwell.units import parse_cost_microusd

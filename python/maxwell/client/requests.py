@@ -10,7 +10,9 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
-from maxwell.api.models import (
+from maxwell.config.task_rows import rows_as_json
+from maxwell.errors import MaxwellError, NodeError, error_of
+from maxwell.records.api.models import (
     API,
     Account,
     AccountLimit,
@@ -36,13 +38,11 @@ from maxwell.api.models import (
     Upload,
     VmSupport,
 )
-from maxwell.config.task_rows import rows_as_json
-from maxwell.errors import MaxwellError, NodeError, error_of
 from maxwell.records.states import exit_code
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
-    from maxwell.api.node_address import Address
+    from maxwell.records.api.node_address import Address
     from maxwell.records.comparison import Comparison
     from maxwell.records.threshold import Threshold
 

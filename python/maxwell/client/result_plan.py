@@ -8,13 +8,13 @@ from urllib.parse import urlencode
 
 from maxwell.client.requests import directory_path
 from maxwell.errors import ConfigError, NodeError
-from maxwell.file_trees.write_back.report import PROTECTED, RENAMED
 from maxwell.records.task_results import EMPTY_RESULT, RESULT_DAYS
+from maxwell.util.file_trees.write_back.report import PROTECTED, RENAMED
 
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-    from maxwell.api.models import Process
+    from maxwell.records.api.models import Process
     from maxwell.records.task_results import Task
 
 _UNWRITTEN: Final = "some files could not be written"

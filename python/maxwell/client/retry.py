@@ -19,9 +19,9 @@ from maxwell.gateway.shared.providers import server_variables
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from maxwell.api.models import Process, Submission
-    from maxwell.api.node_address import Address
     from maxwell.client.submission import Terms
+    from maxwell.records.api.models import Process, Submission
+    from maxwell.records.api.node_address import Address
 
 
 class RetryTerms(TypedDict, total=False):

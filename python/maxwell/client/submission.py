@@ -6,16 +6,16 @@ import os
 from subprocess import PIPE
 from typing import TYPE_CHECKING, Final, Literal, TypedDict, cast
 
-from maxwell.api.models import Submission
 from maxwell.config.job_options import JOB_OPTIONS, OPTIONS_BY_FLAG_WORD, OPTIONS_BY_KEY
 from maxwell.config.job_rules import is_enabled, process_table, requests_vm
 from maxwell.config.replay_source import NEEDS_RUN, REPLAY_HINT
 from maxwell.errors import ConfigError, choices_hint
+from maxwell.records.api.models import Submission
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
-    from maxwell.api.node_address import Address
+    from maxwell.records.api.node_address import Address
     from maxwell.records.task_results import TaskList
 
 
@@ -197,7 +197,7 @@ def client_submission(
     """Builds the submission for a call of `submit`, first reading its tasks."""
     is_command = not isinstance(target, str | os.PathLike)
     if terms.get("tasks") is not None:
-        from maxwell.batch.task_lists.reader import (
+        from maxwell.client.task_lists.reader import (
             judge_only_files,
             make_base_directory,
             read_task_list,
@@ -279,7 +279,7 @@ def submission(
         hint = "pass `tasks`, or use `count` to run one command several times"
         raise ConfigError("repeat: requires tasks", code="MX1009", hint=hint)
     if terms.get("pick") is not None or terms.get("pick_margin") is not None:
-        from maxwell.batch.pick_options import check_pick_values
+        from maxwell.records.pick_options import check_pick_values
 
         check_pick_values(terms.get("pick"), terms.get("pick_margin"))  # JSON would drop a NaN.
     if tasks is not None and count is None:
@@ -320,7 +320,7 @@ def submission(
     )
     if tasks is None or "judge" not in process or is_away:
         return work
-    from maxwell.batch.task_lists.answer_keys import with_hidden_keys
+    from maxwell.client.task_lists.answer_keys import with_hidden_keys
 
     return with_hidden_keys(work)
 

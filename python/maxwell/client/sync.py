@@ -8,7 +8,19 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from maxwell.api.models import (
+from maxwell.client import requests
+from maxwell.client.handle import START_POLL_S, Handle, always_warn, ignore_warning, published_ports
+from maxwell.client.transport_sync import CONNECT_S as CONNECT_S
+from maxwell.client.transport_sync import RESPONSE_TIMEOUT_S as RESPONSE_TIMEOUT_S
+from maxwell.client.transport_sync import (
+    SyncTransport,
+    file_body,
+    run_blocking,
+    sleep,
+    writing_input,
+)
+from maxwell.errors import NodeError
+from maxwell.records.api.models import (
     Account,
     Change,
     Grant,
@@ -24,19 +36,7 @@ from maxwell.api.models import (
     Submission,
     Supply,
 )
-from maxwell.api.node_address import Address, find_node
-from maxwell.client import requests
-from maxwell.client.handle import START_POLL_S, Handle, always_warn, ignore_warning, published_ports
-from maxwell.client.transport_sync import CONNECT_S as CONNECT_S
-from maxwell.client.transport_sync import RESPONSE_TIMEOUT_S as RESPONSE_TIMEOUT_S
-from maxwell.client.transport_sync import (
-    SyncTransport,
-    file_body,
-    run_blocking,
-    sleep,
-    writing_input,
-)
-from maxwell.errors import NodeError
+from maxwell.records.api.node_address import Address, find_node
 
 if TYPE_CHECKING:
     import os
@@ -52,7 +52,6 @@ if TYPE_CHECKING:
     from http.client import HTTPResponse
     from typing import Self, Unpack
 
-    from maxwell.api.exec_models import ExecCommand
     from maxwell.client.cluster_nodes import ClusterNode
     from maxwell.client.exec_protocol import ExecResult
     from maxwell.client.exec_sync import SyncExec
@@ -60,6 +59,7 @@ if TYPE_CHECKING:
     from maxwell.client.retry import RetryTerms
     from maxwell.client.submission import Terms
     from maxwell.client.upload_selection import UploadFile
+    from maxwell.records.api.exec_models import ExecCommand
     from maxwell.records.bill_groups import BillGroup
     from maxwell.records.call_list import ModelCall
     from maxwell.records.comparison import Comparison

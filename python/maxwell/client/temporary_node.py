@@ -18,17 +18,17 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from maxwell.api.node_address import Address
-from maxwell.api.state_dir import (
+from maxwell.client.sync import SyncNode
+from maxwell.engine.core.temp_dirs import child_environment
+from maxwell.errors import ConfigError, NodeError
+from maxwell.records.api.node_address import Address
+from maxwell.records.api.state_dir import (
     CONNECTION_FILE,
     LOCK_FILE,
     SOCKET_FILE,
     fits_socket_address,
     read_connection_info,
 )
-from maxwell.client.sync import SyncNode
-from maxwell.engine.core.temp_dirs import child_environment
-from maxwell.errors import ConfigError, NodeError
 from maxwell.records.run_directory import RECORDS_DIR
 from maxwell.util.child_process import wait_or_kill
 from maxwell.util.watchdog import Watchdog

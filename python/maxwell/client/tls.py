@@ -15,7 +15,7 @@ from maxwell.errors import NodeError
 from maxwell.util.tls_context import verifying_context
 
 if TYPE_CHECKING:
-    from maxwell.api.node_address import Address
+    from maxwell.records.api.node_address import Address
 
 _ADDRESS_HINT: Final = (
     "use the complete URL printed by `maxwell up`, including the certificate fingerprint"

@@ -14,11 +14,11 @@ from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPException, HTTPResponse
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from maxwell.api.missing_nodes import MISSING_NODES_HEADER
-from maxwell.api.node_address import Address, unreachable_error
 from maxwell.client import requests
 from maxwell.client.keepalive import keep_alive
 from maxwell.errors import NodeError
+from maxwell.records.api.missing_nodes import MISSING_NODES_HEADER
+from maxwell.records.api.node_address import Address, unreachable_error
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable

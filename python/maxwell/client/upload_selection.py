@@ -12,14 +12,14 @@ from msgspec.structs import replace
 
 from maxwell.config.job_options import FILE_KEYS
 from maxwell.config.job_rules import requests_vm, runs_command
+from maxwell.config.module_resolver import resolve_file, resolve_module
 from maxwell.errors import ConfigError
-from maxwell.module_resolver import resolve_file, resolve_module
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterable, Mapping
 
-    from maxwell.api.models import Submission
-    from maxwell.api.node_address import Address
+    from maxwell.records.api.models import Submission
+    from maxwell.records.api.node_address import Address
 
 RESOURCE_FILE_KEYS: Final = {
     "reward": ("file", "inputs", "prompts"),

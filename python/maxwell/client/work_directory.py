@@ -14,21 +14,23 @@ from typing import IO, TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.api.models import DIRECTORY_BYTES_MAX
-from maxwell.batch.ignored_secrets import check_ignored_secrets
 from maxwell.client.upload_selection import UploadFile, digest_and_size
 from maxwell.config.exclusion_warnings import exclusion_warnings
 from maxwell.config.exclusions import directory_patterns, requested_patterns
 from maxwell.config.tasks import TaskTemplate
 from maxwell.errors import ConfigError
-from maxwell.file_trees.archive.directory_tarball import (
+from maxwell.records.api.models import DIRECTORY_BYTES_MAX
+from maxwell.records.run_directory import file_name
+from maxwell.records.run_marks import is_batch_run_entry
+from maxwell.runtimes.ignored_secrets import check_ignored_secrets
+from maxwell.util.file_trees.archive.directory_tarball import (
     is_larger_than,
     write_archive,
 )
-from maxwell.file_trees.archive.ignore_rules import IGNORE_FILE, IgnoreRules
-from maxwell.file_trees.archive.largest_entry import exclusion_hint
-from maxwell.file_trees.archive.skipped_paths import OUTSIDE_LINK
-from maxwell.file_trees.write_back.archive_reader import (
+from maxwell.util.file_trees.archive.ignore_rules import IGNORE_FILE, IgnoreRules
+from maxwell.util.file_trees.archive.largest_entry import exclusion_hint
+from maxwell.util.file_trees.archive.skipped_paths import OUTSIDE_LINK
+from maxwell.util.file_trees.write_back.archive_reader import (
     DAMAGED,
     DELETED,
     EXCLUDE,
@@ -36,15 +38,13 @@ from maxwell.file_trees.write_back.archive_reader import (
     Manifest,
     extract_changes,
 )
-from maxwell.file_trees.write_back.policy import Policy
-from maxwell.file_trees.write_back.report import NOT_COPIED
-from maxwell.records.run_directory import file_name
-from maxwell.records.run_marks import is_batch_run_entry
+from maxwell.util.file_trees.write_back.policy import Policy
+from maxwell.util.file_trees.write_back.report import NOT_COPIED
 from maxwell.util.user_file_io import size_text
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Submission
-    from maxwell.file_trees.archive.directory_walk import TreeEntry
+    from maxwell.records.api.models import Submission
+    from maxwell.util.file_trees.archive.directory_walk import TreeEntry
 
 _HINT: Final = "run the command from a project directory, or an empty one"
 _PROTECTED_NAMES: Final = frozenset({b".venv"})

@@ -15,12 +15,12 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from maxwell.api.state_dir import read_connection_info
 from maxwell.client.sync import SyncNode, connect_sync
 from maxwell.cluster.node_api_models import fail_fan, nodes
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.records.api.state_dir import read_connection_info
 from maxwell.util.clock import SYSTEM_CLOCK
 
 if TYPE_CHECKING:

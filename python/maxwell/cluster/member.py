@@ -46,10 +46,10 @@ from maxwell.cluster.transport.join_option_validation import redact_url
 from maxwell.cluster.transport.nats_warnings import NatsWarnings
 from maxwell.cluster.transport.relay import Relay
 from maxwell.cluster.transport.work_queue import WorkQueue
-from maxwell.daemon.rpc import messages
-from maxwell.daemon.storage.uploads import CLUSTER_KEY_FILE
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.gateway.shared.environment import configured_providers
+from maxwell.node.rpc import messages
+from maxwell.node.storage.uploads import CLUSTER_KEY_FILE
 from maxwell.util.ticks import until_tick_s
 from maxwell.util.user_file_io import put_file
 
@@ -64,8 +64,8 @@ if TYPE_CHECKING:
     from maxwell.cluster.jobs.member_interface import HeldLedgers
     from maxwell.cluster.transport.connection import Client, Subscription
     from maxwell.cluster.transport.jetstream import ClusterStore
-    from maxwell.daemon.http.engine_client import EngineClient
-    from maxwell.daemon.storage.uploads import UploadStore
+    from maxwell.node.http.engine_client import EngineClient
+    from maxwell.node.storage.uploads import UploadStore
 
 ATTEMPTS_FILE: Final = "cluster.lives"
 RECONCILE_INTERVAL_S: Final = 0.5

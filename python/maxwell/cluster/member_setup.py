@@ -28,15 +28,15 @@ from maxwell.cluster.jobs.host import MemberHost
 from maxwell.cluster.ledger.replicator import LedgerReplicator
 from maxwell.cluster.member import Member
 from maxwell.cluster.transport.bundle import load_bundle
-from maxwell.daemon.http.app import App, ClusterService
-from maxwell.daemon.http.grant_auth import GrantAuthMiddleware
+from maxwell.node.http.app import App, ClusterService
+from maxwell.node.http.grant_auth import GrantAuthMiddleware
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.daemon.http.engine_client import EngineClient
-    from maxwell.daemon.http.recent_samples import History
-    from maxwell.daemon.storage.uploads import UploadStore
+    from maxwell.node.http.engine_client import EngineClient
+    from maxwell.node.http.recent_samples import History
+    from maxwell.node.storage.uploads import UploadStore
 
 
 def join(

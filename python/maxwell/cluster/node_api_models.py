@@ -7,7 +7,6 @@ from urllib.parse import quote
 
 import msgspec
 
-from maxwell.api.models import API
 from maxwell.client.cluster_nodes import NODES as NODES
 from maxwell.client.cluster_nodes import ClusterNode as ClusterNode
 from maxwell.client.cluster_nodes import Drain as Drain
@@ -15,6 +14,7 @@ from maxwell.client.cluster_nodes import Outage as Outage
 from maxwell.client.cluster_nodes import drain as drain
 from maxwell.client.cluster_nodes import nodes as nodes
 from maxwell.client.requests import ApiRequest
+from maxwell.records.api.models import API
 
 MEMBERSHIP: Final = f"{API}/membership"
 STATE_LABELS: Final = {

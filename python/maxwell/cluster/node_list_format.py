@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.cluster.node_api_models import STATE_LABELS
-from maxwell.observe.column_fitting import Column, plain_lines
-from maxwell.observe.number_format import price, watts
 from maxwell.units import format_count
+from maxwell.views.column_fitting import Column, plain_lines
+from maxwell.views.number_format import price, watts
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

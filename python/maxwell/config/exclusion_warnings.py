@@ -13,14 +13,14 @@ from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.config.exclusions import directory_patterns, numbered_patterns
-from maxwell.file_trees.archive.directory_walk import open_directory, walk
-from maxwell.file_trees.archive.ignore_rules import IGNORE_FILE, IgnoreRules
+from maxwell.util.file_trees.archive.directory_walk import open_directory, walk
+from maxwell.util.file_trees.archive.ignore_rules import IGNORE_FILE, IgnoreRules
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
     from pathlib import Path
 
-    from maxwell.file_trees.archive.directory_walk import TreeEntry
+    from maxwell.util.file_trees.archive.directory_walk import TreeEntry
 
 WARNINGS_MAX: Final = 20
 ENTRIES_MAX: Final = 200_000

@@ -9,7 +9,7 @@ from maxwell.config.job_options import PROCESS_KEYS
 from maxwell.config.table_reader import Source, Table
 from maxwell.config.text_file import read_text
 from maxwell.errors import ConfigError
-from maxwell.file_trees.archive.ignore_rules import IGNORE_FILE, parse_pattern, without_repeats
+from maxwell.util.file_trees.archive.ignore_rules import IGNORE_FILE, parse_pattern, without_repeats
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

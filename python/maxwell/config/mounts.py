@@ -23,9 +23,9 @@ from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, cast
 
 from maxwell.config.job_rules import requests_vm, runs_command
+from maxwell.config.module_resolver import resolve_file, resolve_folder
 from maxwell.config.schema import DirConfig
 from maxwell.errors import ModuleError, choices_hint
-from maxwell.module_resolver import resolve_file, resolve_folder
 
 if TYPE_CHECKING:
     from maxwell.config.table_reader import Table

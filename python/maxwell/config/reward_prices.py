@@ -1,8 +1,8 @@
 """Parses reward prices: a fixed amount, or a multiple of a result's measured cost.
 
 `pays = "2x"` means twice the energy that a workload uses per result when it runs alone. A trial run
-measures that energy (`maxwell.runner.reward_pricing_trial`). Until the trial has run, the price is
-unknown, and so is any escrow (a sponsor's reserved funds) or budget derived from it.
+measures that energy (`maxwell.engine.runner.reward_pricing_trial`). Until the trial has run, the
+price is unknown, and so is any escrow (a sponsor's reserved funds) or budget derived from it.
 """
 
 from __future__ import annotations

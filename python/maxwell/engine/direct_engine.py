@@ -23,7 +23,7 @@ from maxwell.engine.subsystems.credit_distribution import DirectIncome
 from maxwell.engine.subsystems.guest_api.listener import GuestListener
 from maxwell.engine.subsystems.stats import StatsSampler
 from maxwell.errors import EnergyError
-from maxwell.executor.process_tree import parent_pid
+from maxwell.runtimes.command.process_tree import parent_pid
 from maxwell.util.clock import SYSTEM_CLOCK
 
 if TYPE_CHECKING:

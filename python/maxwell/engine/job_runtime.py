@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from maxwell.energy import CpuTimes, EnergyModel
     from maxwell.engine.core.clock import RunClock
     from maxwell.engine.core.energy_attribution import NodeEnergy
-    from maxwell.executor.fork_client import ForkClient
     from maxwell.gateway.engine.supervision.gateway_process import GatewayProcess
+    from maxwell.runtimes.command.fork_client import ForkClient
     from maxwell.util.clock import Clock
 
 
@@ -54,7 +54,7 @@ class JobRuntime:
 
     def fork_client(self, variables: Collection[str], usage_prefix: str) -> ForkClient:
         """Returns a source of supervisors; see `ForkClient`."""
-        from maxwell.executor.fork_client import ForkClient
+        from maxwell.runtimes.command.fork_client import ForkClient
 
         return ForkClient(variables, usage_prefix=usage_prefix)
 

@@ -119,7 +119,7 @@ def information(
 
 def _run(side: str, seed: int, money: FundingSource, temperature_log2: int) -> RunMetrics:
     from maxwell.config import parse_fleet
-    from maxwell.runner.fleet import run_fleet
+    from maxwell.engine.runner.fleet import run_fleet
 
     base = Path(str(files("maxwell"))).joinpath("examples").resolve()
     data: dict[str, Any] = tomllib.loads((base / "research.toml").read_text(encoding="utf-8"))

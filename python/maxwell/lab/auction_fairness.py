@@ -1,11 +1,11 @@
 """Simulates the auction's fairness and tests whether any strategy beats honest bidding.
 
-Uses the reference auction (`maxwell.reference`) and the node's bid rule: bid = urgency × balance /
-the number of time slices that the balance should last. A bid below the floor price is raised to the
-floor. If that bid has low urgency, it keeps the auction weight of the original amount. Every
-account wants every slice and values it at its current urgency, which varies over time. A slice
-costs one credit, total income pays for one slice per round, and 30 % of the premium is refunded
-equally.
+Uses the reference auction (`maxwell.market.reference`) and the node's bid rule: bid = urgency ×
+balance / the number of time slices that the balance should last. A bid below the floor price is
+raised to the floor. If that bid has low urgency, it keeps the auction weight of the original
+amount. Every account wants every slice and values it at its current urgency, which varies over
+time. A slice costs one credit, total income pays for one slice per round, and 30 % of the premium
+is refunded equally.
 
 One account then deviates, and the value that each account obtains is compared with an honest run
 with the same seed. The control is stride scheduling with free, self-declared urgency as tickets.
@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 import msgspec
 
 from maxwell.lab.market_experiment_report import Column, Finding, Row, mean
-from maxwell.reference import PPM, Auction
+from maxwell.market.reference import PPM, Auction
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from maxwell.config.module_resolver import resolve_module
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.errors import LabError
 from maxwell.lab.baseline_process_control import Worker
@@ -28,7 +29,6 @@ from maxwell.lab.experiment_workload import MODULES, PUBLISHED_DIR
 from maxwell.lab.scheduler_comparison_result import GuestResult, Side
 from maxwell.lab.zygote import LaunchRequest, LaunchResponse
 from maxwell.market.line_splitter import LineSplitter
-from maxwell.module_resolver import resolve_module
 
 if TYPE_CHECKING:
     from collections.abc import Callable

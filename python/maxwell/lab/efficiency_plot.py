@@ -11,7 +11,7 @@ from __future__ import annotations
 from io import BytesIO
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from maxwell.observe.price_plot import COLOURS, FAINT, GRID, INK, STYLE
+from maxwell.views.price_plot import COLOURS, FAINT, GRID, INK, STYLE
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

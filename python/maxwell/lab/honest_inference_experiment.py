@@ -25,8 +25,8 @@ from maxwell.version import __version__
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from maxwell.observe.report import Report
     from maxwell.records.run_metrics import ProcessRecord
+    from maxwell.views.report import Report
 
 SCHEMA: Final = "maxwell.lab.thinker-vs-miner/1"
 KINDS: Final = ("thinker", "replayer", "substituter", "looper", "miner")
@@ -154,7 +154,7 @@ def _run(
     seed: int, tier: str, seconds: int, cells: int, *, deterministic: bool
 ) -> tuple[ThinkingRun, Report, int]:
     from maxwell.config import parse_fleet
-    from maxwell.runner.fleet import priced_fleet, run_fleet
+    from maxwell.engine.runner.fleet import priced_fleet, run_fleet
 
     with (
         as_file(files("maxwell.lab") / "digits") as data,

@@ -12,7 +12,7 @@ from io import BytesIO
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from maxwell.lab.honest_inference_experiment import KINDS
-from maxwell.observe.price_plot import COLOURS, FAINT, STYLE
+from maxwell.views.price_plot import COLOURS, FAINT, STYLE
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

@@ -12,7 +12,7 @@ from io import BytesIO
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from maxwell.lab.market_experiment_report import format_figure
-from maxwell.observe.price_plot import COLOURS, GRID, STYLE
+from maxwell.views.price_plot import COLOURS, GRID, STYLE
 
 if TYPE_CHECKING:
     from maxwell.lab.market_experiment_report import Finding

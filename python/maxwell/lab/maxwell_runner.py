@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Final, Literal
 
 from maxwell.config import parse_fleet
 from maxwell.config.table_reader import Source
+from maxwell.engine.runner.fleet import run_fleet
 from maxwell.errors import InternalError
 from maxwell.lab.experiment_workload import FUNDS_UJ, HORIZON_UJ, PAYS_OVER_COST, PUBLISHED_DIR
 from maxwell.lab.scheduler_comparison_result import GuestResult, Side
-from maxwell.runner.fleet import run_fleet
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -21,9 +21,9 @@ if TYPE_CHECKING:
     from maxwell.energy import EnergyModel
     from maxwell.lab.experiment_workload import GuestSpec, Plan
     from maxwell.lab.result_verifier import Sponsor
-    from maxwell.observe.report import Report
     from maxwell.records.run_metrics import ProcessRecord
     from maxwell.records.status_snapshot import NodeView
+    from maxwell.views.report import Report
 
 REWARD: Final = "primes"
 QUANTUM_FUEL: Final = 4_000_000

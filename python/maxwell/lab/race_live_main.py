@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 import msgspec
 
 from maxwell.lab.race_replay import CORE_POWER_MW, Curve, optuna_search
-from maxwell.rent import rent_per_second
+from maxwell.market.rent import rent_per_second
 
 if TYPE_CHECKING:
     from collections.abc import Generator

@@ -11,10 +11,10 @@ from contextlib import closing
 from statistics import median
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
+from maxwell.market.rent import rent_per_second
 from maxwell.race.config import RESIDENT_DEFAULT
 from maxwell.race.policy import Policy
 from maxwell.race.progress import Progress
-from maxwell.rent import rent_per_second
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Sequence

@@ -4,8 +4,8 @@ Simulated tasks arrive with Pareto-distributed values, whose exponent is the ela
 Each task bids its value per joule. The run is then repeated at twice the efficiency.
 
 - **Without a cap**, every task runs if its value covers its energy.
-- **With a cap**, the reference auction (`maxwell.reference`) sells a fixed amount of energy per
-  epoch, and unserved tasks time out.
+- **With a cap**, the reference auction (`maxwell.market.reference`) sells a fixed amount of energy
+per   epoch, and unserved tasks time out.
 
 The experiment also runs a real node in virtual time with a `power` cap. Four workloads with equal
 incomes search for primes. In the second run, finding a prime takes half as many divisions.
@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.lab.market_experiment_report import Column, Finding, Row, mean
-from maxwell.reference import PPM, Auction
+from maxwell.market.reference import PPM, Auction
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -124,7 +124,7 @@ def node(efficiency: int) -> Usage:
     Returns the energy used and the number of primes found.
     """
     from maxwell.config import parse_fleet
-    from maxwell.runner.fleet import run_fleet
+    from maxwell.engine.runner.fleet import run_fleet
 
     start = _NUMBERS // efficiency**2  # Trial division costs sqrt(n) per prime.
     names = [f"scientist-{number}" for number in range(4)]

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 import msgspec
 
+from maxwell.config.module_resolver import resolve_file
 from maxwell.config.prediction_reward_options import (
     PredicateOptions,
     StreamOptions,
@@ -40,7 +41,6 @@ from maxwell.market.fixed_point_math import (
 )
 from maxwell.market.line_splitter import decode_line
 from maxwell.market.resolver_interface import ResolverState
-from maxwell.module_resolver import resolve_file
 from maxwell.util.fixed_point import ONE
 from maxwell.util.primes import is_prime
 

@@ -23,13 +23,13 @@ import msgspec
 import platformdirs
 
 from maxwell.errors import ProofError, choices_hint
-from maxwell.file_trees.archive.directory_walk import remove_tree
 from maxwell.proofs.importer import Network
 from maxwell.proofs.model import ProofModel
 from maxwell.proofs.openings import FileOpenings
 from maxwell.proofs.profiles import profile_of
 from maxwell.proofs.quantise import Grid
 from maxwell.proofs.transformers.hub_files import HUB_PREFIX
+from maxwell.util.file_trees.archive.directory_walk import remove_tree
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Mapping

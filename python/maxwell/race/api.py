@@ -13,14 +13,10 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.api.models import API
-from maxwell.api.state_dir import NODE_VARIABLE
 from maxwell.client import requests
 from maxwell.client.aio import connect
 from maxwell.client.temporary_node import LocalNode
 from maxwell.errors import ConfigError, MaxwellError
-from maxwell.executor.program_check import check_program
-from maxwell.observe.number_format import joules
 from maxwell.race.cleanup import clean_up_after, watch_race
 from maxwell.race.config import BUDGET_UJ_MIN, race_config
 from maxwell.race.controller import RaceController
@@ -32,9 +28,13 @@ from maxwell.race.result import RaceResult
 from maxwell.race.resume import History, plan_resume
 from maxwell.race.sampler import Sampler
 from maxwell.race.store import RaceStore, SavedRace
+from maxwell.records.api.models import API
+from maxwell.records.api.state_dir import NODE_VARIABLE
 from maxwell.records.output_file_writer import OutputFiles
 from maxwell.records.run_directory import RECORDS_DIR, RunDirectory
+from maxwell.runtimes.command.program_check import check_program
 from maxwell.units import format_energy
+from maxwell.views.number_format import joules
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -19,12 +19,12 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.api.node_address import Address
 from maxwell.client.aio import AsyncNode
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.errors import NodeError
 from maxwell.race.footprint import Footprint
 from maxwell.race.funding import close_account
+from maxwell.records.api.node_address import Address
 from maxwell.util.watchdog import Watchdog
 
 if TYPE_CHECKING:

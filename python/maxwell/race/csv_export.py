@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from maxwell.observe.process_csv import spreadsheet_csv
 from maxwell.race.journal import Reported, Started
 from maxwell.records.run_directory import CURVE_COLUMNS, TRIAL_COLUMNS
+from maxwell.views.process_csv import spreadsheet_csv
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

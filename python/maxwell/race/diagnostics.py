@@ -5,8 +5,8 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
-from maxwell.observe.number_format import joules, seconds
 from maxwell.race.progress import WARM_UP_REPORTS
+from maxwell.views.number_format import joules, seconds
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

@@ -10,7 +10,7 @@ import msgspec
 from maxwell.config.account_names import split_account
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Process
+    from maxwell.records.api.models import Process
 
 
 class Footprint(msgspec.Struct, frozen=True, kw_only=True):

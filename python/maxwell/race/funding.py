@@ -10,8 +10,8 @@ from maxwell.errors import InsufficientEnergy, NodeError, choices_hint
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Account
     from maxwell.client.aio import AsyncNode
+    from maxwell.records.api.models import Account
 
 CLOSE_ATTEMPTS: Final = 100
 CLOSE_INTERVAL_S: Final = 0.1

@@ -16,9 +16,9 @@ from maxwell.records.log_files import STDERR, STDOUT
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Sequence
 
-    from maxwell.api.models import Process
     from maxwell.client.aio import AsyncNode, AsyncProcess
     from maxwell.client.submission import Terms
+    from maxwell.records.api.models import Process
 
 PAUSE_BID: Final = 2e-6
 """A bid far below the minimum price, so that the job gets no CPU time."""

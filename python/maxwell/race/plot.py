@@ -21,7 +21,7 @@ def race_svg(result: RaceResult) -> bytes:
     from matplotlib.backends.backend_svg import FigureCanvasSVG
     from matplotlib.figure import Figure
 
-    from maxwell.observe.price_plot import COLOURS, FAINT, GRID, INK, STYLE
+    from maxwell.views.price_plot import COLOURS, FAINT, GRID, INK, STYLE
 
     points = result.improvements
     joules = [point.race_energy_uj / 1e6 for point in points]

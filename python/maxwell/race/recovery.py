@@ -16,25 +16,25 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.api.abridged_text import ELLIPSIS
 from maxwell.client.aio import connect
 from maxwell.client.temporary_node import stop_orphan
 from maxwell.errors import ConfigError, NodeError
-from maxwell.observe.status_text import exit_text
 from maxwell.race.cleanup import clean_up_after
 from maxwell.race.journal import Ended, Reported
 from maxwell.race.result import RaceResult
 from maxwell.race.store import STREAMS, SavedRace, output_sizes
+from maxwell.records.api.abridged_text import ELLIPSIS
 from maxwell.records.log_files import STDERR, STDOUT
 from maxwell.records.output_file_writer import OutputFiles
 from maxwell.records.run_directory import RunDirectory
+from maxwell.views.status_text import exit_text
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator
 
-    from maxwell.api.models import Process
     from maxwell.client.aio import AsyncNode
     from maxwell.race.journal import Started
+    from maxwell.records.api.models import Process
 
 TIMEOUT_S: Final = 60
 _POLL_INTERVAL_S: Final = 0.1

@@ -5,9 +5,9 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
-from maxwell.cgroup_limits import available_memory_bytes, group_limits
-from maxwell.observe.number_format import seconds
+from maxwell.energy.cgroup_limits import available_memory_bytes, group_limits
 from maxwell.race.diagnostics import effort_text
+from maxwell.views.number_format import seconds
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -8,7 +8,6 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from maxwell.observe.status_text import exit_text
 from maxwell.race.config import BUDGET_UJ_MIN
 from maxwell.race.job import Job
 from maxwell.race.metric import MetricReader
@@ -16,6 +15,7 @@ from maxwell.race.progress import Progress
 from maxwell.race.result import Pause, TrialResult, TrialState
 from maxwell.records.log_files import STDOUT
 from maxwell.units import format_cost, format_energy
+from maxwell.views.status_text import exit_text
 
 if TYPE_CHECKING:
     from maxwell.client.aio import AsyncNode

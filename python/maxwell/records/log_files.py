@@ -2,7 +2,8 @@
 
 A frame is a stream byte (1 for stdout, 2 for stderr, 0 for a daemon message about lost output), a
 four-byte big-endian length, and the data. The engine writes the files, and the HTTP API sends the
-same bytes. An empty stderr frame marks where a judge's output begins; see `api.task_outputs`.
+same bytes. An empty stderr frame marks where a judge's output begins; see
+`records.api.task_outputs`.
 
 A log has up to two segments: `PID.log` and the older `PID.log.1`. Every segment except a process's
 first starts with a `LogPosition` header, which the HTTP API does not send. A small log of an exited

@@ -13,7 +13,7 @@ from maxwell.records.run_directory import BATCH_FILE, NODE_DIR
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.file_trees.archive.directory_walk import TreeEntry
+    from maxwell.util.file_trees.archive.directory_walk import TreeEntry
 
 IGNORE_FILE: Final = ".gitignore"
 IGNORE_ALL: Final = b"*\n"

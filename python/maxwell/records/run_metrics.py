@@ -1,6 +1,6 @@
 """The final metrics of a run: per process, per cell and for the node.
 
-`maxwell.observe.report` turns a `RunRecord` into `report.json`.
+`maxwell.views.report` turns a `RunRecord` into `report.json`.
 All credits, energies, bits and times are integers; only ratios are floats.
 """
 

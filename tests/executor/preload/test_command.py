@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from maxwell.executor.preload.command import python_command
-from maxwell.executor.preload.simple_shell import simple_command
+from maxwell.runtimes.command.preload.command import python_command
+from maxwell.runtimes.command.preload.simple_shell import simple_command
 
 VARIABLES = {"A": "one", "B": "two words", "C": "", "D": "*", "E": "'\"\\$A\n"}
 PIECES = [

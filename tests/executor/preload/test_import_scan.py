@@ -6,9 +6,9 @@ import sys
 
 import pytest
 
-from maxwell.executor.preload.command import python_command
-from maxwell.executor.preload.import_scan import import_weight, imported_names
-from maxwell.executor.preload.launchers import uv_command
+from maxwell.runtimes.command.preload.command import python_command
+from maxwell.runtimes.command.preload.import_scan import import_weight, imported_names
+from maxwell.runtimes.command.preload.launchers import uv_command
 
 
 @pytest.mark.parametrize(

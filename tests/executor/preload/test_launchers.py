@@ -10,9 +10,9 @@ import pytest
 from executor.preload.project import NOT_SHARED, PYTHON, SHARED, TASKS
 from executor.sandbox import skip_without_sandbox
 from maxwell.config.schema import DirConfig
-from maxwell.executor.confine.launcher_sandbox import launcher_obstacle
-from maxwell.executor.confine.mounts import MountPlan
-from maxwell.executor.preload.launchers import LaunchedCommand
+from maxwell.runtimes.command.confine.launcher_sandbox import launcher_obstacle
+from maxwell.runtimes.command.confine.mounts import MountPlan
+from maxwell.runtimes.command.preload.launchers import LaunchedCommand
 from support.guests import REPOSITORY
 
 pytestmark = pytest.mark.slow

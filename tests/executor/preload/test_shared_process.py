@@ -11,7 +11,7 @@ import maxwell
 from conformance.deployment import CORE_POWER_MW, deploy
 from executor.meters import AVAILABLE_METERS
 from executor.preload.project import NOT_SHARED, SHARED, TASKS, Project
-from maxwell.executor.process_tree import parent_pid
+from maxwell.runtimes.command.process_tree import parent_pid
 from support.program import await_true, descendants, is_running, read_cmdline
 from support.provider import serving
 

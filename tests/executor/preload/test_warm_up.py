@@ -12,7 +12,7 @@ pytestmark = pytest.mark.slow
 
 PROGRAM = """
 import sys, typing
-from maxwell.executor.preload.interpreter.warm_up import warm_up
+from maxwell.runtimes.command.preload.interpreter.warm_up import warm_up
 __import__(sys.argv[1])
 model = getattr(sys.modules[sys.argv[1]], sys.argv[2])
 assert not model.__pydantic_complete__

@@ -15,7 +15,7 @@ from maxwell.node_image.build.kernel import REQUIRED_OPTIONS, check_kernel_confi
 from maxwell.node_image.build.packages import package_tree
 from maxwell.node_image.build.python_environment import requirements
 from maxwell.node_image.build.root import copy_overlay
-from maxwell.vm.images.staging import no_progress
+from maxwell.runtimes.vm.images.staging import no_progress
 
 SYSTEM = Path(maxwell.node_image.build.__file__).with_name("system")
 

@@ -15,7 +15,7 @@ from maxwell.node_image.build.builder import Contents, build_node_image, export_
 from maxwell.node_image.build.output import locked_image
 from maxwell.node_image.build.partitions import read_partitions
 from maxwell.node_image.build.root import RootFiles
-from maxwell.vm.images.tools import find_tool
+from maxwell.runtimes.vm.images.tools import find_tool
 
 pytestmark = pytest.mark.usefixtures("vm_dir")
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from maxwell.config.parse import load_fleet
-from maxwell.daemon.http.certificate import self_signed_certificate
 from maxwell.errors import ConfigError, MaxwellError
+from maxwell.node.http.certificate import self_signed_certificate
 from maxwell.node_image.runtime.boot_setup import prepare
 from maxwell.node_image.runtime.layout import Layout, Settings
 

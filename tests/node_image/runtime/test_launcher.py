@@ -6,12 +6,12 @@ from collections.abc import Sequence
 
 import pytest
 
-from maxwell.api.auth_token import load_or_create_token
 from maxwell.errors import NodeError
 from maxwell.node_image.runtime.boot_setup import prepare
 from maxwell.node_image.runtime.launcher import install_token, launch
 from maxwell.node_image.runtime.layout import Layout
 from maxwell.node_image.runtime.status import StatusPoller
+from maxwell.records.api.auth_token import load_or_create_token
 
 
 def test_token_is_revoked_when_it_is_removed_from_the_file(layout: Layout) -> None:

@@ -8,7 +8,7 @@ from importlib.util import find_spec
 
 import pytest
 
-from maxwell.daemon.systemd_unit import unit_text
+from maxwell.node.systemd_unit import unit_text
 
 UNITS = files("maxwell.node_image").joinpath("rootfs/usr/lib/systemd/system")
 IMAGE_SPECIFIC = {

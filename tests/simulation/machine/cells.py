@@ -19,7 +19,7 @@ from maxwell.engine.core.worker_protocol import (
     Withdrawn,
 )
 from maxwell.market.bid_multiplier import QUALITY_PPM_MIN
-from maxwell.rent import rent_per_second
+from maxwell.market.rent import rent_per_second
 from simulation.machine.memory import kill_until_it_fits
 
 SLICE_S = 0.1

@@ -6,22 +6,22 @@ from functools import partial
 
 import msgspec
 
-from maxwell.api.auth_token import TOKEN_FILE, ReloadingToken
 from maxwell.cluster.jobs.host import MemberHost
 from maxwell.cluster.member_setup import join
-from maxwell.daemon.api_process_supervisor import RESTART_DELAY_S
-from maxwell.daemon.host import DaemonHost
-from maxwell.daemon.http.app import NodeApi
-from maxwell.daemon.http.engine_client import EngineClient
-from maxwell.daemon.rpc.channel import RpcChannel
-from maxwell.daemon.rpc.messages import EngineMessage, Ready, RpcRequest
-from maxwell.daemon.storage.database import Store
-from maxwell.daemon.storage.grant_files import free_grant_files
-from maxwell.daemon.storage.shared_memory_counters import MeterFiles
 from maxwell.energy import CpuTimes, EnergyModel
 from maxwell.engine.core.prepared_workload import NO_MODULE, PreparedWorkload
 from maxwell.engine.drivers.wasm.module_compiler import ModuleCompiler
 from maxwell.engine.job_runtime import JobRuntime
+from maxwell.node.api_process_supervisor import RESTART_DELAY_S
+from maxwell.node.host import DaemonHost
+from maxwell.node.http.app import NodeApi
+from maxwell.node.http.engine_client import EngineClient
+from maxwell.node.rpc.channel import RpcChannel
+from maxwell.node.rpc.messages import EngineMessage, Ready, RpcRequest
+from maxwell.node.storage.database import Store
+from maxwell.node.storage.grant_files import free_grant_files
+from maxwell.node.storage.shared_memory_counters import MeterFiles
+from maxwell.records.api.auth_token import TOKEN_FILE, ReloadingToken
 from simulation.machine.cells import ScriptedCells, Slots
 from simulation.machine.disk import Reserve
 from simulation.machine.gateway import ScriptedGateway

@@ -5,8 +5,8 @@ import signal
 from pathlib import Path
 
 from maxwell.engine.drivers.process.crash_records import create_record
-from maxwell.executor.handle import Erasure
-from maxwell.executor.usage_file import append_usage, usage_path
+from maxwell.runtimes.command.handle import Erasure
+from maxwell.runtimes.command.usage_file import append_usage, usage_path
 
 START_S = 0.003
 NO_PID = 1 << 30

@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
-from maxwell.api.models import GrantLimit
 from maxwell.client import requests
-from maxwell.daemon.storage.backups import back_up, restore
 from maxwell.engine.drivers.model_calls.billing import AWAITING_CLUSTER
 from maxwell.errors import GrantError
+from maxwell.node.storage.backups import back_up, restore
+from maxwell.records.api.models import GrantLimit
 from simulation.machine.programs import Script, Sleep
 from simulation.money import (
     ABSENCES,

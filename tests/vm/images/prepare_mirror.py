@@ -6,8 +6,8 @@ import shutil
 import tempfile
 from pathlib import Path
 
-from maxwell.vm.images.apt import Apt
-from maxwell.vm.images.build import ESSENTIAL_PACKAGES, GUEST_PACKAGES
+from maxwell.runtimes.vm.images.apt import Apt
+from maxwell.runtimes.vm.images.build import ESSENTIAL_PACKAGES, GUEST_PACKAGES
 from vm.images.samples import write_package_index
 
 MIRROR = Path(__file__).resolve().parents[3] / "build/debian-mirror"

@@ -15,9 +15,9 @@ import tarfile
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from maxwell.vm.images.image_file import Metadata, append_metadata
-from maxwell.vm.images.kernel import MODULES
-from maxwell.vm.images.store import Image, add_image
+from maxwell.runtimes.vm.images.image_file import Metadata, append_metadata
+from maxwell.runtimes.vm.images.kernel import MODULES
+from maxwell.runtimes.vm.images.store import Image, add_image
 
 ELF = b"\x7fELF kernel"
 Member = tuple[str, int, bytes | str | None] | tuple[str, int, bytes | str | None, dict]

@@ -8,8 +8,8 @@ import pytest
 
 from maxwell.errors import VmError
 from maxwell.node_image.build.packages import package_tree
-from maxwell.vm.images.apt import SOURCES_VARIABLE, Apt
-from maxwell.vm.images.staging import no_progress
+from maxwell.runtimes.vm.images.apt import SOURCES_VARIABLE, Apt
+from maxwell.runtimes.vm.images.staging import no_progress
 
 pytestmark = pytest.mark.skipif(shutil.which("apt-get") is None, reason="apt is not installed")
 

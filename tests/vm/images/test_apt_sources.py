@@ -7,8 +7,8 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from maxwell.vm.images.apt import Apt, package_names, stanzas
-from maxwell.vm.images.apt_sources import source_files
+from maxwell.runtimes.vm.images.apt import Apt, package_names, stanzas
+from maxwell.runtimes.vm.images.apt_sources import source_files
 
 KEY = "-----BEGIN PGP PUBLIC KEY BLOCK-----\n\nabc\n-----END PGP PUBLIC KEY BLOCK-----\n"
 FOLDED_KEY = "".join(f" {line or '.'}\n" for line in KEY.splitlines())

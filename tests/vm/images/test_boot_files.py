@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from maxwell.errors import VmError
-from maxwell.vm.images import boot_files as boot_files_module
-from maxwell.vm.images.boot_files import boot_files
-from maxwell.vm.images.kernel import ensure_kernel
+from maxwell.runtimes.vm.images import boot_files as boot_files_module
+from maxwell.runtimes.vm.images.boot_files import boot_files
+from maxwell.runtimes.vm.images.kernel import ensure_kernel
 from vm.images.samples import ELF, corrupt, debian_package, debris, kernel_tree, module
 
 

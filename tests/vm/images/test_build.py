@@ -19,11 +19,11 @@ import pytest
 
 from cli.conftest import Maxwell
 from maxwell.errors import VmError
-from maxwell.vm.images.chroot import run_in_tree
-from maxwell.vm.images.erofs_inodes import Inodes
-from maxwell.vm.images.kernel import ensure_kernel
-from maxwell.vm.images.store import find_image, list_images, resolve_image
-from maxwell.vm.images.tools import PACKAGES, find_tool
+from maxwell.runtimes.vm.images.chroot import run_in_tree
+from maxwell.runtimes.vm.images.erofs_inodes import Inodes
+from maxwell.runtimes.vm.images.kernel import ensure_kernel
+from maxwell.runtimes.vm.images.store import find_image, list_images, resolve_image
+from maxwell.runtimes.vm.images.tools import PACKAGES, find_tool
 from support.package_index import WHEEL, package_index, wheel
 from support.program import HANG_S, await_true, children_of, is_running
 from vm.images.prepare_mirror import MIRROR
@@ -236,7 +236,7 @@ def test_builtin_images_are_built_once(name: str, monkeypatch: pytest.MonkeyPatc
         builds.append(names)
         return stored_image(*names)
 
-    monkeypatch.setattr("maxwell.vm.images.build.build_image", build_image)
+    monkeypatch.setattr("maxwell.runtimes.vm.images.build.build_image", build_image)
     with ThreadPoolExecutor(4) as pool:
         images = list(pool.map(resolve_image, [name] * 4))
     assert (builds, images) == ([[f"{name}:latest"]], [find_image(name)] * 4)
@@ -253,7 +253,7 @@ def mirror(sources: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.usefixtures("mirror")
 def test_concurrent_first_uses_build_one_image(store: Path) -> None:
-    code = "from maxwell.vm.images.store import resolve_image; resolve_image('', print)"
+    code = "from maxwell.runtimes.vm.images.store import resolve_image; resolve_image('', print)"
     argv = [sys.executable, "-c", code]
     processes = [subprocess.Popen(argv, stdout=subprocess.PIPE, text=True) for _ in range(3)]
     output = "".join(process.communicate()[0] for process in processes)

@@ -7,18 +7,18 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.daemon.e2b.build_clients import ClientState, claim_while_idle
-from maxwell.daemon.e2b.sandbox_activity import SandboxActivity
 from maxwell.errors import VmError
-from maxwell.vm.images import cache, cache_survey
-from maxwell.vm.images.cache import make_room_for_snapshot, room_for_image, trim_cache
-from maxwell.vm.images.cache_limit import LIMIT_VARIABLE, limit_bytes
-from maxwell.vm.images.importer import import_image
-from maxwell.vm.images.origins import Origin, cache_mark
-from maxwell.vm.images.pulls import obtain_image
-from maxwell.vm.images.removal import remove_image
-from maxwell.vm.images.store import add_image, held, list_images, resolve_image
-from maxwell.vm.images.usage import claimed, pin_image
+from maxwell.node.e2b.build_clients import ClientState, claim_while_idle
+from maxwell.node.e2b.sandbox_activity import SandboxActivity
+from maxwell.runtimes.vm.images import cache, cache_survey
+from maxwell.runtimes.vm.images.cache import make_room_for_snapshot, room_for_image, trim_cache
+from maxwell.runtimes.vm.images.cache_limit import LIMIT_VARIABLE, limit_bytes
+from maxwell.runtimes.vm.images.importer import import_image
+from maxwell.runtimes.vm.images.origins import Origin, cache_mark
+from maxwell.runtimes.vm.images.pulls import obtain_image
+from maxwell.runtimes.vm.images.removal import remove_image
+from maxwell.runtimes.vm.images.store import add_image, held, list_images, resolve_image
+from maxwell.runtimes.vm.images.usage import claimed, pin_image
 from support.vm_files import write_tree
 from vm.images.samples import docker_archive, image_file
 from vm.images.test_import import registry, skopeo_copy

@@ -9,19 +9,19 @@ import tarfile
 import pytest
 
 from maxwell.cluster.jobs.vms.images import image_blocks
-from maxwell.daemon.e2b.build_on_host import run_on_host
-from maxwell.daemon.e2b.build_plan import Settings, Step
 from maxwell.errors import VmError
-from maxwell.vm.images.delta import file_system_of, open_image
-from maxwell.vm.images.erofs import pack_image
-from maxwell.vm.images.erofs_inodes import Inodes
-from maxwell.vm.images.image_file import ImageConfig, Metadata, TemplateInfo
-from maxwell.vm.images.importer import import_image
-from maxwell.vm.images.layer_cache import read_layer
-from maxwell.vm.images.removal import remove_image, remove_untagged
-from maxwell.vm.images.staging import no_progress
-from maxwell.vm.images.store import add_image, list_images, make_whole, resolve_image
-from maxwell.vm.images.template_images import TemplateImages
+from maxwell.node.e2b.build_on_host import run_on_host
+from maxwell.node.e2b.build_plan import Settings, Step
+from maxwell.runtimes.vm.images.delta import file_system_of, open_image
+from maxwell.runtimes.vm.images.erofs import pack_image
+from maxwell.runtimes.vm.images.erofs_inodes import Inodes
+from maxwell.runtimes.vm.images.image_file import ImageConfig, Metadata, TemplateInfo
+from maxwell.runtimes.vm.images.importer import import_image
+from maxwell.runtimes.vm.images.layer_cache import read_layer
+from maxwell.runtimes.vm.images.removal import remove_image, remove_untagged
+from maxwell.runtimes.vm.images.staging import no_progress
+from maxwell.runtimes.vm.images.store import add_image, list_images, make_whole, resolve_image
+from maxwell.runtimes.vm.images.template_images import TemplateImages
 from vm.images.samples import corrupt, extract
 from vm.images.test_layers import DIRECTORY, write_layer
 

@@ -8,9 +8,9 @@ import msgspec
 import pytest
 
 from maxwell.cli.doctor_vm_checks import check_images, check_monitor
-from maxwell.vm.images import boot_files, tools
-from maxwell.vm.monitors import selection
-from maxwell.vm.spec import Backend
+from maxwell.runtimes.vm.images import boot_files, tools
+from maxwell.runtimes.vm.monitors import selection
+from maxwell.runtimes.vm.spec import Backend
 from vm.images.samples import stored_image
 
 EMULATION = Backend(

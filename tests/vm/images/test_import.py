@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 
 from cli.conftest import REPOSITORY, Maxwell
-from maxwell.vm.images.importer import import_image
-from maxwell.vm.images.store import list_images, resolve_image
+from maxwell.runtimes.vm.images.importer import import_image
+from maxwell.runtimes.vm.images.store import list_images, resolve_image
 from support.program import await_true
 from vm.images.samples import debris, docker_archive, extract, stored_image
 

@@ -7,14 +7,19 @@ import tarfile
 import pytest
 
 from maxwell.errors import VmError
-from maxwell.vm.images.delta import open_image
-from maxwell.vm.images.erofs import pack_image
-from maxwell.vm.images.erofs_inodes import Inodes
-from maxwell.vm.images.image_file import ImageConfig, Metadata, TemplateInfo, append_metadata
-from maxwell.vm.images.layer_cache import LayerCache, read_layer
-from maxwell.vm.images.staging import no_progress
-from maxwell.vm.images.store import add_image, find_for_tenant, list_images
-from maxwell.vm.images.template_images import TemplateImages, remove_tenant_images
+from maxwell.runtimes.vm.images.delta import open_image
+from maxwell.runtimes.vm.images.erofs import pack_image
+from maxwell.runtimes.vm.images.erofs_inodes import Inodes
+from maxwell.runtimes.vm.images.image_file import (
+    ImageConfig,
+    Metadata,
+    TemplateInfo,
+    append_metadata,
+)
+from maxwell.runtimes.vm.images.layer_cache import LayerCache, read_layer
+from maxwell.runtimes.vm.images.staging import no_progress
+from maxwell.runtimes.vm.images.store import add_image, find_for_tenant, list_images
+from maxwell.runtimes.vm.images.template_images import TemplateImages, remove_tenant_images
 
 GRANT = "0123456789abcdef"
 DIRECTORY = {"type": tarfile.DIRTYPE}

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from maxwell.errors import VmError
-from maxwell.vm.images.image_file import read_metadata
-from maxwell.vm.images.import_source import parse_source
-from maxwell.vm.images.kernel_package import extract_elf
-from maxwell.vm.images.names import parse_name
+from maxwell.runtimes.vm.images.image_file import read_metadata
+from maxwell.runtimes.vm.images.import_source import parse_source
+from maxwell.runtimes.vm.images.kernel_package import extract_elf
+from maxwell.runtimes.vm.images.names import parse_name
 from vm.images.samples import ELF, bzimage, docker_archive, image_file
 
 DIGEST = "sha256:" + "ab" * 32

@@ -12,9 +12,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from maxwell.vm.images.importer import import_image, staged_pull
-from maxwell.vm.images.pulls import obtain_image
-from maxwell.vm.images.staging import no_progress
+from maxwell.runtimes.vm.images.importer import import_image, staged_pull
+from maxwell.runtimes.vm.images.pulls import obtain_image
+from maxwell.runtimes.vm.images.staging import no_progress
 from vm.images.samples import corrupt, debris, tar
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("store")]

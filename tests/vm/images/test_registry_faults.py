@@ -10,11 +10,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from maxwell.errors import VmError
-from maxwell.vm.images import download, pulls
-from maxwell.vm.images import registry as retries
-from maxwell.vm.images.importer import import_image
-from maxwell.vm.images.pulls import obtain_image
-from maxwell.vm.images.staging import Notice, no_progress, taking_turn
+from maxwell.runtimes.vm.images import download, pulls
+from maxwell.runtimes.vm.images import registry as retries
+from maxwell.runtimes.vm.images.importer import import_image
+from maxwell.runtimes.vm.images.pulls import obtain_image
+from maxwell.runtimes.vm.images.staging import Notice, no_progress, taking_turn
 from support.program import HANG_S, await_true
 from vm.images.samples import debris
 from vm.images.test_registry import BLOB, digest_of, registry

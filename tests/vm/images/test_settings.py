@@ -14,13 +14,13 @@ from msgspec.structs import replace
 
 from cli.conftest import Maxwell
 from maxwell.errors import ConfigError, VmError
-from maxwell.vm.images import process
-from maxwell.vm.images.erofs_inodes import Inodes
-from maxwell.vm.images.importer import import_image
-from maxwell.vm.images.layer_attributes import LayerAttributes
-from maxwell.vm.images.process import process_variables, resolve_process
-from maxwell.vm.images.store import resolve_image
-from maxwell.vm.images.users import Account, resolve_user
+from maxwell.runtimes.vm.images import process
+from maxwell.runtimes.vm.images.erofs_inodes import Inodes
+from maxwell.runtimes.vm.images.importer import import_image
+from maxwell.runtimes.vm.images.layer_attributes import LayerAttributes
+from maxwell.runtimes.vm.images.process import process_variables, resolve_process
+from maxwell.runtimes.vm.images.store import resolve_image
+from maxwell.runtimes.vm.images.users import Account, resolve_user
 from vm.images.samples import docker_archive, stored_image, tar
 from vm.images.test_import import run_in_sandbox
 

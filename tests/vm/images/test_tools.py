@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from maxwell.errors import VmError
-from maxwell.vm.images.tools import run_tool
+from maxwell.runtimes.vm.images.tools import run_tool
 
 pytestmark = pytest.mark.usefixtures("store")
 
@@ -18,7 +18,7 @@ def test_descriptor_3_reaches_the_tool() -> None:
     code = """
 import os
 from maxwell.util.syscalls import memfd_create
-from maxwell.vm.images.tools import run_tool
+from maxwell.runtimes.vm.images.tools import run_tool
 assert memfd_create("input") == 3
 os.pwrite(3, b"data", 0)
 assert run_tool(["cat", "-", "/proc/self/fd/3"], "read", pass_fds=[3]) == ["data"]

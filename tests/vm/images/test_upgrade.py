@@ -7,12 +7,12 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from maxwell.daemon.e2b.template_store import TemplateStore
-from maxwell.vm.images.build import DPKG_SETTINGS
-from maxwell.vm.images.erofs import pack_image
-from maxwell.vm.images.guest_settings import SSH_SETTINGS
-from maxwell.vm.images.image_file import ImageConfig
-from maxwell.vm.images.store import add_image, resolve_image
+from maxwell.node.e2b.template_store import TemplateStore
+from maxwell.runtimes.vm.images.build import DPKG_SETTINGS
+from maxwell.runtimes.vm.images.erofs import pack_image
+from maxwell.runtimes.vm.images.guest_settings import SSH_SETTINGS
+from maxwell.runtimes.vm.images.image_file import ImageConfig
+from maxwell.runtimes.vm.images.store import add_image, resolve_image
 from vm.images.samples import stored_image
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("store")]
@@ -47,7 +47,9 @@ async def bases():
     ids=["released", "current", "own-package", "own-wheel", "imported"],
 )
 def test_only_an_unchanged_image_is_replaced(files, monkeypatch):
-    monkeypatch.setattr("maxwell.vm.images.build.build_image", lambda x, **_: stored_image(*x))
+    monkeypatch.setattr(
+        "maxwell.runtimes.vm.images.build.build_image", lambda x, **_: stored_image(*x)
+    )
     old = default_with(files)
     (digest,) = asyncio.run(bases())
     assert (digest != old.digest) == (files is RELEASED)

@@ -4,7 +4,7 @@ import os
 import subprocess
 import sys
 
-from maxwell.vm.monitors import selection
+from maxwell.runtimes.vm.monitors import selection
 
 TIMER_LOOP = "import time\nwhile True: time.sleep(1e-4)"
 

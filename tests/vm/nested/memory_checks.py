@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from maxwell import connect_sync
-from maxwell.api.state_dir import SOCKET_FILE
-from maxwell.cgroup_limits import physical_memory_bytes
+from maxwell.energy.cgroup_limits import physical_memory_bytes
+from maxwell.records.api.state_dir import SOCKET_FILE
 from support.program import await_true
 from vm.nested.identity import in_outer_guest
 

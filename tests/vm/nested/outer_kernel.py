@@ -7,8 +7,8 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from maxwell.vm.images.boot_files import CpioEntry, cpio_archive
-from maxwell.vm.images.kernel import cached_kernel
+from maxwell.runtimes.vm.images.boot_files import CpioEntry, cpio_archive
+from maxwell.runtimes.vm.images.kernel import cached_kernel
 from vm.nested.prepare import KernelChoice
 from vm.nested.root_disk import find_program
 

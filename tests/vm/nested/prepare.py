@@ -15,11 +15,11 @@ import sys
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from maxwell.vm.images.apt import Apt
-from maxwell.vm.images.kernel import ensure_kernel
-from maxwell.vm.images.kernel_package import kernel_packages, unpack_packages
-from maxwell.vm.images.staging import locked, staging_directory
-from maxwell.vm.storage import vm_directory
+from maxwell.runtimes.vm.images.apt import Apt
+from maxwell.runtimes.vm.images.kernel import ensure_kernel
+from maxwell.runtimes.vm.images.kernel_package import kernel_packages, unpack_packages
+from maxwell.runtimes.vm.images.staging import locked, staging_directory
+from maxwell.runtimes.vm.storage import vm_directory
 
 
 class KernelChoice(NamedTuple):

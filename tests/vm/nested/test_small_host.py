@@ -2,7 +2,7 @@
 
 import pytest
 
-from maxwell.vm.images.kernel import KERNEL_VARIABLE, ensure_kernel
+from maxwell.runtimes.vm.images.kernel import KERNEL_VARIABLE, ensure_kernel
 from vm.nested.outer_guest import GuestType, boot
 from vm.nested.prepare import CGROUP_V1_KERNEL, KVM_KERNEL, cgroup_v1_package_path
 

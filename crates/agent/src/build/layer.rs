@@ -1,6 +1,6 @@
 //! Writes the changes to the root file system as an OCI layer.
 //!
-//! `vm/images/layer_check.py` accepts only this form: GNU headers, and each directory before its
+//! `runtimes/vm/images/layer_check.py` accepts only this form: GNU headers, and each directory before its
 //! entries. Sockets, FIFOs, devices and extended attributes are left out.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};

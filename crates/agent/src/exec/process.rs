@@ -143,7 +143,7 @@ impl Launch {
         if is_same || may_switch_user() { Ok(Some(account)) } else { Err(Failure::NotRoot) }
     }
 
-    /// Returns an `ExecCommand` of `api/exec_models.py` as a line of JSON.
+    /// Returns an `ExecCommand` of `records/api/exec_models.py` as a line of JSON.
     fn describe(&self, pid: u32, directory: &OsStr, has_terminal: bool) -> String {
         let text = |word: &OsStr| word.to_string_lossy().into_owned();
         let command: Vec<_> = self.arguments.iter().map(|word| text(word)).collect();

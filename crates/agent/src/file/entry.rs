@@ -1,4 +1,4 @@
-//! Describes a path as a `FileEntry` of `api/file_models.py`.
+//! Describes a path as a `FileEntry` of `records/api/file_models.py`.
 
 use std::fs::Metadata;
 use std::io;

@@ -1,4 +1,4 @@
-//! Reports the changes in a directory, each as a `FileEvent` of `api/file_models.py`.
+//! Reports the changes in a directory, each as a `FileEvent` of `records/api/file_models.py`.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind, Write};

@@ -1,4 +1,4 @@
-//! The records of the file stream. `maxwell.vm.files.stream` describes each kind.
+//! The records of the file stream. `maxwell.runtimes.vm.files.stream` describes each kind.
 
 use std::fs::Metadata;
 use std::hash::{DefaultHasher, Hasher};

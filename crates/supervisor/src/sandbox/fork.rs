@@ -3,7 +3,7 @@
 //! The sandbox is built as always, but in a user namespace below that of the shared process, whose
 //! fork may therefore join its namespaces. After a failure at any step, init executes the command.
 //!
-//! `maxwell.executor.preload.interpreter.sandbox_entry` is the other end of the link.
+//! `maxwell.runtimes.command.preload.interpreter.sandbox_entry` is the other end of the link.
 
 use std::fs::File;
 use std::io;

@@ -1,6 +1,6 @@
 //! The signal proxy's child that serves a sandbox's allowed hosts and published ports.
 //!
-//! `maxwell.executor.confine.network_services` is that process, and describes its link.
+//! `maxwell.runtimes.command.confine.network_services` is that process, and describes its link.
 
 use std::fs::File;
 use std::io;

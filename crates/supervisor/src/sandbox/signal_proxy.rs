@@ -2,7 +2,7 @@
 //!
 //! The command has its own session, so it cannot signal the user's other processes or inject
 //! terminal input. The proxy receives terminal signals on its behalf, and stops when it stops. The
-//! proxy also accepts the job's exec connections; see `maxwell.executor.job_listeners`.
+//! proxy also accepts the job's exec connections; see `maxwell.runtimes.command.job_listeners`.
 
 use std::convert::Infallible;
 use std::ffi::CString;

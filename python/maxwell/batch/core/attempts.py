@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Final, cast
 from msgspec.structs import replace
 
 from maxwell.batch.core.fair_chance import declines_score, is_spoiled
-from maxwell.batch.core.judge import needs_judge
 from maxwell.batch.core.judge_limits import with_reached_limit, without_reached_limits
 from maxwell.batch.core.old_attempts import inferred_work
 from maxwell.batch.core.verdicts import (
@@ -18,6 +17,7 @@ from maxwell.batch.core.verdicts import (
 )
 from maxwell.records.energy_kind import rests_on_default
 from maxwell.records.exit_status import ExitStatus
+from maxwell.records.judge_rules import needs_judge
 from maxwell.records.judging import (
     CLEAN_EXIT,
     NO_JUDGE_COST,
@@ -33,8 +33,8 @@ from maxwell.records.task_results import PIDS_MAX, TaskAttempt
 if TYPE_CHECKING:
     from collections.abc import Container
 
-    from maxwell.api.models import Process
     from maxwell.batch.core.template import BatchTemplate
+    from maxwell.records.api.models import Process
     from maxwell.records.exit_causes import Cause
     from maxwell.records.model_bill import ModelBill
     from maxwell.records.task_results import TaskResult

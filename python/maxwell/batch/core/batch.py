@@ -26,12 +26,12 @@ from maxwell.records.exit_causes import Cancellation
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from maxwell.api.models import Process
     from maxwell.batch.core.cursor import BatchCursor
     from maxwell.batch.core.results import TaskResults
     from maxwell.batch.core.template import BatchTemplate
     from maxwell.batch.core.total import Spending
     from maxwell.config import ProcessConfig
+    from maxwell.records.api.models import Process
     from maxwell.records.states import Role
     from maxwell.records.task_results import TaskAttempt, TaskResult
 

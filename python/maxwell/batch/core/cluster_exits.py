@@ -22,9 +22,9 @@ from maxwell.batch.core.verdicts import (
 )
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Process
     from maxwell.batch.core.batch import Batch
     from maxwell.config import ProcessConfig
+    from maxwell.records.api.models import Process
     from maxwell.records.task_results import TaskResult
 
 _KEY_CAUSES: Final = frozenset({"provider_key", "provider_credit"})

@@ -22,8 +22,8 @@ import msgspec
 from maxwell.records.model_bill import total
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Process
     from maxwell.config import ProcessConfig
+    from maxwell.records.api.models import Process
     from maxwell.records.task_results import TaskAttempt
 
 CRASHES_MAX: Final = 3

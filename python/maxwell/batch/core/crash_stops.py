@@ -23,9 +23,9 @@ from maxwell.records.exit_causes import Cancellation
 from maxwell.records.task_results import PIDS_MAX, TaskAttempt
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Process
     from maxwell.batch.core.batch import Batch
     from maxwell.batch.core.crash_checks import Crash, CrashCheck
+    from maxwell.records.api.models import Process
     from maxwell.records.task_results import TaskResult
 
 

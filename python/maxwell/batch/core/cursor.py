@@ -28,8 +28,8 @@ from maxwell.records.uncounted_calls import no_calls_warning
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from maxwell.api.models import Process
     from maxwell.batch.core.template import BatchTemplate
+    from maxwell.records.api.models import Process
 
 _CONFLICTS: Final = "conflicting results saved under new names"
 FAILED_INDEXES_MAX: Final = 1_000

@@ -12,15 +12,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from maxwell.batch.core.judge import provider_error
 from maxwell.records.exit_policy import is_declined
+from maxwell.records.judge_rules import provider_error
 from maxwell.records.model_bill import SENT_LATE_ERROR, total
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from maxwell.api.models import Process
     from maxwell.config import ProcessConfig
+    from maxwell.records.api.models import Process
     from maxwell.records.model_bill import ModelBill
 
 ANSWERS: Final = frozenset({"exited", "wrong_answer", "signal", "trap", "timeout"})

@@ -24,8 +24,8 @@ from maxwell.records.exit_policy import (
 )
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Process
     from maxwell.config import ProcessConfig
+    from maxwell.records.api.models import Process
     from maxwell.records.task_results import TaskResult
 
 REPEAT_DELAYS_S: Final = (3, 10)

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from maxwell.records.judging import Judgement
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Process
+    from maxwell.records.api.models import Process
     from maxwell.records.task_results import TaskAttempt, TaskResult
 
 _RUNS: Final = 2

@@ -8,8 +8,8 @@ from maxwell.records.judging import NOT_SCORED
 from maxwell.records.model_bill import total
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Process
     from maxwell.config import ProcessConfig
+    from maxwell.records.api.models import Process
     from maxwell.records.judging import Obstacle
     from maxwell.records.model_bill import ModelBill
 

@@ -13,8 +13,8 @@ from maxwell.records.pick import PickReport, PickVariant
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from maxwell.api.models import BatchProgress
     from maxwell.batch.core.pick_table import Column
+    from maxwell.records.api.models import BatchProgress
     from maxwell.records.task_results import TaskResult
 
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 
-from maxwell.api.models import Process
+from maxwell.records.api.models import Process
 from maxwell.records.task_results import Command, TaskResult
 
 if TYPE_CHECKING:

@@ -14,9 +14,9 @@ from maxwell.records.task_results import Scores, TaskGroup
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from maxwell.api.models import BatchProgress
     from maxwell.batch.core.cursor import BatchCursor
     from maxwell.batch.core.results import TaskResults
+    from maxwell.records.api.models import BatchProgress
     from maxwell.records.task_results import TaskResult
 
 NAMES_MAX: Final = 10

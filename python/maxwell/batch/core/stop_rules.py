@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, cast
 
-from maxwell.batch.core.judge import SHELL_FAILURES
 from maxwell.records.exit_causes import Cancellation
+from maxwell.records.judge_rules import SHELL_FAILURES
 from maxwell.records.judging import NOT_SCORED
 from maxwell.records.model_bill import total
 from maxwell.units import format_count

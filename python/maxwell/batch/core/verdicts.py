@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from msgspec.structs import replace
 
 from maxwell.batch.core.fair_chance import ANSWERS, declines_score, had_fair_chance, is_spoiled
-from maxwell.batch.core.judge import cut_reply_status
 from maxwell.batch.core.obstacles import obstacle_of
 from maxwell.records.function_command import function_of
+from maxwell.records.judge_rules import cut_reply_status
 from maxwell.records.judging import Judgement
 from maxwell.records.model_bill import (
     YIELDED_ERROR,
@@ -23,8 +23,8 @@ from maxwell.records.model_bill import (
 )
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Process
     from maxwell.batch.core.template import BatchTemplate
+    from maxwell.records.api.models import Process
     from maxwell.records.exit_causes import Cause
     from maxwell.records.exit_status import ExitStatus
     from maxwell.records.model_bill import ModelBill

@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config.tasks import TaskTemplate
-    from maxwell.file_trees.archive.directory_walk import TreeEntry
     from maxwell.records.directory_use import DirectoryUse
+    from maxwell.util.file_trees.archive.directory_walk import TreeEntry
 
 
 class EarlierAttempts:

@@ -19,7 +19,7 @@ from maxwell.records.run_marks import hide_from_git
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.api.models import Submission
+    from maxwell.records.api.models import Submission
 
 
 def with_default_directories(body: Submission) -> Submission:

@@ -17,11 +17,11 @@ from maxwell.config.escalation import ATTEMPT
 from maxwell.config.tasks import VARIABLE_PREFIX, variable_name
 from maxwell.config.variants import changing_names
 from maxwell.errors import ConfigError
-from maxwell.executor.judge_only import real
-from maxwell.executor.own_files.named_paths import FILE_NAME, UNKNOWN, NamedPaths, shape
-from maxwell.executor.own_files.ownership import Ownership
-from maxwell.executor.python_modules import read_text
 from maxwell.records.run_marks import hide_from_git
+from maxwell.runtimes.command.judge_only import real
+from maxwell.runtimes.command.own_files.named_paths import FILE_NAME, UNKNOWN, NamedPaths, shape
+from maxwell.runtimes.command.own_files.ownership import Ownership
+from maxwell.runtimes.command.python_modules import read_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

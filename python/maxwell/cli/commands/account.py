@@ -14,7 +14,7 @@ from maxwell.cli.options.output_flags import common_options
 from maxwell.cli.ui.console import print_warning, terminal_width
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Account
+    from maxwell.records.api.models import Account
 
 
 @click.group(subcommand_metavar="new|ls|fund|limit|close|supply ...")
@@ -142,7 +142,7 @@ def _show(accounts: list[Account], *, json: bool) -> None:
     if json:
         print_json(accounts[0])
         return
-    from maxwell.observe.process_list_format import account_lines
+    from maxwell.views.process_list_format import account_lines
 
     sys.stdout.writelines(
         f"{line}\n" for line in account_lines(accounts, terminal_width(sys.stdout))

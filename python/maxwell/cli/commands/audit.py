@@ -7,16 +7,16 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from maxwell.batch.runs.directories import RUNS_DIRECTORY
 from maxwell.cli.daemon_connection import print_json
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_data, print_error, printable
 from maxwell.errors import ConfigError
 from maxwell.records.run_directory import latest_run_directory
-from maxwell.runs.directories import RUNS_DIRECTORY
 
 if TYPE_CHECKING:
-    from maxwell.audit.result import Audit
-    from maxwell.receipts.checkpoint import Checkpoint
+    from maxwell.market.audit.result import Audit
+    from maxwell.market.receipts.checkpoint import Checkpoint
 
 EXIT_VIOLATION: Final = 1
 SCHEMA: Final = "maxwell.audit/1"
@@ -70,7 +70,7 @@ def command(
     trusts the public key stored in DIR.
     """
     from maxwell.audit.run import audit_folder
-    from maxwell.receipts.key import read_public_key
+    from maxwell.market.receipts.key import read_public_key
 
     public_key = None if key is None else read_public_key(key)
     path = latest_run_directory(RUNS_DIRECTORY).path if directory is None else directory
@@ -88,7 +88,7 @@ def command(
 
 
 def _read(path: Path) -> Checkpoint:
-    from maxwell.receipts.checkpoint import read_checkpoint
+    from maxwell.market.receipts.checkpoint import read_checkpoint
 
     try:
         return read_checkpoint(path.read_text("utf-8", "replace"))
@@ -116,7 +116,7 @@ def _show(audit: Audit, settings: Settings) -> None:
         _show_checks(audit)
         _show_findings(audit)
         if audit.holds:
-            from maxwell.observe.audit_conclusion import conclusion
+            from maxwell.views.audit_conclusion import conclusion
 
             print_data("")
             print_data(conclusion(audit))
@@ -152,8 +152,8 @@ def _show_findings(audit: Audit) -> None:
     from rich.table import Table
     from rich.text import Text
 
-    from maxwell.observe.call_table import escaped
-    from maxwell.observe.signed_score_format import score_rows
+    from maxwell.batch.views.signed_score_format import score_rows
+    from maxwell.views.call_table import escaped
 
     rows = list(score_rows(audit.score)) if audit.score else []
     if audit.unchecked:

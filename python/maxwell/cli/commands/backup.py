@@ -19,7 +19,7 @@ def state_directory(node: str | None) -> Path:
     Raises:
         ConfigError: MX1000 if the node is remote.
     """
-    from maxwell.api.node_address import find_node
+    from maxwell.records.api.node_address import find_node
 
     address = find_node(node)
     if not address.socket:
@@ -44,8 +44,8 @@ def command(settings: Settings, *, file: Path | None, node: str | None) -> int:
 
     FILE defaults to maxwell-DATE-TIME.db in the current directory.
     """
-    from maxwell.daemon.storage.backups import back_up
-    from maxwell.receipts.key import format_public_key
+    from maxwell.market.receipts.key import format_public_key
+    from maxwell.node.storage.backups import back_up
 
     target = file or Path(time.strftime("maxwell-%Y%m%d-%H%M%S.db"))
     public_key = back_up(state_directory(node), target.absolute())
@@ -88,8 +88,8 @@ def restore(
 
     The node's signing key must be on this machine or be given with --key.
     """
-    from maxwell.daemon.storage import backups
-    from maxwell.receipts.key import key_path
+    from maxwell.market.receipts.key import key_path
+    from maxwell.node.storage import backups
 
     if key is not None and new_key:
         raise click.UsageError("--key and --new-key are mutually exclusive")

@@ -148,13 +148,13 @@ def command(
 
 def _update_node(state: Path | None) -> str | None:
     """Stores this processor's core power for a node. Returns a note, or None without a node."""
-    from maxwell.api.state_dir import (
+    from maxwell.energy.stored_core_power import store_core_power
+    from maxwell.records.api.state_dir import (
         CORE_POWER_FILE,
         DATABASE_FILE,
         NODE_VARIABLE,
         default_state_dir,
     )
-    from maxwell.energy.stored_core_power import store_core_power
     from maxwell.units import format_power
 
     directory = state or Path(os.environ.get(NODE_VARIABLE) or default_state_dir())

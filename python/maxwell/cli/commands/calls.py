@@ -19,7 +19,6 @@ from maxwell.cli.options.help_layout import Command
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_note, print_warning, printable, write_csv
 from maxwell.errors import ConfigError
-from maxwell.observe.call_table import STREAM_WIDTHS, CallTable, group_lines
 from maxwell.records.bill_groups import BillGroup, split_bill
 from maxwell.records.call_list import ModelCall
 from maxwell.records.model_bill import ModelBill, total
@@ -27,12 +26,13 @@ from maxwell.records.run_directory import RunDirectory
 from maxwell.records.segments import find_records
 from maxwell.util.inert_json import inert_json
 from maxwell.util.signal_wakeup import wake_on_signals
+from maxwell.views.call_table import STREAM_WIDTHS, CallTable, group_lines
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
     from pathlib import Path
 
-    from maxwell.runs.views import ProcessView
+    from maxwell.batch.runs.views import ProcessView
 
 
 @click.command(cls=Command)
@@ -119,7 +119,7 @@ def command(
     if json:
         _print((inert_json(item).decode() for item in items), flush=follow)
     elif csv:
-        from maxwell.observe.process_csv import struct_csv
+        from maxwell.views.process_csv import struct_csv
 
         for row in struct_csv(BillGroup if by else ModelCall, items):
             write_csv(row)
@@ -156,10 +156,10 @@ def _print(lines: Iterable[str], *, flush: bool) -> None:
 def _saved_calls(
     name: str, run: Path | None, settings: Settings, *, with_bill: bool
 ) -> tuple[Iterator[ModelCall], ModelBill | None]:
-    from maxwell.observe.model_call_format import job_models
-    from maxwell.observe.paid_replies import node_event_logs
-    from maxwell.observe.report import Report
-    from maxwell.observe.saved_calls import read_calls
+    from maxwell.views.model_call_format import job_models
+    from maxwell.views.paid_replies import node_event_logs
+    from maxwell.views.report import Report
+    from maxwell.views.saved_calls import read_calls
 
     bill = None
     records = None if run is None or RunDirectory(run).race.is_file() else find_records(run)

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import click
 
+from maxwell.batch.runs.directories import select_run_directory
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.run_fleet import run_and_show
 from maxwell.cli.ui.logging_setup import start_logging
 from maxwell.errors import ConfigError
-from maxwell.runs.directories import select_run_directory
 
 
 @click.command()

@@ -17,8 +17,8 @@ from maxwell.util.signal_wakeup import wake_on_signals
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from maxwell.api import models as api
     from maxwell.client.sync import SyncNode
+    from maxwell.records.api import models as api
 
 
 @click.command()
@@ -30,8 +30,8 @@ def command(*, json: bool, samples: bool, node: str | None) -> int:
     """Stream a node's process events until interrupted."""
     import msgspec
 
-    from maxwell.api.models import Change
-    from maxwell.observe.batch_summary import exit_status_text
+    from maxwell.batch.views.summary import exit_status_text
+    from maxwell.records.api.models import Change
 
     if samples and not json:
         raise click.UsageError(

@@ -44,7 +44,7 @@ def command(settings: Settings, *, directory: Path | None, inputs: bool) -> int:
             for example in sorted(source.glob(pattern)):
                 click.echo(f"{example.relative_to(source)!s:18} {headline(example)}")
     if inputs:
-        from maxwell.prepare.build_example_inputs import prepare
+        from maxwell.config.prepare.build_example_inputs import prepare
         from maxwell.util.cache_dir import cache_dir
 
         prepare(cache_dir(os.environ).absolute())

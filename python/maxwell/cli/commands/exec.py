@@ -154,7 +154,7 @@ def _list(client: SyncNode, job: str) -> int:
 
 def _import_http_client(node: str | None) -> None:
     """Omits HTTPS for a local node, because loading OpenSSL takes 9 % of a short command's time."""
-    from maxwell.api.node_address import find_node
+    from maxwell.records.api.node_address import find_node
 
     if "ssl" not in sys.modules and not find_node(node).is_remote:
         sys.modules["ssl"] = None  # pyright: ignore[reportArgumentType]

@@ -19,8 +19,8 @@ from maxwell.errors import ConfigError, MaxwellError
 from maxwell.records.limit_pairs import UNLIMITED_UJ, mismatch_warnings
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Grant as GrantStatus
-    from maxwell.grants.token import Grant
+    from maxwell.market.grants.token import Grant
+    from maxwell.records.api.models import Grant as GrantStatus
 
 _spend_option = click.option(
     "--spend-max", metavar="COST", help="Limit on the total cost of model calls, such as 1USD."
@@ -93,7 +93,7 @@ def new(
     With only --spend-max, the account pays for a fair share of CPU time and memory. ENERGY instead
     reserves a fixed amount, which must also cover the energy of model calls.
     """
-    from maxwell.api.models import NewGrant
+    from maxwell.records.api.models import NewGrant
 
     terms = NewGrant(
         energy=energy,
@@ -125,7 +125,7 @@ def limit(
     *, grant: str, spend_max: str | None, energy: str | None, json: bool, node: str | None
 ) -> int:
     """Raise a grant's limits to new totals. Its tokens stay valid."""
-    from maxwell.observe.grant_list_format import grant_lines
+    from maxwell.views.grant_list_format import grant_lines
 
     with connect(node) as client:
         raised = client.limit_grant(grant, spend_max=spend_max, energy=energy)
@@ -159,8 +159,8 @@ def narrow(
     TOKEN defaults to MAXWELL_GRANT. Spending with the new token also counts against TOKEN, so all
     derived tokens together cannot exceed its limits.
     """
-    from maxwell.grants.token import Terms, read_grant, read_modules
-    from maxwell.grants.token import narrow as narrowed
+    from maxwell.market.grants.token import Terms, read_grant, read_modules
+    from maxwell.market.grants.token import narrow as narrowed
     from maxwell.units import parse_cost_microusd, parse_duration_ns, parse_energy_uj
 
     ttl_ns = None if expires is None else parse_duration_ns(expires, what="--expires")
@@ -260,10 +260,10 @@ def e2b(*, token: str | None, node: Path | None) -> int:
     Run this as the operator, on the machine of a node that was started with --e2b. The key works
     only on that endpoint, and ends with the grant. TOKEN defaults to MAXWELL_GRANT.
     """
-    from maxwell.api.auth_token import TOKEN_FILE, load_or_create_token
-    from maxwell.api.state_dir import E2B_ENV_FILE, default_state_dir
-    from maxwell.daemon.e2b.keys import client_variables, issue_key
-    from maxwell.grants.token import read_grant
+    from maxwell.market.grants.token import read_grant
+    from maxwell.node.e2b.keys import client_variables, issue_key
+    from maxwell.records.api.auth_token import TOKEN_FILE, load_or_create_token
+    from maxwell.records.api.state_dir import E2B_ENV_FILE, default_state_dir
 
     read_grant(text := _resolve_token(token))
     state = node or default_state_dir()
@@ -290,9 +290,9 @@ def show(*, token: str | None, json: bool, node: str | None) -> int:
 
     TOKEN defaults to MAXWELL_GRANT. The balance is shown only if the node is reachable.
     """
-    from maxwell.api.node_address import find_node
     from maxwell.client.sync import SyncNode
-    from maxwell.grants.token import read_grant
+    from maxwell.market.grants.token import read_grant
+    from maxwell.records.api.node_address import find_node
 
     text = _resolve_token(token)
     grant = read_grant(text)
@@ -325,7 +325,7 @@ def ls(*, json: bool, node: str | None) -> int:
     if json:
         print_json(grants)
         return 0
-    from maxwell.observe.grant_list_format import grant_lines
+    from maxwell.views.grant_list_format import grant_lines
 
     sys.stdout.writelines(f"{line}\n" for line in grant_lines(grants, terminal_width(sys.stdout)))
     return 0
@@ -353,7 +353,7 @@ def revoke(*, grant: str, json: bool, node: str | None) -> int:
 
 
 def _resolve_token(token: str | None) -> str:
-    from maxwell.api.state_dir import GRANT_VARIABLE
+    from maxwell.records.api.state_dir import GRANT_VARIABLE
 
     text = token or os.environ.get(GRANT_VARIABLE, "")
     if not text.strip():
@@ -364,9 +364,9 @@ def _resolve_token(token: str | None) -> str:
 
 
 def _lines(grant: Grant, status: GrantStatus | None, refusal: str) -> list[str]:
-    from maxwell.grants.token import common_modules
-    from maxwell.observe.unconfirmed_format import unconfirmed_suffix
+    from maxwell.market.grants.token import common_modules
     from maxwell.units import format_cost, format_energy
+    from maxwell.views.unconfirmed_format import unconfirmed_suffix
 
     modules = common_modules(grant.blocks)
     limits = status or grant  # The operator may have raised those of the token.

@@ -25,8 +25,8 @@ from maxwell.util.signal_wakeup import wake_on_signals
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-    from maxwell.vm.images.removal import Removal
-    from maxwell.vm.images.store import Image
+    from maxwell.runtimes.vm.images.removal import Removal
+    from maxwell.runtimes.vm.images.store import Image
 
 json_option = click.option("--json", is_flag=True, help="Print as JSON.")
 package_option = click.option(
@@ -82,11 +82,11 @@ def build(
     start without a network. The name code-interpreter-v1 adds IPython, matplotlib, NumPy, pandas
     and Pillow, and coding-v1 adds a C and C++ compiler and Node.js.
     """
-    from maxwell.vm.images.build import build_image, check_build
-    from maxwell.vm.images.kernel import ensure_kernel
-    from maxwell.vm.images.names import DEFAULT_NAME, require_name
-    from maxwell.vm.images.store import find_image, is_intact, keep_image
-    from maxwell.vm.images.tools import require_x86_64
+    from maxwell.runtimes.vm.images.build import build_image, check_build
+    from maxwell.runtimes.vm.images.kernel import ensure_kernel
+    from maxwell.runtimes.vm.images.names import DEFAULT_NAME, require_name
+    from maxwell.runtimes.vm.images.store import find_image, is_intact, keep_image
+    from maxwell.runtimes.vm.images.tools import require_x86_64
 
     require_x86_64()
     names = tuple(map(require_name, names or [DEFAULT_NAME]))
@@ -131,8 +131,8 @@ def import_(
     or layout, or docker-daemon:NAME:TAG. The image keeps its files' owners and modes, and its ENV.
     Its ENTRYPOINT, CMD, USER and WORKDIR apply to a job without a command. Needs skopeo and umoci.
     """
-    from maxwell.vm.images.cache import trim_cache
-    from maxwell.vm.images.importer import import_image
+    from maxwell.runtimes.vm.images.cache import trim_cache
+    from maxwell.runtimes.vm.images.importer import import_image
 
     with _clean_up_on_signals(), step_progress(settings) as progress:
         image = import_image(source, names, insecure=insecure, progress=progress)
@@ -154,7 +154,7 @@ def ls(settings: Settings, *, verify: bool, json: bool) -> int:
     A cached image was pulled or built on demand, and may be evicted to stay within
     --image-cache-max. To keep one, import it.
     """
-    from maxwell.vm.images.store import corrupt_error, is_corrupt, list_images
+    from maxwell.runtimes.vm.images.store import corrupt_error, is_corrupt, list_images
 
     images = list_images()
     if json:
@@ -263,7 +263,7 @@ def rm(*, references: tuple[str, ...], untagged: bool, force: bool, json: bool) 
     IMAGE is a name, a digest or a digest prefix. If an image has several names, giving one of them
     removes only that name. An image that a running or suspended VM uses is kept.
     """
-    from maxwell.vm.images.removal import remove_image, remove_untagged
+    from maxwell.runtimes.vm.images.removal import remove_image, remove_untagged
 
     if not references and not untagged:
         raise click.UsageError("give an IMAGE or --untagged")

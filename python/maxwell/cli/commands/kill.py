@@ -18,7 +18,7 @@ from maxwell.cli.options.output_flags import common_options
 from maxwell.cli.ui.console import print_note
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Process
+    from maxwell.records.api.models import Process
 
 
 @click.command()

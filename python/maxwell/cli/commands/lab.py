@@ -20,7 +20,7 @@ from maxwell.cli.options.quantities import JOULES
 from maxwell.cli.ui.console import print_data, print_note, stderr_console
 from maxwell.cli.ui.logging_setup import start_logging
 from maxwell.errors import ConfigError
-from maxwell.observe.number_format import uncertainty
+from maxwell.views.number_format import uncertainty
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator

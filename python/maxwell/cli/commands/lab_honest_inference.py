@@ -13,8 +13,8 @@ from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_data, print_note
 from maxwell.cli.ui.logging_setup import start_logging
 from maxwell.errors import ConfigError
-from maxwell.observe.number_format import joules, seconds, uncertainty
 from maxwell.util.machine_label import current_machine_label
+from maxwell.views.number_format import joules, seconds, uncertainty
 
 if TYPE_CHECKING:
     from rich.table import Table

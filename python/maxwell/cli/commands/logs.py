@@ -131,7 +131,7 @@ def _copy(file: Path, target: TextIO) -> None:
 
 def _no_output_error(run_dir: RunDirectory, process: str) -> ConfigError:
     """Builds the error for a process that has no output or does not exist."""
-    from maxwell.observe.report import Report
+    from maxwell.views.report import Report
 
     if run_dir.report.is_file():
         Report.load(run_dir.path).process(process)

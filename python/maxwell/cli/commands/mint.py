@@ -25,7 +25,7 @@ def command(*, json: bool, node: str | None) -> int:
     if json:
         print_json(supply)
         return 0
-    from maxwell.observe.credit_supply_format import supply_lines
+    from maxwell.views.credit_supply_format import supply_lines
 
     sys.stdout.writelines(f"{line}\n" for line in supply_lines(supply))
     return 0

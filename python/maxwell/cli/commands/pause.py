@@ -23,8 +23,8 @@ from maxwell.errors import NodeError
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.api.models import Process
-    from maxwell.runs.views import ProcessView
+    from maxwell.batch.runs.views import ProcessView
+    from maxwell.records.api.models import Process
 
 
 @click.command()

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from maxwell.cgroup_limits import group_limits
 from maxwell.cli.commands.model import print_proofs_left
 from maxwell.cli.commands.model_transformer import import_progress
 from maxwell.cli.options.prompt_flags import reject_options
@@ -17,6 +16,7 @@ from maxwell.cli.ui import transformer_proof_output as output
 from maxwell.cli.ui.console import print_note
 from maxwell.cli.ui.proved_text import escape_invisible
 from maxwell.cli.ui.stage_progress import Stages
+from maxwell.energy.cgroup_limits import group_limits
 from maxwell.errors import ProofError
 from maxwell.proofs.transformers.model import TransformerModel
 from maxwell.units import format_bytes, format_duration

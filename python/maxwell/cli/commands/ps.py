@@ -48,7 +48,7 @@ def command(
             processes, code = client.processes(ended=ended), 0
         warn_if_incomplete(client)
     if json:
-        from maxwell.api.sandbox_label import without_token
+        from maxwell.records.api.sandbox_label import without_token
 
         print_json([without_token(process) for process in processes])
     elif settings.quiet:
@@ -61,8 +61,8 @@ def command(
             if not 0 < index <= counts.get(batch, 0):
                 sys.stdout.write(f"{process.name}\n")
     elif processes or not names:
-        from maxwell.observe.batch_summary import process_lines
-        from maxwell.observe.status_text import wait_notices
+        from maxwell.batch.views.summary import process_lines
+        from maxwell.views.status_text import wait_notices
 
         sys.stdout.writelines(
             f"{line}\n" for line in process_lines(processes, terminal_width(sys.stdout))

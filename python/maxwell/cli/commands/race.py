@@ -207,11 +207,11 @@ def command(
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     import asyncio
 
+    from maxwell.batch.runs.directories import RUNS_DIRECTORY
     from maxwell.race.api import Race
     from maxwell.race.config import race_config
     from maxwell.race.grid import parse_vary, read_commands
     from maxwell.records.run_directory import RunDirectory, next_run_directory
-    from maxwell.runs.directories import RUNS_DIRECTORY
 
     options |= {"job": _take_job_terms(options), "vary": parse_vary(vary)}
     if commands is not None:
@@ -275,8 +275,8 @@ class _Display:
 
     def update(self, result: RaceResult) -> None:
         from maxwell.cli.ui.race_view import race_view
-        from maxwell.observe.number_format import joules
         from maxwell.race.diagnostics import value_text
+        from maxwell.views.number_format import joules
 
         self.warn(result)
         best = result.best

@@ -15,7 +15,7 @@ from maxwell.util.user_file_io import write_file
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from maxwell.receipts.receipt import Receipt
+    from maxwell.market.receipts.receipt import Receipt
     from maxwell.records.json_integers import JsonValue
 
 SINGLE_BYTES_MAX: Final = 1 << 20
@@ -47,9 +47,9 @@ def verify(settings: Settings, *, file: Path, key: str | None, json: bool) -> in
     prints the first violation and exits with code 1. To also check a run's report and events
     against its receipts, use `maxwell audit`.
     """
-    from maxwell.audit.verify_grants import spent_by
-    from maxwell.grants.token import grant_of
-    from maxwell.receipts.key import format_public_key, read_public_key
+    from maxwell.market.audit.verify_grants import spent_by
+    from maxwell.market.grants.token import grant_of
+    from maxwell.market.receipts.key import format_public_key, read_public_key
     from maxwell.units import format_energy
 
     public_key = None if key is None else read_public_key(key)
@@ -57,7 +57,7 @@ def verify(settings: Settings, *, file: Path, key: str | None, json: bool) -> in
     path = _files(file)[0]
     single = _read_single(path)
     if single is not None:
-        from maxwell.receipts.standalone_receipt import verify_standalone
+        from maxwell.market.receipts.standalone_receipt import verify_standalone
 
         standalone = verify_standalone(single, key=public_key, what=str(path))
         found = {
@@ -70,9 +70,9 @@ def verify(settings: Settings, *, file: Path, key: str | None, json: bool) -> in
         )
         spent = spent_by([standalone.receipt])
     else:
-        from maxwell.audit.node import format_timestamp
-        from maxwell.receipts.store import read_file
-        from maxwell.receipts.verify import Verifier
+        from maxwell.market.audit.node import format_timestamp
+        from maxwell.market.receipts.store import read_file
+        from maxwell.market.receipts.verify import Verifier
 
         state = Verifier(key=public_key, what=str(path)).read(read_file(path))
         found = {
@@ -136,8 +136,12 @@ def show(
     `maxwell receipt verify` can check it without the original file.
     """
     from maxwell.errors import ConfigError
-    from maxwell.receipts.standalone_receipt import is_standalone, iter_receipts, read_standalone
-    from maxwell.receipts.store import read_file
+    from maxwell.market.receipts.standalone_receipt import (
+        is_standalone,
+        iter_receipts,
+        read_standalone,
+    )
+    from maxwell.market.receipts.store import read_file
 
     paths = _files(file)
     path = paths[0]
@@ -176,7 +180,7 @@ def _files(path: Path) -> list[Path]:
     """Returns a directory's receipt files, newest first, or `[path]` for a file."""
     if not path.is_dir():
         return [path]
-    from maxwell.audit.node import segment_files
+    from maxwell.market.audit.node import segment_files
     from maxwell.records.segments import find_records
 
     records = find_records(path)
@@ -190,8 +194,8 @@ def _find(paths: list[Path], process: str, number: int | None) -> tuple[Receipt,
         ConfigError: MX1001 if there is no such receipt.
     """
     from maxwell.errors import ConfigError
-    from maxwell.receipts.standalone_receipt import find_receipt
-    from maxwell.receipts.store import read_file
+    from maxwell.market.receipts.standalone_receipt import find_receipt
+    from maxwell.market.receipts.store import read_file
 
     for path in paths[:-1]:
         try:
@@ -207,8 +211,8 @@ def _read_single(path: Path) -> bytes | None:
     Raises:
         ConfigError: MX1002 if the file is unreadable.
     """
-    from maxwell.receipts.standalone_receipt import is_standalone
-    from maxwell.receipts.store import read_file
+    from maxwell.market.receipts.standalone_receipt import is_standalone
+    from maxwell.market.receipts.store import read_file
 
     data = read_file(path)
     return data[:SINGLE_BYTES_MAX] if is_standalone(data) else None
@@ -217,7 +221,7 @@ def _read_single(path: Path) -> bytes | None:
 def _show_all(receipts: list[Receipt], *, json: bool) -> None:
     from rich.table import Table
 
-    from maxwell.audit.node import format_timestamp
+    from maxwell.market.audit.node import format_timestamp
     from maxwell.units import format_energy
 
     if json:
@@ -258,7 +262,7 @@ def _show_one(receipt: Receipt) -> None:
 
 def _receipt_json(receipt: Receipt) -> dict[str, JsonValue]:
     """Converts a receipt to JSON data, encoding quantities as decimal strings."""
-    from maxwell.receipts.fields import BY_KEY
+    from maxwell.market.receipts.fields import BY_KEY
     from maxwell.records.json_integers import to_json
 
     identity = receipt.identity

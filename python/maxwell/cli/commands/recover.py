@@ -15,7 +15,7 @@ from maxwell.cli.ui.step_progress import step_progress
 from maxwell.errors import VmError
 
 if TYPE_CHECKING:
-    from maxwell.vm.kept_disks import KeptDisk
+    from maxwell.runtimes.vm.kept_disks import KeptDisk
 
 
 @click.command()
@@ -37,7 +37,7 @@ def command(
     After a crash, files on the disk may be incomplete. Your files are then neither replaced nor
     deleted, and the VM's versions are saved beside them as FILE.vm.
     """
-    from maxwell.vm.kept_disks import kept_disks
+    from maxwell.runtimes.vm.kept_disks import kept_disks
 
     if name is None:
         if to is not None or discard:
@@ -76,7 +76,7 @@ def _list(disks: list[KeptDisk], *, json: bool) -> None:
 
 
 def _find(disks: list[KeptDisk], name: str) -> KeptDisk:
-    from maxwell.vm.kept_disks import RETENTION_DAYS, disks_directory
+    from maxwell.runtimes.vm.kept_disks import RETENTION_DAYS, disks_directory
 
     found = [disk for disk in disks if name in {disk.path.name, disk.owner.job}]
     if not found:
@@ -96,7 +96,7 @@ def _find(disks: list[KeptDisk], name: str) -> KeptDisk:
 
 
 def _recover(disk: KeptDisk, target: str | None, settings: Settings) -> None:
-    from maxwell.vm.disk.recovery import recover
+    from maxwell.runtimes.vm.disk.recovery import recover
 
     if not (directory := target or disk.owner.directory):
         raise click.UsageError("the disk of a sandbox requires --to DIR")

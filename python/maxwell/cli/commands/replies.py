@@ -12,10 +12,10 @@ from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_hint, print_note, printable
 from maxwell.cli.ui.transformer_proof_output import print_json, quote_lines
 from maxwell.errors import ConfigError, choices_hint
-from maxwell.observe.paid_replies import node_event_logs, read_paid_replies
 from maxwell.records.json_integers import to_json
 from maxwell.records.segments import find_records
 from maxwell.units import format_energy
+from maxwell.views.paid_replies import node_event_logs, read_paid_replies
 
 
 @click.command()

@@ -33,8 +33,8 @@ from maxwell.config.job_options import BATCHES, HEADINGS
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.api.models import Process
     from maxwell.client.sync import SyncNode
+    from maxwell.records.api.models import Process
 
 
 @click.command(cls=Command, headings=HEADINGS)
@@ -86,9 +86,9 @@ def command(
       maxwell resume eval --judge 'grep -qxF -- {answer}'
       maxwell resume eval --run runs/eval --tasks more.csv
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
+    from maxwell.batch.views.threshold import check_takes_threshold
     from maxwell.cli.attach_stdio import EXIT_INTERRUPTED
     from maxwell.client.next_run import check_takes_options
-    from maxwell.observe.batch_threshold import check_takes_threshold
 
     names = names or (batch_name(run, node),)
     waits = wait or run is not None

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from maxwell.batch.runs.directories import claim_run_directory, select_run_directory
 from maxwell.cli.options.help_layout import Option
 from maxwell.cli.options.image_cache import image_cache_option
 from maxwell.cli.options.job import (
@@ -46,7 +47,6 @@ from maxwell.config.job_options import (
 )
 from maxwell.config.job_rules import check_values, is_enabled, process_table
 from maxwell.records.run_directory import RunDirectory
-from maxwell.runs.directories import claim_run_directory, select_run_directory
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -299,7 +299,7 @@ def command(
     if duration is not None:
         check_values({"deadline": duration})
     if image_cache_max is not None:
-        from maxwell.vm.images.cache_limit import set_limit
+        from maxwell.runtimes.vm.images.cache_limit import set_limit
 
         set_limit(image_cache_max)
         is_vm = is_enabled(process_table(job, options_of("run")), "vm")
@@ -342,7 +342,7 @@ def command(
         raise click.UsageError("--model-power applies only to commands and fleet files")
     check_flags("run", job, is_command=False)
     from maxwell.config import process_name, single_module
-    from maxwell.module_resolver import resolve_module
+    from maxwell.config.module_resolver import resolve_module
 
     if wasm:
         from maxwell.cli.script_resolver import sandboxed
@@ -422,7 +422,7 @@ def _announce_commands(config: FleetConfig) -> None:
 def _run_single(config: FleetConfig, out: Path | None, settings: Settings, *, json: bool) -> int:
     """Runs one module in the foreground with stdio passed through."""
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
-    from maxwell.runner.fleet import run_fleet
+    from maxwell.engine.runner.fleet import run_fleet
 
     run_dir = None if out is None else RunDirectory(out)
     replaced = None if run_dir is None else claim_run_directory(run_dir, quiet=settings.quiet)
@@ -472,7 +472,7 @@ def _run_single(config: FleetConfig, out: Path | None, settings: Settings, *, js
     if json:
         sys.stdout.write(report.to_text())
     if not settings.quiet:
-        from maxwell.observe.exit_summary import exit_summary_lines
+        from maxwell.views.exit_summary import exit_summary_lines
 
         for line in exit_summary_lines(report):
             print_note(f"maxwell: {line}")

@@ -19,9 +19,9 @@ def command(settings: Settings, *, json: bool) -> int:
     Generates a key pair if none exists. Send the public key to auditors over a trusted channel, so
     that they can run `maxwell audit DIR --key KEY`.
     """
-    from maxwell.api.state_dir import NODE_VARIABLE
     from maxwell.cli.ui.console import print_warning
-    from maxwell.receipts.key import format_public_key, key_path, node_signer
+    from maxwell.market.receipts.key import format_public_key, key_path, node_signer
+    from maxwell.records.api.state_dir import NODE_VARIABLE
 
     del settings
     if os.environ.get(NODE_VARIABLE, "").startswith("https://"):

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Final
 import click
 from msgspec.structs import asdict
 
-from maxwell.api.missing_nodes import describe_missing, join_names
 from maxwell.cli.cluster_status import read_membership
 from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
 from maxwell.cli.options.output_flags import common_options
-from maxwell.observe.rate_limit_format import queue_text, sized_limit_text
+from maxwell.records.api.missing_nodes import describe_missing, join_names
 from maxwell.units import PPM, format_energy, format_power
+from maxwell.views.rate_limit_format import queue_text, sized_limit_text
 
 if TYPE_CHECKING:
     from maxwell.records.gateway_load import GatewayLoad

@@ -32,11 +32,11 @@ from maxwell.config.job_rules import requests_vm
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Submission
-    from maxwell.api.node_address import Address
     from maxwell.client.submission import Terms
     from maxwell.client.sync import SyncNode
     from maxwell.client.upload_selection import UploadFile
+    from maxwell.records.api.models import Submission
+    from maxwell.records.api.node_address import Address
 
 UPLOAD_NOTICE_BYTES: Final = 16 << 20
 """Minimum upload size that gets a progress message; it often takes over a second."""
@@ -139,8 +139,8 @@ def command(
 
 def build_work(target: str, options: dict[str, Any], address: Address) -> Submission:
     """Checks the command line's job options, and turns them into a submission."""
+    from maxwell.batch.runs.work import command_submission, split_inputs, with_task_list
     from maxwell.client.submission import fleet_submission, submission
-    from maxwell.runs.work import command_submission, split_inputs, with_task_list
 
     context = click.get_current_context()
     is_command = is_command_target(context, target, options["args"])

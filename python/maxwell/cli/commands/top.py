@@ -14,20 +14,20 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from maxwell.api.models import Sample
 from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json, rebid
 from maxwell.cli.options.output_flags import common_options
 from maxwell.cli.ui.console import printable, stdout_console, terminal_width
 from maxwell.cli.ui.terminal_redraw import Screen
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.records.api.models import Sample
 from maxwell.util.fdio import wait_readable
 from maxwell.util.signal_wakeup import wake_on_signals
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
-    from maxwell.api.models import Process
     from maxwell.client.sync import SyncNode
+    from maxwell.records.api.models import Process
 
 KEYS: Final = "arrows select  k kill  f fund  b bid  w why  / filter  ? help  q quit"
 _BACK: Final = "press any key to return"
@@ -95,8 +95,8 @@ def command(*, json: bool, node: str | None) -> int:
 
 
 def _print_snapshot(sample: Sample) -> None:
-    from maxwell.observe.batch_shares import share_table
-    from maxwell.observe.batch_summary import process_lines
+    from maxwell.batch.views.shares import share_table
+    from maxwell.batch.views.summary import process_lines
 
     width = terminal_width(sys.stdout)
     lines = process_lines(sample.processes, width)
@@ -243,7 +243,7 @@ class Top:
 
     def _show_bid(self, process: Process) -> None:
         """Shows a process's balance and bid in the status line."""
-        from maxwell.observe.process_list_format import bid_text
+        from maxwell.views.process_list_format import bid_text
 
         self._status = bid_text(process)
 
@@ -266,7 +266,7 @@ class Top:
     @contextmanager
     def _terminal(self) -> Generator[None]:
         """Temporarily switches the terminal to cbreak mode and the alternate screen."""
-        from maxwell.runner.job_control import handle_suspend
+        from maxwell.engine.runner.job_control import handle_suspend
 
         before = termios.tcgetattr(0)
         os.set_blocking(self._wakeup_write_fd, False)

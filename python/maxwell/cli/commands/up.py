@@ -19,8 +19,8 @@ from maxwell.cli.ui.logging_setup import start_logging
 
 if TYPE_CHECKING:
     from maxwell.config import FleetConfig, NodeConfig
-    from maxwell.daemon.e2b.settings import E2bSettings
-    from maxwell.daemon.http.bind_address import BindAddress
+    from maxwell.node.e2b.settings import E2bSettings
+    from maxwell.node.http.bind_address import BindAddress
 
 _SCHEDULING: Final = "Scheduling"
 _NETWORK: Final = "Network and cluster"
@@ -293,22 +293,22 @@ def command(
         raise click.UsageError("--power and --budget are mutually exclusive")
     from msgspec.structs import replace
 
-    from maxwell.api.auth_token import load_or_create_token
-    from maxwell.api.state_dir import (
+    from maxwell.cli.kept_limits import with_kept_limits
+    from maxwell.energy.core_power import MODELLED_INTERVAL_PPM, CorePower, set_node_core_power
+    from maxwell.energy.stored_core_power import load_core_power
+    from maxwell.node.http.bind_address import parse_bind_address
+    from maxwell.node.http.listeners import Listeners
+    from maxwell.node.main_loop import Daemon
+    from maxwell.records.api.auth_token import load_or_create_token
+    from maxwell.records.api.state_dir import (
         CORE_POWER_FILE,
         E2B_ENV_FILE,
         StateDirectory,
         default_state_dir,
     )
-    from maxwell.cli.kept_limits import with_kept_limits
-    from maxwell.daemon.http.bind_address import parse_bind_address
-    from maxwell.daemon.http.listeners import Listeners
-    from maxwell.daemon.main_loop import Daemon
-    from maxwell.energy.core_power import MODELLED_INTERVAL_PPM, CorePower, set_node_core_power
-    from maxwell.energy.stored_core_power import load_core_power
     from maxwell.records.segments import DAY_NS, RetentionPolicy
+    from maxwell.runtimes.vm.images.cache_limit import set_limit
     from maxwell.units import parse_bytes
-    from maxwell.vm.images.cache_limit import set_limit
 
     set_limit(image_cache_max)
     if (tls_cert is None) != (tls_key is None):
@@ -412,9 +412,9 @@ def _e2b(
 ) -> tuple[BindAddress, E2bSettings]:
     """Returns the endpoint's address and settings, or raises `MaxwellError`."""
     from maxwell.config.schema import tenant_disk_bytes
-    from maxwell.daemon.e2b.settings import E2bSettings
-    from maxwell.daemon.http.bind_address import parse_bind_address
-    from maxwell.vm.images.tools import require_x86_64
+    from maxwell.node.e2b.settings import E2bSettings
+    from maxwell.node.http.bind_address import parse_bind_address
+    from maxwell.runtimes.vm.images.tools import require_x86_64
 
     require_x86_64("--e2b, whose sandboxes are VMs,", "omit --e2b, or use an x86-64 node")
     return parse_bind_address(text if ":" in text else f"127.0.0.1:{text}"), E2bSettings(

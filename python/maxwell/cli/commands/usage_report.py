@@ -30,9 +30,9 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from datetime import date
 
-    from maxwell.api.daily_usage import AccountDay
+    from maxwell.batch.runs.views import ProcessView
+    from maxwell.records.api.daily_usage import AccountDay
     from maxwell.records.comparison import Comparison
-    from maxwell.runs.views import ProcessView
 
 
 @click.command(cls=Command)
@@ -169,11 +169,11 @@ def command(
     if json:
         print_json(days)
     elif csv:
-        from maxwell.observe.daily_usage_report import csv_text
+        from maxwell.views.daily_usage_report import csv_text
 
         sys.stdout.write(csv_text(days))
     elif days:
-        from maxwell.observe.daily_usage_report import usage_lines
+        from maxwell.views.daily_usage_report import usage_lines
 
         sys.stdout.writelines(f"{line}\n" for line in usage_lines(days, terminal_width(sys.stdout)))
     else:
@@ -189,9 +189,9 @@ def _reject(parameters: Sequence[str], given: str) -> None:
 
 
 def _print_comparison(comparison: Comparison, *, csv: bool, json: bool) -> None:
+    from maxwell.batch.comparison.csv_format import comparison_csv
+    from maxwell.batch.comparison.text_format import comparison_lines
     from maxwell.cli.ui.advised_commands import with_node
-    from maxwell.observe.comparison_csv import comparison_csv
-    from maxwell.observe.comparison_format import comparison_lines
 
     if json:
         print_json(comparison)
@@ -206,13 +206,13 @@ def _print_comparison(comparison: Comparison, *, csv: bool, json: bool) -> None:
 def _print_tasks(batch: ProcessView, *, csv: bool, json: bool) -> None:
     from itertools import chain
 
+    from maxwell.batch.runs.exported_tasks import all_tasks, batch_status, exported_tasks
+    from maxwell.batch.views.advice import row_noun
+    from maxwell.batch.views.scores import score_text
+    from maxwell.batch.views.task_table import TaskTable
     from maxwell.cli.ui.process_notices import shown_comparison, summary_lines
-    from maxwell.observe.batch_advice import row_noun
-    from maxwell.observe.batch_scores import score_text
-    from maxwell.observe.output_text import CELL_LENGTH_MAX
-    from maxwell.observe.task_table import TaskTable
-    from maxwell.runs.exported_tasks import all_tasks, batch_status, exported_tasks
     from maxwell.units import format_count
+    from maxwell.views.output_text import CELL_LENGTH_MAX
 
     status, progress = batch_status(batch)
     length_max = CELL_LENGTH_MAX if csv else None
@@ -262,10 +262,10 @@ def _compare_runs(
     json: bool,
     with_judge: bool,
 ) -> None:
+    from maxwell.batch.comparison.builder import RunComparisonBuilder
+    from maxwell.batch.comparison.matching import Matches
+    from maxwell.batch.comparison.opening import compared_runs
     from maxwell.cli.ui.run_notices import RunNotices
-    from maxwell.runs.comparison.builder import RunComparisonBuilder
-    from maxwell.runs.comparison.matching import Matches
-    from maxwell.runs.comparison.opening import compared_runs
 
     with compared_runs(paths, RunNotices()) as runs:
         if html is not None:
@@ -282,11 +282,11 @@ def _compare_runs(
 
 def _days(node: str | None, since: date, until: date, *, local: bool) -> list[AccountDay]:
     """Fetches usage from the daemon, or from its database if it is stopped."""
-    from maxwell.api.daily_usage import AccountDay, read_daily_usage
-    from maxwell.api.missing_nodes import MISSING_NODES_HEADER
-    from maxwell.api.models import API
-    from maxwell.api.state_dir import DATABASE_FILE
     from maxwell.client.requests import decoder_of
+    from maxwell.records.api.daily_usage import AccountDay, read_daily_usage
+    from maxwell.records.api.missing_nodes import MISSING_NODES_HEADER
+    from maxwell.records.api.models import API
+    from maxwell.records.api.state_dir import DATABASE_FILE
 
     query = urlencode({"since": since.isoformat(), "until": until.isoformat()})
     if local:

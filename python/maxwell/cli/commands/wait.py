@@ -23,7 +23,7 @@ from maxwell.errors import NodeError
 from maxwell.util.signal_wakeup import wake_on_signals
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Process
+    from maxwell.records.api.models import Process
 
 
 @click.command()
@@ -56,14 +56,14 @@ def command(
     With --pick, wrong answers do not count as failures.
     Meanwhile, it shows their progress, their cost and an estimate of the time left.
     """
+    from maxwell.batch.runs.pause_notices import warn_while_waiting
+    from maxwell.batch.views.advice import cut_warning, ending_hint
+    from maxwell.batch.views.failures import failure_lines
+    from maxwell.batch.views.summary import exit_status_text
     from maxwell.cli.ui.batch_progress import show_batch_progress
     from maxwell.cli.ui.process_notices import ending_lines
     from maxwell.cli.ui.threshold_outcome import has_threshold, report_exit_code
     from maxwell.client.requests import returncode
-    from maxwell.observe.batch_advice import cut_warning, ending_hint
-    from maxwell.observe.batch_failures import failure_lines
-    from maxwell.observe.batch_summary import exit_status_text
-    from maxwell.runs.pause_notices import warn_while_waiting
 
     failures: list[int] = []
     threshold_codes: list[int] = []
@@ -75,7 +75,7 @@ def command(
 
         def wait(name: str) -> Process:
             if solved_min is not None:
-                from maxwell.observe.batch_threshold import check_takes_threshold
+                from maxwell.batch.views.threshold import check_takes_threshold
 
                 check_takes_threshold(client.process(name).info())
             with show_batch_progress(client, name, settings):

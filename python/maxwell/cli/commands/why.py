@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 import click
 from click.shell_completion import CompletionItem
 
+from maxwell.batch.runs.directories import RUNS_DIRECTORY
 from maxwell.cli.daemon_connection import (
     batch_name,
     complete_node_process,
@@ -23,17 +24,16 @@ from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.advised_commands import with_node
 from maxwell.cli.ui.console import print_data, print_note, print_warning, printable, stdout_console
 from maxwell.errors import ConfigError, MaxwellError, NodeError, choices_hint
-from maxwell.observe.status_text import outcome_label, wait_notices
 from maxwell.records.model_bill import total
 from maxwell.records.run_directory import RunDirectory, latest_run_directory
 from maxwell.records.segments import find_records
-from maxwell.runs.directories import RUNS_DIRECTORY
 from maxwell.util.local_time import format_timestamp
+from maxwell.views.status_text import outcome_label, wait_notices
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Process
-    from maxwell.observe.dollar_breakdown import DollarBreakdown
-    from maxwell.runs.views import ProcessView
+    from maxwell.batch.runs.views import ProcessView
+    from maxwell.records.api.models import Process
+    from maxwell.views.dollar_breakdown import DollarBreakdown
 
 SPLIT_TASKS_MAX: Final = 200
 """The call logs of a larger batch take too long to read; `maxwell calls --by` splits its bill."""
@@ -56,7 +56,7 @@ def complete_process(
     Names come from the run given with `--run` or the node given with `--node`. Without either
     option, they come from both the latest run and the default node.
     """
-    from maxwell.observe.report import Report
+    from maxwell.views.report import Report
 
     run = context.params.get("run")
     completions = [] if run is not None else complete_node_process(context, parameter, incomplete)
@@ -103,22 +103,22 @@ def command(
     if daemon_process is not None:
         _explain_job(daemon_process, json=json, is_verbose=settings.verbose > 0)
         return 0
-    from maxwell.observe.dollar_breakdown import break_down
-    from maxwell.observe.exit_explanation import (
+    from maxwell.views.dollar_breakdown import break_down
+    from maxwell.views.exit_explanation import (
         explain_process,
         explain_record,
         explain_unfinished,
         explanation_json,
     )
-    from maxwell.observe.explain_text import explanation_view
-    from maxwell.observe.model_call_format import job_models
-    from maxwell.observe.report import Report
-    from maxwell.observe.saved_calls import read_calls
+    from maxwell.views.explain_text import explanation_view
+    from maxwell.views.model_call_format import job_models
+    from maxwell.views.report import Report
+    from maxwell.views.saved_calls import read_calls
 
     dollars = None
     records = None if run is None or RunDirectory(run).race.is_file() else find_records(run)
     if records is not None:
-        from maxwell.observe.exited_process_replay import load_exited_process
+        from maxwell.views.exited_process_replay import load_exited_process
 
         explanation = explain_record(*load_exited_process(records, process))
     else:
@@ -154,9 +154,9 @@ def command(
 
 
 def _explain_job(job: ProcessView, *, json: bool, is_verbose: bool) -> None:
-    from maxwell.api.sandbox_label import without_token
     from maxwell.cli.task_explanation import own_task, task_facts, task_summary, with_verdicts
     from maxwell.cli.ui.process_notices import shown_comparison, summary_lines
+    from maxwell.records.api.sandbox_label import without_token
 
     explanation, status = job.why(), job.info()
     if status.batch and not json:
@@ -165,8 +165,8 @@ def _explain_job(job: ProcessView, *, json: bool, is_verbose: bool) -> None:
                 print_warning(warning)
     text = with_node(explanation)
     if status.batch and status.outcome is None:
-        from maxwell.observe.loop_format import loop_notice
-        from maxwell.runs.pause_notices import active_jobs
+        from maxwell.batch.runs.pause_notices import active_jobs
+        from maxwell.views.loop_format import loop_notice
 
         jobs = active_jobs(job.node, [job.name])  # They may be on any node of a cluster.
         notices = wait_notices(one for one in jobs if not one.call_wait).items()
@@ -195,7 +195,7 @@ def _explain_job(job: ProcessView, *, json: bool, is_verbose: bool) -> None:
     if comparison is not None:
         lines += ["", *map(with_node, summary_lines(comparison))]
     if dollars is not None:
-        from maxwell.observe.dollar_breakdown import batch_sections, breakdown_sections
+        from maxwell.views.dollar_breakdown import batch_sections, breakdown_sections
 
         sections = batch_sections if status.batch else breakdown_sections
         for title, body in sections(dollars, stdout_console().width - 2).items():
@@ -208,7 +208,7 @@ def _explain_job(job: ProcessView, *, json: bool, is_verbose: bool) -> None:
 
 
 def _dollars_of_job(job: ProcessView, status: Process) -> DollarBreakdown | None:
-    from maxwell.observe.dollar_breakdown import break_down
+    from maxwell.views.dollar_breakdown import break_down
 
     try:
         calls = job.calls(on_gap=(lambda _: None) if status.batch else print_warning)
@@ -331,9 +331,9 @@ def _has_process(run_dir: RunDirectory, name: str) -> bool:
 
 def _names(run_dir: RunDirectory) -> list[str]:
     """Returns the process names in a run's report, or in the result of a race."""
-    from maxwell.observe.report import Report
     from maxwell.race.result import RaceResult
     from maxwell.records.batch_run import read_batch_run
+    from maxwell.views.report import Report
 
     if run_dir.batch.is_file():
         return [read_batch_run(run_dir.batch).name]

@@ -16,18 +16,18 @@ from maxwell.cli.doctor_hardware import cuda_load
 from maxwell.cli.doctor_hardware.load_process import LoadProcess
 from maxwell.cli.doctor_hardware.redaction import redact
 from maxwell.cli.doctor_hardware.trace import Gpu, GpuJob, GpuSample, GpuUnpolled, Untested
+from maxwell.energy.gpu.monitor import GpuMonitor
+from maxwell.energy.gpu.readings import POLL_NS
 from maxwell.engine.core.gpu_locks import CardLocks, is_locked
 from maxwell.errors import ConfigError
-from maxwell.executor.confine.probe import checked_bubblewrap
-from maxwell.gpu.monitor import GpuMonitor
-from maxwell.gpu.readings import POLL_NS
+from maxwell.runtimes.command.confine.probe import checked_bubblewrap
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.cli.doctor_hardware.trace import GpuPhase, TraceWriter
-    from maxwell.gpu.inventory import Card
-    from maxwell.gpu.readings import Reading
+    from maxwell.energy.gpu.inventory import Card
+    from maxwell.energy.gpu.readings import Reading
 
 PHASE_S: Final = 10.0
 TIMEOUT_S: Final = 90

@@ -9,9 +9,14 @@ from typing import TYPE_CHECKING
 from maxwell.cli.doctor_hardware.redaction import redact
 from maxwell.cli.doctor_hardware.trace import Untested, VmBoot
 from maxwell.errors import MaxwellError
-from maxwell.executor.confine.probe import checked_bubblewrap
-from maxwell.vm.images.boot_files import boot_files
-from maxwell.vm.monitors.selection import MONITOR_VARIABLE, known_backends, kvm_problem, retest
+from maxwell.runtimes.command.confine.probe import checked_bubblewrap
+from maxwell.runtimes.vm.images.boot_files import boot_files
+from maxwell.runtimes.vm.monitors.selection import (
+    MONITOR_VARIABLE,
+    known_backends,
+    kvm_problem,
+    retest,
+)
 
 if TYPE_CHECKING:
     from maxwell.cli.doctor_hardware.trace import TraceWriter

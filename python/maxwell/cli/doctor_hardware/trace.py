@@ -111,7 +111,7 @@ class Gpu(msgspec.Struct, frozen=True, kw_only=True, tag="gpu_card"):
 
 
 class GpuSample(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag="gpu"):
-    """A `maxwell.gpu.readings.Reading` without identifiers. Energies are cumulative."""
+    """A `maxwell.energy.gpu.readings.Reading` without identifiers. Energies are cumulative."""
 
     card: Amount
     phase: GpuPhase

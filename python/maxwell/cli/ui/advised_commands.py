@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from maxwell.runs.advice import completed_advice
+from maxwell.batch.runs.advice import completed_advice
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -32,7 +32,7 @@ def show_batch_progress(node: SyncNode, name: str, settings: Settings) -> Genera
     def poll() -> None:
         if done.wait(REDRAW_INTERVAL_S):  # A short wait imports nothing more.
             return
-        from maxwell.observe.batch_explanation import progress_line
+        from maxwell.batch.views.explanation import progress_line
 
         console = stderr_console()
         redraws = console.is_terminal and not console.is_dumb_terminal

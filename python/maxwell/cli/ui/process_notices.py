@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from maxwell.batch.runs.summary import bill_lines
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.cli.ui.vm_progress import vm_line
 from maxwell.client import requests
 from maxwell.errors import MaxwellError
-from maxwell.executor.job_listeners import published_text
-from maxwell.runs.summary import bill_lines
+from maxwell.runtimes.command.job_listeners import published_text
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
 
-    from maxwell.api.models import Process, Submission
+    from maxwell.batch.runs.views import ProcessView
     from maxwell.cli.options.output_flags import Settings
     from maxwell.client.sync import SyncNode
+    from maxwell.records.api.models import Process, Submission
     from maxwell.records.comparison import Comparison
-    from maxwell.runs.views import ProcessView
 
 
 def announce(
@@ -80,7 +80,7 @@ def summary_lines(comparison: Comparison | None) -> list[str]:
     """Formats the leading groups of a comparison, if there is one."""
     if comparison is None:
         return []
-    from maxwell.observe.comparison_format import SUMMARY_GROUPS_MAX, comparison_lines
+    from maxwell.batch.comparison.text_format import SUMMARY_GROUPS_MAX, comparison_lines
 
     return comparison_lines(comparison, SUMMARY_GROUPS_MAX)
 

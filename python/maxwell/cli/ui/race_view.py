@@ -7,9 +7,9 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from maxwell.cli.ui.console import printable
-from maxwell.observe.number_format import curve, joules
 from maxwell.race.diagnostics import value_text
 from maxwell.units import format_cost
+from maxwell.views.number_format import curve, joules
 
 if TYPE_CHECKING:
     from rich.console import RenderableType

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from maxwell.batch.runs.observer import RunObserver
 from maxwell.cli.options.output_flags import Settings
 from maxwell.cli.ui.advised_commands import select_node
 from maxwell.cli.ui.console import print_note, print_warning
-from maxwell.runs.observer import RunObserver
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Final, Protocol, Self
 
 from maxwell.cli.ui.console import print_note, stderr_console
 from maxwell.cli.ui.terminal_redraw import Screen
-from maxwell.observe.number_format import joules, price, seconds, watts
-from maxwell.observe.status_text import exit_text
-from maxwell.runner.job_control import handle_suspend
+from maxwell.engine.runner.job_control import handle_suspend
 from maxwell.units import NS_PER_S
+from maxwell.views.number_format import joules, price, seconds, watts
+from maxwell.views.status_text import exit_text
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -19,10 +19,10 @@ if TYPE_CHECKING:
 
     from maxwell.cli.options.output_flags import Settings
     from maxwell.engine.core.prepared_workload import Compiling
+    from maxwell.engine.runner.reward_pricing_trial import TrialProgress
     from maxwell.records.heat_view import HeatView
     from maxwell.records.run_metrics import ProcessRecord, RunRecord
     from maxwell.records.status_snapshot import NodeView, ProcessView
-    from maxwell.runner.reward_pricing_trial import TrialProgress
 
 
 REFRESH_NS: Final = 200_000_000
@@ -150,7 +150,7 @@ class LineObserver(SilentObserver):
         self._print_exits(view.elapsed_ns, view.processes)
         if view.elapsed_ns >= self._next_ns:
             self._next_ns = (view.elapsed_ns // LINE_NS + 1) * LINE_NS
-            from maxwell.observe.process_tables import heat_text
+            from maxwell.views.process_tables import heat_text
 
             active = len(view.processes) - len(self._exited)
             status = (
@@ -216,7 +216,7 @@ class TableObserver(SilentObserver):
             return
         self._drawn_ns = view.elapsed_ns
         self._write_title(view.heat)
-        from maxwell.observe.process_tables import live_table
+        from maxwell.views.process_tables import live_table
 
         size = self._console.size
         table = live_table(

@@ -8,9 +8,9 @@ from maxwell.cli.ui.console import print_note
 from maxwell.client.requests import returncode
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Process
+    from maxwell.batch.runs.views import NodeView
     from maxwell.cli.options.output_flags import Settings
-    from maxwell.runs.views import NodeView
+    from maxwell.records.api.models import Process
 
 
 def has_threshold(process: Process, solved_min: str | None = None) -> bool:
@@ -23,7 +23,7 @@ def report_exit_code(
     """Returns the exit code of a job or batch. If a threshold decides it, prints the outcome."""
     if not (ended.batch and has_threshold(ended, solved_min)):
         return returncode(ended) or 0
-    from maxwell.observe.batch_threshold import threshold_text
+    from maxwell.batch.views.threshold import threshold_text
 
     threshold = node.process(ended.name).threshold(solved_min)
     if threshold.exit_code or not settings.quiet:

@@ -7,26 +7,26 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from maxwell.observe.batch_shares import share_table
-from maxwell.observe.column_fitting import Column, build_table
-from maxwell.observe.number_format import joules, seconds, watts
-from maxwell.observe.process_list_format import loop_columns, payer
-from maxwell.observe.process_tables import (
+from maxwell.batch.views.shares import share_table
+from maxwell.records.status_snapshot import ProcessView
+from maxwell.units import format_bytes
+from maxwell.views.column_fitting import Column, build_table
+from maxwell.views.number_format import joules, seconds, watts
+from maxwell.views.process_list_format import loop_columns, payer
+from maxwell.views.process_tables import (
     STATE_STYLES,
     head_line,
     live_columns,
     outcome_style,
     price_parts,
 )
-from maxwell.records.status_snapshot import ProcessView
-from maxwell.units import format_bytes
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from rich.console import RenderableType
 
-    from maxwell.api.models import Node, Process, Sample
+    from maxwell.records.api.models import Node, Process, Sample
 
 PRICES_MAX: Final = 240
 """Length of the price history in seconds."""

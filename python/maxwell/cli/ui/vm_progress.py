@@ -12,9 +12,9 @@ from maxwell.errors import MaxwellError
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-    from maxwell.api.models import Submission
     from maxwell.cli.options.output_flags import Settings
     from maxwell.client.sync import SyncNode
+    from maxwell.records.api.models import Submission
 
 POLL_INTERVAL_S: Final = 0.5
 
@@ -31,7 +31,7 @@ def local_backend(settings: Settings, *, emulate: bool) -> str:
         VmError: MX2101 if no monitor can run.
     """
     from maxwell.cli.ui.run_progress import WaitingLine
-    from maxwell.vm.monitors.selection import select_backend
+    from maxwell.runtimes.vm.monitors.selection import select_backend
 
     waiting = WaitingLine(settings)
     try:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING
 
-from maxwell.daemon.rpc.batch_messages import BatchJobs, BatchRoom, GetBatchRoom
+from maxwell.node.rpc.batch_messages import BatchJobs, BatchRoom, GetBatchRoom
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

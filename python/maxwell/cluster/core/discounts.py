@@ -13,9 +13,9 @@ from maxwell.cluster.core.state_schema import OVERHEATED, AttemptCost
 from maxwell.units import PPM
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Process
     from maxwell.cluster.core.reconciler import Reconciler
     from maxwell.cluster.core.state_schema import NodeRow
+    from maxwell.records.api.models import Process
 
 
 def discount_credits(energy_uj: int, paid_credits: int, discount_ppm: int) -> int:

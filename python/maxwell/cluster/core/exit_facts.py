@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from maxwell.api.models import Submission
+from maxwell.records.api.models import Submission
 from maxwell.records.exit_policy import ExitFacts, JobFacts
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Process
     from maxwell.cluster.core.state_schema import JobRow
+    from maxwell.records.api.models import Process
 
 
 def job_facts(row: JobRow, *, is_killed: bool = False) -> JobFacts:

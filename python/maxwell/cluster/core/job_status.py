@@ -10,11 +10,16 @@ from typing import TYPE_CHECKING, Final, cast
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.api import models as api
-from maxwell.api.abridged_text import TEXT_BYTES_MAX, abridge, abridge_arguments, abridge_warnings
 from maxwell.client import requests
 from maxwell.cluster.core.discounts import discount_credits
 from maxwell.errors import MaxwellError, NodeError, VmError, error_of
+from maxwell.records.api import models as api
+from maxwell.records.api.abridged_text import (
+    TEXT_BYTES_MAX,
+    abridge,
+    abridge_arguments,
+    abridge_warnings,
+)
 from maxwell.records.attempts import AttemptHistory, loss_delay_ns
 from maxwell.records.model_bill import Bill
 from maxwell.records.preload_bill import add_preload_bills

@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING
 
 from maxwell.cluster.core.discounts import net_cost
 from maxwell.cluster.core.job_status import loss_warnings, with_job_cost
-from maxwell.observe.number_format import price
 from maxwell.units import format_energy
+from maxwell.views.number_format import price
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Process
     from maxwell.cluster.core.state_schema import JobRow
+    from maxwell.records.api.models import Process
 
 
 def describe_history(row: JobRow) -> str:
@@ -45,7 +45,7 @@ def describe_cost(row: JobRow, process: Process, price_ppm: int) -> str:
             f"{f' after a discount of {discount}' if cost.discount_credits else ''}.\n"
         )
     if (models := with_job_cost(process, row).models) != process.models:
-        from maxwell.observe.model_call_format import spending_line
+        from maxwell.views.model_call_format import spending_line
 
         text += f"Corrected after a lost node returned: {spending_line(models, None)}.\n"
     return text

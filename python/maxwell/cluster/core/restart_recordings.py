@@ -15,8 +15,8 @@ from maxwell.records.attempts import ATTEMPTS_MAX
 from maxwell.records.recordings import RecordingSource
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Process
     from maxwell.cluster.core.state_schema import JobRow
+    from maxwell.records.api.models import Process
 
 
 def for_restart(row: JobRow, *, is_continued: bool) -> JobRow:

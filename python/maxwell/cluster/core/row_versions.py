@@ -15,7 +15,6 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.api.abridged_text import BRIEF_BYTES_MAX
 from maxwell.cluster.core.job_status import abridge_ending
 from maxwell.cluster.core.state_schema import (
     JUDGING_SCHEMA,
@@ -25,6 +24,7 @@ from maxwell.cluster.core.state_schema import (
     NodeRow,
 )
 from maxwell.config.job_options import JOB_OPTIONS, PRELOAD_SCHEMA, SCHEMA_MIN
+from maxwell.records.api.abridged_text import BRIEF_BYTES_MAX
 
 _OVERHEAD_BYTES: Final = 1_024
 """Allowance for the envelope and the NATS headers."""

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from maxwell.api.models import Process
     from maxwell.cluster.core.state_schema import JobRow
+    from maxwell.records.api.models import Process
 
 
 class Sleepers:

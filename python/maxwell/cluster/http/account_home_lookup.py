@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 import msgspec
 from starlette.routing import Route
 
-from maxwell.api import models as api
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S, PeerProcesses
 from maxwell.cluster.ledger.store import LEDGER_SCHEMAS
 from maxwell.config.account_names import is_qualified, join_account, split_account
-from maxwell.daemon.http.grant_auth import ADOPTED_ISSUERS, issuer_key, issuer_key_for
-from maxwell.daemon.http.responses import json_response
-from maxwell.daemon.rpc import messages
 from maxwell.errors import GrantError, MaxwellError, NodeError, choices_hint
-from maxwell.grants.token import PREFIX, grant_of, read_grant, trusted_issuer
+from maxwell.market.grants.token import PREFIX, grant_of, read_grant, trusted_issuer
+from maxwell.node.http.grant_auth import ADOPTED_ISSUERS, issuer_key, issuer_key_for
+from maxwell.node.http.responses import json_response
+from maxwell.node.rpc import messages
+from maxwell.records.api import models as api
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from starlette.responses import Response
 
     from maxwell.cluster.member import Member
-    from maxwell.daemon.http.engine_client import EngineClient
-    from maxwell.grants.token import Grant
+    from maxwell.market.grants.token import Grant
+    from maxwell.node.http.engine_client import EngineClient
 
 CACHE_SIZE: Final = 10_000
 """Number of grants whose home node is cached."""

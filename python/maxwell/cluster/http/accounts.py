@@ -11,8 +11,6 @@ import msgspec
 from msgspec.structs import replace
 from starlette.routing import Route
 
-from maxwell.api import models as api
-from maxwell.api.state_dir import TOKEN_LENGTH_MAX
 from maxwell.client import requests
 from maxwell.cluster.core.outdated_peers import check_not_outdated
 from maxwell.cluster.http.account_home_lookup import account_holders, home_down_error
@@ -24,18 +22,20 @@ from maxwell.cluster.http.silent_holders import (
     rest_of_grant,
 )
 from maxwell.config.account_names import is_qualified, join_account, split_account
-from maxwell.daemon.http.grant_auth import read_grant_limit, read_grant_terms
-from maxwell.daemon.http.responses import json_response
-from maxwell.daemon.http.routes import ROUTES
-from maxwell.daemon.http.validation import (
+from maxwell.errors import MaxwellError, NodeError
+from maxwell.market.grants.token import PREFIX
+from maxwell.node.http.grant_auth import read_grant_limit, read_grant_terms
+from maxwell.node.http.responses import json_response
+from maxwell.node.http.routes import ROUTES
+from maxwell.node.http.validation import (
     read_account,
     read_daily_limit,
     read_funding,
     read_json_body,
 )
-from maxwell.daemon.rpc import messages
-from maxwell.errors import MaxwellError, NodeError
-from maxwell.grants.token import PREFIX
+from maxwell.node.rpc import messages
+from maxwell.records.api import models as api
+from maxwell.records.api.state_dir import TOKEN_LENGTH_MAX
 
 if TYPE_CHECKING:
     from starlette.requests import Request
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
     from maxwell.cluster.http.account_home_lookup import HomeNodes
     from maxwell.cluster.member import Member
-    from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.node.http.engine_client import EngineClient
 
 _GRANT_ID: Final = re.compile(rf"(?:{PREFIX})?([0-9a-f]{{16}})")
 

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from starlette.routing import Route
 
-from maxwell.api.auth_token import TOKEN_FILE, load_or_create_token
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S
-from maxwell.daemon.http.responses import json_response
 from maxwell.errors import MaxwellError
+from maxwell.node.http.responses import json_response
+from maxwell.records.api.auth_token import TOKEN_FILE, load_or_create_token
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -49,7 +49,7 @@ class PeerKeys:
         return None
 
     async def _open(self, request: Request) -> Response:
-        from maxwell.daemon.e2b.keys import open_key
+        from maxwell.node.e2b.keys import open_key
 
         key = (await request.body()).decode(errors="replace")
         return json_response(open_key(load_or_create_token(self._state / TOKEN_FILE), key))

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 from starlette.requests import Request
 from starlette.routing import Route
 
-from maxwell.api import models as api
 from maxwell.batch.code_digests import found_code
 from maxwell.cluster.http.account_home_lookup import home_down_error
 from maxwell.cluster.http.peer_process_lookup import PeerProcesses
@@ -21,11 +20,12 @@ from maxwell.cluster.jobs.spec import is_portable, to_submit_request, upload_fil
 from maxwell.cluster.jobs.vms.images import with_image_digest
 from maxwell.cluster.jobs.vms.portability import is_plain_vm, pin_reason
 from maxwell.config.tasks import TaskTemplate
-from maxwell.daemon.http.handlers import read_submit_body
-from maxwell.daemon.http.responses import encode, error_response, json_response
-from maxwell.daemon.http.validation import read_json_body
-from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.errors import ConfigError, MaxwellError
+from maxwell.node.http.handlers import read_submit_body
+from maxwell.node.http.responses import encode, error_response, json_response
+from maxwell.node.http.validation import read_json_body
+from maxwell.node.rpc.messages import DEFAULT_ACCOUNT
+from maxwell.records.api import models as api
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.http.proxy import ProxyClient
     from maxwell.cluster.member import Member
     from maxwell.config import ProcessConfig
-    from maxwell.daemon.storage.uploads import UploadStore
+    from maxwell.node.storage.uploads import UploadStore
 
 _SUBMIT_PATH: Final = f"{api.API}/processes"
 _CREATED: Final = 201
@@ -235,7 +235,7 @@ class HomeForwarder:
 
 def _check_new_judge(config: ProcessConfig) -> None:
     """Only a batch's home knows whether its tasks have directories, so either layout may pass."""
-    from maxwell.executor.judge import check_judge
+    from maxwell.runtimes.command.judge import check_judge
 
     try:
         check_judge(config, has_task_directories=True)

@@ -13,19 +13,19 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.api import models as api
 from maxwell.cluster.core.outdated_peers import check_not_outdated
 from maxwell.cluster.core.state_schema import TopUp
 from maxwell.cluster.http.job_registration import cluster_timeout_error
-from maxwell.daemon.http.responses import encode
-from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.node.http.responses import encode
+from maxwell.node.rpc import messages
+from maxwell.records.api import models as api
 from maxwell.units import format_cost, parse_cost_microusd
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.member import Member
-    from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.node.http.engine_client import EngineClient
 
 CONFIRM_TIMEOUT_S: Final = 10.0
 """Added funds are refunded if the cluster store does not record them within this time."""

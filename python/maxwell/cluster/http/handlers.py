@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
 
-from maxwell.api import models as api
 from maxwell.batch.submission import with_total
 from maxwell.cluster.core import vm_rows
 from maxwell.cluster.core.job_status import (
@@ -47,19 +46,20 @@ from maxwell.cluster.jobs.vms.portability import is_plain_vm
 from maxwell.cluster.node_api_models import NODES
 from maxwell.config.account_names import is_qualified
 from maxwell.config.batches import member_name, split_member_name
-from maxwell.daemon.http.grant_auth import REQUEST_GRANT
-from maxwell.daemon.http.handlers import Handlers
-from maxwell.daemon.http.job_logs import LogQuery
-from maxwell.daemon.http.query import Query
-from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse, encode, json_response
-from maxwell.daemon.http.routes import ROUTES
-from maxwell.daemon.http.short_names import NAME_PREFIX
-from maxwell.daemon.http.task_logs import task_attempt_logs
-from maxwell.daemon.http.validation import read_funding, read_json_body
-from maxwell.daemon.rpc import messages
-from maxwell.daemon.rpc.batch_messages import GetRetrySubmission, RetrySubmission
-from maxwell.daemon.rpc.ledger_messages import Ledgers, ListHoldings
 from maxwell.errors import ConfigError, MaxwellError, NodeError
+from maxwell.node.http.grant_auth import REQUEST_GRANT
+from maxwell.node.http.handlers import Handlers
+from maxwell.node.http.job_logs import LogQuery
+from maxwell.node.http.query import Query
+from maxwell.node.http.responses import JSON_TYPE, ClosingStreamingResponse, encode, json_response
+from maxwell.node.http.routes import ROUTES
+from maxwell.node.http.short_names import NAME_PREFIX
+from maxwell.node.http.task_logs import task_attempt_logs
+from maxwell.node.http.validation import read_funding, read_json_body
+from maxwell.node.rpc import messages
+from maxwell.node.rpc.batch_messages import GetRetrySubmission, RetrySubmission
+from maxwell.node.rpc.ledger_messages import Ledgers, ListHoldings
+from maxwell.records.api import models as api
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
@@ -72,9 +72,9 @@ if TYPE_CHECKING:
     from maxwell.cluster.http.batches.submitter import BatchSubmitter
     from maxwell.cluster.http.usage import ClusterUsage
     from maxwell.cluster.member import Member
-    from maxwell.daemon.http.engine_client import EngineClient, EventQueue
-    from maxwell.daemon.http.recent_samples import History
-    from maxwell.daemon.storage.uploads import UploadStore
+    from maxwell.node.http.engine_client import EngineClient, EventQueue
+    from maxwell.node.http.recent_samples import History
+    from maxwell.node.storage.uploads import UploadStore
 
 BATCH_TIMEOUT_S: Final = PEER_TIMEOUT_S / 3
 """Limits the wait for a batch's running jobs, because a peer may be waiting for its status."""
@@ -136,7 +136,7 @@ class LocalHandlers(Handlers):
     async def why(self, request: Request) -> Response:
         """Explains a local process's state, its moves, and why it has not left this node."""
         if (batch := await self._spread_batch(request)) is not None:
-            from maxwell.observe.batch_summary import explain_batch
+            from maxwell.batch.views.summary import explain_batch
 
             text = explain_batch(batch) + self._describe_provider_wait(batch.name)
             text += self._describe_unreachable(batch.name)
@@ -534,7 +534,7 @@ class ClusterHandlers(LocalHandlers):
             row = row or await self._pruned_job(request)
             if error.code not in ("MX2002", "MX2031") or not row or row.state != "ended":
                 raise
-        from maxwell.observe.batch_summary import short_bill
+        from maxwell.batch.views.summary import short_bill
 
         note = f"no further details: node {row.node} is down or no longer has them\n"
         text = "\n".join((*short_bill(self._lister.status_of(row)), note))

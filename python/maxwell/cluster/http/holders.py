@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.api import models as api
 from maxwell.cluster.http.handlers import LocalHandlers
-from maxwell.daemon.http.grant_auth import REQUEST_GRANT
-from maxwell.daemon.http.responses import json_response
+from maxwell.node.http.grant_auth import REQUEST_GRANT
+from maxwell.node.http.responses import json_response
+from maxwell.records.api import models as api
 
 if TYPE_CHECKING:
     from starlette.requests import Request

@@ -9,13 +9,13 @@ from urllib.parse import urlencode
 
 from msgspec.structs import replace
 
-from maxwell.api.models import API
 from maxwell.cluster.core.job_status import exit_record_of
 from maxwell.cluster.http.results import ResultReader
 from maxwell.cluster.jobs.result_search import Wanted
-from maxwell.daemon.http.job_logs import Attempt, LogQuery, stream_logs
-from maxwell.daemon.http.responses import ClosingStreamingResponse
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.node.http.job_logs import Attempt, LogQuery, stream_logs
+from maxwell.node.http.responses import ClosingStreamingResponse
+from maxwell.records.api.models import API
 from maxwell.records.log_files import FrameDecoder, frame
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.http.job_request_router import JobLocator
     from maxwell.cluster.member import Member
-    from maxwell.daemon.http.job_logs import LocalLogs
+    from maxwell.node.http.job_logs import LocalLogs
 
 
 class ClusterLogs:

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.cluster.core.job_status import name_taken_error, yields_to
-from maxwell.daemon.name_generator import NameGenerator
 from maxwell.errors import InsufficientEnergy, MaxwellError, NodeError
+from maxwell.node.name_generator import NameGenerator
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Container, Generator, Iterator

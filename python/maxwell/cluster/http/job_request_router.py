@@ -12,20 +12,20 @@ from starlette.responses import Response
 from maxwell.cluster.core.outdated_peers import check_not_outdated
 from maxwell.cluster.core.row_versions import decode_bare_job
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S, PeerProcesses
-from maxwell.daemon.http.responses import ClosingStreamingResponse, encode
-from maxwell.daemon.http.validation import read_json_body
-from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.node.http.responses import ClosingStreamingResponse, encode
+from maxwell.node.http.validation import read_json_body
+from maxwell.node.rpc import messages
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
 
     from starlette.requests import Request
 
-    from maxwell.api import models as api
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.member import Member
-    from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.node.http.engine_client import EngineClient
+    from maxwell.records.api import models as api
 
 
 def with_node_down(process: api.Process) -> api.Process:

@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 from starlette.responses import Response
 
-from maxwell.api import models as api
 from maxwell.cluster.core.job_status import killed_row, process_of
 from maxwell.cluster.core.lost_bills import with_lost_bill
 from maxwell.cluster.http.row_updates import local_only_text, update_row
-from maxwell.daemon.http.responses import JSON_TYPE, encode, json_response
-from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.node.http.responses import JSON_TYPE, encode, json_response
+from maxwell.node.rpc import messages
+from maxwell.records.api import models as api
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

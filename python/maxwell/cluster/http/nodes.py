@@ -14,9 +14,9 @@ from maxwell.cluster.core.state_schema import LEASE_MS, MARGIN_MS
 from maxwell.cluster.http.job_registration import cluster_timeout_error
 from maxwell.cluster.http.membership import current_nodes, membership_of
 from maxwell.cluster.node_api_models import MEMBERSHIP, NODES, ClusterNode, Drain
-from maxwell.daemon.http.responses import JSON_TYPE, encode, json_response
-from maxwell.daemon.http.validation import read_json_body
 from maxwell.errors import ConfigError, NodeError, choices_hint
+from maxwell.node.http.responses import JSON_TYPE, encode, json_response
+from maxwell.node.http.validation import read_json_body
 from maxwell.units import parse_duration_ns
 
 if TYPE_CHECKING:

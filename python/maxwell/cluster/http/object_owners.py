@@ -16,7 +16,6 @@ from msgspec import msgpack
 from starlette.responses import Response
 from starlette.routing import Route
 
-from maxwell.api.state_dir import OWNERS_FILE
 from maxwell.cluster.core.state_schema import JUDGING_SCHEMA
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.gateway.shared.object_owners import (
@@ -29,6 +28,7 @@ from maxwell.gateway.shared.object_owners import (
     OwnerFile,
     Record,
 )
+from maxwell.records.api.state_dir import OWNERS_FILE
 from maxwell.util.ticks import until_tick_s
 
 if TYPE_CHECKING:

@@ -9,11 +9,16 @@ import msgspec
 from msgspec.structs import replace
 from starlette.datastructures import MutableHeaders
 
-from maxwell.api import models as api
-from maxwell.api.missing_nodes import ALL_PEERS, MISSING_NODES_HEADER, describe_missing, join_names
 from maxwell.cluster.http.membership import cluster_metrics_text, membership_of
 from maxwell.cluster.transport.unresponsive import collect_unresponsive
-from maxwell.daemon.http.responses import encode
+from maxwell.node.http.responses import encode
+from maxwell.records.api import models as api
+from maxwell.records.api.missing_nodes import (
+    ALL_PEERS,
+    MISSING_NODES_HEADER,
+    describe_missing,
+    join_names,
+)
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Message, Receive, Scope, Send

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final
 from starlette.responses import Response
 from starlette.routing import Route
 
-from maxwell.api import models as api
 from maxwell.cluster.core.state_schema import TopUp
 from maxwell.cluster.jobs.bill_delivery import SETTLE_PATH
 from maxwell.cluster.jobs.call_reports import CALLS_PATH
@@ -19,11 +18,12 @@ from maxwell.cluster.jobs.rewards import PAY_PATH, VERIFY_PATH
 from maxwell.cluster.jobs.vms.images import image_blocks, local_image
 from maxwell.cluster.jobs.vms.receiver import CHECKPOINTS_PATH, TRANSFERS_PATH, VmTransfer
 from maxwell.cluster.node_api_models import NODES, Drain
-from maxwell.daemon.http.responses import ClosingStreamingResponse, json_response
-from maxwell.daemon.http.validation import read_json_body
-from maxwell.daemon.rpc.batch_messages import ExtendGrant, ReportCalls, Settle
-from maxwell.daemon.rpc.reward_messages import VerifyResults
 from maxwell.errors import NodeError
+from maxwell.node.http.responses import ClosingStreamingResponse, json_response
+from maxwell.node.http.validation import read_json_body
+from maxwell.node.rpc.batch_messages import ExtendGrant, ReportCalls, Settle
+from maxwell.node.rpc.reward_messages import VerifyResults
+from maxwell.records.api import models as api
 
 if TYPE_CHECKING:
     from starlette.requests import Request

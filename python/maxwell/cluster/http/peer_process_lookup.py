@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.api import models as api
 from maxwell.client.requests import process_path
 from maxwell.errors import MaxwellError
+from maxwell.records.api import models as api
 
 if TYPE_CHECKING:
     from maxwell.cluster.member import Member

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 from starlette.routing import Route
 
-from maxwell.daemon.http.routes import PRICE_ROUTES
 from maxwell.errors import NodeError
+from maxwell.node.http.routes import PRICE_ROUTES
 
 if TYPE_CHECKING:
     from starlette.requests import Request
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     from maxwell.cluster.http.proxy import ProxyClient
     from maxwell.cluster.member import Member
-    from maxwell.daemon.http.handlers import Handlers
+    from maxwell.node.http.handlers import Handlers
 
 
 class PriceRouter:

@@ -12,17 +12,17 @@ import msgspec
 from msgspec.structs import replace
 from starlette.routing import Route
 
-from maxwell.api import models as api
-from maxwell.api.abridged_text import listed_bytes_max
-from maxwell.api.sandbox_label import without_token
 from maxwell.batch.active_usage import with_active_usage
 from maxwell.cluster.core.job_status import listed_row, process_of, with_delivery, with_row_details
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.http.keys.bills import KeyBills
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S
-from maxwell.daemon.http.responses import json_response
-from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError
+from maxwell.node.http.responses import json_response
+from maxwell.node.rpc import messages
+from maxwell.records.api import models as api
+from maxwell.records.api.abridged_text import listed_bytes_max
+from maxwell.records.api.sandbox_label import without_token
 
 if TYPE_CHECKING:
     from collections.abc import Container
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
     from maxwell.cluster.http.job_request_router import JobLocator
     from maxwell.cluster.member import Member
-    from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.node.http.engine_client import EngineClient
 
 LISTING_PATH: Final = "/v1/cluster/listing"
 

@@ -23,11 +23,11 @@ from nats.errors import Error as NatsError
 from starlette.responses import Response
 from starlette.routing import Route
 
-from maxwell.api.models import API
 from maxwell.cluster.core.outdated_peers import outdated_peers_error
-from maxwell.daemon.http.grant_auth import OPERATOR_FILES
-from maxwell.daemon.http.responses import ClosingStreamingResponse, encode, error_response
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.node.http.grant_auth import OPERATOR_FILES
+from maxwell.node.http.responses import ClosingStreamingResponse, encode, error_response
+from maxwell.records.api.models import API
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Coroutine

@@ -9,18 +9,18 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from starlette.routing import Route
 
-from maxwell.api.log_reader import LogFormat
-from maxwell.api.models import TAR_TYPE
 from maxwell.cluster.jobs.file_transfer import read_blocks
 from maxwell.cluster.jobs.peer_files import MISSING, Result
 from maxwell.cluster.jobs.result_search import RESULTS_PATH, ResultSearch, Wanted, find_locally
-from maxwell.daemon.http.job_logs import LogQuery
-from maxwell.daemon.http.responses import ClosingStreamingResponse, json_response
 from maxwell.errors import NodeError
-from maxwell.file_trees.archive.directory_tarball import END_MARKER
+from maxwell.node.http.job_logs import LogQuery
+from maxwell.node.http.responses import ClosingStreamingResponse, json_response
+from maxwell.records.api.log_reader import LogFormat
+from maxwell.records.api.models import TAR_TYPE
 from maxwell.records.log_files import NOTE, STDERR, STDOUT, FrameDecoder
 from maxwell.records.run_directory import file_name
 from maxwell.records.task_results import RESULT_DAYS
+from maxwell.util.file_trees.archive.directory_tarball import END_MARKER
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Mapping

@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.api import models as api
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S
-from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.node.rpc import messages
+from maxwell.records.api import models as api
 from maxwell.records.limit_pairs import UNLIMITED_UJ
 
 if TYPE_CHECKING:
     from maxwell.cluster.member import Member
-    from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.node.http.engine_client import EngineClient
 
 
 async def revoke(member: Member, engine: EngineClient, operation: messages.Revoke) -> api.Grant:

@@ -16,10 +16,10 @@ from starlette.routing import Route
 from maxwell.cluster.core.job_status import process_of
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.http.row_updates import update_row
-from maxwell.daemon.http.job_access import START_TIMEOUT_S, not_ready_error
-from maxwell.daemon.http.responses import json_response
-from maxwell.daemon.http.routes import RUNNING_JOB_ROUTES
 from maxwell.errors import NodeError
+from maxwell.node.http.job_access import START_TIMEOUT_S, not_ready_error
+from maxwell.node.http.responses import json_response
+from maxwell.node.http.routes import RUNNING_JOB_ROUTES
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.http.job_request_router import JobLocator
     from maxwell.cluster.http.proxy import ProxyClient
     from maxwell.cluster.member import Member
-    from maxwell.daemon.http.handlers import Handlers
+    from maxwell.node.http.handlers import Handlers
 
 _START_POLL_S: Final = 0.2
 """Nodes publish starts with a delay, so the assigned node is asked at this interval."""

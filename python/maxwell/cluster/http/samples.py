@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.api import models as api
 from maxwell.cluster.core.state_schema import HEARTBEAT_MS
 from maxwell.cluster.http.membership import current_nodes
-from maxwell.daemon.http.responses import encode
+from maxwell.node.http.responses import encode
+from maxwell.records.api import models as api
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable

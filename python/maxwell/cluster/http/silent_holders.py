@@ -11,16 +11,16 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from nats.errors import Error as NatsError
 
-from maxwell.api.models import UnreachedNode
-from maxwell.api.state_dir import TOKEN_LENGTH_MAX
 from maxwell.cluster.http.account_home_lookup import account_holders
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S, PeerProcesses
 from maxwell.cluster.ledger.store import LedgerStore
 from maxwell.cluster.transport.unresponsive import collect_unresponsive
 from maxwell.config.account_names import split_account
-from maxwell.daemon.replication.replica import Replica, decode_replica
 from maxwell.errors import GrantError, NodeError
-from maxwell.grants.token import PREFIX, read_grant
+from maxwell.market.grants.token import PREFIX, read_grant
+from maxwell.node.replication.replica import Replica, decode_replica
+from maxwell.records.api.models import UnreachedNode
+from maxwell.records.api.state_dir import TOKEN_LENGTH_MAX
 from maxwell.records.limit_pairs import UNLIMITED_UJ
 
 if TYPE_CHECKING:

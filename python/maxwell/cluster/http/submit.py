@@ -11,10 +11,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple, cast
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.api.models import CarriedPaths
 from maxwell.batch.core.total import has_pacing_limit
 from maxwell.batch.core.versions import FoundCode
-from maxwell.batch.ignored_secrets import check_ignored_secrets
 from maxwell.batch.quotas import check_portable_size
 from maxwell.batch.submission import retry_submission, with_transcripts_decided, without_run_options
 from maxwell.cluster.core.job_status import decode_error, failure_of, name_taken_error
@@ -49,27 +47,29 @@ from maxwell.config.job_rules import requests_vm, runs_command
 from maxwell.config.schema import URGENCY_MILLIS_DEFAULT
 from maxwell.config.soft_limit import daily_limit_error
 from maxwell.config.tasks import split_workdir
-from maxwell.daemon.http.added_tasks import with_only_added_tasks
-from maxwell.daemon.http.grant_auth import REQUEST_GRANT
-from maxwell.daemon.http.validation import check_in_place
-from maxwell.daemon.name_generator import NameGenerator
-from maxwell.daemon.rpc.messages import ListProcesses
-from maxwell.daemon.services.batches.queries import name_kept_error
 from maxwell.errors import ConfigError, MaxwellError, VmError
-from maxwell.file_trees.archive.ignore_rules import IgnoreRules
 from maxwell.gateway.shared.providers import SERVERS_VARIABLE
+from maxwell.node.http.added_tasks import with_only_added_tasks
+from maxwell.node.http.grant_auth import REQUEST_GRANT
+from maxwell.node.http.validation import check_in_place
+from maxwell.node.name_generator import NameGenerator
+from maxwell.node.rpc.messages import ListProcesses
+from maxwell.node.services.batches.queries import name_kept_error
+from maxwell.records.api.models import CarriedPaths
+from maxwell.runtimes.ignored_secrets import check_ignored_secrets
+from maxwell.util.file_trees.archive.ignore_rules import IgnoreRules
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from maxwell.api import models as api
     from maxwell.cluster.http.job_request_router import JobLocator
     from maxwell.cluster.http.kill import JobKiller
     from maxwell.cluster.member import Member
     from maxwell.config import ProcessConfig
-    from maxwell.daemon.http.engine_client import EngineClient
-    from maxwell.daemon.rpc.messages import Submit
-    from maxwell.daemon.storage.uploads import UploadStore
+    from maxwell.node.http.engine_client import EngineClient
+    from maxwell.node.rpc.messages import Submit
+    from maxwell.node.storage.uploads import UploadStore
+    from maxwell.records.api import models as api
 
 PLACEMENT_TIMEOUT_S: Final = 10.0
 """Maximum time that a submission waits for its job to start before returning."""

@@ -14,23 +14,23 @@ from urllib.parse import urlencode
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.api.daily_usage import HOSTED_PREFIX, AccountDay
-from maxwell.api.missing_nodes import ALL_PEERS, MISSING_NODES_HEADER, join_names
 from maxwell.cluster.http.account_home_lookup import account_holders
 from maxwell.config.account_names import split_account
-from maxwell.daemon.http.responses import json_response
-from maxwell.daemon.rpc import messages
-from maxwell.daemon.services.reservations import HOLDER
-from maxwell.daemon.storage.usage import reporting_account
 from maxwell.errors import MaxwellError
-from maxwell.grants.token import PREFIX
+from maxwell.market.grants.token import PREFIX
+from maxwell.node.http.responses import json_response
+from maxwell.node.rpc import messages
+from maxwell.node.services.reservations import HOLDER
+from maxwell.node.storage.usage import reporting_account
+from maxwell.records.api.daily_usage import HOSTED_PREFIX, AccountDay
+from maxwell.records.api.missing_nodes import ALL_PEERS, MISSING_NODES_HEADER, join_names
 
 if TYPE_CHECKING:
     from starlette.requests import Request
     from starlette.responses import Response
 
     from maxwell.cluster.member import Member
-    from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.node.http.engine_client import EngineClient
 
 TIMEOUT_S: Final = 10.0
 _decoder: Final = msgspec.json.Decoder(list[AccountDay])

@@ -12,18 +12,18 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.api.daily_usage import Used
 from maxwell.cluster.core.discounts import discount_credits
-from maxwell.daemon.rpc import messages
-from maxwell.daemon.rpc.batch_messages import Bill, Settle
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.node.rpc import messages
+from maxwell.node.rpc.batch_messages import Bill, Settle
+from maxwell.records.api.daily_usage import Used
 from maxwell.util.coalescer import Coalescer
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.actions import Amendment
     from maxwell.cluster.core.state_schema import JobRow, RemoteAttempt
     from maxwell.cluster.jobs.member_interface import MemberContext
-    from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.node.http.engine_client import EngineClient
 
 SETTLE_PATH: Final = "/v1/cluster/settlements"
 TIMEOUT_S: Final = 5.0

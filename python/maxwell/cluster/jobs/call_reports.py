@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.daemon.rpc import messages
-from maxwell.daemon.rpc.batch_messages import CallAnswers, ReportCalls
 from maxwell.errors import MaxwellError
+from maxwell.node.rpc import messages
+from maxwell.node.rpc.batch_messages import CallAnswers, ReportCalls
 from maxwell.util.coalescer import Coalescer
 
 if TYPE_CHECKING:
     from maxwell.cluster.jobs.member_interface import MemberContext
-    from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.node.http.engine_client import EngineClient
     from maxwell.records.call_approvals import Answer, Report
 
 CALLS_PATH: Final = "/v1/cluster/calls"

@@ -8,8 +8,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from maxwell.cluster.jobs.workdir_transfer import directory_name
-from maxwell.daemon.rpc import messages
-from maxwell.daemon.storage.disk_reserve import reserve_bytes
+from maxwell.node.rpc import messages
+from maxwell.node.storage.disk_reserve import reserve_bytes
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -13,8 +13,6 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.api.abridged_text import BRIEF_BYTES_MAX
-from maxwell.api.models import Submission
 from maxwell.cluster.core.job_status import abridge_ending, encode_exit_record
 from maxwell.cluster.core.state_schema import SavedWork
 from maxwell.cluster.jobs.error_boundary import log_errors
@@ -22,13 +20,15 @@ from maxwell.cluster.jobs.kept_results import PARTIAL_INTERVAL_MS
 from maxwell.cluster.jobs.workdir_transfer import directory_name
 from maxwell.config.exclusions import requested_patterns
 from maxwell.errors import MaxwellError
+from maxwell.records.api.abridged_text import BRIEF_BYTES_MAX
+from maxwell.records.api.models import Submission
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from maxwell.api.models import Process
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
+    from maxwell.records.api.models import Process
 
 JUDGE_MS_MIN: Final = 2_000
 """A judge that ends sooner causes no second copy of its job's results."""

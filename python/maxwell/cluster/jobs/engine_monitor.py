@@ -13,18 +13,18 @@ from maxwell.cluster.core.sleepers import Sleepers
 from maxwell.cluster.jobs.error_boundary import log
 from maxwell.cluster.jobs.kept_results import STORE_FULL
 from maxwell.cluster.jobs.pauses import store_pause
-from maxwell.daemon.rpc import messages
-from maxwell.daemon.rpc.batch_messages import BatchRoom
 from maxwell.errors import MaxwellError
+from maxwell.node.rpc import messages
+from maxwell.node.rpc.batch_messages import BatchRoom
 from maxwell.util.ticks import until_tick_s
 
 if TYPE_CHECKING:
-    from maxwell.api import models as api
     from maxwell.cluster.core.config import ClusterConfig
     from maxwell.cluster.core.state_schema import NodeRow
     from maxwell.cluster.jobs.host import MemberHost
     from maxwell.cluster.jobs.member_interface import MemberContext
-    from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.node.http.engine_client import EngineClient
+    from maxwell.records.api import models as api
 
 METRICS_INTERVAL_S: Final = 2.0
 VM_SEARCH_MS: Final = 30_000

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError
+from maxwell.node.rpc import messages
 
 if TYPE_CHECKING:
-    from maxwell.daemon.http.engine_client import EngineClient, ProcessWatch
+    from maxwell.node.http.engine_client import EngineClient, ProcessWatch
 
 UNWRITABLE: Final = "MX2007"
 _COMMIT_POLL_S: Final = 1.0

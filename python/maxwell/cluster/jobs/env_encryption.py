@@ -17,9 +17,9 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from msgspec.structs import replace
 
-from maxwell.api.models import Submission
 from maxwell.cluster.transport.env_keys import ENV_KEY_VARIABLE, load_keys
 from maxwell.errors import ConfigError, NodeError
+from maxwell.records.api.models import Submission
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

@@ -9,9 +9,9 @@ from maxwell.cluster.core.job_status import process_of
 from maxwell.errors import InternalError, MaxwellError
 
 if TYPE_CHECKING:
-    from maxwell.api import models as api
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
+    from maxwell.records.api import models as api
 
 FOLLOW_S: Final = 10.0
 """A job that runs on a peer this long after its failure here has started there."""

@@ -22,8 +22,8 @@ from maxwell.cluster.jobs.peer_files import (
     digests_of,
 )
 from maxwell.cluster.jobs.result_delivery import ResultDelivery
-from maxwell.daemon.storage.uploads import InsufficientStorage
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.node.storage.uploads import InsufficientStorage
 from maxwell.util.ticks import until_tick_s
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.core.due_jobs import DueJobs
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
-    from maxwell.daemon.storage.uploads import UploadStore
+    from maxwell.node.storage.uploads import UploadStore
 
 POLL_INTERVAL_S: Final = 0.5
 CLEANUP_S: Final = 60.0

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.cgroup_limits import available_memory_bytes, group_limits, physical_memory_bytes
 from maxwell.cluster.transport.connection import connect
-from maxwell.vm.monitors.selection import has_vm_programs
+from maxwell.energy.cgroup_limits import available_memory_bytes, group_limits, physical_memory_bytes
+from maxwell.runtimes.vm.monitors.selection import has_vm_programs
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -14,17 +14,17 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.api.call_log import CALLS_STREAM
 from maxwell.batch.core.attempts import WORK_GONE
 from maxwell.cluster.core.job_status import encode_exit_record, exit_record_of, process_of
 from maxwell.cluster.jobs.peer_files import MISSING, UNREACHABLE
 from maxwell.cluster.jobs.result_search import ResultSearch, Wanted
-from maxwell.daemon.storage.judge_input import OUTPUT_GONE
 from maxwell.errors import MaxwellError, NodeError
-from maxwell.file_trees.write_back.baseline import is_bytecode_cache
-from maxwell.file_trees.write_back.replay import changed_paths, replay
+from maxwell.node.storage.judge_input import OUTPUT_GONE
+from maxwell.records.api.call_log import CALLS_STREAM
 from maxwell.records.task_results import EMPTY_RESULT
 from maxwell.records.transcript_log import TRANSCRIPTS_STREAM
+from maxwell.util.file_trees.write_back.baseline import is_bytecode_cache
+from maxwell.util.file_trees.write_back.replay import changed_paths, replay
 
 if TYPE_CHECKING:
     from collections.abc import Generator

@@ -15,9 +15,6 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.api.abridged_text import BRIEF_BYTES_MAX
-from maxwell.api.call_log import CALLS_STREAM
-from maxwell.api.state_dir import LOGS_DIR
 from maxwell.cluster.core.job_status import encode_exit_record, listed_row
 from maxwell.cluster.core.state_schema import PARTIAL_TRANSCRIPT_SCHEMA
 from maxwell.cluster.jobs.error_boundary import as_job_error, log
@@ -35,8 +32,11 @@ from maxwell.cluster.jobs.peer_files import (
     ResultKey,
 )
 from maxwell.cluster.jobs.result_store import ResultStore
-from maxwell.daemon.storage.uploads import InsufficientStorage
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.node.storage.uploads import InsufficientStorage
+from maxwell.records.api.abridged_text import BRIEF_BYTES_MAX
+from maxwell.records.api.call_log import CALLS_STREAM
+from maxwell.records.api.state_dir import LOGS_DIR
 from maxwell.records.log_files import has_log, log_path
 from maxwell.records.task_results import EMPTY_RESULT, RESULT_DAYS
 from maxwell.records.transcript_log import TRANSCRIPTS_STREAM
@@ -45,10 +45,10 @@ from maxwell.util.ticks import until_tick_s
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.api.models import Process
     from maxwell.cluster.core.state_schema import JobRow, NodeRow
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.cluster.jobs.result_search import ResultCopy
+    from maxwell.records.api.models import Process
 
 STORE_FULL: Final = "its store of results is full"
 POLL_INTERVAL_S: Final = 1.0

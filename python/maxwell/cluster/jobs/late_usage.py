@@ -7,14 +7,14 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from maxwell.cluster.core.lost_bills import with_late_usage
-from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError
+from maxwell.node.rpc import messages
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Process
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
-    from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.node.http.engine_client import EngineClient
+    from maxwell.records.api.models import Process
 
 POLL_INTERVAL_S: Final = 1.0
 

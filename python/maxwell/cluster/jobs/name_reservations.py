@@ -17,15 +17,15 @@ from msgspec.structs import replace
 from maxwell.cluster.core.actions import WriteJob
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.config.job_options import SCHEMA_MIN
-from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError
+from maxwell.node.rpc import messages
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from maxwell.api.models import Change
     from maxwell.cluster.jobs.member_interface import MemberContext
-    from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.node.http.engine_client import EngineClient
+    from maxwell.records.api.models import Change
 
 PINNED_NAMES_MAX: Final = 64
 """Maximum number of process names in a heartbeat."""

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Process
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
+    from maxwell.records.api.models import Process
 
 
 def store_pause(member: MemberContext, process: Process) -> None:

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
 
-from maxwell.api.models import Submission
 from maxwell.cluster.core.state_schema import JobRow
+from maxwell.records.api.models import Submission
 
 if TYPE_CHECKING:
     from maxwell.cluster.transport.relay import Relay

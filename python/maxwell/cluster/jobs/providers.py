@@ -14,9 +14,9 @@ from maxwell.gateway.shared.providers import BEDROCK, provider_spec
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from maxwell.api.models import Submission
     from maxwell.cluster.core.state_schema import NodeRow
     from maxwell.config import ProcessConfig
+    from maxwell.records.api.models import Submission
 
 
 def required_providers(

@@ -15,10 +15,10 @@ from maxwell.config.job_rules import requests_vm
 from maxwell.config.shell_quoting import quoted_after
 from maxwell.config.tasks import make_directory
 from maxwell.errors import NodeError
-from maxwell.file_trees.archive.ignore_rules import IgnoreRules, patterns_below
+from maxwell.util.file_trees.archive.ignore_rules import IgnoreRules, patterns_below
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Submission
+    from maxwell.records.api.models import Submission
 
 _SCRIPT_BYTES_MAX: Final = 1 << 20
 

@@ -5,7 +5,7 @@ any local process. The node that holds the account reserves the same amount befo
 the actual cost exactly once when the attempt ends. Model calls use none of the executing node's
 energy, so the account pays for each of them directly; see `call_reports`.
 
-The credits that are set aside for one attempt are a share; see `daemon.services.reservations`. Rows
+The credits that are set aside for one attempt are a share; see `node.services.reservations`. Rows
 and messages have the IDs of shares in fields that are named `grant` or `grants`.
 """
 
@@ -24,22 +24,22 @@ from maxwell.cluster.core.state_schema import SMALL_SHARE_SCHEMA
 from maxwell.cluster.jobs.bill_delivery import BillSender, bills_of, without_attempt
 from maxwell.cluster.jobs.reservation_client import INSUFFICIENT_FUNDS, ReservationClient
 from maxwell.config.account_names import join_account, split_account
-from maxwell.daemon.rpc import messages
-from maxwell.daemon.rpc.batch_messages import CallAnswers, Shares
-from maxwell.daemon.services.reservations import HOLDER
 from maxwell.errors import MaxwellError, NodeError, choices_hint
+from maxwell.node.rpc import messages
+from maxwell.node.rpc.batch_messages import CallAnswers, Shares
+from maxwell.node.services.reservations import HOLDER
 from maxwell.util.ticks import until_tick_s
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 
-    from maxwell.api.models import Account
     from maxwell.cluster.core.actions import Amendment
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.config import ProcessConfig
-    from maxwell.daemon.http.engine_client import EngineClient
-    from maxwell.daemon.rpc.batch_messages import Bill, ExtendGrant, ReportCalls
+    from maxwell.node.http.engine_client import EngineClient
+    from maxwell.node.rpc.batch_messages import Bill, ExtendGrant, ReportCalls
+    from maxwell.records.api.models import Account
     from maxwell.util.clock import Clock
 
 POLL_INTERVAL_S: Final = 1.0

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
-from maxwell.daemon.rpc.batch_messages import Bill, ExtendGrant, ListShares, Reserve, Settle, Shares
-from maxwell.daemon.services.reservations import SHARES_MAX
 from maxwell.errors import MaxwellError
+from maxwell.node.rpc.batch_messages import Bill, ExtendGrant, ListShares, Reserve, Settle, Shares
+from maxwell.node.services.reservations import SHARES_MAX
 from maxwell.util.coalescer import Coalescer
 
 if TYPE_CHECKING:
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
-    from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.node.http.engine_client import EngineClient
 
 SWEEP_INTERVAL_MS: Final = 10_000
 """A share is refunded if two sweeps in a row find it unused. A write times out in half of this."""
@@ -27,7 +27,7 @@ INSUFFICIENT_FUNDS: Final = "MX1301"
 
 
 class ReservationClient:
-    """The API process's side of `maxwell.daemon.services.reservations`.
+    """The API process's side of `maxwell.node.services.reservations`.
 
     Attributes:
         starting_credits: the funds of the jobs that are starting on their home node, by account.

@@ -14,8 +14,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.api.models import Submission
-from maxwell.api.state_dir import UPLOADS_DIR
 from maxwell.batch.directories.claims import refusal
 from maxwell.cluster.core.job_status import (
     download_advice,
@@ -36,16 +34,18 @@ from maxwell.cluster.jobs.workdir_transfer import (
 )
 from maxwell.config.exclusions import requested_patterns
 from maxwell.config.job_rules import is_enabled
-from maxwell.daemon.storage.uploads import InsufficientStorage, UploadStore
 from maxwell.errors import MaxwellError
+from maxwell.node.storage.uploads import InsufficientStorage, UploadStore
+from maxwell.records.api.models import Submission
+from maxwell.records.api.state_dir import UPLOADS_DIR
 from maxwell.records.task_results import RESULT_DAYS
 from maxwell.util.ticks import until_tick_s
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Process
     from maxwell.cluster.core.actions import Amendment
     from maxwell.cluster.core.state_schema import JobRow, VmCheckpoint
     from maxwell.cluster.jobs.member_interface import MemberContext
+    from maxwell.records.api.models import Process
 
 POLL_INTERVAL_S: Final = 0.5
 BATCH_DELAY_S: Final = 0.025

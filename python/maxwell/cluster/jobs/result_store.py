@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from maxwell.api.log_reader import LogReader
 from maxwell.cluster.jobs.partial_transcripts import covered_bytes
 from maxwell.cluster.jobs.peer_files import PARTIAL_SUFFIX, Result, ResultKey
-from maxwell.daemon.storage.stored_clock import read_clock
-from maxwell.daemon.storage.uploads import InsufficientStorage, UploadStore
+from maxwell.node.storage.stored_clock import read_clock
+from maxwell.node.storage.uploads import InsufficientStorage, UploadStore
+from maxwell.records.api.log_reader import LogReader
 from maxwell.records.attempts import ATTEMPTS_MAX
 from maxwell.records.log_files import (
     HEADROOM_BYTES_MAX,
@@ -35,7 +35,7 @@ from maxwell.records.task_results import RESULT_DAYS
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterable, Iterator, Mapping
 
-    from maxwell.api.log_reader import LogFormat
+    from maxwell.records.api.log_reader import LogFormat
     from maxwell.util.clock import Clock
 
 INLINE_BYTES_MAX: Final = 8 << 10

@@ -22,18 +22,18 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.cluster.jobs.error_boundary import log
-from maxwell.daemon.rpc import messages
-from maxwell.daemon.rpc import reward_messages as rpc
-from maxwell.daemon.services.reward_funding import NODE_PREFIX
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.node.rpc import messages
+from maxwell.node.rpc import reward_messages as rpc
+from maxwell.node.services.reward_funding import NODE_PREFIX
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from maxwell.api import models as api
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.cluster.transport.jetstream import ClusterStore
-    from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.node.http.engine_client import EngineClient
+    from maxwell.records.api import models as api
 
 PAY_PATH: Final = "/v1/cluster/results/pay"
 VERIFY_PATH: Final = "/v1/cluster/results/verify"

@@ -11,15 +11,15 @@ from msgspec.structs import replace
 
 from maxwell.cluster.jobs.error_boundary import encodable
 from maxwell.config.job_options import FILE_KEYS, JOB_OPTIONS
+from maxwell.config.module_resolver import resolve_file, resolve_module
 from maxwell.config.tasks import split_workdir
-from maxwell.daemon.http.validation import read_submission
 from maxwell.errors import ConfigError, MaxwellError
-from maxwell.module_resolver import resolve_file, resolve_module
+from maxwell.node.http.validation import read_submission
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Submission
-    from maxwell.daemon.rpc.messages import Submit
-    from maxwell.daemon.storage.uploads import UploadStore
+    from maxwell.node.rpc.messages import Submit
+    from maxwell.node.storage.uploads import UploadStore
+    from maxwell.records.api.models import Submission
 
 DEFAULT_UMASK: Final = 0o022
 """The umask of a carried command. Job rows omit this value."""

@@ -15,10 +15,10 @@ from maxwell.util.ticks import until_tick_s
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from maxwell.api.models import Process
     from maxwell.cluster.core.state_schema import Endpoint, JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.cluster.jobs.provider_probes import ProviderProbes
+    from maxwell.records.api.models import Process
     from maxwell.records.model_bill import ModelBill
 
 UNPAID_WAIT_MS: Final = 10_000

@@ -17,16 +17,16 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
 from maxwell.cluster.jobs.error_boundary import log
-from maxwell.daemon.rpc import messages
 from maxwell.errors import ConfigError, MaxwellError
+from maxwell.node.rpc import messages
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.config import ClusterConfig
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
-    from maxwell.daemon.http.engine_client import EngineClient
     from maxwell.heat.live_node_adapter import Decision, ThermalController
     from maxwell.heat.peer_directory import Address
+    from maxwell.node.http.engine_client import EngineClient
 
 CONTROL_INTERVAL_S: Final = 0.1
 POLL_INTERVAL_S: Final = 1.0

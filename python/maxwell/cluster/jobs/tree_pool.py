@@ -9,10 +9,10 @@ from contextlib import suppress
 from itertools import count
 from typing import TYPE_CHECKING, Final
 
-from maxwell.daemon.storage.power_failures import damage_mark, unflushed_boots
-from maxwell.file_trees.archive.directory_walk import remove_tree
-from maxwell.file_trees.overlay import LAYERS_DIR, Overlay
-from maxwell.file_trees.reusable_tree import ReusableTree
+from maxwell.node.storage.power_failures import damage_mark, unflushed_boots
+from maxwell.util.file_trees.archive.directory_walk import remove_tree
+from maxwell.util.file_trees.overlay import LAYERS_DIR, Overlay
+from maxwell.util.file_trees.reusable_tree import ReusableTree
 from maxwell.util.syscalls import unshare_mounts
 
 if TYPE_CHECKING:

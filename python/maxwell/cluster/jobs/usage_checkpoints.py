@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.node.rpc import messages
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.config import ProcessConfig
-    from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.node.http.engine_client import EngineClient
     from maxwell.records.job_usage import JobUsage
 
 TIMEOUT_S: Final = 10.0

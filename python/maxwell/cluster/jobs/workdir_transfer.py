@@ -19,19 +19,21 @@ from maxwell.cluster.jobs.error_boundary import as_job_error
 from maxwell.cluster.jobs.relocation import portable_environment
 from maxwell.cluster.jobs.tree_pool import JOBS_DIR, TreePool
 from maxwell.cluster.transport.bundle import has_credentials
-from maxwell.daemon.storage.power_failures import damage_mark
-from maxwell.daemon.storage.stored_clock import read_clock
-from maxwell.daemon.storage.uploads import FILE_BYTES_MAX, UploadError
 from maxwell.errors import ConfigError, NodeError
-from maxwell.file_trees.archive.changes import ChangeFilter, deleted_paths
-from maxwell.file_trees.archive.directory_tarball import is_larger_than, write_archive
-from maxwell.file_trees.archive.directory_walk import open_directory, remove_tree, walk
-from maxwell.file_trees.archive.ignore_rules import IgnoreRules
-from maxwell.file_trees.archive.index import LARGE_BYTES, members_of
-from maxwell.file_trees.archive.largest_entry import exclusion_hint
-from maxwell.file_trees.archive.skipped_paths import SkippedPaths
-from maxwell.file_trees.overlay import Overlay
-from maxwell.file_trees.write_back.archive_reader import (
+from maxwell.node.storage.power_failures import damage_mark
+from maxwell.node.storage.stored_clock import read_clock
+from maxwell.node.storage.uploads import FILE_BYTES_MAX, UploadError
+from maxwell.records.run_directory import file_name
+from maxwell.records.run_marks import is_batch_run_entry
+from maxwell.util.file_trees.archive.changes import ChangeFilter, deleted_paths
+from maxwell.util.file_trees.archive.directory_tarball import is_larger_than, write_archive
+from maxwell.util.file_trees.archive.directory_walk import open_directory, remove_tree, walk
+from maxwell.util.file_trees.archive.ignore_rules import IgnoreRules
+from maxwell.util.file_trees.archive.index import LARGE_BYTES, members_of
+from maxwell.util.file_trees.archive.largest_entry import exclusion_hint
+from maxwell.util.file_trees.archive.skipped_paths import SkippedPaths
+from maxwell.util.file_trees.overlay import Overlay
+from maxwell.util.file_trees.write_back.archive_reader import (
     Manifest,
     extract_all,
     extract_changes,
@@ -39,9 +41,9 @@ from maxwell.file_trees.write_back.archive_reader import (
     files_of,
     has_new_contents,
 )
-from maxwell.file_trees.write_back.baseline import is_bytecode_cache
-from maxwell.file_trees.write_back.policy import Policy
-from maxwell.file_trees.write_back.report import (
+from maxwell.util.file_trees.write_back.baseline import is_bytecode_cache
+from maxwell.util.file_trees.write_back.policy import Policy
+from maxwell.util.file_trees.write_back.report import (
     EXCLUDED,
     NOT_COPIED,
     NOT_WRITTEN,
@@ -49,20 +51,18 @@ from maxwell.file_trees.write_back.report import (
     RENAMED,
     Report,
 )
-from maxwell.records.run_directory import file_name
-from maxwell.records.run_marks import is_batch_run_entry
 from maxwell.util.user_file_io import size_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 
-    from maxwell.api.models import CarriedPaths
     from maxwell.batch.directories.carried import EarlierAttempts
     from maxwell.cluster.core.state_schema import VmJob
     from maxwell.cluster.jobs.vms.directory_filter import VmDirectoryFilter
-    from maxwell.daemon.storage.uploads import UploadStore
-    from maxwell.file_trees.archive.directory_walk import TreeEntry
+    from maxwell.node.storage.uploads import UploadStore
+    from maxwell.records.api.models import CarriedPaths
     from maxwell.records.directory_use import TaskDirectory
+    from maxwell.util.file_trees.archive.directory_walk import TreeEntry
 
 RETAIN_DAYS: Final = 7
 """How long undelivered results are retained."""

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from maxwell.cluster.jobs.error_boundary import log
-from maxwell.daemon.http.grant_auth import ADOPTED_ISSUERS
-from maxwell.daemon.rpc import ledger_messages as rpc
-from maxwell.daemon.rpc.ledger_messages import OWN, Holding, Rows
+from maxwell.node.http.grant_auth import ADOPTED_ISSUERS
+from maxwell.node.rpc import ledger_messages as rpc
+from maxwell.node.rpc.ledger_messages import OWN, Holding, Rows
 
 if TYPE_CHECKING:
     from maxwell.cluster.ledger.store import Head, LedgerStore
-    from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.node.http.engine_client import EngineClient
 
 
 class Holdings:

@@ -15,11 +15,11 @@ from maxwell.cluster.ledger.holdings import Holdings
 from maxwell.cluster.ledger.store import LedgerStore
 from maxwell.cluster.ledger.takeover import Takeover
 from maxwell.cluster.transport.storage_errors import out_of_storage_error
-from maxwell.daemon.http.engine_client import engine_stopped_error
-from maxwell.daemon.rpc import messages
-from maxwell.daemon.rpc.batch_messages import Reserve
-from maxwell.daemon.rpc.ledger_messages import OWN, LedgerChanged, Ledgers, ListHoldings
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.node.http.engine_client import engine_stopped_error
+from maxwell.node.rpc import messages
+from maxwell.node.rpc.batch_messages import Reserve
+from maxwell.node.rpc.ledger_messages import OWN, LedgerChanged, Ledgers, ListHoldings
 from maxwell.util.ticks import until_tick_s
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from maxwell.cluster.core.reconciler import Reconciler
     from maxwell.cluster.transport.connection import Client
-    from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.node.http.engine_client import EngineClient
 
 INTERVAL_S: Final = 0.5
 """Interval between checks for takeovers and for changes that no request waits for."""

@@ -19,13 +19,13 @@ import msgspec
 from maxwell.batch.core.cursor import BatchCursor
 from maxwell.batch.core.template import BatchTemplate
 from maxwell.config.variants import REPETITION
-from maxwell.daemon.storage.task_store import BatchRecord
+from maxwell.node.storage.task_store import BatchRecord
 from maxwell.records.stored_paths import decode_path
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from maxwell.daemon.rpc.ledger_messages import Rows
+    from maxwell.node.rpc.ledger_messages import Rows
 
 _decode_template: Final = msgspec.json.Decoder(BatchTemplate, dec_hook=decode_path).decode
 _decode_cursor: Final = msgspec.json.Decoder(BatchCursor).decode

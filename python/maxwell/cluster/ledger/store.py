@@ -27,7 +27,7 @@ from maxwell.cluster.transport.jetstream import (
 )
 from maxwell.cluster.transport.payload_limit import data_bytes_max
 from maxwell.config.job_options import PRELOAD_SCHEMA, SCHEMA_MIN, SCORES_SCHEMA
-from maxwell.daemon.rpc.ledger_messages import Rows, apply_changes
+from maxwell.node.rpc.ledger_messages import Rows, apply_changes
 
 if TYPE_CHECKING:
     from maxwell.cluster.transport.connection import Client

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from maxwell.cluster.core.health import HANDOVER_MS
 from maxwell.cluster.ledger.store import LEDGER_SCHEMAS
-from maxwell.daemon.rpc.ledger_messages import OWN, SetHolding
+from maxwell.node.rpc.ledger_messages import OWN, SetHolding
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.reconciler import Reconciler

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.api.abridged_text import BRIEF_BYTES_MAX, abridge, abridge_warnings
 from maxwell.cluster.core import row_versions
 from maxwell.cluster.core.job_status import abridge_ending
 from maxwell.cluster.core.state_schema import ROW_BYTES_MAX, JobRow, NodeRow
 from maxwell.errors import ConfigError, NodeError
+from maxwell.records.api.abridged_text import BRIEF_BYTES_MAX, abridge, abridge_warnings
 
 if TYPE_CHECKING:
     from maxwell.cluster.transport.connection import Client

@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from nats.errors import Error as NatsError
 
-from maxwell.api.node_address import Address
 from maxwell.client import requests
 from maxwell.cluster.transport.pacing import CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, next_chunk_bytes
 from maxwell.cluster.transport.payload_limit import data_bytes_max
 from maxwell.cluster.transport.unresponsive import record_unresponsive
 from maxwell.errors import ConfigError, NodeError
+from maxwell.records.api.node_address import Address
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, MutableMapping

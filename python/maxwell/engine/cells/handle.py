@@ -93,7 +93,7 @@ class Cell:
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.PIPE,
                 env=self._environ,
-                process_group=0,  # Stay in this session; see `maxwell.runner.job_control`.
+                process_group=0,  # Stay in this session; see `maxwell.engine.runner.job_control`.
             )
         self._connect(parent_socket)
         self._send(encode_frame(self._config))

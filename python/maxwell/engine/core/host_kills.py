@@ -11,8 +11,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from maxwell.executor.kernel_files import read_kernel_file, write_kernel_file
 from maxwell.records.exit_status import ExitStatus
+from maxwell.runtimes.command.kernel_files import read_kernel_file, write_kernel_file
 
 if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry

@@ -12,7 +12,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError
-from maxwell.executor.job_listeners import BACKLOG
+from maxwell.runtimes.command.job_listeners import BACKLOG
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -11,9 +11,9 @@ import resource
 from contextlib import suppress
 from typing import Final
 
-from maxwell.cgroup_limits import task_limits
-from maxwell.executor.kernel_files import read_kernel_file
-from maxwell.executor.process_tree import user_thread_count
+from maxwell.energy.cgroup_limits import task_limits
+from maxwell.runtimes.command.kernel_files import read_kernel_file
+from maxwell.runtimes.command.process_tree import user_thread_count
 
 DESCRIPTORS_RESERVED: Final = 96
 """Kept in addition to an eighth of the limit. A fleet's output files alone take up to 64."""

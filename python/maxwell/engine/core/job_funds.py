@@ -10,7 +10,7 @@ import weakref
 from typing import TYPE_CHECKING, Final
 
 from maxwell.engine.core.working_balance import RENT_S_MIN
-from maxwell.rent import rent_per_second
+from maxwell.market.rent import rent_per_second
 
 if TYPE_CHECKING:
     from collections.abc import Callable

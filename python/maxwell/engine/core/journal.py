@@ -246,7 +246,7 @@ class Journal:
         self.event("settled", t_ns, **settled)
         self.event("run_finished", t_ns, conservation_ok=conserved)
         if self.receipts is not None:
-            from maxwell.receipts.run_writer import Totals
+            from maxwell.market.receipts.run_writer import Totals
 
             self.receipts.finish(
                 Totals(

@@ -1,4 +1,4 @@
-"""Applies the rules of `maxwell.batch.core.judge` to a process that has ended."""
+"""Applies the rules of `maxwell.records.judge_rules` to a process that has ended."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.batch.core import judge as rules
 from maxwell.config.tasks import variable_name
 from maxwell.engine.core.exit_facts import job_facts
 from maxwell.engine.core.host_kills import blamed_on_host, is_killed_outright
@@ -14,6 +13,7 @@ from maxwell.engine.core.judge_output import END_BYTES_MAX
 from maxwell.engine.core.missing_files import with_missing_file
 from maxwell.engine.core.spending_limits import has_spent_own_funds
 from maxwell.engine.core.withheld_keys import judges_key_problem, with_withheld_key
+from maxwell.records import judge_rules as rules
 from maxwell.records.exit_policy import ExitFacts, after_exit
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.function_command import requires_grade
@@ -79,7 +79,7 @@ def _with_error(entry: ProcessEntry, status: ExitStatus, output: bytes) -> ExitS
     """Adds the error to the status of a process that has failed by itself."""
     if not (output and status.exit_code and status.cause in _OWN_FAILURES):
         return status
-    from maxwell.batch.redaction import Redactor
+    from maxwell.config.redaction import Redactor
     from maxwell.engine.core.crashes import error_of
 
     redactor = Redactor(entry.config.env)

@@ -19,8 +19,8 @@ def with_missing_file(entry: ProcessEntry, status: ExitStatus, output: bytes) ->
     may_lack_file = bool(status.error) if is_judge else job.confine
     if not (job.judge and job.judge_folder and may_lack_file):
         return status
-    from maxwell.executor.own_files.missing import lacks_work, missing_file, skipped_file
-    from maxwell.executor.own_files.ownership import Ownership
+    from maxwell.runtimes.command.own_files.missing import lacks_work, missing_file, skipped_file
+    from maxwell.runtimes.command.own_files.ownership import Ownership
 
     text = output.decode(errors="replace")
     files = Ownership(job)

@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
-    from maxwell.executor.confine.bubblewrap_sandbox import GatewayAddress
     from maxwell.gateway.engine.handle import Gateway
     from maxwell.records.exit_causes import Cause
     from maxwell.records.exit_status import ExitStatus
     from maxwell.records.model_bill import CallStep, Loop, ModelBill
     from maxwell.records.rate_limits import CallWait
     from maxwell.records.run_metrics import ProcessRecord
+    from maxwell.runtimes.command.confine.bubblewrap_sandbox import GatewayAddress
 
 
 class CallCredits(Protocol):

@@ -8,12 +8,12 @@ from msgspec.structs import replace
 
 from maxwell.engine.core.process_state import STATES
 from maxwell.engine.core.process_waits import waiting_reason
+from maxwell.market.rent import rent_per_second
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.job_usage import NO_SANDBOXES, NO_USAGE
 from maxwell.records.preload_bill import add_preload_bills
 from maxwell.records.run_metrics import ProcessRecord, VmRecord
 from maxwell.records.status_snapshot import ProcessView
-from maxwell.rent import rent_per_second
 
 if TYPE_CHECKING:
     from maxwell._native import Slot

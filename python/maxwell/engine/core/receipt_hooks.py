@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from maxwell.energy import NodeReading
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.market.ledger import Ledger
-    from maxwell.receipts.run_writer import Totals
+    from maxwell.market.receipts.run_writer import Totals
 
 
 class Accounting:

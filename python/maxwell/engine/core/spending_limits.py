@@ -167,7 +167,7 @@ def _cut_reply_status(entry: ProcessEntry) -> ExitStatus | None:
     has_ended_a_sample = bill.may_have_reached(config.conversation_spend_max_microusd)
     if is_harness and has_ended_a_sample and not bill.may_have_reached(config.spend_max_microusd):
         return None  # That limit exists to end one conversation while the job continues.
-    from maxwell.batch.core.judge import cut_reply_status
+    from maxwell.records.judge_rules import cut_reply_status
 
     return cut_reply_status(config, bill)
 

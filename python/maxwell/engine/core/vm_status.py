@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Literal
 import msgspec
 
 if TYPE_CHECKING:
-    from maxwell.vm.kept_disks import LiveDisk  # noqa: TC004 - `VmStatus` is never decoded
+    from maxwell.runtimes.vm.kept_disks import LiveDisk  # noqa: TC004 - `VmStatus` is never decoded
 
 
 class VmStatus(msgspec.Struct, kw_only=True):

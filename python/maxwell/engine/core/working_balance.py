@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.config.schema import ALL_CORES
 from maxwell.engine.core.driver import capabilities_of
-from maxwell.rent import TAX_PER_KIB, rent_per_second
+from maxwell.market.rent import TAX_PER_KIB, rent_per_second
 
 if TYPE_CHECKING:
     from maxwell.config import ProcessConfig

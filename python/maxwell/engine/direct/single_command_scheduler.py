@@ -15,15 +15,15 @@ from maxwell.engine.core.energy_attribution import command_tariff
 from maxwell.engine.core.spending_limits import taxes_erasure
 from maxwell.engine.direct.usage_counters import CommandSlot
 from maxwell.errors import InternalError
+from maxwell.market.rent import RENT_PER_MIB, RENT_PER_PROCESS
 from maxwell.records.run_metrics import CellRecord
-from maxwell.rent import RENT_PER_MIB, RENT_PER_PROCESS
 
 if TYPE_CHECKING:
     from maxwell.energy import EnergyModel
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Message
-    from maxwell.executor.handle import Erasure
+    from maxwell.runtimes.command.handle import Erasure
 
 PID: Final = 1
 

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Final, cast
 import msgspec
 
 from maxwell.errors import InternalError
-from maxwell.rent import RENT_PER_MIB, RENT_PER_PROCESS, TAX_PER_KIB
+from maxwell.market.rent import RENT_PER_MIB, RENT_PER_PROCESS, TAX_PER_KIB
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from maxwell._native import Slot
-    from maxwell.executor.handle import Erasure
+    from maxwell.runtimes.command.handle import Erasure
 
 RUNNING: Final = 3
 PRICE_PPM: Final = 1_000_000

@@ -18,7 +18,7 @@ from maxwell.engine.kernel.libbpf import BpfError
 from maxwell.engine.kernel.loader import BpfScheduler
 from maxwell.engine.kernel.probe import Host, require_support
 from maxwell.errors import NodeError
-from maxwell.executor.kernel_files import write_kernel_file
+from maxwell.runtimes.command.kernel_files import write_kernel_file
 
 if TYPE_CHECKING:
     from maxwell.config import NodeConfig

@@ -1,4 +1,4 @@
-"""Enforces `parallel` in a fleet run. For the daemon, see `maxwell.daemon.services.batches`."""
+"""Enforces `parallel` in a fleet run. For the daemon, see `maxwell.node.services.batches`."""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.engine.core.process_state import STATES
 from maxwell.engine.core.working_balance import FULL_CPU_MS
-from maxwell.rent import rent_per_second
+from maxwell.market.rent import rent_per_second
 from maxwell.units import NS_PER_S, PPM
 
 if TYPE_CHECKING:

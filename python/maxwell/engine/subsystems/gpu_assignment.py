@@ -11,12 +11,12 @@ from collections import OrderedDict
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.cores import check_gpus, gpus_text
+from maxwell.energy.gpu.monitor import GpuMonitor
+from maxwell.energy.gpu.readings import POLL_NS
+from maxwell.energy.gpu.variables import HELD_GPUS_VARIABLE
 from maxwell.engine.core.gpu_locks import CardLocks, is_locked
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.errors import ConfigError
-from maxwell.gpu.monitor import GpuMonitor
-from maxwell.gpu.readings import POLL_NS
-from maxwell.gpu.variables import HELD_GPUS_VARIABLE
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.config import ProcessConfig
+    from maxwell.energy.gpu.inventory import Card, Inventory
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
-    from maxwell.gpu.inventory import Card, Inventory
 
 NODE_INVENTORY_S: Final = 5.0
 """How long a starting node waits for the driver. It uses cards that are listed later, too."""

@@ -12,24 +12,24 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
+from maxwell.energy.gpu.readings import POLL_NS
 from maxwell.engine.core.gpu_charges import GpuCharges
 from maxwell.engine.core.job_funds import COSTLY_SHUTDOWN_DIVISOR, LOW_BALANCE_RENT_S
 from maxwell.engine.core.spending_limits import out_of_funds
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.subsystems.gpu_usage import PJ_PER_UJ, CardUsage
-from maxwell.gpu.readings import POLL_NS
+from maxwell.market.rent import rent_per_second
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.gpu_bill import GpuBill
-from maxwell.rent import rent_per_second
 from maxwell.units import format_energy, format_power
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from maxwell.energy.gpu.monitor import GpuMonitor
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Withdrawn
-    from maxwell.gpu.monitor import GpuMonitor
 
 STOP_DELAY_NS: Final = 5 * POLL_NS
 """One period each for the sensor, the poll and the epoch, and two for the final reading."""

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.executor.process_tree import parent_pid
-from maxwell.gpu.monitor import HUNG_NS
-from maxwell.gpu.readings import POLL_NS
+from maxwell.energy.gpu.monitor import HUNG_NS
+from maxwell.energy.gpu.readings import POLL_NS
+from maxwell.runtimes.command.process_tree import parent_pid
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from maxwell.gpu.readings import Reading
+    from maxwell.energy.gpu.readings import Reading
 
 PJ_PER_UJ: Final = 1_000_000
 SENSOR_ERROR_PERCENT: Final = 5

@@ -8,17 +8,17 @@ import msgspec
 
 from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.core.worker_protocol import InferenceRequested
-from maxwell.inference.cpu_estimates import REJECTION_NS, verify_reply_ns
-from maxwell.inference.model_loader import RunModel
-from maxwell.inference.orders import IssuedOrder
-from maxwell.inference.transformer_loader import RunTransformer
+from maxwell.engine.inference.cpu_estimates import REJECTION_NS, verify_reply_ns
+from maxwell.engine.inference.model_loader import RunModel
+from maxwell.engine.inference.orders import IssuedOrder
+from maxwell.engine.inference.transformer_loader import RunTransformer
 from maxwell.proofs.signed_claims import Claim, SignedClaim
 from maxwell.proofs.verification_tiers import Tier
 
 if TYPE_CHECKING:
     from maxwell.energy import EnergyModel
     from maxwell.engine.core.subsystem_interface import EngineContext
-    from maxwell.inference.prover_protocol import JobResult
+    from maxwell.engine.inference.prover_protocol import JobResult
 
 
 class InferenceCall(msgspec.Struct, kw_only=True):

@@ -11,13 +11,9 @@ import msgspec
 from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import InferenceRequested
-from maxwell.engine.subsystems.inference_bill import InferenceBill, InferenceCall
-from maxwell.engine.subsystems.inference_prepayment import CALL_NS_MAX, InferenceTerms, batch_max
-from maxwell.engine.subsystems.reply_orders import ReplyOrders
-from maxwell.errors import ConfigError, InternalError, ProofError
-from maxwell.inference.claim_signer import NO_BUYER, ClaimSigner
-from maxwell.inference.cpu_estimates import FUEL_PER_MAC
-from maxwell.inference.guest_abi import (
+from maxwell.engine.inference.claim_signer import NO_BUYER, ClaimSigner
+from maxwell.engine.inference.cpu_estimates import FUEL_PER_MAC
+from maxwell.engine.inference.guest_abi import (
     CALL_BYTES_MAX,
     TIER_NUMBERS,
     pack_order,
@@ -25,15 +21,19 @@ from maxwell.inference.guest_abi import (
     pack_response,
     parse_delivery,
 )
-from maxwell.inference.memory_estimates import memory_bytes_max
-from maxwell.inference.model_loader import RunModel, load_models
-from maxwell.inference.orders import NoOrder, OrderBook, payee_id
-from maxwell.inference.prover_client import Prover
-from maxwell.inference.prover_protocol import Job, JobResult
-from maxwell.inference.transformer_loader import load_transformers
+from maxwell.engine.inference.memory_estimates import memory_bytes_max
+from maxwell.engine.inference.model_loader import RunModel, load_models
+from maxwell.engine.inference.orders import NoOrder, OrderBook, payee_id
+from maxwell.engine.inference.prover_client import Prover
+from maxwell.engine.inference.prover_protocol import Job, JobResult
+from maxwell.engine.inference.transformer_loader import load_transformers
+from maxwell.engine.subsystems.inference_bill import InferenceBill, InferenceCall
+from maxwell.engine.subsystems.inference_prepayment import CALL_NS_MAX, InferenceTerms, batch_max
+from maxwell.engine.subsystems.reply_orders import ReplyOrders
+from maxwell.errors import ConfigError, InternalError, ProofError
+from maxwell.market.receipts.key import node_key
 from maxwell.proofs.signed_claims import SignedClaim
 from maxwell.proofs.verification_tiers import Tier
-from maxwell.receipts.key import node_key
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from maxwell.energy import EnergyModel
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import CellEvent, Message
-    from maxwell.inference.prover_client import JobKey
+    from maxwell.engine.inference.prover_client import JobKey
     from maxwell.market.resolver_interface import ResolverState
 
 PENDING_MAX: Final = 64

@@ -5,17 +5,17 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.engine.core.driver import capabilities_of
-from maxwell.errors import ConfigError
-from maxwell.inference.cpu_estimates import RESERVE_FACTOR, verify_reply_ns
-from maxwell.inference.guest_abi import (
+from maxwell.engine.inference.cpu_estimates import RESERVE_FACTOR, verify_reply_ns
+from maxwell.engine.inference.guest_abi import (
     CALL_BYTES_MAX,
     ORDER_HEAD_BYTES,
     TIER_NUMBERS,
     delivery_bytes_max,
 )
-from maxwell.inference.memory_estimates import job_bytes
-from maxwell.inference.model_loader import RunModel
-from maxwell.inference.transformer_loader import RunTransformer
+from maxwell.engine.inference.memory_estimates import job_bytes
+from maxwell.engine.inference.model_loader import RunModel
+from maxwell.engine.inference.transformer_loader import RunTransformer
+from maxwell.errors import ConfigError
 from maxwell.proofs.verification_tiers import Tier
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from maxwell.energy import EnergyModel
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.worker_protocol import Message
-    from maxwell.inference.orders import OrderBook
+    from maxwell.engine.inference.orders import OrderBook
 
 TIMEOUT_NS: Final = 60_000_000_000
 CALL_NS_MAX: Final = 30_000_000_000

@@ -1,4 +1,4 @@
-"""Owns the listeners of sandboxed jobs; see `maxwell.executor.job_listeners`.
+"""Owns the listeners of sandboxed jobs; see `maxwell.runtimes.command.job_listeners`.
 
 An exec socket costs the engine no descriptor. Published ports stay bound here until the job exits,
 so they survive a repeated start and a suspension.
@@ -18,7 +18,7 @@ from maxwell.engine.core.host_ports import listen_on, listen_on_free_port
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.subsystems.guest_api.peer_identity import CREDENTIALS
 from maxwell.errors import ConfigError
-from maxwell.executor.job_listeners import published_text, send_ports
+from maxwell.runtimes.command.job_listeners import published_text, send_ports
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import CellEvent, Message
-    from maxwell.outbound.request_executor import Broker, PendingRequest, RequestResult
+    from maxwell.runtimes.outbound.request_executor import Broker, PendingRequest, RequestResult
 
 
 class _PendingRequest:
@@ -61,7 +61,7 @@ class OutboundSubsystem(Subsystem):
         if not fleet.processes:  # processes are submitted later
             granted = set(self._rules)
         if granted:
-            from maxwell.outbound.request_executor import Broker
+            from maxwell.runtimes.outbound.request_executor import Broker
 
             self._broker = Broker(_secrets([self._rules[name] for name in granted], environ))
 
@@ -75,7 +75,7 @@ class OutboundSubsystem(Subsystem):
         granted = self._allowed_rules(entry)
         if not granted:
             return {"request_terms": None}
-        from maxwell.outbound.rules import reservation_terms
+        from maxwell.runtimes.outbound.rules import reservation_terms
 
         return {"request_terms": reservation_terms(granted)}
 
@@ -83,7 +83,7 @@ class OutboundSubsystem(Subsystem):
         """Reserves a request's prepayment and queues it for sending."""
         if not isinstance(event, OutboundRequested) or self._broker is None:
             raise InternalError(f"unexpected event for outbound requests: {event!r}")
-        from maxwell.outbound.rules import reservation_terms
+        from maxwell.runtimes.outbound.rules import reservation_terms
 
         self._engine.settle(entry)
         rules = self._allowed_rules(entry)
@@ -169,7 +169,7 @@ class OutboundSubsystem(Subsystem):
 
 
 def _secrets(rules: Iterable[RequestConfig], environ: Mapping[str, str]) -> dict[str, str]:
-    from maxwell.outbound.guest_message_codec import VALUE
+    from maxwell.runtimes.outbound.guest_message_codec import VALUE
 
     secrets: dict[str, str] = {}
     for rule in rules:

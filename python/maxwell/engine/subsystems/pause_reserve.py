@@ -18,7 +18,7 @@ from maxwell.engine.core.job_funds import SHUTDOWN_DIVISOR
 from maxwell.engine.core.spending_limits import stop_status
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import Started
-from maxwell.rent import rent_per_second
+from maxwell.market.rent import rent_per_second
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from maxwell.engine.subsystems.guest_api.peer_identity import CREDENTIALS
-from maxwell.executor.confine.engine_link import PACKET_BYTES_MAX, REFUSALS_MAX
+from maxwell.runtimes.command.confine.engine_link import PACKET_BYTES_MAX, REFUSALS_MAX
 
 if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry

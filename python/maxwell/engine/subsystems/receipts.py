@@ -1,7 +1,7 @@
 """Produces signed usage receipts for the processes of a run.
 
-This module connects the engine to `maxwell.receipts`. Values come from the ledger statement and the
-usage counters, never from the report.
+This module connects the engine to `maxwell.market.receipts`. Values come from the ledger statement
+and the usage counters, never from the report.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from maxwell.config.schema import TENANT_MEMORY_MAX_BYTES_DEFAULT, ProcessConfig
 from maxwell.engine.core.receipt_hooks import Accounting
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.temp_dirs import encode_sorted_json
-from maxwell.receipts.fields import (
+from maxwell.market.receipts.fields import (
     CREDITS,
     ENERGY,
     ERASURE,
@@ -31,11 +31,11 @@ from maxwell.receipts.fields import (
     PRICES,
     REPLIES,
 )
-from maxwell.receipts.key import run_signer
-from maxwell.receipts.receipt import Identity
-from maxwell.receipts.run_writer import EPOCH_NS, RunReceiptWriter
-from maxwell.receipts.statements import NONCE_BYTES, Opening
-from maxwell.receipts.store import ReceiptFile
+from maxwell.market.receipts.key import run_signer
+from maxwell.market.receipts.receipt import Identity
+from maxwell.market.receipts.run_writer import EPOCH_NS, RunReceiptWriter
+from maxwell.market.receipts.statements import NONCE_BYTES, Opening
+from maxwell.market.receipts.store import ReceiptFile
 from maxwell.records.attempts import FENCE_VARIABLE
 from maxwell.units import NS_PER_S, PPM
 from maxwell.util.user_file_io import write_file
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.market.ledger import Ledger
-    from maxwell.receipts.run_writer import Totals
+    from maxwell.market.receipts.run_writer import Totals
     from maxwell.records.gpu_bill import GpuBill
     from maxwell.records.ledger_types import ProcessStatement
     from maxwell.records.run_directory import RunDirectory
@@ -244,7 +244,7 @@ def identity_of(entry: ProcessEntry) -> Identity:
 def receipt_values(
     slot: Slot, statement: ProcessStatement, reading: NodeReading, entry: ProcessEntry
 ) -> dict[int, dict[int, int | str]]:
-    """Returns a receipt's values, keyed and ordered as in `maxwell.receipts.fields`."""
+    """Returns a receipt's values, keyed and ordered as in `maxwell.market.receipts.fields`."""
     basis = entry.bill.energy_basis
     if basis is None:
         provenance, error, whole = reading.provenance, reading.interval_uj, reading.metered_uj

@@ -11,10 +11,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from maxwell.engine.inference.prover_protocol import Job
+from maxwell.engine.inference.reply_requests import REPLY_PROOF_BYTES_MAX, pack_tokens
 from maxwell.engine.subsystems.guest_api.messages import ApiError
 from maxwell.errors import ProofError
-from maxwell.inference.prover_protocol import Job
-from maxwell.inference.reply_requests import REPLY_PROOF_BYTES_MAX, pack_tokens
 from maxwell.proofs.signed_claims import TRANSFORMER_SEMANTICS, commit_tokens
 from maxwell.records.reply_record import count_reply
 from maxwell.units import PPM
@@ -24,9 +24,9 @@ if TYPE_CHECKING:
 
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
+    from maxwell.engine.inference.claim_signer import ClaimSigner
+    from maxwell.engine.inference.orders import IssuedOrder, OrderBook, ReplyTerms
     from maxwell.engine.subsystems.guest_api.messages import Json
-    from maxwell.inference.claim_signer import ClaimSigner
-    from maxwell.inference.orders import IssuedOrder, OrderBook, ReplyTerms
     from maxwell.proofs.signed_claims import Claim, SignedClaim
 
 

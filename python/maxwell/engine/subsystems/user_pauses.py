@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from maxwell.engine.core.clock import EPOCH_NS
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.errors import GrantError, InsufficientEnergy, MaxwellError, NodeError
-from maxwell.observe.limit_advice import fund_command
 from maxwell.units import NS_PER_S, format_energy
+from maxwell.views.limit_advice import fund_command
 
 if TYPE_CHECKING:
     from collections.abc import Callable

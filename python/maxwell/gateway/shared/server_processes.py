@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.energy import ProcessCpuClock
+from maxwell.energy.gpu.variables import HELD_GPUS_VARIABLE
 from maxwell.errors import ConfigError
-from maxwell.gpu.variables import HELD_GPUS_VARIABLE
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:

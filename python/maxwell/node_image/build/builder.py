@@ -15,18 +15,18 @@ from maxwell.node_image.build.output import locked_image, output_errors, resolve
 from maxwell.node_image.build.partitions import STATE_LABEL, read_partitions
 from maxwell.node_image.build.python_environment import requirements
 from maxwell.node_image.build.root import ROOT_NAME, build_root
+from maxwell.runtimes.vm.images.boot_files import require_agent
+from maxwell.runtimes.vm.images.build import check_build
+from maxwell.runtimes.vm.images.staging import no_progress, staging_directory, translate_os_errors
+from maxwell.runtimes.vm.images.tools import require_x86_64
 from maxwell.units import format_bytes
-from maxwell.vm.images.boot_files import require_agent
-from maxwell.vm.images.build import check_build
-from maxwell.vm.images.staging import no_progress, staging_directory, translate_os_errors
-from maxwell.vm.images.tools import require_x86_64
 
 if TYPE_CHECKING:
     from collections.abc import Generator
     from pathlib import Path
 
     from maxwell.node_image.build.root import RootFiles
-    from maxwell.vm.spec import Progress
+    from maxwell.runtimes.vm.spec import Progress
 
 TOOLS: Final = ("mmdebstrap", "mkfs.vfat", "mcopy")
 """Needed in addition to the tools that build a microVM image."""

@@ -8,14 +8,14 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from maxwell.file_trees.archive.directory_walk import remove_tree
-from maxwell.vm.images.staging import locked, staging_directory, subdirectory
+from maxwell.runtimes.vm.images.staging import locked, staging_directory, subdirectory
+from maxwell.util.file_trees.archive.directory_walk import remove_tree
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from pathlib import Path
 
-    from maxwell.vm.spec import Progress
+    from maxwell.runtimes.vm.spec import Progress
 
 UNUSED_S_MAX: Final = 24 * 3600
 """A new result replaces the results of the same stage that have been unused for this long."""

@@ -21,8 +21,8 @@ from maxwell.node_image.build.partitions import (
     read_partitions,
 )
 from maxwell.node_image.build.root import ROOT_NAME
+from maxwell.runtimes.vm.images.tools import run_tool
 from maxwell.units import format_bytes
-from maxwell.vm.images.tools import run_tool
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import VmError
-from maxwell.vm.images.chroot import run_in_tree
+from maxwell.runtimes.vm.images.chroot import run_in_tree
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

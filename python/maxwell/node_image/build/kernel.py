@@ -15,12 +15,12 @@ from maxwell.node_image.build.firmware import (
     missing_microcode,
     requested_firmware,
 )
-from maxwell.vm.images.chroot import run_in_tree
+from maxwell.runtimes.vm.images.chroot import run_in_tree
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.vm.spec import Progress
+    from maxwell.runtimes.vm.spec import Progress
 
 REQUIRED_OPTIONS: Final = (
     "SCHED_CLASS_EXT",

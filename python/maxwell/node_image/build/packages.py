@@ -7,22 +7,22 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import VmError
 from maxwell.node_image.build.cache import cached_stage
-from maxwell.vm.images.apt import SOURCES_VARIABLE, Apt
-from maxwell.vm.images.build import (
+from maxwell.runtimes.vm.images.apt import SOURCES_VARIABLE, Apt
+from maxwell.runtimes.vm.images.build import (
     DEFAULT_PACKAGES,
     DPKG_OPTIONS,
     ESSENTIAL_PACKAGES,
     dpkg_progress,
 )
-from maxwell.vm.images.chroot import run_in_tree
-from maxwell.vm.images.staging import grant_owner_access, staging_directory
-from maxwell.vm.images.tools import run_tool
-from maxwell.vm.storage import file_digest
+from maxwell.runtimes.vm.images.chroot import run_in_tree
+from maxwell.runtimes.vm.images.staging import grant_owner_access, staging_directory
+from maxwell.runtimes.vm.images.tools import run_tool
+from maxwell.runtimes.vm.storage import file_digest
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from maxwell.vm.spec import Progress
+    from maxwell.runtimes.vm.spec import Progress
 
 SUITE: Final = "trixie"
 """Debian 13, whatever the host runs: the kernels of Debian 12 and its backports lack sched_ext."""

@@ -7,7 +7,7 @@ import struct
 import zlib
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from maxwell.vm.images.chroot import run_in_tree
+from maxwell.runtimes.vm.images.chroot import run_in_tree
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError, choices_hint
 from maxwell.node_image.build.cache import cached_stage
-from maxwell.vm.images.chroot import run_in_tree
-from maxwell.vm.images.pip import pip_install
+from maxwell.runtimes.vm.images.chroot import run_in_tree
+from maxwell.runtimes.vm.images.pip import pip_install
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from maxwell.vm.spec import Progress
+    from maxwell.runtimes.vm.spec import Progress
 
 PREFIX: Final = "/opt/maxwell"
 _DISTRIBUTION: Final = "maxwell-hypervisor"

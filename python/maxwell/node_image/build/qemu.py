@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import VmError
-from maxwell.vm.monitors.qemu import EMULATED_CPU
+from maxwell.runtimes.vm.monitors.qemu import EMULATED_CPU
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Mapping, Sequence
 
-    from maxwell.vm.spec import Backend
+    from maxwell.runtimes.vm.spec import Backend
 
 CONSOLE_NAME: Final = "console.log"
 LOG_NAME: Final = "qemu.log"

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.file_trees.archive.directory_walk import remove_tree
 from maxwell.node_image.build.kernel import kernel_files
 from maxwell.node_image.build.packages import package_tree
 from maxwell.node_image.build.python_environment import (
@@ -20,16 +19,17 @@ from maxwell.node_image.build.python_environment import (
     install_maxwell,
 )
 from maxwell.node_image.runtime.layout import CONFIG_FILE
-from maxwell.vm.images.chroot import run_in_tree
-from maxwell.vm.images.erofs import write_erofs
-from maxwell.vm.images.kernel import ensure_kernel, index_name
-from maxwell.vm.images.names import DEFAULT_NAME
-from maxwell.vm.images.store import name_link, resolve_image
+from maxwell.runtimes.vm.images.chroot import run_in_tree
+from maxwell.runtimes.vm.images.erofs import write_erofs
+from maxwell.runtimes.vm.images.kernel import ensure_kernel, index_name
+from maxwell.runtimes.vm.images.names import DEFAULT_NAME
+from maxwell.runtimes.vm.images.store import name_link, resolve_image
+from maxwell.util.file_trees.archive.directory_walk import remove_tree
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from maxwell.vm.spec import Progress
+    from maxwell.runtimes.vm.spec import Progress
 
 ROOT_NAME: Final = "root.erofs"
 LOADER_ENTRY: Final = "loader/entries/maxwell.conf"

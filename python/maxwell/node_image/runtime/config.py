@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 import msgspec
 
-from maxwell.api.auth_token import TOKEN_PATTERN
 from maxwell.cluster.transport.credentials import CERT_VARIABLE, CREDS_VARIABLE, KEY_VARIABLE
 from maxwell.cluster.transport.env_keys import ENV_KEY_VARIABLE
 from maxwell.cluster.transport.join_option_validation import is_join_url
@@ -25,6 +24,7 @@ from maxwell.node_image.runtime.config_file import (
 from maxwell.node_image.runtime.host_config import NETWORK_KEYS, read_host_settings, read_listen
 from maxwell.node_image.runtime.layout import HostSettings, Problem, SchedulerChoice
 from maxwell.node_image.runtime.network_files import read_network_files
+from maxwell.records.api.auth_token import TOKEN_PATTERN
 
 if TYPE_CHECKING:
     from pathlib import Path

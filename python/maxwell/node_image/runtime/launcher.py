@@ -6,12 +6,12 @@ import os
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from maxwell.api.auth_token import TOKEN_FILE
 from maxwell.engine.kernel.capabilities import withhold_all_from_children
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.node_image.runtime.layout import Failure, Settings, read_record, write_record
 from maxwell.node_image.runtime.network import await_address
 from maxwell.node_image.runtime.storage import maintain_spare_inodes
+from maxwell.records.api.auth_token import TOKEN_FILE
 from maxwell.util.durability import sync_path
 from maxwell.util.user_file_io import put_file
 

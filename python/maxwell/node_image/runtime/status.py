@@ -9,17 +9,17 @@ from typing import TYPE_CHECKING, Final, Literal
 
 import msgspec
 
-from maxwell.api.auth_token import TOKEN_FILE, TOKEN_PATTERN
-from maxwell.api.models import Node
-from maxwell.api.node_address import Address
-from maxwell.api.state_dir import SOCKET_FILE
 from maxwell.client.sync import SyncNode
 from maxwell.cluster import node_api_models
-from maxwell.daemon.http.certificate import CERTIFICATE_FILE, FILE_BYTES_MAX
 from maxwell.errors import MaxwellError
+from maxwell.node.http.certificate import CERTIFICATE_FILE, FILE_BYTES_MAX
 from maxwell.node_image.runtime.layout import Failure, HostStatus, Problem, Settings, read_record
 from maxwell.node_image.runtime.network import network_ports
 from maxwell.node_image.runtime.storage import FULL_HINT, Storage, read_storage
+from maxwell.records.api.auth_token import TOKEN_FILE, TOKEN_PATTERN
+from maxwell.records.api.models import Node
+from maxwell.records.api.node_address import Address
+from maxwell.records.api.state_dir import SOCKET_FILE
 from maxwell.util.host_addresses import host_addresses
 from maxwell.util.user_file_io import read_file
 

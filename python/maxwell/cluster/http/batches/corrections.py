@@ -20,16 +20,16 @@ from maxwell.cluster.core.job_status import (
 )
 from maxwell.cluster.core.restart_recordings import with_last_process
 from maxwell.cluster.http.job_request_router import with_node_down
-from maxwell.daemon.rpc.batch_messages import Correction
 from maxwell.errors import MaxwellError
+from maxwell.node.rpc.batch_messages import Correction
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from maxwell.api import models as api
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.member import Member
-    from maxwell.daemon.rpc.batch_messages import ProvisionalJob
+    from maxwell.node.rpc.batch_messages import ProvisionalJob
+    from maxwell.records.api import models as api
 
 CHECKS_PER_POLL: Final = 200
 """How many jobs are checked in turn for a change that no row update announces."""

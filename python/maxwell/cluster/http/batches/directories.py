@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.api.models import Submission
 from maxwell.batch.directories.carried import EarlierAttempts
 from maxwell.batch.directories.layout import is_exclusive, task_directory
 from maxwell.config.escalation import ATTEMPT
 from maxwell.config.tasks import TaskTemplate, split_workdir, task_template
+from maxwell.records.api.models import Submission
 from maxwell.records.directory_use import DirectoryUse
 
 if TYPE_CHECKING:

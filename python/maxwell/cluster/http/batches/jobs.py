@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final, cast
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.api import models as api
 from maxwell.batch.core.attempts import kept_attempt
 from maxwell.cluster.core.job_status import funding_wait
 from maxwell.cluster.core.state_schema import JudgedWork
@@ -20,12 +19,13 @@ from maxwell.config.account_names import split_account
 from maxwell.config.batches import INDEX_VARIABLE, member_name
 from maxwell.config.shell_quoting import filled_command
 from maxwell.errors import ConfigError
+from maxwell.records.api import models as api
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.env_encryption import EnvEncryption
     from maxwell.config.tasks import TaskTemplate
-    from maxwell.daemon.rpc.batch_messages import ClusterBatch
+    from maxwell.node.rpc.batch_messages import ClusterBatch
     from maxwell.records.recordings import RecordingSource
     from maxwell.records.task_results import TaskResult
     from maxwell.util.clock import Clock

@@ -32,30 +32,30 @@ from maxwell.cluster.http.row_updates import local_only_text, update_row
 from maxwell.cluster.jobs.error_boundary import as_job_error, log
 from maxwell.cluster.jobs.reservation_client import INSUFFICIENT_FUNDS
 from maxwell.cluster.transport.payload_limit import check_new_job
-from maxwell.daemon.rpc import messages
-from maxwell.daemon.rpc.batch_messages import (
+from maxwell.errors import ConfigError, MaxwellError, NodeError
+from maxwell.node.rpc import messages
+from maxwell.node.rpc.batch_messages import (
     BatchJobExit,
     ClusterBatches,
     GetTasks,
     SyncBatches,
     TaskPage,
 )
-from maxwell.daemon.rpc.ledger_messages import ListHoldings
-from maxwell.errors import ConfigError, MaxwellError, NodeError
+from maxwell.node.rpc.ledger_messages import ListHoldings
 from maxwell.records.exit_causes import Cancellation
 from maxwell.util.ticks import until_tick_s
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Coroutine
 
-    from maxwell.api import models as api
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.http.job_registration import JobRegistration
     from maxwell.cluster.http.job_request_router import JobLocator
     from maxwell.cluster.http.kill import JobKiller
     from maxwell.cluster.member import Member
-    from maxwell.daemon.http.engine_client import EngineClient
-    from maxwell.daemon.rpc.batch_messages import ClusterBatch
+    from maxwell.node.http.engine_client import EngineClient
+    from maxwell.node.rpc.batch_messages import ClusterBatch
+    from maxwell.records.api import models as api
     from maxwell.records.batch_holds import Hold
 
 POLL_INTERVAL_S: Final = 0.5

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.api import models as api
 from maxwell.client.requests import process_path
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S
 from maxwell.config.batches import member_name
-from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse
 from maxwell.errors import MaxwellError
+from maxwell.node.http.responses import JSON_TYPE, ClosingStreamingResponse
+from maxwell.records.api import models as api
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable

@@ -11,22 +11,22 @@ from msgspec.structs import replace
 from starlette.responses import Response
 from starlette.routing import Route
 
-from maxwell.api.models import API, Process
 from maxwell.cluster.http.keys.call_lists import KEY_NAME
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S, PeerProcesses
 from maxwell.config.job_names import unqualified_name
-from maxwell.daemon.http.grant_auth import REQUEST_GRANT
-from maxwell.daemon.http.responses import encode, json_response
-from maxwell.daemon.rpc import messages
-from maxwell.daemon.storage.process_status_views import KEY_COMMAND
+from maxwell.engine.job_status import KEY_COMMAND
 from maxwell.errors import MaxwellError
+from maxwell.node.http.grant_auth import REQUEST_GRANT
+from maxwell.node.http.responses import encode, json_response
+from maxwell.node.rpc import messages
+from maxwell.records.api.models import API, Process
 from maxwell.records.job_usage import NO_USAGE
 
 if TYPE_CHECKING:
     from starlette.requests import Request
 
     from maxwell.cluster.member import Member
-    from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.node.http.engine_client import EngineClient
 
 _PATH: Final = "/v1/cluster/model-keys/bills"
 
@@ -62,7 +62,7 @@ class KeyBills:
 
     async def explain(self, parts: list[Process]) -> Response:
         """Returns a key's whole bill, and the details of its part that is in use."""
-        from maxwell.observe.batch_summary import short_bill
+        from maxwell.batch.views.summary import short_bill
 
         key, nodes = total_of(parts), ", ".join(str(part.node) for part in parts)
         _, *bill = short_bill(key)

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.api.call_log import CALLS_STREAM
-from maxwell.api.models import API, Process
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S
-from maxwell.daemon.http.job_calls import call_lines
 from maxwell.errors import MaxwellError
+from maxwell.node.http.job_calls import call_lines
+from maxwell.records.api.call_log import CALLS_STREAM
+from maxwell.records.api.models import API, Process
 from maxwell.records.call_list import CallGap
 
 if TYPE_CHECKING:

@@ -15,14 +15,14 @@ import msgspec
 from starlette.responses import Response
 from starlette.routing import Route
 
-from maxwell.api import models as api
 from maxwell.cluster.core.state_schema import JUDGING_SCHEMA
 from maxwell.cluster.http.keys.shared_secrets import SharedSecrets
 from maxwell.cluster.http.keys.tunnel import REQUEST_TIMEOUT_S, RETRY_S, Tunnels
-from maxwell.daemon.http.key_cipher import new_key, open_key
-from maxwell.daemon.http.key_service import CallRoute, invalid_key_error
-from maxwell.daemon.rpc.messages import Done, ForwardCalls, KeyTerms, SetOpenReplies
 from maxwell.errors import ConfigError, GrantError, MaxwellError, NodeError
+from maxwell.node.http.key_cipher import new_key, open_key
+from maxwell.node.http.key_service import CallRoute, invalid_key_error
+from maxwell.node.rpc.messages import Done, ForwardCalls, KeyTerms, SetOpenReplies
+from maxwell.records.api import models as api
 from maxwell.util.ticks import until_tick_s
 
 if TYPE_CHECKING:
@@ -32,8 +32,8 @@ if TYPE_CHECKING:
 
     from maxwell.cluster.http.account_home_lookup import HomeNodes
     from maxwell.cluster.member import Member
-    from maxwell.daemon.http.engine_client import EngineClient
-    from maxwell.daemon.http.key_service import LocalKeys
+    from maxwell.node.http.engine_client import EngineClient
+    from maxwell.node.http.key_service import LocalKeys
 
 CALL_WAIT_S: Final = 60.0
 """How long a call waits for its grant to have a holder. This covers a takeover."""

@@ -15,14 +15,14 @@ from typing import TYPE_CHECKING, Final
 from starlette.responses import Response
 from starlette.routing import Route
 
-from maxwell.daemon.http.reply_deliveries import STALL_TIMEOUT_S
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.node.http.reply_deliveries import STALL_TIMEOUT_S
 
 if TYPE_CHECKING:
     from starlette.requests import Request
 
     from maxwell.cluster.member import Member
-    from maxwell.daemon.http.gateway_link import GatewayLink
+    from maxwell.node.http.gateway_link import GatewayLink
 
 _PATH: Final = "/v1/cluster/tunnels"
 _PART_BYTES: Final = 128 << 10

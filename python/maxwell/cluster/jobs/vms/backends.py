@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from maxwell.api.models import Submission
 from maxwell.errors import ConfigError, VmError
+from maxwell.records.api.models import Submission
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.state_schema import JobRow
-    from maxwell.vm.spec import Backend
+    from maxwell.runtimes.vm.spec import Backend
 
 
 async def backend_for(row: JobRow) -> Backend:
@@ -21,7 +21,7 @@ async def backend_for(row: JobRow) -> Backend:
     Raises:
         VmError: MX2101 if there is none.
     """
-    from maxwell.vm.monitors.selection import select_backend
+    from maxwell.runtimes.vm.monitors.selection import select_backend
 
     process = msgspec.json.decode(row.work, type=Submission).process or {}
     return await asyncio.to_thread(select_backend, emulate=bool(process.get("emulate")))
@@ -33,8 +33,8 @@ async def prepare_host(row: JobRow) -> None:
     Raises:
         VmError: MX2101 or MX2104 if this node cannot run the VM.
     """
-    from maxwell.executor.confine.probe import checked_bubblewrap
-    from maxwell.vm.images.boot_files import boot_files
+    from maxwell.runtimes.command.confine.probe import checked_bubblewrap
+    from maxwell.runtimes.vm.images.boot_files import boot_files
 
     try:
         await asyncio.to_thread(checked_bubblewrap)
@@ -46,7 +46,7 @@ async def prepare_host(row: JobRow) -> None:
 
 async def require_compatible(row: JobRow, source: Backend) -> None:
     """Raises MX2106 unless this node can restore a checkpoint that `source` wrote."""
-    from maxwell.vm.checkpoint import move_incompatibility
+    from maxwell.runtimes.vm.checkpoint import move_incompatibility
 
     if difference := move_incompatibility(source, await backend_for(row)):
         raise VmError(difference, code="MX2106")

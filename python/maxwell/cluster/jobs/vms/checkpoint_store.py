@@ -17,11 +17,11 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.errors import VmError
+from maxwell.runtimes.vm.checkpoint import MANIFEST, read_manifest
+from maxwell.runtimes.vm.disk.sparse import pack
+from maxwell.runtimes.vm.storage import file_digest
 from maxwell.util.durability import sync_path
 from maxwell.util.user_file_io import size_text
-from maxwell.vm.checkpoint import MANIFEST, read_manifest
-from maxwell.vm.disk.sparse import pack
-from maxwell.vm.storage import file_digest
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -6,16 +6,16 @@ import os
 import stat
 from typing import TYPE_CHECKING, Final
 
-from maxwell.executor.confine.bubblewrap_sandbox import Confinement
 from maxwell.gateway.shared.providers import SERVERS_VARIABLE, known_providers
-from maxwell.vm.files.share_tree import relative_paths
-from maxwell.vm.files.shares import plan_shares
+from maxwell.runtimes.command.confine.bubblewrap_sandbox import Confinement
+from maxwell.runtimes.vm.files.share_tree import relative_paths
+from maxwell.runtimes.vm.files.shares import plan_shares
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from maxwell.file_trees.archive.directory_walk import TreeEntry
+    from maxwell.util.file_trees.archive.directory_walk import TreeEntry
 
 
 def _placeholders(servers: str) -> dict[str, str]:

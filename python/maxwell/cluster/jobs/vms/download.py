@@ -13,8 +13,8 @@ from nats.errors import Error as NatsError
 from maxwell.cluster.jobs.peer_files import UNREACHABLE
 from maxwell.cluster.jobs.workdir_transfer import FREE_BYTES_MIN
 from maxwell.errors import NodeError
+from maxwell.runtimes.vm.disk.sparse import Unpacker
 from maxwell.util.user_file_io import size_text
-from maxwell.vm.disk.sparse import Unpacker
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -17,18 +17,18 @@ from maxwell.cluster.jobs.peer_files import IMAGES_PATH, UNREACHABLE
 from maxwell.cluster.jobs.vms.download import download, require_space
 from maxwell.config.job_rules import requests_vm
 from maxwell.config.task_images import varies_by_task
-from maxwell.daemon.http.grant_auth import is_tenant, request_grant_id
 from maxwell.errors import ConfigError, MaxwellError, NodeError, VmError
-from maxwell.vm.images import store
-from maxwell.vm.images.delta import open_image
-from maxwell.vm.images.names import DEFAULT_NAME, names_registry
-from maxwell.vm.images.staging import staging_directory
+from maxwell.node.http.grant_auth import is_tenant, request_grant_id
+from maxwell.runtimes.vm.images import store
+from maxwell.runtimes.vm.images.delta import open_image
+from maxwell.runtimes.vm.images.names import DEFAULT_NAME, names_registry
+from maxwell.runtimes.vm.images.staging import staging_directory
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
 
-    from maxwell.api.models import Submission
     from maxwell.cluster.jobs.member_interface import MemberContext
+    from maxwell.records.api.models import Submission
 
 _DIGEST: Final = re.compile(r"sha256:[0-9a-f]{64}")
 

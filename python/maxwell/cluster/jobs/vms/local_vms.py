@@ -18,23 +18,23 @@ from maxwell.cluster.jobs.vms.backends import prepare_host
 from maxwell.cluster.jobs.vms.images import VmImages
 from maxwell.cluster.jobs.vms.receiver import VmReceiver
 from maxwell.cluster.jobs.vms.sender import VmSender
-from maxwell.daemon.rpc import messages
-from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR, CLUSTER_CHECKPOINTS_DIR
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.node.rpc import messages
+from maxwell.node.storage.checkpoints import CHECKPOINTS_DIR, CLUSTER_CHECKPOINTS_DIR
+from maxwell.runtimes.vm.images.store import resolve_image
 from maxwell.util.ticks import until_tick_s
-from maxwell.vm.images.store import resolve_image
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
-    from maxwell.api.models import Process
     from maxwell.cluster.core.actions import MoveVm
     from maxwell.cluster.core.attempts import MoveFailure
     from maxwell.cluster.core.state_schema import JobRow, VmJob
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.config import ProcessConfig
-    from maxwell.daemon.http.engine_client import EngineClient, ProcessWatch
+    from maxwell.node.http.engine_client import EngineClient, ProcessWatch
+    from maxwell.records.api.models import Process
 
 START_POLL_S: Final = 0.2
 STATUS_POLL_S: Final = 2.0

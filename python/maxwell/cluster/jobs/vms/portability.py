@@ -16,8 +16,8 @@ from maxwell.util.host_port import parse_allowlist
 from maxwell.util.ip_classification import is_loopback
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Submission
     from maxwell.config import ProcessConfig
+    from maxwell.records.api.models import Submission
 
 PINNED_WARNING: Final = "the VM cannot move to another node: "
 

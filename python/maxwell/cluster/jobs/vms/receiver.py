@@ -17,10 +17,10 @@ from maxwell.cluster.jobs.peer_files import digests_of
 from maxwell.cluster.jobs.vms.backends import prepare_host, require_compatible
 from maxwell.cluster.jobs.vms.checkpoint_store import PARTIAL_SUFFIX, CheckpointFile, check_listing
 from maxwell.cluster.jobs.vms.download import download, require_space
-from maxwell.daemon.storage.uploads import FILE_BYTES_MAX
 from maxwell.errors import NodeError
-from maxwell.vm.images.usage import pin_image
-from maxwell.vm.spec import DRIVES, Backend
+from maxwell.node.storage.uploads import FILE_BYTES_MAX
+from maxwell.runtimes.vm.images.usage import pin_image
+from maxwell.runtimes.vm.spec import DRIVES, Backend
 
 if TYPE_CHECKING:
     from maxwell.cluster.jobs.member_interface import MemberContext

@@ -20,11 +20,11 @@ from maxwell.cluster.jobs.vms.checkpoint_store import list_files, new_id
 from maxwell.cluster.jobs.vms.download import transfer_timeout_s
 from maxwell.cluster.jobs.vms.images import local_image
 from maxwell.cluster.jobs.vms.receiver import POLL_S, TRANSFERS_PATH, VmTransfer
-from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError, NodeError
-from maxwell.vm.disk.sparse import RECORD_BYTES, pack
-from maxwell.vm.images.usage import pin_image
-from maxwell.vm.spec import DRIVES
+from maxwell.node.rpc import messages
+from maxwell.runtimes.vm.disk.sparse import RECORD_BYTES, pack
+from maxwell.runtimes.vm.images.usage import pin_image
+from maxwell.runtimes.vm.spec import DRIVES
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.cluster.jobs.vms.checkpoint_store import CheckpointStore
-    from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.node.http.engine_client import EngineClient
 
 PREPARE_TIMEOUT_S: Final = 300.0
 """Time for the target to probe its monitor and fetch the job's files, excluding the image."""

@@ -29,13 +29,13 @@ from maxwell.gateway.engine.handle import Gateway
 from maxwell.gateway.shared.environment import without_keys, without_replaced
 from maxwell.market.daily_limits import DAY_S
 from maxwell.market.payer_limits import LedgerLimits, PayerLimits, RemoteLimits
-from maxwell.observe.limit_advice import SOFT_LIMIT_REMEDY
-from maxwell.observe.status_text import AWAITING_REPLIES
 from maxwell.records.call_event import CallEvent
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.limit_pairs import mismatch_warnings
 from maxwell.records.model_bill import OLD_PRICES_LABEL, UNCOUNTED, total, with_blocker, worst_case
 from maxwell.units import NS_PER_S
+from maxwell.views.limit_advice import SOFT_LIMIT_REMEDY
+from maxwell.views.status_text import AWAITING_REPLIES
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -50,7 +50,6 @@ if TYPE_CHECKING:
     from maxwell.engine.drivers.model_calls.refused_loop import RefusedLoop
     from maxwell.engine.drivers.model_calls.scheduler import CallScheduler
     from maxwell.engine.drivers.model_calls.tracing import CallTracing
-    from maxwell.executor.confine.bubblewrap_sandbox import GatewayAddress
     from maxwell.gateway.engine.call_state import Call
     from maxwell.gateway.engine.funds.concurrent_shares import Funds
     from maxwell.gateway.engine.supervision.gateway_process import GatewayProcess
@@ -60,6 +59,7 @@ if TYPE_CHECKING:
     from maxwell.records.model_bill import CallRecord, CallStep, Loop, ModelBill
     from maxwell.records.rate_limits import CallWait
     from maxwell.records.run_metrics import ProcessRecord
+    from maxwell.runtimes.command.confine.bubblewrap_sandbox import GatewayAddress
 
 GATEWAY_START_DELAY_NS: Final = 200_000_000
 """Delay before starting the gateway. SDK imports take longer, and short commands exit sooner."""
@@ -220,7 +220,7 @@ class ModelCalls(PurseOwner):
     @property
     def address(self) -> GatewayAddress:
         """The gateway's address for a confined command."""
-        from maxwell.executor.confine.bubblewrap_sandbox import GatewayAddress
+        from maxwell.runtimes.command.confine.bubblewrap_sandbox import GatewayAddress
 
         return GatewayAddress(self.gateway.port, self.gateway.socket_path)
 

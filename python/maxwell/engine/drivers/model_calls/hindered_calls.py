@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.engine.drivers.model_calls.monitor import LONG_WAIT_S
-from maxwell.observe.limit_advice import is_spent
 from maxwell.units import NS_PER_S
+from maxwell.views.limit_advice import is_spent
 
 if TYPE_CHECKING:
     from collections.abc import Callable

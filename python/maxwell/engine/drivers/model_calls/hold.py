@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from maxwell.engine.subsystems.pause_reserve import default_reserve
 from maxwell.gateway.shared.billing_ipc import SOFT_NEED_MICROUSD
-from maxwell.observe.loop_format import loop_text
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.model_bill import total
 from maxwell.units import format_cost
+from maxwell.views.loop_format import loop_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable

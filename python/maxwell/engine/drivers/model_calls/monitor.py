@@ -5,10 +5,10 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from maxwell.observe.loop_format import loop_warning, shown_name
-from maxwell.observe.rate_limit_format import sized_limit_text
 from maxwell.records.model_bill import OLD_PRICES_LABEL, cost_labels, total
 from maxwell.units import NS_PER_S, format_cost, format_energy
+from maxwell.views.loop_format import loop_warning, shown_name
+from maxwell.views.rate_limit_format import sized_limit_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

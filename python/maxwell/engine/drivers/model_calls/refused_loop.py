@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Final
 from maxwell.engine.drivers.model_calls.finishing_time import FinishingTime
 from maxwell.engine.drivers.model_calls.retries import FutileRetries
 from maxwell.gateway.shared.conversation_state import CONVERSATIONS_MAX
-from maxwell.observe.loop_format import loop_text
 from maxwell.records.exit_status import ExitStatus
 from maxwell.units import NS_PER_S
+from maxwell.views.loop_format import loop_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -1,6 +1,6 @@
 """Reports the model calls of a cluster job to the node that holds its account.
 
-`maxwell.daemon.services.remote_calls` answers there. A job has one report outstanding at a time, so
+`maxwell.node.services.remote_calls` answers there. A job has one report outstanding at a time, so
 each report replaces what the previous answer had approved. Jobs that stay within their leases
 report together, every `REPORT_INTERVAL_S`, with a mere `Renewal` if they have spent nothing since.
 The others report each change at once.

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.config.schema import ModelConfig
+from maxwell.engine.inference.memory_estimates import memory_bytes_max
 from maxwell.errors import ConfigError, ProofError
 from maxwell.gateway.shared.billing_ipc import ServedTransformer
 from maxwell.gateway.shared.environment import SKIP_VARIABLE, is_skipped
 from maxwell.gateway.shared.providers import NAME_LENGTH_MAX, OPENAI
-from maxwell.inference.memory_estimates import memory_bytes_max
 from maxwell.proofs import TransformerModel
 from maxwell.proofs.transformers.manifest import ARCHITECTURE_FILE, Architecture, Manifest
 

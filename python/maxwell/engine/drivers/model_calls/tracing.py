@@ -7,8 +7,8 @@ import logging
 import os
 from typing import TYPE_CHECKING, Final
 
-from maxwell.observe.call_spans import Caller, call_span
-from maxwell.observe.span_export import SpanExport, is_export_on
+from maxwell.views.call_spans import Caller, call_span
+from maxwell.views.span_export import SpanExport, is_export_on
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -1,8 +1,8 @@
 """Records each running command, so that the next daemon can kill and bill it after a crash.
 
-A record is a usage file (`maxwell.executor.usage_file`) beside the daemon's usage counters. Its
-first line names the command's cgroup. A supervisor appends the final CPU time before it removes the
-cgroup, so recovery finds that time in one place or the other.
+A record is a usage file (`maxwell.runtimes.command.usage_file`) beside the daemon's usage counters.
+Its first line names the command's cgroup. A supervisor appends the final CPU time before it removes
+the cgroup, so recovery finds that time in one place or the other.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Annotated, Final
 import msgspec
 
 from maxwell.engine.core.gap_billing import CpuUsage
-from maxwell.executor.cgroups import KILL_TIMEOUT_S, PREFIX, Cgroup
-from maxwell.executor.usage_file import append_usage
+from maxwell.runtimes.command.cgroups import KILL_TIMEOUT_S, PREFIX, Cgroup
+from maxwell.runtimes.command.usage_file import append_usage
 from maxwell.util.clock import SYSTEM_CLOCK
 
 if TYPE_CHECKING:

@@ -16,8 +16,8 @@ from maxwell.engine.core.spending_limits import (
 )
 from maxwell.engine.drivers.process.launch_setup import CommandDriver, prepare_launch
 from maxwell.errors import MaxwellError
-from maxwell.executor.handle import chosen_meter
 from maxwell.records.exit_status import run_timeout
+from maxwell.runtimes.command.handle import chosen_meter
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
@@ -31,9 +31,9 @@ if TYPE_CHECKING:
     from maxwell.engine.direct.single_command_scheduler import DirectScheduler
     from maxwell.engine.drivers.model_calls.gateway_manager import GatewayManager
     from maxwell.engine.drivers.process.launch_setup import LaunchSpec
-    from maxwell.executor.confine.bubblewrap_sandbox import Confinement
-    from maxwell.executor.handle import SupervisorHandle
     from maxwell.records.exit_status import ExitStatus
+    from maxwell.runtimes.command.confine.bubblewrap_sandbox import Confinement
+    from maxwell.runtimes.command.handle import SupervisorHandle
 
 FINAL_READING_POLL_S: Final = 0.05
 

@@ -9,21 +9,21 @@ from typing import TYPE_CHECKING, ClassVar, NamedTuple
 from msgspec.structs import replace
 
 from maxwell.config.schema import COMMAND_MEMORY_MAX_BYTES
+from maxwell.energy.gpu.variables import GPUS_VARIABLE, HELD_GPUS_VARIABLE
 from maxwell.engine.core.driver import Driver
 from maxwell.engine.drivers.model_calls.aws_credentials import with_passed_keys
 from maxwell.engine.drivers.model_calls.warnings import start_warnings
 from maxwell.engine.drivers.process.program_digest import admitted_program
 from maxwell.engine.drivers.process.state_machine import CommandMonitor
 from maxwell.errors import ConfigError
-from maxwell.executor.guest_environment import (
+from maxwell.gateway.shared.environment import is_set_up
+from maxwell.gateway.shared.providers import SERVERS_VARIABLE
+from maxwell.records.states import exit_code
+from maxwell.runtimes.command.guest_environment import (
     API_VARIABLE,
     REPORT_VARIABLE,
 )
-from maxwell.executor.handle import chosen_meter
-from maxwell.gateway.shared.environment import is_set_up
-from maxwell.gateway.shared.providers import SERVERS_VARIABLE
-from maxwell.gpu.variables import GPUS_VARIABLE, HELD_GPUS_VARIABLE
-from maxwell.records.states import exit_code
+from maxwell.runtimes.command.handle import chosen_meter
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -32,9 +32,9 @@ if TYPE_CHECKING:
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.drivers.model_calls.gateway_manager import GatewayManager
-    from maxwell.executor.confine.bubblewrap_sandbox import Confinement, SandboxedCommand
-    from maxwell.executor.confine.network import NetworkPolicy
-    from maxwell.executor.job_listeners import ListenerSpec
+    from maxwell.runtimes.command.confine.bubblewrap_sandbox import Confinement, SandboxedCommand
+    from maxwell.runtimes.command.confine.network import NetworkPolicy
+    from maxwell.runtimes.command.job_listeners import ListenerSpec
 
 
 class LaunchSpec(NamedTuple):
@@ -67,7 +67,7 @@ class LaunchSpec(NamedTuple):
         current = self.plan_again() if self.is_delayed and self.plan_again else self
         if self.fork_sockets is None:
             return current.argv, current.environ
-        from maxwell.executor.confine.shared_sandbox import with_fork
+        from maxwell.runtimes.command.confine.shared_sandbox import with_fork
 
         return with_fork(current.argv, current.environ, *self.fork_sockets)
 
@@ -88,10 +88,10 @@ def launch_config(entry: ProcessEntry) -> ProcessConfig:
     if (status := entry.job.judged_exit) is None:
         if not config.judge_only:
             return config
-        from maxwell.executor.judge_only import without_judge_columns
+        from maxwell.runtimes.command.judge_only import without_judge_columns
 
         return without_judge_columns(config)
-    from maxwell.executor.judge import judge_config
+    from maxwell.runtimes.command.judge import judge_config
 
     return judge_config(config, exit_code(status.outcome, status.exit_code))
 
@@ -195,10 +195,10 @@ def _with_own_files(
     confinement: Confinement | None,
 ) -> tuple[Sequence[str], Mapping[str, str], Confinement | None]:
     """Gives a judged job's command, or its judge, the files of the project that belong to it."""
-    from maxwell.executor.own_files.commands import project_command
-    from maxwell.executor.own_files.links import link_project_files
-    from maxwell.executor.own_files.ownership import Ownership
-    from maxwell.executor.own_files.views import command_view, judge_view
+    from maxwell.runtimes.command.own_files.commands import project_command
+    from maxwell.runtimes.command.own_files.links import link_project_files
+    from maxwell.runtimes.command.own_files.ownership import Ownership
+    from maxwell.runtimes.command.own_files.views import command_view, judge_view
 
     files, is_judge = Ownership(entry.config), entry.job.judged_exit is not None
     argv, variables = project_command(files, argv, is_judge=is_judge)
@@ -212,7 +212,7 @@ def _with_own_files(
 
 def _warn_of_missing_devices(entry: ProcessEntry) -> None:
     """CUDA creates missing device files with a setuid helper, which cannot work in a sandbox."""
-    from maxwell.executor.confine.gpu_access import device_paths
+    from maxwell.runtimes.command.confine.gpu_access import device_paths
 
     paths = device_paths(entry.cards.minors) if entry.cards.uuids else ()
     if missing := [str(path) for path in paths if not path.exists()]:
@@ -223,7 +223,7 @@ def _warn_of_missing_devices(entry: ProcessEntry) -> None:
 
 
 def listeners_of(entry: ProcessEntry) -> ListenerSpec:
-    from maxwell.executor.job_listeners import ListenerSpec
+    from maxwell.runtimes.command.job_listeners import ListenerSpec
 
     return ListenerSpec(entry.endpoints.exec_socket, entry.endpoints.port_source)
 
@@ -246,7 +246,7 @@ def _network_policy(
 ) -> NetworkPolicy | None:
     if not spec.allow_hosts:
         return None
-    from maxwell.executor.confine.network import NetworkPolicy
+    from maxwell.runtimes.command.confine.network import NetworkPolicy
 
     advice = "the node needs `maxwell up --tenant-host {0}`"
     if spec.sandbox is None:
@@ -265,7 +265,7 @@ def check_sandbox(spec: ProcessConfig, environ: Mapping[str, str]) -> None:
     """
     _check_published(spec, _network_policy(spec, environ), 0)
     if spec.dirs:
-        from maxwell.executor.confine.mounts import check_directories
+        from maxwell.runtimes.command.confine.mounts import check_directories
 
         check_directories(spec.dirs, Path(os.path.realpath(spec.folder or ".")), environ)
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from maxwell.engine.core.prepared_workload import NO_MODULE, PreparedWorkload
-from maxwell.measurement_cache import load_measurement, store_measurement
+from maxwell.util.measurement_cache import load_measurement, store_measurement
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.config.result_verifier_options import LINE_BYTES_MAX
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.subsystems.guest_api.peer_identity import CREDENTIALS
-from maxwell.executor.guest_environment import REPORT_VARIABLE
+from maxwell.runtimes.command.guest_environment import REPORT_VARIABLE
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Final
 from maxwell.engine.core.driver import REFUSALS
 from maxwell.engine.core.spending_limits import GRACE_NS
 from maxwell.errors import GuestError, InternalError, MaxwellError, ModuleError
-from maxwell.executor.exit_status import classify_exit
 from maxwell.records.exit_status import ExitStatus
+from maxwell.runtimes.command.exit_status import classify_exit
 from maxwell.units import format_bytes
 
 if TYPE_CHECKING:
-    from maxwell.executor.supervisor_protocol import Message
+    from maxwell.runtimes.command.supervisor_protocol import Message
 
 SIGNAL_EXIT_BASE: Final = 128
 """Offset that shells add to a fatal signal's number to form the exit code."""

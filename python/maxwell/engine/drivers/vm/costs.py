@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from maxwell.engine.core.clock import EPOCH_NS
-from maxwell.rent import TAX_PER_KIB, rent_per_second
+from maxwell.market.rent import TAX_PER_KIB, rent_per_second
 from maxwell.units import PPM
 
 SHUTDOWN_CPU_NS: Final = 500_000_000

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.drivers.process.launch_setup import LaunchSpec
     from maxwell.records.exit_status import ExitStatus
-    from maxwell.vm.launch import PreparedVm
+    from maxwell.runtimes.vm.launch import PreparedVm
 
 
 class DirectVmDriver(DirectDriver):

@@ -73,8 +73,8 @@ if TYPE_CHECKING:
     from maxwell.engine.drivers.process.result_socket import ResultSockets
     from maxwell.engine.subsystems.host_limits import HostLimits
     from maxwell.engine.subsystems.stdin import StdinSubsystem
-    from maxwell.executor.fork_client import ForkClient
-    from maxwell.vm.launch import PreparedVm
+    from maxwell.runtimes.command.fork_client import ForkClient
+    from maxwell.runtimes.vm.launch import PreparedVm
 
 HOLD_TIMEOUTS_NS: Final = {"move": 60 * NS_PER_S, "shutdown": 45 * NS_PER_S}
 """How long a VM may take to reach the disk. systemd allows 90 s for the whole shutdown."""
@@ -252,7 +252,7 @@ class VmDriver(ProcessDriver):
 
     def _find_machine(self, entry: ProcessEntry) -> PreparedVm:
         if entry.vm is not None and (checkpoint := entry.vm.checkpoint) is not None:
-            from maxwell.vm.checkpoint import read_manifest
+            from maxwell.runtimes.vm.checkpoint import read_manifest
 
             entry.vm.checkpoint_bytes = read_manifest(checkpoint).size_bytes
             return verify_checkpoint(launch_config(entry), checkpoint)

@@ -60,7 +60,7 @@ class ImageHolds:
 
     def acquire(self, entry: ProcessEntry, on_acquired: Callable[[ProcessEntry], None]) -> bool:
         """Implements `Driver.acquire`."""
-        from maxwell.vm.images.job_images import may_pull
+        from maxwell.runtimes.vm.images.job_images import may_pull
 
         needs_hold = entry.admitted.digest == UNKNOWN_DIGEST or may_pull(entry.config)
         if not needs_hold or entry.pid in self._digest_of:
@@ -130,9 +130,9 @@ class ImageHolds:
 
 def _obtain(entry: ProcessEntry) -> _Hold:
     """Prefers the image with which a job was admitted to the one that has its name now."""
-    from maxwell.vm.images.job_images import obtain_job_image
-    from maxwell.vm.images.staging import Notice
-    from maxwell.vm.images.store import find_image
+    from maxwell.runtimes.vm.images.job_images import obtain_job_image
+    from maxwell.runtimes.vm.images.staging import Notice
+    from maxwell.runtimes.vm.images.store import find_image
 
     def progress(step: str) -> None:
         if entry.exit_status is not None:

@@ -1,6 +1,6 @@
 """Prepares a VM and its runner, the same way in every mode.
 
-`maxwell.vm` is imported on demand, so that a daemon without VMs does not load it.
+`maxwell.runtimes.vm` is imported on demand, so that a daemon without VMs does not load it.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.drivers.model_calls.gateway_manager import GatewayManager
     from maxwell.engine.drivers.process.launch_setup import HostServices
-    from maxwell.executor.confine.bubblewrap_sandbox import Confinement
-    from maxwell.vm.launch import PreparedVm
+    from maxwell.runtimes.command.confine.bubblewrap_sandbox import Confinement
+    from maxwell.runtimes.vm.launch import PreparedVm
 
 UNKNOWN_DIGEST: Final = "sha256:" + "0" * 64
 """The digest of a VM whose image is looked up or pulled when its turn comes."""
@@ -39,7 +39,7 @@ UNKNOWN_DIGEST: Final = "sha256:" + "0" * 64
 
 def check_secrets(spec: ProcessConfig, cwd: str) -> None:
     """Checks a VM's working directory with `check_ignored_secrets`, unless its sender has."""
-    from maxwell.batch.ignored_secrets import check_ignored_secrets
+    from maxwell.runtimes.ignored_secrets import check_ignored_secrets
 
     if spec.directory_id or spec.guest_folder or spec.is_tenant:
         return
@@ -63,8 +63,8 @@ def prepare_machine(
     Raises:
         MaxwellError: the VM cannot run on this host.
     """
-    from maxwell.vm.kept_disks import expire_disks
-    from maxwell.vm.launch import prepare_vm
+    from maxwell.runtimes.vm.kept_disks import expire_disks
+    from maxwell.runtimes.vm.launch import prepare_vm
 
     expire_disks()
     return prepare_vm(spec, vcpus=vcpus, cwd=cwd, progress=progress)
@@ -75,9 +75,9 @@ def pulled_image(
     spec: ProcessConfig, *, cwd: str, progress: Callable[[str], None]
 ) -> Generator[ProcessConfig]:
     """Pulls a registry's image if it is missing, holds it, and yields the job with its digest."""
-    from maxwell.vm.images.job_images import may_pull, obtain_job_image
-    from maxwell.vm.images.staging import without_repeats
-    from maxwell.vm.launch import check_host
+    from maxwell.runtimes.vm.images.job_images import may_pull, obtain_job_image
+    from maxwell.runtimes.vm.images.staging import without_repeats
+    from maxwell.runtimes.vm.launch import check_host
 
     if not may_pull(spec):
         yield spec
@@ -90,8 +90,8 @@ def pulled_image(
 
 def lacks_image(spec: ProcessConfig) -> bool:
     """Returns whether a VM's image depends on its task, or has yet to be pulled."""
-    from maxwell.vm.images.job_images import may_pull
-    from maxwell.vm.images.store import find_image
+    from maxwell.runtimes.vm.images.job_images import may_pull
+    from maxwell.runtimes.vm.images.store import find_image
 
     return varies_by_task(spec.image) or (may_pull(spec) and find_image(spec.image) is None)
 
@@ -100,9 +100,9 @@ def admit_without_image(
     spec: ProcessConfig, *, cwd: str, progress: Callable[[str], None]
 ) -> PreparedWorkload:
     """Checks all of a VM but its image; raises a `MaxwellError` if it cannot run on this host."""
-    from maxwell.vm.files.shares import share_warnings
-    from maxwell.vm.images.boot_files import boot_files
-    from maxwell.vm.launch import check_host
+    from maxwell.runtimes.vm.files.shares import share_warnings
+    from maxwell.runtimes.vm.images.boot_files import boot_files
+    from maxwell.runtimes.vm.launch import check_host
 
     plan = check_host(spec, cwd=cwd, progress=progress)
     boot_files(progress)
@@ -117,14 +117,14 @@ def verify_checkpoint(spec: ProcessConfig, checkpoint: Path) -> PreparedVm:
     Raises:
         VmError: MX2105 if it is corrupt, MX2106 if it is incompatible, MX2102 without its image.
     """
-    from maxwell.vm.launch import prepare_restore
+    from maxwell.runtimes.vm.launch import prepare_restore
 
     return prepare_restore(checkpoint, spec)
 
 
 def has_manifest(checkpoint: Path) -> bool:
     """Returns whether a checkpoint is complete and has not been used."""
-    from maxwell.vm.checkpoint import MANIFEST
+    from maxwell.runtimes.vm.checkpoint import MANIFEST
 
     return (checkpoint / MANIFEST).exists()
 
@@ -162,7 +162,7 @@ def open_vm_services(
         MaxwellError: the checkpoint is corrupt, or a limit cannot be enforced.
     """
     if (vm := entry.vm) is not None and vm.checkpoint is not None:
-        from maxwell.vm.checkpoint import read_manifest
+        from maxwell.runtimes.vm.checkpoint import read_manifest
 
         command = read_manifest(vm.checkpoint).command
         vm.gateway_key, vm.gateway_port = gateway_key(command.environ), command.gateway_port
@@ -193,7 +193,7 @@ def runner_launch(
     Raises:
         MaxwellError: a directory cannot be shared.
     """
-    from maxwell.vm.launch import wrap
+    from maxwell.runtimes.vm.launch import wrap
 
     assert entry.vm is not None, "BUG: process is not a VM; please report"
     assert confinement is not None, "BUG: VM is not confined; please report"

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.drivers.vm.state_machine import VmMonitor
-    from maxwell.vm.kept_disks import DiskOwner, KeptDisk
+    from maxwell.runtimes.vm.kept_disks import DiskOwner, KeptDisk
 
 _MISSING: Final = "some results not copied back"
 
@@ -41,7 +41,7 @@ class VmResults:
     def __init__(
         self, engine: EngineContext, entry: ProcessEntry, cwd: str, record_prefix: str = ""
     ) -> None:
-        from maxwell.vm.kept_disks import DiskOwner, LiveDisk
+        from maxwell.runtimes.vm.kept_disks import DiskOwner, LiveDisk
 
         config, group = entry.config, ""
         if config.is_tenant:
@@ -98,7 +98,7 @@ class VmResults:
 
 def crashed_disks(record_prefix: str, pids: Iterable[int]) -> dict[int, KeptDisk]:
     """Returns the disks that a daemon's crash has left, by the pid of their VM."""
-    from maxwell.vm.kept_disks import kept_disks
+    from maxwell.runtimes.vm.kept_disks import kept_disks
 
     disks = {disk.owner.attempt: disk for disk in reversed(kept_disks())}  # The newest wins.
     return {pid: disk for pid in pids if (disk := disks.get(_attempt(record_prefix, pid)))}
@@ -115,7 +115,7 @@ def _attempt(record_prefix: str, pid: int) -> str:
 
 
 def _remedy(owner: DiskOwner, disk: str) -> str:
-    from maxwell.vm.kept_disks import RETENTION_DAYS
+    from maxwell.runtimes.vm.kept_disks import RETENTION_DAYS
 
     if not disk:
         return "it has no disk to recover them from"

@@ -12,7 +12,7 @@ from maxwell.units import NS_PER_S, format_bytes, format_energy
 
 if TYPE_CHECKING:
     from maxwell.errors import MaxwellError
-    from maxwell.executor.supervisor_protocol import Message
+    from maxwell.runtimes.command.supervisor_protocol import Message
 
 VM_GRACE_NS: Final = 10_000_000_000
 """Time between SIGTERM and SIGKILL in the guest, which may have to resume first."""

@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.drivers.vm.state_machine import VmMonitor
-    from maxwell.executor.handle import SupervisorChannel
-    from maxwell.executor.supervisor_protocol import Message
+    from maxwell.runtimes.command.handle import SupervisorChannel
+    from maxwell.runtimes.command.supervisor_protocol import Message
 
 PAUSE_DELAY_NS: Final = NS_PER_S
 """How long a VM is paused before it is suspended. A job with a small income pauses only briefly."""

@@ -24,10 +24,10 @@ from maxwell.energy import EnergyModel, HostPaths, Measurement
 from maxwell.energy.calibrate import Calibration, measure_idle_mw, measure_machine
 from maxwell.energy.model import INTERVAL_PPM_MIN
 from maxwell.energy.sources.rapl_zones import expected_zones, find_zones
-from maxwell.measurement_cache import clear_measurements, load_measurement, store_measurement
 from maxwell.units import format_power
 from maxwell.util.address_space import limit_bytes
 from maxwell.util.clock import SYSTEM_CLOCK
+from maxwell.util.measurement_cache import clear_measurements, load_measurement, store_measurement
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator

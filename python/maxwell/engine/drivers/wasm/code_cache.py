@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.engine.core.prepared_workload import ModuleInfo
-from maxwell.measurement_cache import machine_id, write_atomic
+from maxwell.util.measurement_cache import machine_id, write_atomic
 
 if TYPE_CHECKING:
     from pathlib import Path

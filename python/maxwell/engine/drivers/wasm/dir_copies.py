@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING
 
 from maxwell.engine.drivers.wasm.write_back import UNTOUCHED_NS, DirectoryCopy, write_back
 from maxwell.errors import MaxwellError
-from maxwell.file_trees.archive.skipped_paths import SPECIAL_FILE
-from maxwell.file_trees.write_back.baseline import Baseline, read_fingerprint
-from maxwell.file_trees.write_back.report import NOT_COPIED, Report
+from maxwell.util.file_trees.archive.skipped_paths import SPECIAL_FILE
+from maxwell.util.file_trees.write_back.baseline import Baseline, read_fingerprint
+from maxwell.util.file_trees.write_back.report import NOT_COPIED, Report
 from maxwell.util.user_file_io import copy_content
 
 if TYPE_CHECKING:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from maxwell.config.module_resolver import resolve_module
 from maxwell.engine.cells.pool import derived_key
 from maxwell.engine.core.driver import Driver
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.engine.drivers.wasm.stdio import standard_input
-from maxwell.module_resolver import resolve_module
 from maxwell.util.cache_dir import cache_dir
 
 if TYPE_CHECKING:

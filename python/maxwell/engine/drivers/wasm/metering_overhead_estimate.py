@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.engine.core.temp_dirs import child_environment
-from maxwell.measurement_cache import load_measurement, store_measurement
+from maxwell.util.measurement_cache import load_measurement, store_measurement
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

@@ -13,12 +13,12 @@ import tempfile
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from maxwell.file_trees.write_back.baseline import Baseline, Fingerprint, read_fingerprint
-from maxwell.file_trees.write_back.policy import Policy
-from maxwell.file_trees.write_back.report import NOT_WRITTEN, RECREATED, Report
-from maxwell.file_trees.write_back.writer import WriteBack
 from maxwell.records.run_directory import file_name
 from maxwell.util.clock import SYSTEM_CLOCK
+from maxwell.util.file_trees.write_back.baseline import Baseline, Fingerprint, read_fingerprint
+from maxwell.util.file_trees.write_back.policy import Policy
+from maxwell.util.file_trees.write_back.report import NOT_WRITTEN, RECREATED, Report
+from maxwell.util.file_trees.write_back.writer import WriteBack
 
 UNTOUCHED_NS: Final = 1
 """Sentinel mtime of copied files, which any write changes. Guests in a deterministic run cannot see

@@ -1,6 +1,7 @@
 """Validates and prepays commands' inference calls, as a worker does for Wasm guests.
 
-`maxwell.inference` is imported on demand, because it loads numpy and most nodes have no models.
+`maxwell.engine.inference` is imported on demand, because it loads numpy and most nodes have no
+models.
 """
 
 from __future__ import annotations
@@ -100,7 +101,7 @@ class GuestInference:
 
     def order(self, entry: ProcessEntry, number: int) -> Operation:
         """Takes an order from the reward at index `number`."""
-        from maxwell.inference.guest_abi import parse_order
+        from maxwell.engine.inference.guest_abi import parse_order
 
         replies = self._model_set(entry).replies
         replies.check_no_stake(entry)
@@ -118,7 +119,7 @@ class GuestInference:
 
     def infer(self, entry: ProcessEntry, request: Infer) -> Operation:
         """Runs a model and responds with its output, claim and proof."""
-        from maxwell.inference.guest_abi import parse_delivery
+        from maxwell.engine.inference.guest_abi import parse_delivery
 
         models = self._terms_of(entry).models
         model = next((m for m in models if request.model in (m.name, m.digest)), None)
@@ -153,8 +154,8 @@ class GuestInference:
 
     def deliver(self, entry: ProcessEntry, request: Deliver) -> Operation:
         """Submits an order's result for verification and payment."""
-        from maxwell.inference.guest_abi import pack_response, parse_paid
-        from maxwell.inference.reply_requests import REPLY_PROOF_BYTES_MAX
+        from maxwell.engine.inference.guest_abi import pack_response, parse_paid
+        from maxwell.engine.inference.reply_requests import REPLY_PROOF_BYTES_MAX
 
         terms, data = self._terms_of(entry), request.accumulators
         if not self.proof_rewards(entry):

@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from maxwell.engine.core.subsystem_interface import Subsystem
-from maxwell.executor.guest_environment import guest_variables
+from maxwell.runtimes.command.guest_environment import guest_variables
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

@@ -10,7 +10,7 @@ import socket
 import struct
 from typing import TYPE_CHECKING, Final
 
-from maxwell.executor.process_tree import parent_pid
+from maxwell.runtimes.command.process_tree import parent_pid
 
 if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry

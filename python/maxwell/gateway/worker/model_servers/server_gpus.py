@@ -10,15 +10,15 @@ from collections import deque
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Final
 
-from maxwell.gpu.inventory import Inventory, missing_requirement
-from maxwell.gpu.monitor import GpuMonitor
-from maxwell.gpu.readings import POLL_NS
+from maxwell.energy.gpu.inventory import Inventory, missing_requirement
+from maxwell.energy.gpu.monitor import GpuMonitor
+from maxwell.energy.gpu.readings import POLL_NS
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable
 
+    from maxwell.energy.gpu.readings import Reading
     from maxwell.gateway.shared.server_processes import ServerProcesses
-    from maxwell.gpu.readings import Reading
 
 _LINGER_S: Final = 60.0
 """Polling keeps cards awake, so it stops after this long without a call."""

@@ -13,18 +13,18 @@ from maxwell.config.tasks import DIRECTORY_VARIABLE
 from maxwell.engine.drivers.process.preload.preloader import REPLY_NS_MAX
 from maxwell.engine.drivers.process.preload.profile import varying_variables, withheld_variables
 from maxwell.engine.drivers.process.preload.shared_process import cpu_ns_of
-from maxwell.executor.confine.launcher_sandbox import launcher_sandbox
-from maxwell.executor.preload.interpreter import boot
-from maxwell.executor.preload.launchers import LAUNCHER_VARIABLES
-from maxwell.executor.process_tree import children_of
+from maxwell.runtimes.command.confine.launcher_sandbox import launcher_sandbox
+from maxwell.runtimes.command.preload.interpreter import boot
+from maxwell.runtimes.command.preload.launchers import LAUNCHER_VARIABLES
+from maxwell.runtimes.command.process_tree import children_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.drivers.process.preload.preloader import Owner
-    from maxwell.executor.confine.mounts import MountPlan
-    from maxwell.executor.preload.launchers import LaunchedCommand
+    from maxwell.runtimes.command.confine.mounts import MountPlan
+    from maxwell.runtimes.command.preload.launchers import LaunchedCommand
 
 _PROBE_DIRECTORY: Final = os.path.join(boot.DIRECTORY, "launcher_probe")
 _PROBE_ARGUMENT: Final = "--maxwell-launcher-probe"

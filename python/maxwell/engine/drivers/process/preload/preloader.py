@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from maxwell.engine.drivers.process.preload.shared_process import SharedProcess, decode_message
-from maxwell.executor.preload.interpreter.known_libraries import PATCHING_MODULES
-from maxwell.executor.preload.interpreter.messages import (
+from maxwell.runtimes.command.preload.interpreter.known_libraries import PATCHING_MODULES
+from maxwell.runtimes.command.preload.interpreter.messages import (
     PACKET_BYTES_MAX,
     SANDBOX_REPORT_PATH,
     Import,
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.clock import RunClock
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.drivers.process.preload.profile import Profile
-    from maxwell.executor.fork_client import ForkClient
+    from maxwell.runtimes.command.fork_client import ForkClient
 
 QUIET_NS: Final = NS_PER_S
 """The time without an import after which the first job has shown its libraries."""

@@ -7,7 +7,7 @@ import re
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from maxwell.batch.redaction import SECRET_FORMS, SECRET_NAME, SECRET_VALUE
+from maxwell.config.redaction import SECRET_FORMS, SECRET_NAME, SECRET_VALUE
 from maxwell.config.tasks import DIRECTORY_VARIABLE
 from maxwell.engine.core.temp_dirs import MARK_VARIABLE
 
@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 
     from maxwell.config import ProcessConfig
     from maxwell.engine.core.process_state import ProcessEntry
-    from maxwell.executor.preload.command import PythonCommand
-    from maxwell.executor.preload.launchers import LaunchedCommand
+    from maxwell.runtimes.command.preload.command import PythonCommand
+    from maxwell.runtimes.command.preload.launchers import LaunchedCommand
 
 _READ_AT_START: Final = re.compile(
     r"(?!PYTHONPATH$)(PYTHON|LD_|LC_|MALLOC_).*|LANG|LOCPATH|TZ|TZDIR|GLIBC_TUNABLES"

@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.executor.confine.seccomp import seccomp_filter
-from maxwell.executor.kernel_files import read_kernel_file
-from maxwell.executor.preload.interpreter import boot
-from maxwell.executor.preload.interpreter.messages import PACKET_BYTES_MAX
-from maxwell.executor.process_tree import TICK_NS, stat_fields
-from maxwell.executor.supervisor_protocol import FILES_VARIABLE
-from maxwell.rent import rent_per_second
+from maxwell.market.rent import rent_per_second
+from maxwell.runtimes.command.confine.seccomp import seccomp_filter
+from maxwell.runtimes.command.kernel_files import read_kernel_file
+from maxwell.runtimes.command.preload.interpreter import boot
+from maxwell.runtimes.command.preload.interpreter.messages import PACKET_BYTES_MAX
+from maxwell.runtimes.command.process_tree import TICK_NS, stat_fields
+from maxwell.runtimes.command.supervisor_protocol import FILES_VARIABLE
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.engine.drivers.process.preload.profile import Profile
-    from maxwell.executor.fork_client import ForkClient
+    from maxwell.runtimes.command.fork_client import ForkClient
 
 _MEMORY_INTERVAL_NS: Final = 5 * NS_PER_S
 """A sample walks the page tables, which takes milliseconds."""

@@ -24,17 +24,17 @@ from maxwell.engine.drivers.process.preload.preloader import (
 )
 from maxwell.engine.drivers.process.preload.profile import Profile, profile_of
 from maxwell.errors import ConfigError
-from maxwell.executor.confine.launcher_sandbox import launcher_obstacle
-from maxwell.executor.confine.shared_sandbox import shared_sandbox, sharing_obstacle
-from maxwell.executor.preload.command import (
+from maxwell.records.function_command import function_of
+from maxwell.runtimes.command.confine.launcher_sandbox import launcher_obstacle
+from maxwell.runtimes.command.confine.shared_sandbox import shared_sandbox, sharing_obstacle
+from maxwell.runtimes.command.preload.command import (
     NOT_PYTHON,
     PythonCommand,
     launched_program,
     python_command,
 )
-from maxwell.executor.preload.import_scan import import_weight
-from maxwell.executor.preload.launchers import LaunchedCommand
-from maxwell.records.function_command import function_of
+from maxwell.runtimes.command.preload.import_scan import import_weight
+from maxwell.runtimes.command.preload.launchers import LaunchedCommand
 from maxwell.units import NS_PER_S, PPM
 
 if TYPE_CHECKING:
@@ -45,8 +45,8 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.drivers.process.launch_setup import LaunchSpec
-    from maxwell.executor.confine.bubblewrap_sandbox import SandboxedCommand
-    from maxwell.executor.fork_client import ForkClient
+    from maxwell.runtimes.command.confine.bubblewrap_sandbox import SandboxedCommand
+    from maxwell.runtimes.command.fork_client import ForkClient
 
 PROFILES_MAX: Final = 16
 """The shared processes of a batch: enough for a command and a judge on each of eight GPUs."""

@@ -1,0 +1,1 @@
+"""Verifies a batch's signed score, and the files and the task list that it covers."""

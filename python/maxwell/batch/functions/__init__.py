@@ -1,0 +1,26 @@
+"""Python functions as a batch's command and judge.
+
+Each function becomes a *package*: a directory with its pickle, the source of the user's modules
+that it needs, and the script that calls it. The job's command or judge runs that script, so the
+node sees an ordinary job, and only jobs load a pickle.
+
+1. `preparation` builds the packages, and turns the functions into a command and a judge.
+2. `store` keeps the packages in the node's state, which is sealed with the run. While the node
+   runs, it copies them to a path that does not change when the run is resumed.
+3. `runner` is the script.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.util.lazy import lazy_names
+
+if TYPE_CHECKING:
+    from maxwell.batch.functions.preparation import PreparedJob, prepare
+
+__getattr__, __dir__ = lazy_names(
+    __name__, {"maxwell.batch.functions.preparation": ("PreparedJob", "prepare")}
+)
+
+__all__ = ["PreparedJob", "prepare"]

@@ -1,0 +1,52 @@
+"""Lists the model calls in the logs of a saved run, as a node's `calls` route does."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from maxwell.records.api.call_log import CALLS_STREAM, CallLogDecoder
+from maxwell.records.call_list import CallGap, ModelCall
+from maxwell.records.log_files import frame
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from maxwell.batch.runs.saved_run import SavedRun
+    from maxwell.records.api.models import Process
+    from maxwell.records.task_results import Task
+
+
+def job_calls(run: SavedRun, job: Process) -> Iterator[ModelCall | CallGap]:
+    """Yields the calls of a job, across its restarts."""
+    if (lost := job.restarts - len(job.attempts.pids)) > 0:
+        yield CallGap(f"attempts before attempt {lost + 1} are not retained")
+    yield from _decode(run, (*job.attempts.pids, job.pid))
+
+
+def task_calls(run: SavedRun, task: Task) -> Iterator[ModelCall | CallGap]:
+    """Yields the calls of all attempts of a task."""
+    result = task.result
+    if len(result.pids) < result.attempts:
+        yield CallGap(f"{task.name}: some of its earlier attempts are not available")
+    # The log of a job that ran only a judge begins with that of its attempt.
+    listed: set[ModelCall] = set()
+    for pid in dict.fromkeys(result.pids):
+        in_earlier_logs = frozenset(listed)
+        for item in _decode(run, [pid]):
+            if isinstance(item, CallGap):
+                yield CallGap(f"{task.name}: {item.reason}")
+            elif item not in in_earlier_logs:
+                listed.add(item)
+                yield replace(item, job=task.name)
+    if result.calls and not listed:
+        yield CallGap(f"{task.name}: its call log is missing")
+
+
+def _decode(run: SavedRun, pids: Iterable[int]) -> Iterator[ModelCall | CallGap]:
+    decoder = CallLogDecoder()
+    for pid in dict.fromkeys(pids):
+        for stream, content in run.frames(pid, CALLS_STREAM):
+            yield from decoder.feed(frame(stream, content))
+    yield from decoder.finish()

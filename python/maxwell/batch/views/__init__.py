@@ -1,0 +1,1 @@
+"""Describes a batch and its tasks as text, tables and plots."""

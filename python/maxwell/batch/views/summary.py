@@ -1,0 +1,121 @@
+"""Lists and sums up what a client addresses by name, which may be a job or a batch."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.batch.views.advice import cut_warning, ending_hint
+from maxwell.batch.views.code_format import version_lines
+from maxwell.batch.views.explanation import detail_lines, excess_lines
+from maxwell.batch.views.failures import failure_lines
+from maxwell.batch.views.pilot_text import estimate_text
+from maxwell.batch.views.progress_format import batch_lines, batch_summary
+from maxwell.records.model_bill import total
+from maxwell.units import format_cost
+from maxwell.views.discount_format import discount_lines
+from maxwell.views.limit_advice import soft_limit_advice
+from maxwell.views.model_call_format import (
+    confirmed_split,
+    overrun_lines,
+    spending_line,
+    total_energy_line,
+    uncounted_text,
+)
+from maxwell.views.number_format import joules
+from maxwell.views.process_list_format import job_lines, job_status_text
+from maxwell.views.rate_limit_format import delay_parts, wait_lines
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from maxwell.records.api.models import Process
+
+
+def process_lines(processes: Sequence[Process], width: int | None) -> list[str]:
+    """Returns a table of the jobs, followed by a table of the batches, if any."""
+    jobs = [p for p in processes if not p.batch]
+    if not (batches := [p for p in processes if p.batch]):
+        return job_lines(jobs, width)
+    above = [*job_lines(jobs, width), ""] if jobs else []
+    return [*above, *batch_lines(batches, width)]
+
+
+def exit_status_text(process: Process) -> str:
+    """Formats the state of a job or batch, and the reason unless it finished normally."""
+    return batch_summary(process) if process.batch else job_status_text(process)
+
+
+def outcome_lines(process: Process) -> list[str]:
+    """Returns the exit status, and for a batch why any of its tasks are not solved."""
+    if not process.batch:
+        return [exit_status_text(process)]
+    return [exit_status_text(process), *failure_lines(process), *version_lines(process.batch.code)]
+
+
+def explain_batch(batch: Process) -> str:
+    """Describes a batch's progress, its bill, its failures and the waits of its model calls."""
+    has_total = batch.batch and batch.batch.total_spend_max_microusd is not None
+    bill = "; ".join([bill_text(batch, has_cost=not has_total), *delay_parts(total(batch.models))])
+    savings = _savings_lines(batch)
+    lines = [*outcome_lines(batch), bill, *_preload_lines(batch), *savings]
+    lines += wait_lines(batch.call_wait)
+    if batch.batch:  # A node also keeps the adopted results of single jobs among its batches.
+        advice = soft_limit_advice(batch, batch.batch.total_spend_max_microusd, is_batch=True)
+        lines += [*detail_lines(batch), *advice, estimate_text(batch)]
+        lines += [ending_hint(batch), cut_warning(batch)]
+    return "".join(f"{line}\n" for line in lines if line)
+
+
+def short_bill(process: Process) -> list[str]:
+    """Returns the outcome, dollars and energy of a batch or job, from its status alone."""
+    estimate = filter(None, [estimate_text(process)])
+    outcome = outcome_lines(process)
+    if not (models := process.models):
+        return [*outcome, bill_text(process), *_preload_lines(process), *estimate]
+    limit_microusd = process.spend_max_microusd
+    if process.batch:
+        limit_microusd = process.batch.total_spend_max_microusd
+    overruns = excess_lines(process) or overrun_lines(models, is_soft=process.has_soft_limit)
+    return [
+        *outcome,
+        spending_line(models, limit_microusd, is_soft=process.has_soft_limit),
+        _energy_text(process),
+        *_preload_lines(process),
+        *_savings_lines(process),
+        *soft_limit_advice(process, limit_microusd, is_batch=bool(process.batch)),
+        *(f"warning: {text}" for text in overruns),
+        *estimate,
+    ]
+
+
+def _savings_lines(process: Process) -> list[str]:
+    source = process.batch.replay if process.batch else None
+    return discount_lines(total(process.models), process.discounts, source)
+
+
+def _preload_lines(process: Process) -> list[str]:
+    """Names the part of a batch's bill that belongs to no task."""
+    if not process.batch or (bill := process.preload_bill) is None:
+        return []
+    used, paid = joules(bill.energy_uj), joules(bill.paid_credits)
+    return [f"of that, shared imports used {used} and paid {paid}"]
+
+
+def _energy_text(process: Process) -> str:
+    """States the energy of a batch or job, including that of its model calls."""
+    if not process.models:
+        return f"used {joules(process.energy_uj)}"
+    total_uj = process.used_uj or process.energy_uj + total(process.models).energy_uj
+    limit_uj = None if process.batch else process.energy_max_uj
+    return total_energy_line(process.models, total_uj, limit_uj, "local work")
+
+
+def bill_text(process: Process, *, has_cost: bool = True) -> str:
+    """Summarises a process's energy, charges and earnings."""
+    earned = f"; earned {joules(process.earned_credits)}" if process.earned_credits else ""
+    text = f"{_energy_text(process)}; paid {joules(process.paid_credits)}{earned}"
+    bill = total(process.models)
+    cost = format_cost(bill.cost_microusd) + confirmed_split(bill)
+    if uncounted := uncounted_text(process.models):
+        cost = f"at least {cost}; not counted: {uncounted}"
+    return f"{text}; model calls cost {cost}" if process.models and has_cost else text

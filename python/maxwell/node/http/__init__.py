@@ -1,0 +1,4 @@
+"""Components of the API process: routing, authentication, validation and streaming.
+
+`maxwell.node.http.app` assembles them into an application.
+"""

@@ -1,0 +1,162 @@
+"""Follows the replication of this node's own ledger, to know what an adopter may spend of it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from maxwell.node.replication.offline_shares import (
+    SHARE_FIELDS,
+    Floor,
+    floors,
+    pinned_payers,
+    total_key,
+)
+from maxwell.node.replication.replica import Replica, with_changes
+from maxwell.node.storage.state import SINGLETON_KEY
+from maxwell.records.energy_cost_pair import NOTHING, Amount
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from maxwell.node.rpc.ledger_messages import Rows
+    from maxwell.node.storage.database import Table
+
+_CALLS_KEY: Final = "calls"
+
+
+class FloorTracker:
+    """Derives floors on demand. They hold whether or not unconfirmed exports have arrived.
+
+    After a restart, the ledger may be ahead of its replica, so model calls rely only on stored
+    floors. An offline node stores all. Otherwise it stores those that pinned jobs and keys use.
+    """
+
+    def __init__(self, table: Table[str, dict[str, Floor]]) -> None:
+        self._table = table
+        self._stored = table.load()
+        self._is_offline = SINGLETON_KEY in self._stored
+        self._latest = Replica()
+        self._replicas: list[Replica] = []
+        """The last two versions that an adopter may find."""
+        self._earlier = self._stored.get(SINGLETON_KEY)
+        """The floors of any older versions that it may find."""
+        self._recovered: dict[str, Floor] | None = self._stored.get(_CALLS_KEY, {})
+        """The only floors that calls may use until the next confirmation; None after it."""
+        self._all: dict[str, Floor] | None = None
+        self._used: dict[str, Floor | None] = dict(self._recovered)
+        """The floors for which calls have asked."""
+        self._kept = set(self._recovered)
+        """The names of those to store, even while the node is connected."""
+        self._released: dict[str, Amount] = {}
+        """The funds that have become free here since the latest export."""
+        self._released_before_export: dict[str, Amount] = {}
+        """Those that the latest export includes, but older versions may not."""
+
+    def start(self, rows: Rows) -> None:
+        """Assumes that `rows` are the replica. Without rows, the node has no shares."""
+        self._latest = with_changes(Replica(), _relevant(rows))
+        if not rows:
+            self._earlier, self._recovered = {}, {}
+        elif not self._is_offline:
+            self._earlier = floors(self._latest) | (self._recovered or {})
+        self._refresh(self._used)
+
+    def current(self) -> dict[str, Floor]:
+        """Returns the floor of each account, grant and total of which this node has a share."""
+        if self._all is None:
+            self._all = _highest(self._earlier, self._replicas) or {}
+        return self._all
+
+    def for_calls(self, name: str) -> Floor | None:
+        """Returns the floor for model calls, or None if they have no share."""
+        if name not in self._used:
+            self._used |= self._derive_for_calls([name])
+        floor = self._used[name]
+        if floor is not None and name in self._released:
+            return floor.plus(self._released[name])
+        return floor
+
+    def on_released(self, payer: str, batch: str, amount: Amount) -> None:
+        """Notes funds that have come to a payer from where an adopter could spend them too."""
+        for name in (payer, total_key(batch)):
+            self._released[name] = self._released.get(name, NOTHING) + amount
+        self._store()
+
+    def on_export(self, rows: Rows, *, is_snapshot: bool) -> None:
+        """Notes changes that may reach the replica from now on."""
+        if len(self._replicas) > 1:
+            self._earlier, self._replicas = self.current(), []
+        self._latest = with_changes(Replica() if is_snapshot else self._latest, _relevant(rows))
+        self._replicas.append(self._latest)
+        before = self._released_before_export
+        for name, amount in self._released.items():
+            before[name] = before.get(name, NOTHING) + amount
+        self._released = {}
+        self._refresh(self._used)
+
+    def on_confirmed(self) -> None:
+        """Notes that the exported changes have reached the replica."""
+        self._replicas = [self._latest]
+        self._earlier = self._recovered = None
+        self._released_before_export = {}
+        self._is_offline = False
+        self._kept = set(self._used)
+        if self._kept:
+            self._kept &= pinned_payers(self._latest)
+        self._refresh(self._kept)
+
+    def on_import(self) -> None:
+        """Ends the shares of calls until a ledger that was merged has been replicated."""
+        self._recovered = {}
+        self._refresh(self._used)
+
+    def on_offline(self) -> None:
+        """Stores the floors until the next confirmation, so that a restart yields no new shares."""
+        if not self._is_offline:
+            self._is_offline = True
+            self._refresh(self.current())
+
+    def _refresh(self, used: Collection[str]) -> None:
+        self._all = None
+        self._used = self._derive_for_calls(used) if used else {}
+        self._store()
+
+    def _derive_for_calls(self, names: Collection[str]) -> dict[str, Floor | None]:
+        found = _highest(self._earlier, self._replicas[:-1], names)
+        if self._recovered is not None:
+            found = _higher(self._recovered, found or {})
+        if found is not None:
+            missed = self._released_before_export
+            found = {n: found[n].plus(missed.get(n, NOTHING)) for n in names if n in found}
+        found = _highest(found, self._replicas[-1:], names) or {}
+        return {name: found.get(name) for name in names}
+
+    def _store(self) -> None:
+        rows = {SINGLETON_KEY: self.current()} if self._is_offline else {}
+        names = self._used if self._is_offline else self._kept
+        if for_calls := {name: floor for name in names if (floor := self.for_calls(name))}:
+            rows[_CALLS_KEY] = for_calls
+        for key in self._stored.keys() - rows.keys():
+            del self._table[key]
+        for key, row in rows.items():
+            if row != self._stored.get(key):
+                self._table[key] = row
+        self._stored = rows
+
+
+def _highest(
+    known: dict[str, Floor] | None, replicas: list[Replica], names: Collection[str] | None = None
+) -> dict[str, Floor] | None:
+    """Returns floors that cover the `known` ones and each replica; None if there is neither."""
+    for replica in replicas:
+        derived = floors(replica, names)
+        known = derived if known is None else _higher(derived, known)
+    return known
+
+
+def _higher(first: dict[str, Floor], second: dict[str, Floor]) -> dict[str, Floor]:
+    return {name: floor.at_least(second[name]) for name, floor in first.items() if name in second}
+
+
+def _relevant(rows: Rows) -> Rows:
+    return {key: value for key, value in rows.items() if key.startswith(SHARE_FIELDS)}

@@ -1,0 +1,199 @@
+"""Notices edits of a running batch's code, so that its score does not mix versions unseen."""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from maxwell.batch.code_digests import file_digest, found_code
+from maxwell.batch.core.fair_chance import had_fair_chance
+from maxwell.batch.core.versions import describe_files
+from maxwell.config.tasks import VARIABLE_PREFIX
+from maxwell.records.exit_causes import Cancellation
+from maxwell.runtimes.command.python_modules import read_text
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from maxwell.batch.core.batch import Batch
+    from maxwell.batch.core.versions import Code, Digests, TrackedCode
+    from maxwell.config import ProcessConfig
+    from maxwell.records.api.models import Process
+    from maxwell.util.clock import Clock
+
+_TIMESTAMP_STEP_S: Final = 0.1
+"""A file that is this new can change again without getting another timestamp."""
+
+
+class _Reading(NamedTuple):
+    """A file's digest, the state in which it was read, and when that state was first seen."""
+
+    digest: str
+    state: tuple[int, ...]
+    since_s: float
+    is_settled: bool
+
+
+class CodeWatch:
+    """Checks the files of one batch around each of its jobs. A portable batch runs a fixed copy.
+
+    Args:
+        core: the batch, whose template has its code.
+        clock: the node's clock.
+        save_template: stores that template after a change.
+    """
+
+    def __init__(self, core: Batch, clock: Clock, save_template: Callable[[], None]) -> None:
+        self._core = core
+        self._save_template = save_template
+        self._clock = clock
+        self._readings: dict[str, _Reading] = {}
+        self._judging: set[int] = set()
+        """The tasks whose command has ended, and whose judge has not."""
+        self._judge_edit = ""
+        """Why no further verdict of this run counts, even if the edit is reverted."""
+
+    def allows_start(self) -> bool:
+        """Cancels the queued tasks and returns False if the next job would run edited code."""
+        self._check_judge(None)
+        reason = self._judge_edit
+        if not (reason or self._core.is_judge_next) and (edits := self._agent_edits()):
+            reason = f"the agent was edited during the batch ({describe_files(edits)})"
+        if reason:
+            self._stop(reason)
+        return not reason
+
+    def before_judge(self, job: ProcessConfig) -> None:
+        """Takes up what a job's command has written."""
+        self._note_agent_version(job)
+        self._check_judge(job)
+        self._judging.add(job.index)
+
+    def checked_exit(self, job: ProcessConfig, exited: Process) -> Process:
+        """Returns a job's final status, without a verdict that an edited judge may have given."""
+        # A judge may have outlasted a restart of the node, which empties `_judging`.
+        was_judged = job.index in self._judging or (exited.judging and exited.judging.has_verdict)
+        if not was_judged and (exited.exit_code == 0 or had_fair_chance(job, exited)):
+            self._note_agent_version(job)
+        self._check_judge(job)
+        self._judging.discard(job.index)
+        if not (self._judge_edit and exited.judging and exited.judging.has_verdict):
+            return exited
+        self._stop(self._judge_edit)
+        judging = replace(exited.judging, has_verdict=False, exit_code=None, grade=None, crash="")
+        return replace(
+            exited, judging=judging, cause="judge_failed", reason=self._judge_edit, exit_code=1
+        )
+
+    def before_close(self) -> None:
+        """Marks as work the files that have appeared where unchanged code looks for them."""
+        template = self._core.template
+        if (code := template.code) is None or not self._shares_directory:
+            return
+        if (found := found_code(template.config, template.tasks)) is None:
+            return
+        work: set[str] = set()
+        for old, new in ((code.agent, found.agent), (code.judge, found.judge)):
+            if old and new and old.files.items() <= new.files.items():
+                work |= new.files.keys() - old.files.keys()
+        self._update(code.with_work(work))
+
+    @property
+    def _shares_directory(self) -> bool:
+        tasks = self._core.template.tasks
+        return not ((tasks and tasks.folder) or self._core.config.attempts_folder)
+
+    @property
+    def _is_judge_unused(self) -> bool:
+        """Whether the judge has given no verdict and is not running, so that it may change."""
+        core = self._core
+        if core.cursor.has_judge_finished or self._judging:
+            return False
+        return all(core.result(index).judged_next is None for index in core.cursor.active)
+
+    def _note_agent_version(self, job: ProcessConfig) -> None:
+        """Records an edit that a command may have seen, which has just left an answer."""
+        core = self._core
+        has_run_command = core.result(job.index).judged_next is None
+        if has_run_command and (edits := self._agent_edits()) and (code := core.template.code):
+            agent = replace(code.agent, files=code.agent.files | edits)
+            self._update(code.with_unplanned_agent(agent, self._scored()))
+
+    def _agent_edits(self) -> Digests:
+        code = self._core.template.code
+        return {} if code is None else self._edits(code.agent, None)
+
+    def _check_judge(self, job: ProcessConfig | None) -> None:
+        code = self._core.template.code
+        if self._judge_edit or code is None or code.judge is None:
+            return
+        if not (edits := self._edits(code.judge, job)):
+            return
+        code = self._core.template.code or code  # `_edits` may have changed it.
+        assert code.judge is not None, "BUG: the judge is gone"
+        if self._is_judge_unused and all(edits.values()):
+            judge = replace(code.judge, files=code.judge.files | edits)
+            code = replace(code, rewritten=code.rewritten.union(edits))
+            self._update(code.with_judge(judge, replaces_verdicts=False))
+        else:
+            self._judge_edit = f"the judge was edited during the batch ({describe_files(edits)})"
+
+    def _edits(self, tracked: Code, job: ProcessConfig | None) -> Digests:
+        """Returns the changed files, after recording those that are the jobs' work."""
+        digests = ((path, self._digest(path)) for path in tracked.files)
+        edits = {path: digest for path, digest in digests if digest != tracked.files[path]}
+        code = self._core.template.code
+        if not (edits and code and self._shares_directory):
+            return edits
+        work = [path for path in edits if _is_work(path, code, job or self._core.config)]
+        self._update(code.with_work(work))
+        return {path: digest for path, digest in edits.items() if path not in work}
+
+    def _digest(self, path: str) -> str:
+        try:
+            status = os.stat(path)
+        except OSError:
+            return ""
+        state = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
+        now_s = since_s = self._clock.monotonic_s()
+        if (known := self._readings.get(path)) is not None and known.state == state:
+            if known.is_settled:
+                return known.digest
+            since_s = known.since_s
+        digest = file_digest(path)
+        self._readings[path] = _Reading(digest, state, since_s, now_s > since_s + _TIMESTAMP_STEP_S)
+        return digest
+
+    def _scored(self) -> int:
+        cursor = self._core.cursor
+        return cursor.succeeded + (cursor.scores.unsolved.count if cursor.scores else 0)
+
+    def _update(self, code: TrackedCode) -> None:
+        if code != self._core.template.code:
+            self._core.template = replace(self._core.template, code=code)
+            self._save_template()
+
+    def _stop(self, reason: str) -> None:
+        if self._core.cursor.cancellation is None:
+            self._core.cursor.cancel(Cancellation("finished", reason, "run_ended"))
+
+
+def _is_work(path: str, code: TrackedCode, job: ProcessConfig) -> bool:
+    """Returns whether a file that has changed is one that the jobs could have been told to write.
+
+    Nothing shows which process wrote it. Code that only imports a module does not spell its name.
+    """
+    name = rf"(?<![\w.-]){re.escape(os.path.basename(path))}"
+    files = {*code.agent.files, *(code.judge.files if code.judge else ())} - {path}
+    sources = (read_text(Path(file)) for file in files if file.endswith(".py"))
+    if any(re.search(rf"""["'/]{name}["'](?!"|')""", source) for source in sources):
+        return True
+    if path in code.agent.files:
+        return False
+    texts = [*job.command, *(value for key, value in job.env if key.startswith(VARIABLE_PREFIX))]
+    texts += (read_text(Path(file)) for file in code.agent.files if not file.endswith(".py"))
+    return path in code.rewritten or any(re.search(rf"{name}\b", text) for text in texts)

@@ -1,0 +1,273 @@
+"""Reserves credits for attempts that run on other nodes, and pays their bills.
+
+A reservation is one grant that covers a range of attempts. Each attempt has a share of it,
+named `ID.k`. Settling a share deletes it, so that a repeated bill charges nothing, and the
+reservation is deleted with its last share. Reservations have no token and never expire.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections import deque
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from maxwell.config.account_names import join_account, split_account
+from maxwell.errors import NodeError
+from maxwell.market.dollar_payers import BALANCE_MIN
+from maxwell.market.grant_limits import Allowance
+from maxwell.market.grants.token import PREFIX
+from maxwell.node.rpc.batch_messages import (
+    CallAnswers,
+    ExtendGrant,
+    ListShares,
+    Reserve,
+    Settle,
+    Shares,
+)
+from maxwell.node.rpc.messages import DEFAULT_ACCOUNT
+from maxwell.node.services.grants import GRANTS_MAX
+from maxwell.node.storage.state import GrantRow
+from maxwell.records.api.daily_usage import Used
+from maxwell.records.call_approvals import CallAnswer, CallReport, CallUsage, Renewal
+
+if TYPE_CHECKING:
+    from maxwell.engine.core.economy import Economy
+    from maxwell.node.rpc.batch_messages import Bill, ReportCalls, ReservationOperation
+    from maxwell.node.services.accounts import AccountManager
+    from maxwell.node.services.grants import GrantManager
+    from maxwell.node.services.remote_calls import RemoteCallManager
+    from maxwell.node.storage.usage import UsageTracker
+    from maxwell.records.call_approvals import Answer
+
+HOLDER: Final = "cluster"
+"""The holder under which `maxwell grant ls` lists reservations."""
+SHARES_MAX: Final = 100
+"""Maximum number of attempts in one reservation, whose row is rewritten for every bill."""
+SPARE_DIVISOR: Final = 10
+"""Credits that are not required yet may take a tenth of the spare balance."""
+
+
+class _Share(NamedTuple):
+    """A share that is still open."""
+
+    name: str
+    """The ledger account of its reservation."""
+    suffix: str
+    """Its key in `row.shares`."""
+    row: GrantRow
+
+
+def _split(share: str) -> tuple[str, str]:
+    """Returns the reservation's account name and the suffix. A sandbox adds `/PID` to a share."""
+    id_, dot, number = share.partition("/")[0].partition(".")
+    return PREFIX + id_, dot + number
+
+
+class ReservationManager:
+    """Opens, extends and settles the reservations of this node's own and adopted accounts."""
+
+    def __init__(
+        self,
+        economy: Economy,
+        grants: GrantManager,
+        accounts: AccountManager,
+        usage: UsageTracker,
+        calls: RemoteCallManager,
+    ) -> None:
+        self._calls = calls
+        self._economy = economy
+        self._ledger = economy.ledger
+        self._grants = grants
+        self._accounts = accounts
+        self._usage = usage
+        self._gpu_uj: dict[str, int] = {}
+        """The GPU energy that each open share has reported."""
+
+    def handle(self, operation: ReservationOperation) -> Shares:
+        """Handles a request.
+
+        Raises:
+            InsufficientEnergy: MX1301 if the account cannot pay for one attempt.
+            NodeError: MX2002 if the account is not on this node.
+        """
+        match operation:
+            case Reserve():
+                return Shares(self._reserve(operation))
+            case ExtendGrant():
+                return self._extend(operation)
+            case Settle(bills, home):
+                self._require_home(home)
+                for bill in bills:
+                    self._settle(bill)
+                return Shares({})
+            case ListShares(home):
+                return Shares(self._list(home))
+
+    def approve(self, request: ReportCalls) -> CallAnswers:
+        """Answers reports on model calls. An attempt whose share has been settled gets none."""
+        self._require_home(request.home)
+        full_reports = [one for one in request.reports if isinstance(one, CallReport)]
+        renewals = [one for one in request.reports if isinstance(one, Renewal)]
+        # Full reports go first, because a call that must wait ends the other leases.
+        with self._calls.one_posting():
+            decisions = deque(self._answer(report) for report in full_reports)
+        renewed = self._calls.renew(renewals)
+        answers: list[Answer] = []
+        for report in request.reports:
+            if isinstance(report, Renewal):
+                answers.append(report.share in renewed)
+            else:
+                answers.append(decisions.popleft())
+        return CallAnswers(answers)
+
+    def _answer(self, report: CallReport) -> CallAnswer:
+        self._migrate(report.share)
+        share = self._find(report.share)
+        if share is None:
+            denials = dict.fromkeys(ask.id for ask in report.asks)
+            return CallAnswer(denials)
+        return self._calls.report(share.row.payer, report)
+
+    def finish_revoked(self) -> None:
+        """Charges the calls in flight of the reservations that the operator has revoked."""
+        for share, payer in self._calls.payers.items():
+            self._migrate(share)
+            if self._find(share) is None:
+                self._calls.finish(share, payer, None)
+
+    def _require_home(self, home: str) -> None:
+        """Only the holder of the accounts knows that a missing share has been settled."""
+        self._accounts.require(join_account(DEFAULT_ACCOUNT, home))
+
+    def _list(self, home: str) -> dict[str, int]:
+        return {
+            name.removeprefix(PREFIX) + suffix: credits
+            for name, row in self._grants.rows.items()
+            if split_account(row.payer).home == home
+            for suffix, credits in row.shares.items()
+        }
+
+    def _reserve(self, request: Reserve) -> dict[str, int]:
+        if len(self._grants.rows) >= GRANTS_MAX:
+            raise NodeError(
+                f"too many grants and credit reservations (maximum {GRANTS_MAX:,})",
+                hint="wait for jobs to finish, or submit them as a batch",
+            )
+        payer = self._accounts.require(request.account)
+        request = replace(
+            request, keep_credits=request.keep_credits + self._economy.rent_reserve(payer)
+        )
+        self._accounts.require_funds(payer, request.credits + request.keep_credits, is_retried=True)
+        count = self._affordable_shares(payer, request)
+        id_ = secrets.token_hex(8)
+        shares = {f".{k}": request.credits for k in range(min(count, SHARES_MAX))}
+        allowance = Allowance(energy_uj=sum(shares.values()))
+        self._grants.open(PREFIX + id_, GrantRow(payer, HOLDER, shares=shares), allowance)
+        self._gpu_uj |= {id_ + suffix: 0 for suffix in shares}
+        return {id_ + suffix: credits for suffix, credits in shares.items()}
+
+    def _affordable_shares(self, payer: str, request: Reserve) -> int:
+        """Returns how many shares to open: the required ones that fit, and then some ahead."""
+        credits_each = max(1, request.credits)
+        spare = self._ledger.balance(payer) - request.keep_credits
+        required = max(1, min(request.count, spare // credits_each))
+        if not request.ahead:
+            return required
+        rows = (row for row in self._grants.rows.values() if row.payer == payer)
+        held = sum(sum(row.shares.values()) for row in rows)
+        within_spare = (spare // SPARE_DIVISOR - held) // credits_each
+        return max(required, min(required + request.ahead, within_spare))
+
+    def _extend(self, request: ExtendGrant) -> Shares:
+        self._migrate(request.grant)
+        share = self._find(request.grant)
+        if share is None:
+            return Shares({})
+        name, suffix, row = share
+        if request.gpu_uj or request.starting_gpus:
+            self._cover_gpus(request.grant, row, request.gpu_uj, request.starting_gpus)
+        reserved, required = row.shares[suffix], request.required_credits
+        missing = max(0, required - reserved)
+        free = self._economy.cover(row.payer, missing)
+        has_income = self._economy.has_income(row.payer)
+        if has_income and free < missing:  # The first job to ask would take all income.
+            free //= self._grants.share_count(row.payer)
+        available = reserved + free
+        spare = max(0, available - required)
+        total = min(available, request.preferred_credits, required + spare // SPARE_DIVISOR)
+        if total > reserved:
+            self._ledger.extend_grant(name, row.payer, total - reserved)
+            self._grants.update(name, replace(row, shares=row.shares | {suffix: total}))
+        return Shares({request.grant: max(total, reserved)}, has_income)
+
+    def _settle(self, bill: Bill) -> None:
+        self._migrate(bill.grant)
+        share = self._find(bill.grant)
+        if share is None:
+            return
+        row = share.row
+        used = bill.used or Used()
+        self._cover_gpus(bill.grant, row, used.gpu_uj)
+        calls = CallUsage(
+            used.model_calls,
+            used.model_cost_microusd,
+            used.unconfirmed_microusd,
+            bill.call_credits,
+            *bill.call_counts,
+        )
+        self._calls.finish(bill.grant, row.payer, calls if used.ended else None)
+        del self._gpu_uj[bill.grant]
+        self._close(share)
+        charged = max(0, min(bill.credits, self._ledger.balance(row.payer)))
+        self._ledger.expire(row.payer, charged)
+        self._ledger.dollar_payers.release(row.payer, BALANCE_MIN)
+        used = replace(used, model_calls=0, model_cost_microusd=0, unconfirmed_microusd=0)
+        self._usage.record_bill(row.payer, replace(used, paid_credits=charged))
+
+    def _close(self, share: _Share) -> None:
+        """Returns a share's credits to its payer, and deletes a reservation with its last share."""
+        name, suffix, row = share
+        shares = dict(row.shares)
+        credits = min(shares.pop(suffix), self._ledger.balance(name))
+        self._ledger.move(name, row.payer, credits)
+        if shares:
+            self._grants.update(name, replace(row, shares=shares))
+        else:
+            self._grants.close(name)
+
+    def _cover_gpus(self, share: str, row: GrantRow, total_uj: int, cards: int = 0) -> None:
+        # The previous boot may have covered an unknown share's total already.
+        before_uj = self._gpu_uj.get(share, total_uj)
+        self._gpu_uj[share] = max(before_uj, total_uj)
+        self._accounts.cover_gpus(row.payer, self._gpu_uj[share] - before_uj, cards)
+
+    def _find(self, share: str) -> _Share | None:
+        """Returns a share, unless it has been settled or its reservation revoked."""
+        name, suffix = _split(share)
+        row = self._unrevoked_row(name)
+        if row is None or suffix not in row.shares:
+            return None
+        return _Share(name, suffix, row)
+
+    def _migrate(self, share: str) -> None:
+        """Converts a reservation from 0.1.0, an ordinary grant that expires, when it is first used.
+
+        It gets a single share without a suffix, which is how its attempt refers to it.
+        """
+        name, suffix = _split(share)
+        if suffix:
+            return
+        row = self._unrevoked_row(name)
+        if row is None or row.is_reservation or row.holder != HOLDER:
+            return
+        self._grants.update(name, replace(row, shares={"": self._ledger.balance(name)}))
+        self._ledger.grants[name].expires_s = None
+        self._ledger.grants.changed.add(name)
+
+    def _unrevoked_row(self, name: str) -> GrantRow | None:
+        row = self._grants.rows.get(name)
+        if row is None or self._ledger.grants[name].is_revoked:
+            return None
+        return row

@@ -1,0 +1,289 @@
+"""Backs up and restores the state database, and detects accidental rollbacks.
+
+A fence file next to the database records its latest version. The daemon refuses a database that is
+older than the fence or marked as a backup, because later earnings and charges would be lost
+silently. `maxwell restore` accepts the rollback explicitly.
+"""
+
+from __future__ import annotations
+
+import tempfile
+from contextlib import closing, contextmanager, suppress
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from maxwell.errors import ConfigError, NodeError
+from maxwell.market.receipts.node_writer import LogPosition
+from maxwell.node.rpc.ledger_messages import OWN, Holding
+from maxwell.node.storage.database import Store
+from maxwell.node.storage.owner_backups import back_up_owners, restore_owners
+from maxwell.node.storage.redo_log import RedoLog, read_redo_file
+from maxwell.node.storage.restore_key_lookup import check_key
+from maxwell.node.storage.state import BootRecord
+from maxwell.records.api.state_dir import DATABASE_FILE, FENCE_FILE, StateDirectory
+from maxwell.records.segments import LogChunk
+from maxwell.util.user_file_io import put_file
+
+if TYPE_CHECKING:
+    from collections.abc import Generator
+
+FENCE_INTERVAL_S: Final = 60.0
+"""Minimum interval between updates of the version file that detects database rollbacks."""
+RESTORE_PID_GAP: Final = 1_000_000
+"""Number of process IDs that a restore skips, so that none is reused.
+
+This is an upper bound on the IDs issued between two updates of the version file.
+"""
+REPLACED_DATABASE_FILE: Final = f"{DATABASE_FILE}.replaced"
+"""File name under which a restore saves the previous database."""
+_BACKUP_KEY: Final = "backup"
+_TABLE: Final = "progress"
+_ROW: Final = "node"
+
+
+class DatabaseVersion(msgspec.Struct, frozen=True):
+    """A version marker for the state database."""
+
+    boot: int = 0
+    written_s: int = 0
+    """Unix time of the last write; never decreases."""
+    last_pid: int = 0
+
+
+class RollbackFence:
+    """Records the state database's version in a separate file, to detect rollbacks.
+
+    Raises:
+        NodeError: MX2010 if the database is older than the fence or is a backup.
+    """
+
+    def __init__(self, directory: Path, store: Store) -> None:
+        self._path = directory / FENCE_FILE
+        self._clock = store.clock
+        self._rows = store.table(_TABLE, DatabaseVersion)
+        rows = self._rows.load()
+        self._progress = rows.get(_ROW, DatabaseVersion())
+        fence = _read(self._path)
+        copied = rows.get(_BACKUP_KEY)
+        if copied is not None or (self._progress.boot, self._progress.written_s) < (
+            fence.boot,
+            fence.written_s,
+        ):
+            when = _format_time(self._progress.written_s)
+            raise NodeError(
+                f"the state database is a backup or is out of date: it was written at {when}, and "
+                f"the node last ran at {_format_time(fence.written_s)}",
+                code="MX2010",
+                hint="run `maxwell restore` to accept this database and discard later changes",
+            )
+        self._synced_s = 0.0
+
+    @property
+    def boot(self) -> int:
+        """The highest boot number that the node has used."""
+        return self._progress.boot
+
+    @property
+    def written_s(self) -> int:
+        """The Unix time of the latest commit; 0 for a new database."""
+        return self._progress.written_s
+
+    def advance(self, boot_record: BootRecord, now_s: float) -> None:
+        """Advances the version stored in the database. Call before each transaction."""
+        written_s = max(self._progress.written_s, int(now_s))
+        progress = DatabaseVersion(boot_record.boot, written_s, boot_record.last_pid)
+        # `RESTORE_PID_GAP` covers the IDs of one more second, which saves a write for each job.
+        if (progress.boot, written_s) != (self._progress.boot, self._progress.written_s):
+            self._progress = self._rows[_ROW] = progress
+
+    def sync(self, *, force: bool = False) -> None:
+        """Periodically saves the database's version for rollback detection. Call after commits."""
+        now_s = self._clock.monotonic_s()
+        if self._synced_s and now_s - self._synced_s < FENCE_INTERVAL_S and not force:
+            return
+        self._synced_s = now_s
+        with suppress(OSError):  # If the disk is full, a later call retries.
+            put_file(self._path, msgspec.json.encode(self._progress), mode=0o600)
+
+
+def back_up(directory: Path, target: Path) -> bytes:
+    """Copies the state database of a node, which may be running, to a new file with mode 0600.
+
+    The copy keeps the database's schema version, so the release that wrote it can restore it.
+
+    Returns:
+        The public half of the signing key that `restore` requires.
+
+    Raises:
+        ConfigError: MX1000 if the directory has no database or the target exists.
+        NodeError: MX2008 if the database cannot be read or the backup cannot be written, MX2009 if
+            a newer release wrote it.
+    """
+    if not (directory / DATABASE_FILE).is_file():
+        raise ConfigError(
+            f"no state database in {directory}", hint="specify the state directory with --node"
+        )
+    try:
+        if target.exists():
+            raise ConfigError(
+                f"{target} already exists", hint="choose another path, or delete the file"
+            )
+        with _temporary_copy(directory / DATABASE_FILE, target.parent) as temp_path:
+            with closing(Store(temp_path, keeps_version=True)) as copy:
+                rows = copy.table(_TABLE, DatabaseVersion)
+                rows[_BACKUP_KEY] = rows.load().get(_ROW, DatabaseVersion())
+                copy.commit()
+            back_up_owners(directory, temp_path)
+            public_key = _public_key(temp_path)
+            temp_path.replace(target)
+    except OSError as error:
+        raise NodeError(f"failed to write {target}: {error.strerror}", code="MX2008") from error
+    return public_key
+
+
+class RestoreResult(NamedTuple):
+    """The result of `restore`."""
+
+    backup_time: str
+    last_active_time: str
+    """When the node last wrote to the database that was replaced."""
+    moved_records: Path | None
+    """The new location of audit records that were signed with another key."""
+
+
+def restore(
+    directory: Path, source: Path | None, *, key_file: Path | None = None, new_key: bool = False
+) -> RestoreResult:
+    """Restores a stopped node. The signing key is checked before anything is changed.
+
+    Args:
+        directory: the node's state directory; created if missing.
+        source: a backup; None accepts the database that is already in the directory.
+        key_file: the backup's signing key, to install on this machine.
+        new_key: whether to continue with this machine's key if it is not the backup's.
+
+    Raises:
+        ConfigError: MX1000 if there is no backup, MX2011 or MX1601 if its key is unavailable.
+        NodeError: MX2003 if the node is running, MX2008 if the backup cannot be read or copied,
+            MX2009 if a newer release wrote it.
+    """
+    origin = directory / DATABASE_FILE if source is None else source
+    try:
+        if not origin.is_file():
+            raise ConfigError(f"backup not found: {origin}")
+        key = check_key(_public_key(origin), key_file, new_key=new_key)
+        with (
+            closing(StateDirectory(directory)) as state,
+            _temporary_copy(origin, state.path) as temp_path,
+        ):
+            times = _pass_fence(temp_path, _read(state.path / FENCE_FILE))
+            restore_owners(state.path, temp_path)
+            key.install()
+            moved = _move_foreign_records(state, key.public)
+            if _public_key(temp_path) != key.public or not state.records.exists():
+                _restart_audit_trail(temp_path)
+            _absorb_logs(state.database)
+            if source is not None and state.database.exists():
+                state.database.replace(state.path / REPLACED_DATABASE_FILE)
+            temp_path.replace(state.database)
+    except OSError as error:
+        raise NodeError(f"failed to restore {origin}: {error}", code="MX2008") from error
+    return RestoreResult(*times, moved)
+
+
+@contextmanager
+def _temporary_copy(database: Path, parent: Path) -> Generator[Path]:
+    """Copies a database into a private directory, which also hides SQLite's journal files."""
+    with tempfile.TemporaryDirectory(prefix=".maxwell-", dir=parent) as directory:
+        temp_path = Path(directory, DATABASE_FILE)
+        redo = read_redo_file(database)  # First, because a commit lets the node overwrite it.
+        with closing(Store(database, is_read=True)) as store:
+            store.copy(temp_path)
+        with closing(Store(temp_path, keeps_version=True)) as copy:
+            RedoLog.embed(copy, redo)
+        yield temp_path
+
+
+def _public_key(database: Path) -> bytes:
+    """Returns the key that a node last signed with; empty if it never signed anything."""
+    with closing(Store(database, is_read=True)) as store:
+        if not store.has_table(_TABLE):
+            raise NodeError(f"invalid backup: {database} is empty", code="MX2008")
+        positions = store.table("records", LogPosition).load() if store.has_table("records") else {}
+        return positions.get(0, LogPosition()).public_key
+
+
+def _move_foreign_records(state: StateDirectory, public_key: bytes) -> Path | None:
+    """Moves the audit directory aside if its records were signed with a different key.
+
+    An audit trail must use a single key. Returns the new path, or None if nothing was moved.
+    """
+    with suppress(NodeError):  # The database being replaced may be corrupt.
+        has_history = state.database.is_file() and state.records.exists()
+        if has_history and _public_key(state.database) not in (b"", public_key):
+            target = tempfile.mkdtemp(prefix=f"{state.records.name}.replaced-", dir=state.path)
+            return state.records.replace(target)
+    return None
+
+
+def _restart_audit_trail(database: Path) -> None:
+    """Marks a restored database's audit log segment as complete, so that a new one is started.
+
+    The old segment cannot be continued without its files and its signing key.
+    """
+    with closing(Store(database)) as store:
+        outbox = store.table("outbox", LogChunk)
+        for number, chunk in outbox.load().items():
+            if chunk.is_signed:
+                del outbox[number]
+        positions = store.table("records", LogPosition)
+        for number, position in positions.load().items():
+            position.is_sealed = True
+            positions[number] = position
+        store.commit()
+
+
+def _pass_fence(database: Path, fence: DatabaseVersion) -> tuple[str, str]:
+    """Raises a restored database's version to at least `fence`, to pass the rollback check.
+
+    Returns the database's last-write time before and after the change.
+    """
+    with closing(Store(database)) as store:
+        rows, boots = store.table(_TABLE, DatabaseVersion), store.table("life", BootRecord)
+        last = rows.load().get(_ROW, DatabaseVersion())
+        del rows[_BACKUP_KEY]
+        # Boot numbers and process IDs issued after the backup must not be reused.
+        boot = max(last.boot, fence.boot)
+        last_pid = max(last.last_pid, fence.last_pid) + RESTORE_PID_GAP
+        written_s = max(last.written_s, fence.written_s)
+        rows[_ROW] = DatabaseVersion(boot, written_s, last_pid)
+        boots[_ROW] = BootRecord(boot=boot, machine="", last_pid=last_pid)
+        # In a cluster, the replicas are newer than the backup.
+        holdings = store.table("holdings", Holding)
+        for home, holding in ({OWN: Holding()} | holdings.load()).items():
+            holdings[home] = msgspec.structs.replace(holding, is_restored=True)
+        store.commit()
+    return _format_time(last.written_s), _format_time(written_s)
+
+
+def _absorb_logs(database: Path) -> None:
+    """Copies the redo and write-ahead logs into the database file, and removes the latter."""
+    if database.exists():
+        with suppress(NodeError), closing(Store(database, keeps_version=True)) as store:
+            RedoLog.embed(store, read_redo_file(database))
+    for end in ("wal", "shm"):
+        database.with_name(f"{database.name}-{end}").unlink(missing_ok=True)
+
+
+def _format_time(written_s: int) -> str:
+    return datetime.fromtimestamp(written_s, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
+
+
+def _read(path: Path) -> DatabaseVersion:
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=DatabaseVersion)
+    except (OSError, msgspec.DecodeError):
+        return DatabaseVersion()

@@ -1,0 +1,101 @@
+"""Shows a sandbox selected files of a project that is not its working directory."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from maxwell.runtimes.command.confine.interpreter import find_program
+from maxwell.runtimes.command.confine.mounts import is_system_path, unsafe_directory_reason
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+    from pathlib import Path
+
+    from maxwell.runtimes.command.confine.interpreter import Program
+    from maxwell.runtimes.command.confine.mounts import MountPlan
+
+_UV_FILES: Final = ("pyproject.toml", "uv.lock", "uv.toml", ".python-version")
+
+
+class ProjectView(NamedTuple):
+    """The part of a project that one command may read.
+
+    Attributes:
+        home: the project's resolved directory.
+        shown: the files and directories to mount read-only.
+        hidden: the paths to cover wherever they would be visible.
+        programs: the names of the programs that the command may start.
+        cwd: the path of the working directory in the sandbox, if it is not the host's.
+        has_repository: whether to show the git repository around the working directory.
+        ways: other paths of `home`, which lead through links.
+        aliases: links to create in the project, with their targets.
+    """
+
+    home: Path
+    shown: tuple[Path, ...] = ()
+    hidden: tuple[Path, ...] = ()
+    programs: tuple[str, ...] = ()
+    cwd: Path | None = None
+    has_repository: bool = True
+    ways: tuple[Path, ...] = ()
+    aliases: tuple[tuple[Path, Path], ...] = ()
+
+
+def show_project(mounts: MountPlan, view: ProjectView, environ: Mapping[str, str]) -> None:
+    """Mounts the files of a view. Call it first, because it may have to cover the project."""
+    is_given = any(map(view.home.is_relative_to, mounts.directories))
+    if is_system_path(view.home) and not (is_given or unsafe_directory_reason(view.home, environ)):
+        mounts.conceal(view.home)
+    for way in view.ways:
+        mounts.follow(way)
+    for path in view.shown:
+        if mounts.is_untrusted(path) or (path.is_dir() and unsafe_directory_reason(path, environ)):
+            continue
+        mounts.expose(path)
+        if path.is_dir():
+            mounts.directories += (path,)
+    for link, target in view.aliases:
+        if view.home == link.parent and not mounts.is_visible(link):
+            mounts.link(link, target)
+
+
+def view_programs(view: ProjectView, environ: Mapping[str, str]) -> Iterator[Program]:
+    """Yields the installed programs that a command starts, and the interpreter of `uv run`."""
+    names = [name for name in view.programs if "/" not in name or "bin/" in name]
+    if uses_uv(view) and (venv := uv_environment(view.home, environ)):
+        names.append(str(venv / "bin/python"))
+    for name in names:
+        with suppress(OSError, ValueError):
+            if program := find_program(name, environ, view.home):
+                yield program
+
+
+def uses_uv(view: ProjectView) -> bool:
+    return any(os.path.basename(name) == "uv" for name in view.programs)
+
+
+def uv_projects(home: Path) -> list[Path]:
+    """Returns the project that uv finds from a directory, and any workspace around it."""
+    return [path for path in (home, *home.parents) if os.path.isfile(path / "pyproject.toml")]
+
+
+def uv_environment(home: Path, environ: Mapping[str, str]) -> Path | None:
+    """Returns the existing virtual environment that `uv run` uses in a directory."""
+    name = environ.get("UV_PROJECT_ENVIRONMENT", ".venv")
+    candidates = (path / name for path in uv_projects(home) or (home,))
+    return next((path for path in candidates if os.path.isfile(path / "pyvenv.cfg")), None)
+
+
+def show_uv_project(mounts: MountPlan, home: Path, environ: Mapping[str, str]) -> dict[str, str]:
+    """Mounts the settings of a uv project; returns the variables with which uv runs it as it is."""
+    if mounts.is_visible(own := mounts.cwd / "pyproject.toml") and os.path.isfile(own):
+        return {}  # The job has a project of its own.
+    if mounts.is_untrusted(home) or (venv := uv_environment(home, environ)) is None:
+        return {}
+    if not (projects := uv_projects(home)):
+        return {"VIRTUAL_ENV": str(venv)}
+    for path in (project / name for project in projects for name in _UV_FILES):
+        mounts.expose(path)
+    return {"UV_PROJECT": str(projects[0]), "UV_PROJECT_ENVIRONMENT": str(venv), "UV_NO_SYNC": "1"}
