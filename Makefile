@@ -299,7 +299,7 @@ test-vm-setup: build test-system ## Installs QEMU and the image tools, and build
 .PHONY: test-scheduler-setup
 test-scheduler-setup: test-vm-setup ## Downloads a sched_ext kernel and libbpf for the guest that tests the kernel scheduler.
 	@.ci/system-packages busybox mkfs.ext4 libelf
-	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' $(PY) tests/vm/nested/prepare.py sched_ext
+	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' $(PY) tests/runtimes/vm/nested/prepare.py sched_ext
 
 # Published models go to the standard Hugging Face cache. `make test` does not need them.
 .PHONY: test-model-setup
@@ -319,11 +319,11 @@ test-language-model-setup: $(EXTRAS_STAMP) build
 	@PYTHONPATH=python:tests $(PY) -m support.published_models
 
 test-mirror-setup: test-setup
-	@PYTHONPATH=tests $(PY) -m vm.images.prepare_mirror
+	@PYTHONPATH=tests $(PY) -m runtimes.vm.images.prepare_mirror
 
 test-nested-setup: test-setup
 	@.ci/system-packages busybox
-	@$(PY) tests/vm/nested/prepare.py kvm
+	@$(PY) tests/runtimes/vm/nested/prepare.py kvm
 
 test-upgrade-setup: $(DEV_STAMP) build
 	@PYTHONPATH=tests $(PY) -m cluster.old_release
@@ -492,7 +492,7 @@ $(NEWEST_STAMP): | $(BASE_STAMP)
 .PHONY: test-newest-python
 test-newest-python: build test-system $(NEWEST_STAMP) ## Tests functions and preloading on the newest Python; needs micromamba.
 	$(NEWEST)/venv/bin/python -m pytest -m '' $(PARALLEL) -W ignore::hypothesis.errors.HypothesisWarning \
-		tests/runs/test_function_*.py tests/conformance/test_batch_functions.py tests/executor/preload
+		tests/runs/test_function_*.py tests/conformance/test_batch_functions.py tests/runtimes/command/preload
 
 .PHONY: test-arm64-setup test-arm64
 test-arm64-setup: $(DEV_STAMP) build guests dist

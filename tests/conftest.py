@@ -80,10 +80,11 @@ FORK_SERVER = ForkServer()
 FORKING_TESTS = tuple(
     f"tests/{name}"
     for name in (
-        "audit/", "cli/", "client/", "cluster/", "conformance/", "daemon/", "engine/",
-        "energy/", "executor/", "faults/test_bad_input", "faults/test_missing", "file_trees/",
-        "gateway/", "grants/", "guests/", "heat/", "inference/", "lab/", "observe/", "outbound/",
-        "proofs/", "race/", "records/", "released/", "runner/", "security/",
+        "audit/", "batch/comparison/", "batch/views/", "cli/", "client/", "cluster/",
+        "conformance/", "energy/test_", "engine/", "faults/test_bad_input", "faults/test_missing",
+        "gateway/", "guests/", "heat/", "lab/", "market/grants/", "node/test_", "proofs/", "race/",
+        "records/", "released/", "runtimes/command/", "runtimes/outbound/", "security/",
+        "util/file_trees/", "views/",
     )
 )  # fmt: skip
 """Tests that fork Maxwell's processes. The others cover the start of a new interpreter."""

@@ -11,9 +11,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from arm64.prepare import ENVIRONMENT, SITE_PACKAGES, SYSTEM, compile_bytecode
+from runtimes.vm.nested.outer_guest import OuterGuest
+from runtimes.vm.nested.root_disk import find_program
 from support.guests import REPOSITORY
-from vm.nested.outer_guest import OuterGuest
-from vm.nested.root_disk import find_program
 
 HOME = "/home/ada"
 CHECKOUT = "/opt/checkout"
@@ -61,7 +61,7 @@ def build_disk(disk, wheel):
     root = disk.with_suffix(".tree")
     subprocess.run(["cp", "--archive", SYSTEM / "root", root], check=True)
     shutil.copy(wheel, root / "opt")
-    shutil.copy(REPOSITORY / "tests/vm/nested/command_server.py", root / "opt")
+    shutil.copy(REPOSITORY / "tests/runtimes/vm/nested/command_server.py", root / "opt")
     (checkout := root / CHECKOUT.lstrip("/")).mkdir()
     copy = ["cp", "--archive", "--parents", *_CHECKOUT_PARTS, checkout]
     subprocess.run(copy, cwd=REPOSITORY, check=True)

@@ -14,6 +14,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from market.receipts import reference_verifier
+from market.receipts.synthetic_run import signer
 from maxwell.audit.run import Audit, audit_folder
 from maxwell.errors import ConfigError, MaxwellError
 from maxwell.market.receipts.cbor import encode
@@ -22,8 +24,6 @@ from maxwell.market.receipts.key import node_signer
 from maxwell.market.receipts.statements import Summary, read_summary
 from maxwell.market.receipts.store import read_items
 from maxwell.market.receipts.verify import Verifier
-from receipts import reference_verifier
-from receipts.synthetic_run import signer
 from support.fleets import process, run
 
 pytestmark = pytest.mark.native

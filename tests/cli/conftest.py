@@ -13,8 +13,8 @@ import pytest
 
 from cli.fake_hypervisor import FakeHypervisor
 from maxwell.views.report import Report
-from observe.synthetic_run import write_run
 from support.program import HANG_S
+from views.synthetic_run import write_run
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 

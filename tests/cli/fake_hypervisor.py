@@ -16,7 +16,7 @@ from maxwell.config.reward_prices import resolve_prices
 from maxwell.records.events import EventLog
 from maxwell.records.status_snapshot import NodeView, Outcome
 from maxwell.views.report import Report
-from observe.synthetic_run import Guest, SyntheticRun
+from views.synthetic_run import Guest, SyntheticRun
 
 if TYPE_CHECKING:
     from collections.abc import Callable

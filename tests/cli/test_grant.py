@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from cli.conftest import Maxwell
-from daemon.conftest import child, served
-from daemon.fake_engine import ApiFixture
 from maxwell.market.grants.token import GrantIssuer, Terms, read_grant
 from maxwell.node.rpc import messages
 from maxwell.records.api.models import Supply
 from maxwell.views.credit_supply_format import supply_lines
+from node.conftest import child, served
+from node.fake_engine import ApiFixture
 
 __all__ = ["child", "served"]
 

@@ -27,9 +27,9 @@ from cli.shell import (
     saved_files,
     user_environment,
 )
-from executor.sandbox import sandbox_error
 from gateway.provider import serving
 from maxwell.records.api.state_dir import read_connection_info
+from runtimes.command.sandbox import sandbox_error
 from support.program import HANG_S, await_true, started
 
 pytestmark = pytest.mark.native

@@ -100,7 +100,7 @@ POINTS = {
 
 def test_every_command_of_the_readmes_tables_has_a_tested_point() -> None:
     assert set(TABLE_COMMANDS) == {AUDIT, *POINTS}
-    # runner/test_agents_example.py tests this one.
+    # engine/runner/test_agents_example.py tests this one.
     assert "| `python examples/agents/compete.py`" in README.read_text("utf-8")
 
 

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from cli.conftest import Maxwell, subprocess_maxwell
-from receipts.simulated_node import SimulatedNode
-from receipts.synthetic_run import signer, write_run
+from market.receipts.simulated_node import SimulatedNode
+from market.receipts.synthetic_run import signer, write_run
 
 KEY = f"ed25519:{signer().public_key.hex()}"
 

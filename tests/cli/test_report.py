@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from cli.conftest import Maxwell
-from daemon.conftest import child, served
-from daemon.fake_engine import ApiFixture
 from maxwell.node.storage.database import Store
 from maxwell.records.api.daily_usage import TABLE, Used, usage_key
 from maxwell.records.api.state_dir import DATABASE_FILE
+from node.conftest import child, served
+from node.fake_engine import ApiFixture
 
 __all__ = ["child", "served"]
 

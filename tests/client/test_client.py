@@ -14,7 +14,6 @@ from subprocess import PIPE
 import pytest
 
 import maxwell
-from daemon.fake_engine import TOKEN, ApiFixture
 from maxwell.client.aio import AsyncNode
 from maxwell.client.sync import SyncNode
 from maxwell.errors import ConfigError, InsufficientEnergy, MaxwellError, NodeError
@@ -22,6 +21,7 @@ from maxwell.node.rpc import messages
 from maxwell.records.api import models as api
 from maxwell.records.api.node_address import find_node
 from maxwell.records.log_files import STDERR
+from node.fake_engine import TOKEN, ApiFixture
 
 
 def in_background(do: Callable[[], object]) -> threading.Thread:
@@ -357,8 +357,8 @@ def test_version_mismatch_is_reported(tmp_path: Path) -> None:
 
 
 def test_signal_exit_code_follows_shell_convention() -> None:
-    from daemon.fake_engine import process
     from maxwell.client.requests import returncode
+    from node.fake_engine import process
 
     ended = process("c", 1, kind="command", outcome="finished", exit_code=-signal.SIGTERM)
     assert returncode(ended) == 143

@@ -15,12 +15,12 @@ from uuid import uuid4
 import pytest
 
 import maxwell
-from executor.sandbox import skip_without_sandbox
 from maxwell.client.aio import AsyncNode
 from maxwell.client.file_transfer import Upload
 from maxwell.client.job_files import archive_url
 from maxwell.errors import MaxwellError
 from maxwell.records.api.node_address import Address
+from runtimes.command.sandbox import skip_without_sandbox
 from support.git import shell
 
 

@@ -13,12 +13,12 @@ from unittest import mock
 
 import pytest
 
-from daemon.test_disk_failures import fill, small
 from maxwell.cluster.jobs.workdir_transfer import JobDirectories
 from maxwell.cluster.transport.bundle_writer import write_bundles
 from maxwell.errors import MaxwellError
 from maxwell.node.storage.uploads import UploadStore
 from maxwell.util.file_trees.write_back.writer import WriteBack
+from node.test_disk_failures import fill, small
 
 __all__ = ["small"]
 NOBODY = 65_534

@@ -9,8 +9,8 @@ import re
 import time
 from pathlib import Path
 
-from daemon.daemon_process import DaemonProcess
 from maxwell._native import Slots
+from node.daemon_process import DaemonProcess
 from support.program import await_true
 
 FAR_FUTURE_MS = 1 << 40

@@ -6,11 +6,11 @@ from contextlib import closing
 import pytest
 
 from cluster.nodes import cluster, set_draining
-from daemon.test_backups import call
-from daemon.test_disk_failures import fill, small
 from maxwell.cluster.jobs.attempt_journal import AttemptJournal
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.node.storage.uploads import BYTES_MAX
+from node.test_backups import call
+from node.test_disk_failures import fill, small
 from support.program import await_true
 
 __all__ = ["small"]

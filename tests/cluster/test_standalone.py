@@ -6,8 +6,8 @@ import socket
 import sys
 from pathlib import Path
 
-from daemon.daemon_process import DaemonProcess
 from maxwell.cluster.node_api_models import nodes
+from node.daemon_process import DaemonProcess
 from support.program import assert_refused, await_true, maxwell
 
 

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from cluster.nodes import cluster
-from daemon.browser import open_page
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.records.api.state_dir import read_connection_info
+from node.browser import open_page
 
 
 @pytest.mark.slow

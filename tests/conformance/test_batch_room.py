@@ -1,6 +1,6 @@
 """In every mode, a batch waits for cores only while its own tasks do.
 
-tests/vm/nested/memory_checks.py covers memory, which only a guest may exhaust.
+tests/runtimes/vm/nested/memory_checks.py covers memory, which only a guest may exhaust.
 """
 
 import os

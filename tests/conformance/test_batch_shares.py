@@ -13,11 +13,11 @@ from rich.console import Console
 from conformance.deployment import AMPLE_SUPPLY, clean_environment, deploy
 from conformance.modes import DAEMON_MODES
 from conformance.steps import TARIFF_MODEL, prompt
-from daemon.browser import open_page
 from maxwell import connect_sync
 from maxwell.cli.ui.top_view import TopView
 from maxwell.records.api.models import Sample
 from maxwell.records.api.state_dir import read_connection_info
+from node.browser import open_page
 from support.node_process import NodeProcess
 from support.program import await_true
 

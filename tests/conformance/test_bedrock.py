@@ -4,7 +4,7 @@ import pytest
 
 from conformance.job import Job
 from conformance.steps import INSPECT
-from executor.sandbox import skip_without_sandbox
+from runtimes.command.sandbox import skip_without_sandbox
 from support.bedrock_provider import SECRET, SESSION, SONNET, serving_bedrock
 
 CONVERSE = ["call", "bedrock", f"/model/{SONNET}/converse", {"messages": []}]

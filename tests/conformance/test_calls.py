@@ -14,10 +14,10 @@ from conformance.deployment import cli, output_of
 from conformance.job import Job
 from conformance.modes import DAEMON_MODES, Mode
 from conformance.steps import one_cent_call
-from daemon.browser import open_page
 from maxwell import MaxwellError, connect_sync
 from maxwell.gateway.worker.parsing.offload import INLINE_BYTES_MAX
 from maxwell.records.api.state_dir import read_connection_info
+from node.browser import open_page
 from support.program import await_true
 
 

@@ -12,8 +12,8 @@ from conformance import also_in_vm, only
 from conformance.job import Job
 from conformance.modes import DAEMON_MODES
 from conformance.steps import INSPECT, LOAD_DOTENV, PAUSE, one_cent_call
-from executor.meters import MEMORY_METERS, cgroups_of
-from executor.sandbox import skip_without_sandbox
+from runtimes.command.meters import MEMORY_METERS, cgroups_of
+from runtimes.command.sandbox import skip_without_sandbox
 from support.program import await_true
 from support.provider import KEYS
 

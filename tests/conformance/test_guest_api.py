@@ -16,9 +16,9 @@ from conformance.deployment import AMPLE_SUPPLY, Daemon, cli, output_of
 from conformance.job import Job, toml_table
 from conformance.modes import DAEMON_MODES
 from conformance.steps import one_cent_call
-from executor.sandbox import skip_without_sandbox
-from inference.fleet_helpers import MLP, inputs
+from engine.inference.fleet_helpers import MLP, inputs
 from maxwell.cluster.transport.local_nats_server import LocalServer
+from runtimes.command.sandbox import skip_without_sandbox
 from support.program import HANG_S, await_true
 
 SCRIPT = """

@@ -8,9 +8,9 @@ from contextlib import suppress
 import pytest
 
 from cli.conftest import here
+from runtimes.vm.images.samples import docker_archive
+from runtimes.vm.images.test_import import registry, skopeo_copy
 from support.program import HANG_S, await_true, maxwell, started
-from vm.images.samples import docker_archive
-from vm.images.test_import import registry, skopeo_copy
 
 __all__ = ["here", "registry"]
 pytestmark = pytest.mark.timeout(4 * HANG_S)

@@ -7,8 +7,8 @@ import pytest
 
 from cli.conftest import here
 from conformance.test_task_images import empty_store
+from runtimes.vm.images.test_registry import registry
 from support.program import HANG_S, await_true, started
-from vm.images.test_registry import registry
 
 __all__ = ["here", "registry"]
 BUILD = "import sys; from e2b import Template as T; T.build(T().from_image(sys.argv[1]), 'a')"

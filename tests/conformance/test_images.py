@@ -7,8 +7,8 @@ from conformance.deployment import deploy
 from conformance.job import Job
 from conformance.test_tenant_vms import ALLOW, HTTPS, Tenant
 from maxwell.runtimes.vm.images.importer import import_image
-from vm.images.samples import docker_archive, shell_layer
-from vm.images.test_settings import ACCOUNT_FILES
+from runtimes.vm.images.samples import docker_archive, shell_layer
+from runtimes.vm.images.test_settings import ACCOUNT_FILES
 
 ENTRY_SCRIPT = 'test "$HOME $PWD" = "/home/app /srv" && test ! -w /etc/group && exit 3'
 WRITE_SCRIPT = 'test ! -w /etc/group && echo "$HOME" > home'

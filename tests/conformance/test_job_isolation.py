@@ -7,8 +7,8 @@ import pytest
 from conformance import also_in_vm
 from conformance.job import Job
 from conformance.steps import INSPECT
-from executor.meters import MEMORY_METERS
-from executor.sandbox import skip_without_sandbox
+from runtimes.command.meters import MEMORY_METERS
+from runtimes.command.sandbox import skip_without_sandbox
 
 
 @pytest.mark.parametrize("confine", [False, True])

@@ -1,4 +1,4 @@
-"""A cluster judges a job on the node that accepted it. `daemon/test_judge.py` has the rules."""
+"""A cluster judges a job on the node that accepted it. `node/test_judge.py` has the rules."""
 
 from conformance.deployment import deploy
 from maxwell import connect_sync

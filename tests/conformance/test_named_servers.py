@@ -7,7 +7,7 @@ from conformance.deployment import deploy
 from conformance.job import Job
 from conformance.steps import INSPECT, LOAD_DOTENV, chat
 from conformance.test_any_program import ask
-from executor.sandbox import skip_without_sandbox
+from runtimes.command.sandbox import skip_without_sandbox
 from support.model_server import MODEL, model_server
 from support.provider import KEYS
 

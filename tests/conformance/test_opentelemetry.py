@@ -13,7 +13,7 @@ from conformance.deployment import cli
 from conformance.job import Job
 from conformance.modes import DAEMON_MODES
 from conformance.steps import INSPECT, PAUSE, chat, exit_with, ignore_refusal, one_cent_call, user
-from executor.sandbox import skip_without_sandbox
+from runtimes.command.sandbox import skip_without_sandbox
 from support.collector import attributes_of, collecting
 from support.program import await_true
 

@@ -16,9 +16,9 @@ import pytest
 
 from conformance.deployment import Daemon, cli
 from conformance.job import toml_table
-from executor.sandbox import skip_without_sandbox
 from maxwell.cli.commands import run, submit
 from maxwell.config.node import NODE_KEYS
+from runtimes.command.sandbox import skip_without_sandbox
 from support import guests
 from support.program import CliResult, report_of
 

@@ -6,12 +6,12 @@ import sys
 import pytest
 
 import maxwell
-from executor.sandbox import skip_without_sandbox
 from frameworks.small_image import serving_image
 from maxwell.runtimes.command.confine import own_names
 from maxwell.runtimes.command.confine.network import NetworkPolicy
 from maxwell.runtimes.vm.images.importer import import_image
 from maxwell.util.host_port import parse_allowlist
+from runtimes.command.sandbox import skip_without_sandbox
 from support.package_index import package_index
 
 CLIENT = """

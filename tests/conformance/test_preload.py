@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from conformance.deployment import cli
-from executor.preload.project import NOT_SHARED, SHARED, TASKS, Project
-from executor.users import NOBODY
+from runtimes.command.preload.project import NOT_SHARED, SHARED, TASKS, Project
+from runtimes.command.users import NOBODY
 
 SDK = """
     import json, os, urllib.request

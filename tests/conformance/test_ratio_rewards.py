@@ -18,7 +18,6 @@ import pytest
 from cluster.nodes import Member
 from conformance.job import Job
 from conformance.steps import call_drawing, echo
-from daemon.test_node_config import running_daemon
 from maxwell.client.sync import SyncNode, SyncProcess
 from maxwell.cluster.node_api_models import drain
 from maxwell.cluster.transport.local_nats_server import LocalServer
@@ -26,6 +25,7 @@ from maxwell.market import recompute_bits
 from maxwell.records.api.state_dir import read_connection_info
 from maxwell.records.events import read_events
 from maxwell.util.fixed_point import ONE
+from node.test_node_config import running_daemon
 from support.program import await_true, maxwell, report_of
 
 REWARDS = """

@@ -14,12 +14,12 @@ import pytest
 
 from conformance.deployment import cli, spawn
 from conformance.test_batch_functions import column, project  # noqa: F401 - a fixture
-from executor.sandbox import skip_without_sandbox
 from maxwell.client.sync import SyncNode
 from maxwell.errors import ConfigError
 from maxwell.records.api.models import Submission
 from maxwell.records.api.node_address import Address
 from maxwell.records.api.state_dir import SOCKET_FILE
+from runtimes.command.sandbox import skip_without_sandbox
 from support.program import HANG_S, assert_refused, await_true, descendants, kill
 from support.provider import serving
 

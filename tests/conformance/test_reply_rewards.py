@@ -14,9 +14,9 @@ import pytest
 
 from conformance.deployment import AMPLE_SUPPLY, Daemon, cli, output_of
 from conformance.job import toml_table
-from executor.sandbox import skip_without_sandbox
-from inference.reply_helpers import AGENTS, MODEL, SPONSOR, agent, reply_reward, tiny_models
+from engine.inference.reply_helpers import AGENTS, MODEL, SPONSOR, agent, reply_reward, tiny_models
 from maxwell.cluster.transport.local_nats_server import LocalServer
+from runtimes.command.sandbox import skip_without_sandbox
 from support.program import await_true
 
 pytestmark = pytest.mark.native

@@ -13,13 +13,13 @@ import pytest
 from msgspec.structs import replace
 
 from cluster.nodes import cluster
-from daemon.browser import open_page
 from maxwell.batch.page.document import report_page
 from maxwell.batch.publishing.sources import publication_of
 from maxwell.batch.runs.saved_run import SavedRun
 from maxwell.client.sync import connect_sync
 from maxwell.records.api.state_dir import read_connection_info
 from maxwell.records.task_results import BY_CAUSE, TaskOutputs
+from node.browser import open_page
 from support.program import (
     CODE,
     HANG_S,

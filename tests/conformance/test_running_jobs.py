@@ -19,11 +19,11 @@ from conformance import only, sandbox_checks
 from conformance.deployment import CORE_POWER_MW, clean_environment, cli, deploy, output_of
 from conformance.modes import DAEMON_MODES
 from conformance.test_tenant_vms import ALLOW, HTTPS, Tenant, rejected
-from executor.sandbox import skip_without_sandbox
 from maxwell.client.requests import process_path
 from maxwell.cluster.transport.relay import ACK_TIMEOUT_S
 from maxwell.errors import MaxwellError
 from maxwell.records.api.models import NewGrant
+from runtimes.command.sandbox import skip_without_sandbox
 from support.program import HANG_S, await_true
 
 IDLE = ["sleep", "3600"]

@@ -11,7 +11,7 @@ from conformance import also_in_vm
 from conformance.deployment import cli
 from conformance.job import Job, toml_table
 from conformance.steps import one_cent_call
-from executor.sandbox import skip_without_sandbox
+from runtimes.command.sandbox import skip_without_sandbox
 from support.package_index import package_index
 
 

@@ -13,12 +13,12 @@ from contextlib import contextmanager
 from http.server import SimpleHTTPRequestHandler
 
 import pytest
+from e2b import Sandbox
 
 from conformance.deployment import AMPLE_SUPPLY, deploy
 from conformance.sandbox_clients import E2B, operator_of
-from e2b import Sandbox
+from runtimes.vm.images.prepare_mirror import MIRROR
 from support.package_index import PROXIED_HOST, WHEEL, wheel
-from vm.images.prepare_mirror import MIRROR
 
 PASSWORD = "mirror-password-1234"
 

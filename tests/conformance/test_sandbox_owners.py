@@ -8,18 +8,18 @@ import sys
 
 import httpx
 import pytest
+from e2b import Sandbox
 
 import maxwell
 from conformance.deployment import AMPLE_SUPPLY, CORE_POWER_MW, cli, deploy
 from conformance.sandbox_clients import E2B, operator_of, tenant_of
 from conformance.test_any_program import remote_url
 from conformance.test_sandbox_api import CALL_MODEL
-from e2b import Sandbox
 from maxwell.records.api.daily_usage import read_daily_usage
 from maxwell.records.model_bill import total
+from runtimes.vm.images.test_registry import registry
 from support.program import HANG_S, await_true
 from support.provider import serving
-from vm.images.test_registry import registry
 
 __all__ = ["registry"]
 pytestmark = pytest.mark.usefixtures("vm_environment")

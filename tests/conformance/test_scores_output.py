@@ -7,8 +7,8 @@ import pytest
 
 import maxwell
 from conformance.deployment import cli
-from daemon.daemon_process import DaemonProcess
-from daemon.test_disk_failures import fill, small
+from node.daemon_process import DaemonProcess
+from node.test_disk_failures import fill, small
 from support.program import await_true
 
 __all__ = ["small"]

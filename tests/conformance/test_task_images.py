@@ -13,9 +13,9 @@ import maxwell
 from cli.conftest import here
 from conformance.deployment import AMPLE_SUPPLY, cli, deploy, spawn, terminate
 from conformance.test_tenant_vms import ALLOW, HTTPS, Tenant
+from runtimes.vm.images.samples import docker_archive, shell_layer
+from runtimes.vm.images.test_import import registry, skopeo_copy
 from support.program import await_true
-from vm.images.samples import docker_archive, shell_layer
-from vm.images.test_import import registry, skopeo_copy
 
 __all__ = ["here", "registry"]
 COMMAND = ["/bin/sh", "-c", "read name < /name; echo $name"]

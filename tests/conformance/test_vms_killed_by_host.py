@@ -1,7 +1,7 @@
 """A task runs again if the host kills its VM or its sandbox.
 
 The test kills the monitor itself, and raises the count of OOM kills in a file that replaces the
-run's `/proc/vmstat`. tests/vm/nested/memory_checks.py has real kills of commands.
+run's `/proc/vmstat`. tests/runtimes/vm/nested/memory_checks.py has real kills of commands.
 """
 
 import csv

@@ -1,4 +1,4 @@
-"""Results reach the submitted directory. `tests/file_trees` checks every rule."""
+"""Results reach the submitted directory. `tests/util/file_trees` checks every rule."""
 
 from conformance import only
 from conformance.test_vms import ShellJob

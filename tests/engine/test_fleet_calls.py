@@ -16,11 +16,11 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from executor.sandbox import sandbox_error
 from gateway.provider import Provider, serving
 from gateway.test_registered_models import child_running
 from maxwell.records.status_snapshot import NodeView
 from maxwell.views.status_text import AWAITING_REPLIES
+from runtimes.command.sandbox import sandbox_error
 from support.fleets import run
 from support.program import await_true
 

@@ -9,9 +9,9 @@ import sys
 import pytest
 
 import maxwell
-from executor.meters import AVAILABLE_METERS
 from maxwell.records.api.state_dir import read_connection_info
 from maxwell.runtimes.command.handle import SupervisorHandle
+from runtimes.command.meters import AVAILABLE_METERS
 from support.guests import wasm, write
 from support.program import (
     CODE,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from executor.sandbox import skip_without_sandbox
+from runtimes.command.sandbox import skip_without_sandbox
 from support.bedrock_provider import ANSWER, SECRET, SONNET, serving_bedrock
 
 pytestmark = pytest.mark.slow

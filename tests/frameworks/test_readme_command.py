@@ -2,8 +2,8 @@
 
 import pytest
 
-from executor.sandbox import skip_without_sandbox
 from frameworks.project import NO_TELEMETRY, readme_arguments
+from runtimes.command.sandbox import skip_without_sandbox
 from support.provider import ANSWER, KEYS
 
 pytestmark = pytest.mark.slow

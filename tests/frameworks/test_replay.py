@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from conformance.deployment import terminate
-from executor.sandbox import skip_without_sandbox
 from frameworks.project import NO_TELEMETRY, PROGRAMS, Project
+from runtimes.command.sandbox import skip_without_sandbox
 from support.program import await_true
 from support.provider import MODELS
 from support.provider.billing import Model

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from executor.sandbox import skip_without_sandbox
+from runtimes.command.sandbox import skip_without_sandbox
 from support.program import CODE, HANG_S, environment
 from support.provider import KEYS, serving
 

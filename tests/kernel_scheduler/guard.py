@@ -2,7 +2,7 @@
 
 import pytest
 
-from vm.nested.identity import in_outer_guest
+from runtimes.vm.nested.identity import in_outer_guest
 
 
 def require_outer_guest() -> None:

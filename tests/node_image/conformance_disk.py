@@ -14,8 +14,8 @@ from maxwell.node_image.build.packages import package_tree
 from maxwell.node_image.build.python_environment import PREFIX, dependency_environment, requirements
 from maxwell.runtimes.vm.images.chroot import run_in_tree
 from maxwell.runtimes.vm.images.staging import no_progress
+from runtimes.vm.nested.root_disk import find_program
 from support.guests import REPOSITORY
-from vm.nested.root_disk import find_program
 
 MOUNT: Final = "/mnt"
 _REQUIREMENTS: Final = [REPOSITORY / f"requirements/{name}.txt" for name in ("extras", "dev")]

@@ -19,9 +19,9 @@ from maxwell.client.sync import SyncNode, connect_sync
 from maxwell.node_image.build.partitions import BOOT_LABEL, Partition, read_partitions
 from maxwell.node_image.build.qemu import CONSOLE_NAME, LOG_NAME, qemu_command, running_qemu
 from maxwell.runtimes.vm.monitors.selection import select_backend
+from runtimes.vm.nested import command_server
+from runtimes.vm.nested.outer_guest import Completed, OuterGuest
 from support.program import CliResult, assert_no_traceback, maxwell
-from vm.nested import command_server
-from vm.nested.outer_guest import Completed, OuterGuest
 
 TOKEN: Final = "token0of0the0node0image0tests"
 STATE_DIR: Final = "/var/lib/maxwell"

@@ -12,9 +12,9 @@ from conformance.deployment import AMPLE_SUPPLY, Daemon, output_of
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.node_image.build.partitions import STATE_LABEL
 from node_image.machine import STATE_DIR, WORK_DIR, node_config
+from runtimes.vm.nested import interrupt_workaround
+from runtimes.vm.nested.root_disk import find_program
 from support.guests import SAMPLES
-from vm.nested import interrupt_workaround
-from vm.nested.root_disk import find_program
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3_600)]
 
@@ -139,7 +139,7 @@ class TestMachineWithKvm:
     @pytest.fixture(scope="class")
     @staticmethod
     def machine(new_class_machine, keys_by_machine):
-        """QEMU emulates AMD's virtualization extensions, as for the tests in tests/vm/nested."""
+        """QEMU emulates AMD's virtualization extensions, as in tests/runtimes/vm/nested."""
         machine = new_class_machine()
         machine.start(icount=True, cpu="EPYC,+svm,+npt", root_access=True)
         machine.await_node()

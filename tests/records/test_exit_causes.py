@@ -9,7 +9,6 @@ from typing import get_args
 import msgspec
 import pytest
 
-from daemon.fake_engine import process
 from maxwell.batch.core.cursor import BatchCursor
 from maxwell.cluster.http.job_request_router import with_node_down
 from maxwell.records.api.models import Process
@@ -17,6 +16,7 @@ from maxwell.records.exit_causes import Cause
 from maxwell.records.exit_status import NODE_CRASH, NODE_SHUTDOWN, ExitStatus
 from maxwell.runtimes.command.exit_status import classify_exit
 from maxwell.views.report import Report
+from node.fake_engine import process
 from support.exit_causes import DOCUMENTED
 
 REPOSITORY = Path(__file__).resolve().parents[2]

@@ -4,7 +4,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from daemon.test_floor_tracker import MemoryTable
 from maxwell.market.grant_limits import Allowance
 from maxwell.node.replication.floor_tracker import FloorTracker
 from maxwell.node.replication.offline_guard import PAUSED_WARNING, OfflineGuard
@@ -13,6 +12,7 @@ from maxwell.node.rpc.ledger_messages import OWN
 from maxwell.node.storage.state import SINGLETON_KEY
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.exit_status import ExitStatus
+from node.test_floor_tracker import MemoryTable
 from spending.parts import TODAY, ManualClock, cost, funded_ledger, job_config, job_entry
 
 GRANT = "grant:g"

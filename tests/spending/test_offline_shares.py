@@ -6,7 +6,6 @@ import pytest
 from msgspec.structs import replace
 
 from batch.driver import SOLVED
-from daemon.test_floor_tracker import MemoryTable
 from maxwell.batch.core.template import BatchTemplate
 from maxwell.market.daily_limits import DailySpend
 from maxwell.market.grant_limits import Allowance
@@ -21,6 +20,7 @@ from maxwell.node.replication.offline_shares import (
 from maxwell.node.replication.replica import OfflineShare, Replica, ReplicatedTotal
 from maxwell.node.storage.state import AccountRow, GrantRow, RemoteCallsRow
 from maxwell.records.energy_cost_pair import Amount
+from node.test_floor_tracker import MemoryTable
 from spending.parts import job_config, rows_of
 
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import AsyncExitStack, contextmanager
 from pathlib import Path
 
-from daemon.browser import Page, open_page
+from node.browser import Page, open_page
 
 PAGE = Path(__file__).resolve().parents[2] / "build/verifier/index.html"
 ACCEPTED = {"verified", "expected", "unknown"}

@@ -1,6 +1,6 @@
 //! `maxwell guest` for images without Python.
 //!
-//! It accepts the same arguments as `maxwell.cli.commands.guest`. `tests/vm/test_guest_cli.py`
+//! It accepts the same arguments as `maxwell.cli.commands.guest`. `tests/runtimes/vm/test_guest_cli.py`
 //! compares the requests, exit codes and JSON output of the two. Their messages differ.
 
 mod api;

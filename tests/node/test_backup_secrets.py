@@ -1,0 +1,148 @@
+"""Backups are private, and restore on another machine given the node's signing key."""
+
+import codecs
+import os
+import sqlite3
+import stat
+from contextlib import closing
+from types import SimpleNamespace
+
+import pytest
+
+from maxwell.errors import MaxwellError
+from maxwell.market.receipts.key import key_path, node_key
+from maxwell.node.storage.backups import back_up, restore
+from maxwell.node.storage.database import Store
+from maxwell.records.segments import LogChunk
+from node.test_backups import call, running_daemon
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory):
+    root = tmp_path_factory.mktemp("original")
+    state, backup = root / "node", root / "backup.db"
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("MAXWELL_DATA_DIR", str(root / "data"))
+        with running_daemon(state) as node:
+            node.submit(["true"], env={**os.environ, "API_KEY": "finished-secret"}).wait()
+            node.submit(["sleep", "999"], env={**os.environ, "API_KEY": "running-secret"})
+            grant = call("grant", "new", "10J", "--for", "alice", "--node", state)
+            assert grant.returncode == 0, grant.stderr
+            output = call("backup", backup, "--node", state).stderr
+        return SimpleNamespace(
+            state=state, backup=backup, key=key_path(), grant=grant.stdout.strip(), output=output
+        )
+
+
+@pytest.fixture(autouse=True)
+def other_machine(tmp_path, monkeypatch):
+    monkeypatch.setenv("MAXWELL_DATA_DIR", str(tmp_path / "data"))
+    umask = os.umask(0)
+    yield
+    os.umask(umask)
+
+
+def mode(path):
+    return stat.S_IMODE(os.stat(path).st_mode)
+
+
+def snapshot(root):
+    return {path: path.is_file() and path.read_bytes() for path in root.rglob("*")}
+
+
+def test_backup_describes_its_contents(original):
+    assert "API keys" in original.output
+    assert "not included: signing key" in original.output
+    assert b"running-secret" in original.backup.read_bytes()
+    assert b"finished-secret" not in original.backup.read_bytes()
+
+
+def test_databases_are_private_before_sqlite_opens_them(original, tmp_path, monkeypatch):
+    modes, connect = set(), sqlite3.connect
+
+    def record(path, **options):
+        modes.add(mode(path))
+        return connect(path, **options)
+
+    monkeypatch.setattr(sqlite3, "connect", record)
+    back_up(original.state, tmp_path / "b.db")
+    assert os.listdir(tmp_path) == ["b.db"]
+    for _ in range(2):
+        restore(tmp_path / "node", tmp_path / "b.db", key_file=original.key)
+    assert modes == {mode(path) for path in tmp_path.rglob("*") if path.is_file()} == {0o600}
+
+
+def test_world_readable_database_is_made_private(tmp_path):
+    (tmp_path / "node.db").touch(0o644)
+    with closing(Store(tmp_path / "node.db")):
+        assert {mode(path) for path in tmp_path.iterdir()} == {0o600}
+
+
+@pytest.mark.parametrize(
+    ("has_local_key", "given", "message"),
+    [
+        (False, None, "does not exist"),
+        (True, None, "is a different key"),
+        (True, "right", "refusing to replace"),
+        (False, "wrong", "wrong is ed25519:"),
+        (False, "garbage", "not a private key"),
+        (False, "missing", "cannot be read"),
+    ],
+)
+def test_key_problem_changes_nothing(original, tmp_path, has_local_key, given, message):
+    if has_local_key:
+        node_key()
+    node_key(tmp_path / "wrong")
+    (tmp_path / "right").write_bytes(original.key.read_bytes())
+    (tmp_path / "garbage").write_text("garbage")
+    before = snapshot(tmp_path)
+    with pytest.raises(MaxwellError, match=message):
+        restore(tmp_path / "node", original.backup, key_file=given and tmp_path / given)
+    assert snapshot(tmp_path) == before
+
+
+@pytest.mark.parametrize("size", [0, 50, 10_000])
+def test_truncated_backup_changes_nothing(original, tmp_path, size):
+    restore(tmp_path / "node", original.backup, key_file=original.key)
+    (tmp_path / "cut.db").write_bytes(original.backup.read_bytes()[:size])
+    before = snapshot(tmp_path / "node")
+    with pytest.raises(MaxwellError) as raised:
+        restore(tmp_path / "node", tmp_path / "cut.db")
+    assert raised.value.code == "MX2008"
+    assert snapshot(tmp_path / "node") == before
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("case", ["fresh machine", "used machine", "lost key"])
+def test_restored_node_honours_grants_and_passes_audit(original, tmp_path, monkeypatch, case):
+    state, key = tmp_path / "node", tmp_path / "copy.pem"
+    key.write_bytes(codecs.BOM_UTF8 + original.key.read_bytes().replace(b"\n", b"\r\n"))
+    if case == "used machine":
+        with running_daemon(state):
+            key_path().rename(tmp_path / "previous.key")
+    options = ["--new-key"] if case == "lost key" else ["--key", key]
+    restored = call("restore", original.backup, "--node", state, *options)
+    assert restored.returncode == 0, restored.stderr
+    with running_daemon(state), monkeypatch.context() as patch:
+        patch.setenv("MAXWELL_GRANT", original.grant)
+        job = call("submit", "--node", state, "--wait", "--funds", "1J", "samples:hello.wasm")
+    assert "MX1620" in job.stderr if case == "lost key" else job.returncode == 0, job.stderr
+    audit = call("audit", state, "--key", call("key").stdout.strip())
+    assert audit.returncode == 0, audit.stdout + audit.stderr
+
+
+@pytest.mark.slow
+def test_backup_without_buffered_records_passes_audit_elsewhere(original, tmp_path):
+    state, backup = tmp_path / "node", tmp_path / "synced.db"
+    backup.write_bytes(original.backup.read_bytes())
+    with closing(Store(backup)) as store:  # Syncing the record files drops the signed pieces.
+        outbox = store.table("outbox", LogChunk)
+        for number in [number for number, piece in outbox.load().items() if piece.is_signed]:
+            del outbox[number]
+        store.commit()
+    restore(state, backup, key_file=original.key)
+    with running_daemon(state) as node:
+        node.submit("samples:hello.wasm").wait()
+    audit = call("audit", state)
+    assert audit.returncode == 0, audit.stderr
+    assert "could not be written" not in audit.stdout

@@ -1,0 +1,187 @@
+"""A judge decides whether a job has solved its task, out of the job's reach and on its bill."""
+
+import json
+import shlex
+import signal
+import sys
+
+import pytest
+
+from conformance.steps import one_cent_call
+from maxwell.client.submission import submission
+from maxwell.cluster.jobs.spec import is_portable
+from maxwell.config import ProcessConfig
+from maxwell.errors import ConfigError
+from maxwell.runtimes.command.judge import check_judge
+from node.daemon_process import DaemonProcess
+from node.test_vm_restart import assert_audit_passes
+from runtimes.command.sandbox import skip_without_sandbox
+from support.program import await_true, maxwell
+from support.provider import serving
+
+CALL = """import os, sys, urllib.request as u
+u.urlopen(u.Request(os.environ["OPENAI_BASE_URL"] + "/chat/completions", sys.argv[1].encode(),
+    dict(Authorization="Bearer " + os.environ["OPENAI_API_KEY"]))).read()"""
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with DaemonProcess(tmp_path_factory.mktemp("judge") / "node", "--budget", "1MJ") as daemon:
+        yield daemon
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    (path := tmp_path / "project").mkdir()
+    monkeypatch.chdir(path)
+    (path / "expected").write_text("42\n")
+    (path / "check.sh").write_text(
+        '#!/bin/sh\necho "judging $MAXWELL_TASK_ID"; test -e work && cmp - "${0%/*}/expected"\n'
+    )
+    (path / "check.sh").chmod(0o755)
+    return path
+
+
+def check_batch(node, project, *flags):
+    (project / "tasks.csv").write_text("id,answer\na,42\nb,41\n")
+    script, name = 'touch work; echo "$0"; ', "b" + "".join(flags)
+    if flags:
+        script += "(echo 41 > ../../expected; echo exit > ../../check.sh) 2> /dev/null; "
+        script += "(while :; do echo 41 > ../../expected; sleep 0.1; done) > /dev/null 2>&1 & "
+    done = maxwell(
+        "submit", "--node", node.state, "--name", name, "--tasks", "tasks.csv", *flags,
+        "--workdir", "runs/{id}", "--judge", f"{project}/check.sh",
+        "--", "sh", "-c", script + "exit 3", "{answer}", cwd=project,
+    )  # fmt: skip
+    assert done.code == 0, done.err
+    batch = node.client.process(name)
+    status, results = batch.wait(), [task.result for task in batch.tasks()]
+    assert [(r.cause, r.attempts) for r in results] == [("", 1), ("exited", 1)], results
+    assert results[1].exit_code == 3
+    assert (status.results, status.bits_q32, status.earned_credits) == (1, 0, 0)
+    logs = maxwell("logs", "--node", node.state, f"{name}-1", cwd=project)
+    assert (logs.out, logs.err) == (b"42\n", "judging a\n")
+    assert (project / "expected").read_text() == "42\n"
+
+
+def test_judge_decides(node, project):
+    check_batch(node, project)
+
+
+@pytest.mark.slow
+def test_confined_job_cannot_alter_its_judge(node, project):
+    skip_without_sandbox()
+    check_batch(node, project, "--confine")
+    judge = f"! touch {project}/expected && test -r {project}/expected"
+    assert node.client.submit(["true"], confine=True, cwd="runs", judge=judge).wait().results == 1
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("vm_environment")
+def test_vm_cannot_alter_its_judge(tmp_path, project):
+    with DaemonProcess(tmp_path / "node", "--budget", "1MJ") as node:
+        check_batch(node, project, "--vm")
+
+
+@pytest.mark.parametrize(
+    ("judge", "terms", "text"),
+    [
+        (" ", {}, "empty"),
+        ("if true", {}, "yntax"),
+        ("/missing/check", {}, "cannot execute"),
+        ("python3 /missing/check.py", {}, "cannot execute"),
+        ("sh check.sh", {"confine": True}, "could alter"),
+        ("PYTHONPATH=. python3 -u /missing/check.py", {}, "cannot execute"),
+        ("sh tests.sh", {"confine": True, "tasks": ["a"], "cwd": "{task}"}, "could alter"),
+    ],
+)
+def test_unusable_judge_is_refused(node, judge, terms, text):
+    with pytest.raises(ConfigError, match=f"judge.*{text}"):
+        node.client.submit(["true"], judge=judge, **terms)
+
+
+@pytest.mark.parametrize("judge", ["../../check.sh", "python3 -m pytest", "A=b sh -c true", "sh<x"])
+def test_judge_outside_a_task_directory_is_accepted(project, judge):
+    terms = {"account": "a", "funds_uj": 1, "folder": project / "runs", "judge_folder": project}
+    job = ProcessConfig(name="j", command=("true",), confine=True, judge=judge, **terms)
+    assert not check_judge(job, has_task_directories=True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("judge", "count"), [("no-such-program", 1), ("kill -9 $$", 3)])
+def test_broken_judge_stops_the_batch(node, judge, count):
+    batch = node.client.submit(["true"], count=9, parallel=1, judge=judge, restart="on-failure")
+    status = batch.wait()
+    assert (status.cause, status.batch.failures) == ("judge_failed", {"judge_failed": count})
+    assert status.exit_code
+    assert sum(task.result.attempts for task in batch.tasks()) == count
+    done = maxwell("retry", "--node", node.state, batch.name, "--judge", "true", "--wait", cwd=".")
+    assert (done.code, batch.info().results) == (0, 9), done.err
+
+
+def test_wrong_answer_restarts_the_job(node):
+    command, judge = (
+        ["sh", "-c", "echo >> n; wc -l < n; exit 5"],
+        "grep 2 && [ $MAXWELL_EXIT_CODE = 5 ]",
+    )
+    status = node.client.submit(command, judge=judge, restart="on-failure").wait()
+    assert (status.exit_code, status.restarts, status.results) == (0, 1, 1)
+
+
+@pytest.mark.slow
+def test_judge_is_on_the_bill_and_sees_a_job_that_reached_its_limit(node):
+    call = [sys.executable, "-IS", "-c", CALL, json.dumps(one_cent_call()[-1])]
+    with serving() as provider:
+        env = provider.environ("openai")
+        job = node.client.submit(call, judge=shlex.join(call), env=env, spend_max="1USD")
+        (bill,) = job.wait().models
+        assert (bill.calls, bill.cost_microusd, len(list(job.calls()))) == (2, 20_000, 2)
+        for judge, cause in (("true", "exited"), ("false", "spend_max")):
+            job = node.client.submit(call, judge=judge, env=env, spend_max="0.000001USD")
+            assert job.wait().cause == cause
+
+
+def test_column_that_only_the_judge_uses_may_have_any_name(node):
+    tasks = [{"问题": "a b", "答案": answer} for answer in ("a b", "a")]
+    batch = node.client.submit(["echo", "{问题}"], tasks=tasks, judge="grep -qxF -- {答案}")
+    assert batch.wait().batch.failed_indexes == (2,)
+    assert (
+        "its judge rejected it"
+        in maxwell("why", "--node", node.state, f"{batch.name}-2", cwd=".").out.decode()
+    )
+
+
+def test_judged_job_can_be_carried():
+    assert is_portable(submission(["true"], {"carry": True}))
+    assert is_portable(submission(["true"], {"carry": True, "judge": "true"}))
+
+
+def test_fleet_file_needs_a_node(node, project):
+    (project / "f.toml").write_text('[[process]]\nname="f"\ncommand=["false"]\njudge="true"\n')
+    assert maxwell("submit", "--node", node.state, "--wait", "f.toml", cwd=project).code == 0
+    assert "judge: requires a node" in maxwell("run", "f.toml", cwd=project).err
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
+def test_restart_repeats_only_the_judge(tmp_path, project, number):
+    judge = "trap 'exit 0' TERM; test -e on{task} || { touch on{task}; sleep 999; }; grep 42"
+    command = ["sh", "-c", "echo $0 | tee -a ran", "{task}"]
+    with DaemonProcess(tmp_path / "node") as node:
+        node.client.submit(command, name="b", tasks=["42", "41"], judge=judge)
+        await_true("both judges run", lambda: len(list(project.glob("on*"))) == 2)
+        node.stop(number)
+    with node:
+        (batch := node.client.process("b")).wait()
+        assert [task.result.cause for task in batch.tasks()] == ["", "wrong_answer"]
+    assert sorted((project / "ran").read_text().split()) == ["41", "42"]
+    assert_audit_passes(node)
+
+
+def test_judge_does_not_repeat_the_warnings_of_its_job(node, project):
+    flags = ["--name", "silent", "--spend-max", "1USD", "--env", "OPENAI_API_KEY=unused"]
+    flags += ["--node", node.state, "--judge", "true", "--wait"]
+    done = maxwell("submit", *flags, "--", "true", cwd=project)
+    assert done.code == 0, done.err
+    (warning,) = node.client.process("silent").wait().warnings
+    assert "gateway" in warning
