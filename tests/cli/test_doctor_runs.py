@@ -34,7 +34,7 @@ def test_doctor_runs_workloads_and_leaves_nothing(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("file", "broken", "working"),
     [
-        ("executor/bin/maxwell-supervisor", "command", "cell"),
+        ("runtimes/command/bin/maxwell-supervisor", "command", "cell"),
         ("engine/cells/main.py", "cell", "command"),
     ],
 )

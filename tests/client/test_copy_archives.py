@@ -13,15 +13,14 @@ from tempfile import TemporaryFile
 
 import pytest
 
-import maxwell
+from maxwell.runtimes.vm.spec import AGENT_PATH
 from maxwell.util.file_trees.archive.skipped_paths import SkippedPaths
 from maxwell.util.file_trees.archive.tar_stream import stream_path, top_name
 from maxwell.util.file_trees.write_back import requested_copy
 from maxwell.util.file_trees.write_back.report import Report
 from support.git import COMMIT, shell
 
-AGENT = Path(maxwell.__file__).parent / "vm/bin/maxwell-vm-agent"
-pytestmark = pytest.mark.skipif(not AGENT.exists(), reason="the agent is not built")
+pytestmark = pytest.mark.skipif(not AGENT_PATH.exists(), reason="the agent is not built")
 FILE, DIRECTORY, LINK = tarfile.REGTYPE, tarfile.DIRTYPE, tarfile.SYMTYPE
 
 
@@ -32,7 +31,7 @@ def _in_temporary_directory(tmp_path, monkeypatch):
 
 def agent(mode, path, data=b"", **options) -> bytes:
     done = subprocess.run(
-        [AGENT, "archive", mode, path], input=data, capture_output=True, check=False, **options
+        [AGENT_PATH, "archive", mode, path], input=data, capture_output=True, check=False, **options
     )
     assert done.returncode in range(5), done.stderr
     if done.returncode:
@@ -161,11 +160,11 @@ def test_file_is_replaced_and_not_rewritten(copy):
 def test_gnu_tar_reads_and_writes_the_archives():
     make_tree()
     shell(".", "truncate -s 99999 src/sparse; ln src/sparse src/hard; mkdir a b c d")
-    shell(".", f"{AGENT} archive get src | tar xpC a; tar cS src | {AGENT} archive put b")
+    shell(".", f"{AGENT_PATH} archive get src | tar xpC a; tar cS src | {AGENT_PATH} archive put b")
     subprocess.run(["tar", "xpC", "c"], input=pack("src"), check=True)
     assert snapshot("a/src", 1) == snapshot("c/src", 1) == snapshot("src", 1)
     assert snapshot("b/src", 10**9) == snapshot("src", 10**9)
-    shell(".", f"tar cH pax src/é* | {AGENT} archive put d")
+    shell(".", f"tar cH pax src/é* | {AGENT_PATH} archive put d")
     assert snapshot("d/src", 1).items() & snapshot("src", 1).items()
     for options in ("cz src", "cH pax src"):  # The second has a line break in a pax record.
         with pytest.raises(OSError, match="tar archive"):
@@ -187,7 +186,7 @@ def test_truncated_archive_fails_and_leaves_no_partial_file():
 def test_killed_or_failing_agent_keeps_the_old_file():
     shell(".", "truncate -s 4M f; mkdir dir; echo old >dir/f")
     with subprocess.Popen(
-        [AGENT, "archive", "put", "dir"], stdin=subprocess.PIPE, bufsize=0
+        [AGENT_PATH, "archive", "put", "dir"], stdin=subprocess.PIPE, bufsize=0
     ) as put:
         put.stdin.write(pack("f")[: 3 << 20])
         put.kill()

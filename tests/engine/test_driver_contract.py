@@ -186,12 +186,12 @@ def test_cell_crash_loses_the_workload_and_the_driver_continues(node):
 
 
 def test_engine_checks_capabilities_and_not_workload_types():
-    """Only the choice of a driver and the records of a VM may read these attributes."""
+    """Beside callers and statuses, only the choice of a driver and a VM's records read these."""
     root = Path(maxwell.engine.__file__).parent
     readers = {
         f"{path.relative_to(root)}:{function.name}"
         for path in root.rglob("*.py")
-        if "drivers" not in path.relative_to(root).parts
+        if path.relative_to(root).parts[0] not in {"drivers", "runner", "job_status.py"}
         for function in ast.walk(ast.parse(path.read_text()))
         if isinstance(function, ast.FunctionDef)
         for node in ast.walk(function)

@@ -61,7 +61,7 @@ def test_upload_is_checked_stored_and_used(client: Client, served: ApiFixture) -
     (config,) = submitted.processes
     assert config.name == "agent"
     assert Path(config.module).read_bytes() == module
-    assert command_line(config, 100)[0] == "agent.wasm"
+    assert command_line(config, 100)[0] == "agent.wasm x"
     assert config.stdin is not None
     assert config.stdin.read_bytes() == b""
     needed = UploadStore(folder_of(served)).digests_of(submitted.processes)

@@ -350,7 +350,7 @@ def channel_pair() -> tuple[int, int]:
 
 
 def _sandbox(files: str, network: str, exec_socket: str, ports: str, fork_socket: str) -> Sandbox:
-    services = (sys.executable, "-I", "-S", "-c", _NETWORK_SERVICES, str(_DIRECTORY.parents[1]))
+    services = (sys.executable, "-I", "-S", "-c", _NETWORK_SERVICES, str(_DIRECTORY.parents[2]))
     return Sandbox(
         files=[*map(bytes.fromhex, files.split(","))],
         exec_socket=os.fsencode(exec_socket) or None,
