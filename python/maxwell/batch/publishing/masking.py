@@ -43,14 +43,6 @@ _LIKELY_SECRETS: Final = (
 class SecretFound(ConfigError):
     """Something that was to be published still has a secret."""
 
-    def __init__(self, place: str, secret: Fingerprint) -> None:
-        super().__init__(
-            f"wrote nothing, because {secret.name} cannot be masked in {place}",
-            code="MX1009",
-            hint="if it is no secret, give its variable another name; otherwise, run the batch "
-            "again without it there",
-        )
-
 
 class Masker:
     """Masks the secrets and paths of some terms.
@@ -71,7 +63,12 @@ class Masker:
     def require_clean(self, data: bytes, place: str) -> None:
         """Raises `SecretFound` if the data has a secret."""
         for secret in self.secrets_in(data):
-            raise SecretFound(place, secret)
+            raise SecretFound(
+                f"wrote nothing, because {secret.name} cannot be masked in {place}",
+                code="MX1009",
+                hint="if it is no secret, give its variable another name; otherwise, run the batch "
+                "again without it there",
+            )
 
     def require_clean_record(self, record: Any, place: str, field: str = "") -> None:  # noqa: ANN401 - JSON
         """Raises `SecretFound` if one of Maxwell's records has a secret, also in a name."""
