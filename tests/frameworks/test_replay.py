@@ -206,7 +206,8 @@ def test_replay_pays_only_from_the_first_difference(user, coder, provider, keys)
     assert replay("tested", "--env=DEPARTURE=11:30") == steps_from(2)
     assert re.search(r"(?s)at call 3.*10:30.*11:30", user.why("tested"))
 
-    user.command = ["sh", "-c", '"$@"; sed -i s/:/./ answer.txt', "sh", *user.command]
+    command = (str(user.directory / word) if word == "agent.py" else word for word in user.command)
+    user.command = ["sh", "-c", '"$@"; sed -i s/:/./ answer.txt', "sh", *command]
     assert replay("edited", score="unsolved") == [], user.why("edited")
 
     user.write_tasks("Repair {} by noon.")

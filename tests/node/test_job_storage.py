@@ -27,6 +27,7 @@ from maxwell.records.exit_status import ExitStatus
 from maxwell.records.job_usage import JobUsage
 from maxwell.records.judging import CLEAN_EXIT, KeptAttempt
 from maxwell.records.model_bill import ModelBill
+from maxwell.records.recordings import Recording
 
 JOB = Job(
     folder=Path("/submitted"),
@@ -41,6 +42,7 @@ JOB = Job(
     conversations=SavedConversations(),
     command_conversations=SavedConversations(),
     usage_before_judge=JobUsage(50),
+    recordings=(Recording(path="/fetched"),),
     may_reserve_more=True,
     loss_warning="it lost its processes",
     bid_reasons=("urgent",),
@@ -49,6 +51,7 @@ JOB = Job(
 CALLS = (ModelBill(provider="openai", model="gpt-5", calls=1, energy_uj=20),)
 UNSTORED = {
     "conversations",
+    "recordings",
     "may_reserve_more",
     "stop_reason",
     "loss_warning",
