@@ -1,1 +1,17 @@
-"""Batches: many jobs from one submission, such as one for each task of a list."""
+"""Batches: many jobs from one submission, such as one for each task of a list.
+
+core          the rules of a task's life, without I/O
+directories   the working directory of each attempt
+functions     Python functions as commands and judges
+runs          a batch on a private node, and its saved run directory
+api           `run_batch`, `open_run` and `compare_runs`
+replay        a new run with the replies of an earlier one
+views, page   a batch as text and plots, and as one HTML page
+comparison    scores by variant or by run, with their intervals
+publishing    the copy of a run that others may read
+audit         the check of a signed score
+
+`node.services.batches` runs batches on a node, and `cluster.http.batches` on a cluster. The client
+multiplies the rows for `--vary` (`config.variants` has their layout), so the core treats each as a
+task. The ledger enforces a batch's total on each model call (`market.batch_totals`).
+"""

@@ -1,5 +1,6 @@
-"""Data types and file formats for run results and live status.
+"""Types, file formats and pure rules that several features share.
 
-`run` and `status_snapshot` define metrics, `events` the event log, and `run_directory` the
-files of a run. `maxwell.engine` writes these records; `maxwell.views` renders them.
+`run_metrics` and `status_snapshot` define metrics, `events` the event log, `run_directory` the
+files of a run, and `api` a node's requests and responses. `maxwell.engine` writes these records,
+and `maxwell.views` renders them.
 """

@@ -6,7 +6,7 @@ and its judge. A driver calls `batch.Batch`, which takes each task through these
 1. `agenda` chooses the next job. Judges of finished attempts go first. Then a queue chooses an
    attempt, if the total has room for it (`total`): `index_queue` in the order of the list,
    `escalation` by solved tasks per cost, or `pick_queue` by what a variant's attempt would tell.
-2. The driver runs the job. If it has a judge, `judge` turns the judge's exit into the job's.
+2. The driver runs the job. If it has a judge, `records.judge_rules` decides the job's exit.
 3. `verdicts` calls the attempt solved, unsolved or interrupted, by the table in `fair_chance`.
    `attempts` adds that to the task's result, and `follow_ups` decides whether the task gets another
    job. `judge_limits` rejects an answer on which the judge never finishes.
@@ -16,4 +16,9 @@ and its judge. A driver calls `batch.Batch`, which takes each task through these
 `next_run` resumes or retries a batch that has finished, and `old_attempts` completes the records of
 earlier releases for that. `cluster_exits`, `node_tallies` and `charges` apply only to jobs that a
 cluster runs.
+
+An attempt's *work* is stored apart from its verdict (`records.judging`). While work awaits a
+verdict, the task's next job runs only the judge. `continuations` chooses the recorded replies that
+a repeat reuses, `versions` notices a changed agent or judge, `task_needs` estimates a task's memory
+and CPU time, and `obstacles` names the limit that stopped an attempt.
 """
