@@ -24,6 +24,7 @@ from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Final
 
 from e2b import Sandbox
+
 from harness import emit, note, parse_options
 from harness.vms import process_tree
 from maxwell.client.temporary_node import LocalNode

@@ -7,9 +7,8 @@ import sys
 from contextlib import redirect_stdout
 from pathlib import Path
 
-from e2b_dockerfile_utils import parse_dockerfile_ast
-
 from e2b import Template
+from e2b_dockerfile_utils import parse_dockerfile_ast
 
 
 def base_of(dockerfile: Path) -> str:

@@ -10,10 +10,9 @@ directory on PYTHONPATH could hide the modules of an agent.
 import runpy
 from pathlib import Path
 
+from e2b import AsyncSandbox, SandboxState
 from harbor.cli.main import app
 from harbor.environments.e2b import E2BEnvironment
-
-from e2b import AsyncSandbox, SandboxState
 
 SANDBOX_FAULTS = runpy.run_path(str(Path(__file__).with_name("reward.py")))["SANDBOX_FAULTS"]
 

@@ -35,6 +35,7 @@ def audit(node: SimulatedNode) -> Audit:
     return audit_folder(node.state)
 
 
+@pytest.mark.tier("test")
 @pytest.mark.parametrize("shared_bytes", [0, 1 << 30])
 def test_records_verify_serially_and_in_parallel(
     shared_bytes: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -34,6 +34,7 @@ def read(tmp_path):
     return read
 
 
+@pytest.mark.tier("test")
 @pytest.mark.parametrize(
     ("value", "kind", "text"),
     [

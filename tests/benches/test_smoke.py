@@ -36,6 +36,7 @@ def test_expected_benchmarks_exist() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.tier("ci", cases=["batch"])
 @pytest.mark.native
 @pytest.mark.timeout(6 * HANG_S)  # Each benchmark has a shorter limit of its own.
 @pytest.mark.parametrize("path", BENCHES, ids=lambda path: path.stem)

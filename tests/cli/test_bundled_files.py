@@ -60,6 +60,7 @@ def test_no_message_names_a_file_that_only_a_checkout_has() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_referenced_manual_pages_exist() -> None:
     texts = [text for _, text in messages()]
     texts += [file.read_text() for file in (ROOT / "sdk").glob("*.h")]

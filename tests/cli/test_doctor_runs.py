@@ -23,6 +23,7 @@ def doctor(cwd: Path, env: dict[str, str]) -> tuple[int, dict[str, Any]]:
     return result.code, {check["name"]: check for check in json.loads(result.out)["checks"]}
 
 
+@pytest.mark.tier("test")
 def test_doctor_runs_workloads_and_leaves_nothing(tmp_path: Path) -> None:
     (tmp_path / "tmp").mkdir()
     env = {"TMPDIR": str(tmp_path / "tmp"), "MAXWELL_DATA_DIR": str(tmp_path / "data")}

@@ -71,6 +71,7 @@ def report_of(directory: Path) -> dict[str, Any]:
     return data
 
 
+@pytest.mark.tier("test")
 def test_hello(tmp_path: Path) -> None:
     result = subprocess_maxwell("run", "samples:hello.wasm", "--", "Ada", cwd=tmp_path)
     assert (result.returncode, result.stdout) == (0, "hello, Ada\n")
@@ -79,6 +80,7 @@ def test_hello(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.tier("test")
 def test_leech_goes_bankrupt_and_why_explains_it(tmp_path: Path) -> None:
     result = subprocess_maxwell(
         "run", "samples:leech.wasm", "--budget", "500mJ", "--out", "run", cwd=tmp_path
@@ -94,6 +96,7 @@ def test_leech_goes_bankrupt_and_why_explains_it(tmp_path: Path) -> None:
     assert "Budget: " in why.stdout
 
 
+@pytest.mark.tier("test")
 @pytest.mark.alone
 def test_the_demo(tmp_path: Path) -> None:
     result = subprocess_maxwell("demo", "--out", "run", cwd=tmp_path)

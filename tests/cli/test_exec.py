@@ -78,6 +78,7 @@ def await_end(job: SyncProcess, pid: bytes) -> None:
     assert job.exec(f"while kill -0 {int(pid)}; do sleep 0.05; done", timeout=HANG_S).exit_code == 0
 
 
+@pytest.mark.tier("test")
 def test_streams_options_and_status(daemon: DaemonProcess, job: SyncProcess) -> None:
     script = "cat; echo $A$B$C ${PWD##*/} >&2; exit 3"
     with cli(daemon, f"-e B=b -e C {job.name} -ie UNSET -w sub", script) as child:

@@ -30,7 +30,7 @@ from cli.shell import C_PAGE, C_PAGE_FILES, check_readme_example, run_page
 from support import price_lists
 from support.program import HANG_S, await_true
 
-pytestmark = [pytest.mark.slow, pytest.mark.native]
+pytestmark = [pytest.mark.slow, pytest.mark.native, pytest.mark.tier("ci")]
 
 PACKAGED_FILES = (
     "maxwell/_native.pyi",

@@ -90,6 +90,7 @@ def test_wrapping_does_not_split_quoted_commands() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.tier("ci", cases=["110"])
 @pytest.mark.parametrize("columns", [60, 110])
 def test_a_terminal_gets_a_live_table_and_then_the_report(tmp_path: Path, columns: int) -> None:
     code, shown = run_on_a_terminal(tmp_path, "demo", columns=columns)

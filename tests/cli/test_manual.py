@@ -145,6 +145,7 @@ def check(page: str, directory: Path, without: dict[str, str]) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.tier("ci", cases=["getting-started.md"])
 @pytest.mark.parametrize("page", [page for page in PAGES if page not in LONG_PAGES])
 def test_the_commands_of_a_page_work_as_typed(
     page: str, tmp_path: Path, request: pytest.FixtureRequest

@@ -59,6 +59,7 @@ def test_documented_fleet_files_load(checkout: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.tier("test")
 def test_example_prints_what_readme_shows_and_signs_receipts(checkout: Path) -> None:
     check_readme_example(checkout, user_environment(checkout / ".venv/bin"))
     assert AUDIT in TABLE_COMMANDS

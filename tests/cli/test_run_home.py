@@ -118,6 +118,7 @@ def test_resume_keeps_the_holes_of_a_linked_disk(user):
     assert (status.st_nlink, status.st_size, status.st_blocks) == (1, size_bytes, 0)
 
 
+@pytest.mark.tier("ci", cases=["copy2"])
 @pytest.mark.parametrize("copy", [shutil.copy2, os.link])
 def test_copy_of_a_killed_run_is_whole_and_independent(user, copy):
     user.kill_at_third_task(f"{RUN} --out out -- sh agent.sh {{task}}")

@@ -171,6 +171,7 @@ def test_check_of_replicas_waits_for_a_consumer_without_a_raft_group(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_node_supervises_its_server_and_keeps_its_secrets(tmp_path):
     run, path = partial(maxwell, cwd=tmp_path), "maxwell-cluster/a"
     assert "only NATS server" in run("cluster", "init", *local_hosts("a")).err

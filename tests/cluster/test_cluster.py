@@ -23,6 +23,7 @@ def members(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Members]:
         yield members
 
 
+@pytest.mark.tier("test")
 def test_a_job_is_reached_from_every_node(members: Members) -> None:
     a, b, c = (member.client for member in members)
     submitted = a.submit("samples:hello.wasm")

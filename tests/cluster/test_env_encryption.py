@@ -84,6 +84,7 @@ def recorded_traffic(url):
 
 
 @pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_nats_neither_stores_nor_relays_a_secret(tmp_path):
     (work := tmp_path / "work").mkdir()
     keys = {name: tmp_path / f"{name}.key" for name in "ab"}

@@ -25,6 +25,8 @@ from support.guests import REPOSITORY
 from support.program import HANG_S, await_true
 from support.provider import ANSWER, serving
 
+pytestmark = pytest.mark.tier("15")
+
 NAMES = ("box-1", "box-2", "box-3")
 TASKS = [f"t{number}" for number in range(150)]
 MINI = r"""#!/bin/sh -e

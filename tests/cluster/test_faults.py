@@ -62,6 +62,7 @@ def kill_api_process(member: Member) -> None:
     await_true("the API process is gone", lambda: pid not in children_of(member.process.pid))
 
 
+@pytest.mark.tier("ci")
 def test_two_jobs_through_api_crash_nats_outage_and_node_crash(tmp_path: Path) -> None:
     """The short form of this module, for CI."""
     with (

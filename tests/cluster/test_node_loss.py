@@ -29,6 +29,8 @@ from maxwell.errors import MaxwellError
 from support.program import HANG_S, await_true, children_of, maxwell, read_cmdline
 from support.sizes import sized
 
+pytestmark = pytest.mark.tier("15")
+
 HOMES = {"lab": "a", "ops": "c"}
 BATCHES = {f"{a}-{policy}": (a, policy) for a in HOMES for policy in ("lost", "never")}
 FUNDS = 50_000_000_000

@@ -20,6 +20,7 @@ OUTAGE_S = 60
 PAUSE_S = HEARTBEAT_MS / 1_000
 
 
+@pytest.mark.tier("ci")
 def test_jobs_pause_until_quorum_recovers(tmp_path: Path) -> None:
     with replicated_cluster(tmp_path) as replicated:
         a, b, c = replicated.members

@@ -99,6 +99,7 @@ def test_lost_node_costs_only_the_latest_reply(tmp_path, provider, nodes):
     await_true("its return settles the bill", lambda: bill_of(a).cost_microusd == invoice)
 
 
+@pytest.mark.tier("ci")
 def test_killed_batch_resumes_on_another_node_and_pays_once(tmp_path, provider, nodes):
     a, b = nodes
     run(b, tmp_path, "kill", "eval")

@@ -23,7 +23,7 @@ from maxwell.version import __version__
 from support.program import await_true, maxwell
 from support.provider import serving
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_200)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_200), pytest.mark.tier("29")]
 NAMES = ("a", "b", "c")
 STEP = 10
 COUNT = 5 * STEP

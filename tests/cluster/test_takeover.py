@@ -126,6 +126,7 @@ def stored(url):
     return asyncio.run(read())
 
 
+@pytest.mark.tier("ci")
 def test_ledger_survives_its_home_and_its_adopter_and_returns(tmp_path):
     with nodes(tmp_path, "abc") as (a, b, c):
         a.client.open_account("lab", funds="1 kJ", spend_max="$5/day")

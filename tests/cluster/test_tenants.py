@@ -132,6 +132,7 @@ def test_operator_sees_the_submitted_name_through_every_node(members):
                 member.client.process(f"nightly@{alice.grants()[0].id}").kill()
 
 
+@pytest.mark.tier("ci")
 def test_forwarding_adds_no_authority(members):
     a, _, c = members
     token = issue(a).token

@@ -11,6 +11,8 @@ from maxwell.cluster.core.move_explanation import describe_history
 from maxwell.records.job_usage import JobUsage
 from maxwell.records.model_bill import ModelBill
 
+pytestmark = pytest.mark.tier("15")
+
 JOB = "j0"
 
 

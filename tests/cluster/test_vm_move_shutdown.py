@@ -12,7 +12,7 @@ from cluster.test_vm_moves import STAGES, Counter, crash, set_drained
 from maxwell.errors import NodeError
 from support.program import await_true
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("vm_environment")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("vm_environment"), pytest.mark.tier("15")]
 LOW_INCOME = {"b": ("--power", "10W")}
 """Node b needs minutes to save up the balance of a VM."""
 

@@ -27,7 +27,7 @@ from support.program import await_true, maxwell
 NAME = "counter"
 DISCOUNT_PPM = 393_469
 """1 - exp(-0.5)"""
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("vm_environment")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("vm_environment"), pytest.mark.tier("15")]
 
 
 class Counter:
@@ -115,6 +115,7 @@ def set_drained(member: Member, *, on: bool = True) -> None:
     member.client.ask(drain(member.name, on=on))
 
 
+@pytest.mark.tier("ci")
 def test_vm_continues_on_another_node_after_a_drain(tmp_path: Path) -> None:
     inside = {"b": without_images(tmp_path / "b-vm")}
     with ThreadPoolExecutor(1) as pool, cluster(tmp_path, "a", "b", inside=inside) as members:

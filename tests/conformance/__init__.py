@@ -6,7 +6,8 @@ To add a scenario, take the `mode` fixture, describe a `Job` with the functions 
 `mode.run(job).verify(outcome)`. That checks the limits, the bill, the outcome, the exit code and
 `maxwell audit`. A new option of `run` or `submit` also needs a row in `test_options.py`.
 
-Every test here is `slow`. List one scenario of a new feature in tests/tiers/features.toml.
+Every test here is `slow`. Give one scenario of a new feature a `tier` marker; see `tiers`. Each
+subdirectory is a topic with a shard of its own.
 
 A scenario that is marked `also_in_vm` runs a second time with its job in a VM, on emulated QEMU.
 """

@@ -3,9 +3,9 @@
 from contextlib import contextmanager
 
 import pytest
+from e2b import SandboxException
 
 import maxwell
-from e2b import SandboxException
 from maxwell.records.api.models import NewGrant
 from support.program import HANG_S
 

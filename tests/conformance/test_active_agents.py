@@ -2,11 +2,14 @@
 
 import json
 
+import pytest
+
 from conformance import steps
 from conformance.deployment import output_of
 from conformance.job import Job
 
 
+@pytest.mark.tier("ci", cases=["node"])
 def test_concurrent_streams_with_long_histories_match_the_invoice(mode):
     def history():
         earlier = [{"role": role, "content": 'é "quoted"\n' * 40} for role in ("user", "assistant")]

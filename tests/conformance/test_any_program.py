@@ -117,6 +117,7 @@ def test_gateway_asks_a_jobs_curl_for_its_body(daemon, provider):
         assert job.wait().models[0].cost_microusd == provider.invoice.total_microusd > 0
 
 
+@pytest.mark.tier("test", cases=["node"])
 def test_discount_applies_to_a_key_and_to_a_block(daemon, invoice, monkeypatch):
     monkeypatch.setitem(BODY, "model", "gpt-5")
     monkeypatch.delitem(BODY, "max_tokens")

@@ -70,6 +70,7 @@ def test_reply_cut_at_the_agents_maximum_is_named_and_stays_unsolved(run):
     assert {group["name"]: group["calls"] for group in groups} == {"gpt-4o": 2, "gpt-4.1": 1}
 
 
+@pytest.mark.tier("test", cases=["run"])
 @pytest.mark.parametrize("run", ["run", "cluster"], indirect=True)
 def test_crash_of_the_judge_is_named_and_stays_unsolved(run):
     Path("judge.py").write_text("assert {'a': True, 'b': False}[input()]")

@@ -41,6 +41,7 @@ def cli(*words):
     return subprocess.run(command, capture_output=True, text=True, timeout=HANG_S, check=False)
 
 
+@pytest.mark.tier("ci", cases=["function"])
 @pytest.mark.parametrize("command", ["echo {heat}", lambda row: 0], ids=["command", "function"])
 def test_rows_have_the_types_of_the_list(command):
     tasks = [
@@ -60,6 +61,7 @@ def test_stated_scale_widens_the_interval_of_a_mean_grade():
     assert 2 < run.compare().groups[0].grade.high <= 10
 
 
+@pytest.mark.tier("ci")
 def test_run_is_read_and_continued_as_by_the_command_line(tmp_path, capfd, monkeypatch):
     run = maxwell.run_batch(
         ["sh", "-c", 'echo "$1" | tee -a started; echo "$GREETING$2"', "sh", "{word}", "{style}"],

@@ -279,6 +279,7 @@ def test_only_jobs_load_a_pickle(project):
     assert (project.path / "loaded").read_text().split() == ["1", "2"]
 
 
+@pytest.mark.tier("ci")
 def test_functions_and_commands_mix(project):
     rows = project.rows("""
         run = maxwell.run_batch(lambda row: row["size"], ["a"], judge="grep -qx large",
@@ -318,6 +319,7 @@ def test_library_is_imported_once_and_each_job_has_its_own_client(project):
     assert "warning" not in project.errors
 
 
+@pytest.mark.tier("ci")
 @needs_sandbox
 def test_confined_function_can_neither_read_nor_alter_its_judge(project):
     project.write("checks.py", "def check(row, answer):\n    import csv\n    return not answer")

@@ -13,6 +13,8 @@ from maxwell.records.api.models import NewGrant, Process
 from maxwell.records.task_results import TaskList
 from support.program import HANG_S, await_true
 
+pytestmark = pytest.mark.tier("ci")
+
 AGENT = 'echo "$0" >> ran; while [ -e "hold-$0" ]; do sleep 0.05; done; echo "$0"'
 ENV = {"PATH": "/usr/bin:/bin"}
 
@@ -163,6 +165,7 @@ def test_new_judge_is_checked_and_runs_even_if_its_text_is_the_same(node, tmp_pa
     assert (batch.wait().exit_code, ran(tmp_path)) == (1, "a")
 
 
+@pytest.mark.tier("test")
 def test_http_routes_resume_grow_and_judge_a_batch(node, tmp_path):
     name = submit(node, tmp_path, "ab", tasks_max=1, judge="true").wait().name
     path = requests.process_path(name, "/resume")

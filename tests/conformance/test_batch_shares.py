@@ -98,6 +98,7 @@ def await_view(render, *expected):
     return views[-1]
 
 
+@pytest.mark.tier("ci", cases=["node"])
 @pytest.mark.parametrize("mode_name", DAEMON_MODES)
 def test_top_and_why_name_the_batch_that_another_yields_to(start, submit, mode_name):
     carry = mode_name == "cluster"

@@ -75,6 +75,7 @@ def project(request, run, tmp_path):
         daemon.stop()
 
 
+@pytest.mark.tier("ci", cases=["standalone"])
 def test_edited_judge_judges_again_and_edited_agent_needs_consent(project):
     Path("judge.sh").write_text("grep -qx 41\n")
     project.start("--tasks-max", "2", *JUDGE, *AGENT)
@@ -144,6 +145,7 @@ def test_new_judge_keeps_the_size_of_a_pilot(run):
     assert "outside" not in done.err
 
 
+@pytest.mark.tier("ci", cases=["node"])
 def test_edit_of_the_judge_stops_the_batch_and_gives_no_verdict(project):
     Path("on-t2").write_text("echo false > judge.sh")
 

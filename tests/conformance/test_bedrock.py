@@ -10,6 +10,7 @@ from support.bedrock_provider import SECRET, SESSION, SONNET, serving_bedrock
 CONVERSE = ["call", "bedrock", f"/model/{SONNET}/converse", {"messages": []}]
 
 
+@pytest.mark.tier("test", cases=["command-False"])
 @pytest.mark.parametrize("confine", [False, True])
 def test_calls_are_signed_and_limited(mode, confine):
     if confine:

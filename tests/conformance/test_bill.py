@@ -12,6 +12,7 @@ from support.program import await_true
 from support.provider import ANSWER, KEYS
 
 
+@pytest.mark.tier("test", cases=["command"])
 @also_in_vm
 def test_plain_streamed_and_concurrent_calls(mode):
     calls = [api(stream=stream) for stream in (False, True) for api in (chat, response, message)]

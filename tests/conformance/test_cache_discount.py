@@ -1,10 +1,13 @@
 """`--discount cache` marks a continued conversation in every mode, and bills what was invoiced."""
 
+import pytest
+
 from conformance import steps
 from conformance.job import Job
 from support.provider import ANSWER, MarkedCache
 
 
+@pytest.mark.tier("test", cases=["command"])
 def test_the_third_call_reads_the_cache(mode, provider):
     provider.traffic.marked_cache = MarkedCache()
     opening = steps.user("word " * 1_000)

@@ -180,6 +180,7 @@ def test_limit_raised_through_another_node_moves_with_the_job(private_mode):
     assert await_paused(mode, run)["spend_max_microusd"] == 25_000
 
 
+@pytest.mark.tier("test", cases=["command"])
 @also_in_vm
 def test_job_whose_only_conversation_loops_fails_by_default(mode, mode_name):
     restart = "always" if mode_name in DAEMON_MODES else None

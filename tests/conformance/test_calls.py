@@ -34,6 +34,7 @@ def calls(mode, run, *flags):
     return [json.loads(line) for line in done.out.splitlines()]
 
 
+@pytest.mark.tier("test", cases=["node"])
 def test_calls_match_the_invoice(mode, mode_name):
     result = mode.run(Job([one_cent_call()] * 4, spend_max="0.025USD"))
     run, where = result.run, source(mode, result.run)

@@ -41,6 +41,7 @@ def script(path: Path, text: str) -> Path:
     return path
 
 
+@pytest.mark.tier("ci", cases=["plain"])
 @pytest.mark.parametrize("mode", ["plain", "confine", "vm"])
 def test_attempts_have_directories_and_a_carried_judge(cluster, home, tmp_path, mode, request):
     if mode == "vm":

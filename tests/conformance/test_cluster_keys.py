@@ -155,6 +155,7 @@ def named(conversation):
     return {"extra_headers": {"X-Maxwell-Conversation": conversation}}
 
 
+@pytest.mark.tier("ci")
 def test_every_node_issues_and_serves_a_key(site):
     token, before = site.grant(), site.invoice
     for issuer in "abc":

@@ -110,6 +110,7 @@ def search(
     )
 
 
+@pytest.mark.tier("ci")
 def test_concurrent_jobs_are_paid_once_per_prime(members: list[Member]) -> None:
     for home in members[:2]:
         home.client.open_account("lab", funds="30 J")

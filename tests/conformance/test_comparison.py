@@ -29,6 +29,7 @@ def assert_same_table(summary, *selector):
     assert table in summary.replace("maxwell: ", "")
 
 
+@pytest.mark.tier("test", cases=["node"])
 @pytest.mark.parametrize("kind", ["node", "cluster"])
 def test_every_interface_of_a_node_agrees(kind, tmp_path_factory):
     with deploy(kind, tmp_path_factory.mktemp("compare")) as deployment:

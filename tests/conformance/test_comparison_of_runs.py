@@ -64,6 +64,7 @@ def folder(tmp_path_factory):
     return folder
 
 
+@pytest.mark.tier("test")
 def test_text_csv_json_and_python_agree(folder):
     comparison = api.compare_runs(api.open_run(folder / "before"), folder / "after")
     assert changes(comparison) == {("after",): (("=fixed", MARKUP), ("broken",))}

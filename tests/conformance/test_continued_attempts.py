@@ -26,6 +26,7 @@ def project(tmp_path, monkeypatch):
     return directory
 
 
+@pytest.mark.tier("test", cases=["ctrl-c"])
 @pytest.mark.parametrize(
     ("fault", "options"),
     [

@@ -61,6 +61,7 @@ def verify_measured(why):
     assert cpu_s == pytest.approx(3, rel=0.2)
 
 
+@pytest.mark.tier("ci", cases=["command"])
 @only("command", "fleet")
 def test_run_is_billed_from_rapl(mode_name, rapl, tmp_path):
     process = toml_table("[[process]]", {"name": "job", "command": SPIN, "funds": "1 kJ"})

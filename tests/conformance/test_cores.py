@@ -119,6 +119,7 @@ def test_impossible_request_is_rejected(launch, tmp_path):
     assert not (tmp_path / "result").exists()
 
 
+@pytest.mark.tier("test")
 def test_python_run_accepts_cores():
     width = python("import os; print(len(os.sched_getaffinity(0)))")
     for cores, expected in ((1, 1), ("all", CPUS)):

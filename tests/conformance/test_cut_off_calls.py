@@ -3,6 +3,7 @@
 from contextlib import ExitStack
 
 import httpx
+import pytest
 
 from conformance.deployment import AMPLE_SUPPLY, Daemon
 from conformance.steps import one_cent_call
@@ -16,6 +17,7 @@ IMPATIENT = {"user-agent": "test", "x-stainless-timeout": "2"}
 """The headers of a client whose timeout the gateway cannot restart."""
 
 
+@pytest.mark.tier("ci")
 def test_key_spends_half_of_its_grant_until_the_cluster_is_back(tmp_path, provider):
     def call(**headers):
         headers["authorization"] = f"Bearer {variables['OPENAI_API_KEY']}"

@@ -66,6 +66,7 @@ def test_job_cannot_have_a_daily_limit(mode):
     assert "only an account can have a daily limit" in done.err
 
 
+@pytest.mark.tier("test")
 @only("fleet")
 def test_fleet_account_limits_its_run(mode):
     table = '[[account]]\nname = "team"\nspend_max = "0.055 USD/day"\n'
@@ -75,6 +76,7 @@ def test_fleet_account_limits_its_run(mode):
     assert "account 'team' has spent" in result.warnings
 
 
+@pytest.mark.tier("ci", cases=["node"])
 @only("node")
 def test_jobs_share_the_limit_across_a_crash(private_mode):
     mode = private_mode()

@@ -32,6 +32,7 @@ def test_bankrupt_job_that_exits_zero_on_sigterm_is_bankrupt(mode):
     assert result.drawn_uj <= millionths(mode.joules(3)) + result.slice_uj
 
 
+@pytest.mark.tier("test", cases=["node"])
 @also_in_vm
 def test_energy_max_covers_calls_and_cpu_together(mode):
     job = Job(

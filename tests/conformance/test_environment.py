@@ -39,6 +39,7 @@ def test_keys_from_an_env_file_go_through_the_gateway(mode, dotenv):
     assert_key_is_replaced(mode.run(job).verify("finished"))
 
 
+@pytest.mark.tier("ci", cases=["command"])
 @also_in_vm
 def test_confined_job_reads_dotenv_with_gateway_values(mode, dotenv):
     skip_without_sandbox()

@@ -61,6 +61,7 @@ def output(node, name, **selection):
     return b"".join(data for _, data in node.process(name).output(**selection)).decode()
 
 
+@pytest.mark.tier("test")
 def test_only_unsolved_tasks_get_the_next_value(node, tmp_path):
     terms = {"tasks": ["b", "a", "x"], "escalate": "m=a,a,b", "parallel": 1, "cwd": tmp_path}
     batch = node.submit(["sh", "-c", f"{JOURNAL}; {SOLVES}"], **terms)

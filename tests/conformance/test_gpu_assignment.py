@@ -48,6 +48,7 @@ def one_card_taken(nvml):
         yield
 
 
+@pytest.mark.tier("test")
 def test_command_gets_an_unshared_card_whatever_its_environment(nvml):
     nvml.cards[0].set(pids=[1])
     env = {**os.environ, "CUDA_VISIBLE_DEVICES": "0,1"}

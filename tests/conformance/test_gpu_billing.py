@@ -126,6 +126,7 @@ def host(mode_name, tmp_path_factory, nvml):
         yield Host(mode_name, tmp_path_factory.mktemp("gpu"), nvml, stack)
 
 
+@pytest.mark.tier("ci", cases=["command"])
 @only("command", "fleet", "node", "cluster")
 def test_energy_is_billed_up_to_the_exit_and_limits_stop_an_idle_job(host):
     job = host.run(f"{host.use(1)}; sleep 0.3; {host.use(2)}")

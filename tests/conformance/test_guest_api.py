@@ -57,6 +57,7 @@ class ScriptJob(Job):
         return [self.python, "-S", "-c", self.script, self.journal_argument(directory)]
 
 
+@pytest.mark.tier("test", cases=["command-False"])
 @pytest.mark.parametrize("confine", [False, True])
 @also_in_vm
 def test_job_reads_its_spending_and_changes_its_bid(mode, mode_name, confine):

@@ -1,5 +1,7 @@
 """Search, images, speech and compressed requests are billed; a limit rejects unbounded tools."""
 
+import pytest
+
 from conformance.job import Job
 from conformance.steps import call, chat, message, response, user
 
@@ -11,6 +13,7 @@ CODEX_SEARCH = call("openai", "/alpha/search", {"id": "session", "model": "gpt-4
 CODE = response(tools=[{"type": "code_interpreter"}], max_output_tokens=300)
 
 
+@pytest.mark.tier("test", cases=["command"])
 def test_a_dollar_limit_serves_what_has_a_bound(mode):
     claude_search = message(tools=[{"type": "web_search_20250305", "name": "web_search"}])
     plan = [

@@ -9,6 +9,7 @@ LONG = interaction(prompt(125_000), generation_config={"max_output_tokens": 300}
 """It costs almost four cents."""
 
 
+@pytest.mark.tier("test", cases=["command-False"])
 @pytest.mark.parametrize("confine", [False, True])
 def test_a_stored_conversation_is_billed_as_invoiced(mode, confine):
     continued = {"previous_interaction_id": PREVIOUS_ID}

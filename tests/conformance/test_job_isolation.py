@@ -26,6 +26,7 @@ def test_job_gets_umask_and_pwd(mode, confine):
     assert seen["environ"]["PWD"] == run.events("start")[0]["cwd"]
 
 
+@pytest.mark.tier("ci", cases=["node"])
 @also_in_vm
 def test_memfd_counts_against_the_memory_limit(mode):
     if not (MEMORY_METERS or mode.is_vm):

@@ -26,6 +26,7 @@ def start(batch, answers, **options):
     batch.start(command, **{"tasks": "tasks.csv", "judge": JUDGE, "grade": GRADE} | options)
 
 
+@pytest.mark.tier("ci", cases=["node"])
 @every_way
 def test_rejected_answer_without_a_number_gets_the_lowest_grade(batch):
     start(batch, [9, "none", 2, -3])

@@ -59,6 +59,7 @@ def cluster(tmp_path_factory):
         yield deployment
 
 
+@pytest.mark.tier("ci")
 def test_run_hides_the_answers(project):
     options = ("--tasks", "tasks.csv", *SHARED, "--judge", JUDGE)
     done = cli("run", *options, "--", "sh", "-c", EVERYTHING, cwd=project)

@@ -47,6 +47,7 @@ def test_answer_cannot_print_the_key(tmp_path, judge):
         assert [row["score"] for row in csv.DictReader(file)] == ["solved", "unsolved"], done.err
 
 
+@pytest.mark.tier("ci")
 def test_answer_that_a_function_runs_cannot_read_the_key(tmp_path):
     def judge(row, answer):
         import subprocess

@@ -40,6 +40,7 @@ def spent_today(mode):
     return sum(account["spent_today_microusd"] for account in listed(mode, "account", "ls"))
 
 
+@pytest.mark.tier("ci", cases=["streamed-node"])
 @only(*DAEMON_MODES)
 @pytest.mark.parametrize("stream", [False, True], ids=["whole", "streamed"])
 def test_reply_after_the_next_boot_corrects_the_bill(private_mode, stream):

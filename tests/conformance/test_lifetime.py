@@ -24,6 +24,7 @@ def interruptible(call, limit, pauses=1):
     return Job([call] * 12, [[call, call, call, PAUSE]] * pauses, restart="always", **limit)
 
 
+@pytest.mark.tier("ci", cases=["spend_max-cluster"])
 @only(*DAEMON_MODES)
 @LIMITS
 @also_in_vm

@@ -11,6 +11,7 @@ from contextlib import ExitStack, contextmanager, suppress
 
 import httpx
 import openai
+import pytest
 
 import maxwell
 from conformance.deployment import AMPLE_SUPPLY, Daemon
@@ -80,6 +81,7 @@ def sdk_of(stack, variables, cafile):
     return stack.enter_context(openai.OpenAI(**terms, http_client=http, max_retries=0))
 
 
+@pytest.mark.tier("ci")
 def test_check_needs_no_token_and_tells_nothing_else(tmp_path):
     with ExitStack() as stack:
         node = start_node(stack, tmp_path / "node")

@@ -64,6 +64,7 @@ def assert_bills_cover(server, *results):
     assert billed_uj == pytest.approx(used_uj, rel=0.05, abs=tolerance_uj)
 
 
+@pytest.mark.tier("test", cases=["command"])
 @pytest.mark.parametrize(
     "mode_name",
     [

@@ -43,6 +43,7 @@ def run_until(is_done, mode, job, root):
         return running.result()
 
 
+@pytest.mark.tier("test", cases=["command"])
 @pytest.mark.parametrize(
     "mode_name",
     [

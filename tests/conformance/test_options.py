@@ -320,6 +320,7 @@ def targets(*pairs):
     return pytest.mark.parametrize(("subcommand", "target_name"), pairs)
 
 
+@pytest.mark.tier("test")
 def test_every_option_is_classified():
     for name, command in (("run", run.command), ("submit", submit.command)):
         flags = {

@@ -130,6 +130,7 @@ def test_answer_that_the_judge_runs_finds_no_key(workdir):
     assert column("judge_output") == ["True left\n"] * 2, done.err
 
 
+@pytest.mark.tier("ci")
 @needs_sandbox
 def test_judge_has_its_own_data_and_the_work_of_the_attempt():
     judge = """import os, pathlib, solution

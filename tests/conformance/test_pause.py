@@ -46,6 +46,7 @@ def run_until_next_pause(mode, run):
     return await_paused(mode, run)
 
 
+@pytest.mark.tier("test", cases=["command-node"])
 @only(*DAEMON_MODES)
 @pytest.mark.parametrize("kind", ["command", "module"])
 def test_paused_job_pays_only_rent_and_resumes_when_funded(mode, kind, tmp_path):

@@ -77,6 +77,7 @@ def assert_states_the_pick(text):
         assert words not in text
 
 
+@pytest.mark.tier("test", cases=["node"])
 @pytest.mark.parametrize("mode", ["run", "node", "cluster"])
 def test_pick_skips_runs_until_its_table_is_completed(mode, shared_deployment, provider):
     home = None if mode == "run" else shared_deployment(mode).home

@@ -33,6 +33,7 @@ AGENT = """
 JUDGE = "import checker, sys; print('checked'); sys.exit(input() != sys.argv[1])"
 
 
+@pytest.mark.tier("test", cases=["standalone"])
 @pytest.mark.parametrize("way", ["standalone", "node", "cluster"])
 def test_commands_and_judges_are_forked(way, provider, shared_deployment, tmp_path):
     project = Project(tmp_path)

@@ -94,6 +94,7 @@ def test_resume_turns_it_on_keeps_it_and_turns_it_off(way, agent, shared_deploym
     assert 0 < turned_on_credits < kept_credits == paid_after("--no-preload")
 
 
+@pytest.mark.tier("ci", cases=["node"])
 @only(*DAEMON_MODES)
 def test_account_pays_for_the_batch_and_no_task_does(mode, mode_name, agent, tmp_path):
     mode.home.request("account", "new", "preloading", "--funds", "1kJ")

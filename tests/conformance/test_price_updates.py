@@ -103,6 +103,7 @@ def publishing(pages):
             server.shutdown()
 
 
+@pytest.mark.tier("test")
 def test_running_command_gets_a_new_model(user, new_list, provider, tmp_path):
     command = [sys.executable, "-c", AGENT, new_list]
     environ = user | provider.environ("openai")

@@ -2,6 +2,8 @@
 
 from random import Random
 
+import pytest
+
 from conformance import also_in_vm, only, steps
 from conformance.job import Job
 from conformance.steps import chat, ignore_refusal, message, prompt, response
@@ -10,6 +12,7 @@ from support.provider import KEYS, Behavior, openai_api
 from support.provider.request import ApiError
 
 
+@pytest.mark.tier("ci", cases=["command"])
 @also_in_vm
 def test_faults_and_unlisted_costs_leave_the_job_its_budget(mode, provider, monkeypatch):
     def suspended(request):

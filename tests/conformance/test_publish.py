@@ -86,6 +86,7 @@ def await_port(mode, name, restarts=0):
     return port()
 
 
+@pytest.mark.tier("test", cases=["command"])
 @also_in_vm
 def test_half_close_many_connections_and_a_large_last_reply(mode, mode_name):
     with listen_on_free_port(NodeConfig(cells=1), None) as probe:

@@ -109,6 +109,7 @@ def project(tmp_path_factory):
     return project
 
 
+@pytest.mark.tier("ci")
 def test_copy_has_nothing_private_and_the_same_score(project):
     audit = assert_is_public_copy(project, "copy")
     original = json.loads(text(project, "audit run --json"))

@@ -10,6 +10,7 @@ from conformance.test_race import RACE_MODES, race
 __all__ = ["race"]
 
 
+@pytest.mark.tier("ci", cases=["node"])
 @pytest.mark.parametrize("mode_name", RACE_MODES)
 def test_resume_extends_a_race(race, mode_name, tmp_path):
     command = ("--", "sh", "-c", "echo loss={n}; sleep 0.3; echo loss=9{n}")

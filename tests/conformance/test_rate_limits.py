@@ -3,6 +3,8 @@
 import json
 import signal
 
+import pytest
+
 from conformance import also_in_vm, only, steps
 from conformance.deployment import output_of
 from conformance.job import Job
@@ -38,6 +40,7 @@ def check_agents_finish(mode, provider, *, confine):
     assert sum(call["retries"] for call in calls) == result.billed("retries") == refusals
 
 
+@pytest.mark.tier("test", cases=["node"])
 @also_in_vm
 def test_agents_finish_under_a_small_limit(mode, provider):
     check_agents_finish(mode, provider, confine=False)

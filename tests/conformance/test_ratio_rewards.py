@@ -81,6 +81,7 @@ def logged_qualities(state: Path, process: str) -> list[int]:
     return [int(e["quality_ppm"]) for e in events if e.get("process") == process]
 
 
+@pytest.mark.tier("test")
 def test_fleet_scores_audit_and_recompute(tmp_path: Path) -> None:
     creep = "seq -f 'loss %.3f' 63.999 -0.001 63.95; echo rank 3; echo rank 2; touch done"
     leap = "until [ -e done ]; do sleep 0.05; done; sleep 0.1; echo loss 1e300; echo loss 2"

@@ -66,6 +66,7 @@ def assert_proved_and_paid(result, tmp_path):
     result.mode.audit(result.run)
 
 
+@pytest.mark.tier("ci", cases=["command"])
 @also_in_vm
 def test_reply_is_proved_and_billed(run_job, tmp_path):
     assert_proved_and_paid(run_job(PROVED_CALL), tmp_path)

@@ -271,6 +271,7 @@ def test_killed_runs_are_replayed_and_resume_without_their_source(user, kills_no
     assert "replay of 'first':" in done.err
 
 
+@pytest.mark.tier("ci")
 def test_stranger_gets_the_signed_verdicts_without_a_key(stranger):
     judge = f"--judge='{PYTHON} judge.py {{answer}}'"
     flags = f"{judge} --replay=../whole --total-spend-max=0"

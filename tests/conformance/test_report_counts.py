@@ -100,6 +100,7 @@ def check_calls(node, status, lines):
     assert "(unlisted)" not in why
 
 
+@pytest.mark.tier("ci", cases=["a"])
 def test_reports_agree_with_the_invoice(nodes, provider, tmp_path):
     home = nodes[0]
     provider.draw_fault = decline_first

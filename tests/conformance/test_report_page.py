@@ -254,6 +254,7 @@ def test_each_attempt_has_its_own_transcript_after_judging_again(tmp_path):
     browse(tmp_path, check)
 
 
+@pytest.mark.tier("ci")
 def test_markup_formulas_and_escapes_stay_text(tmp_path):
     answer = f"{MARKUP}=1+1 $x^$ __TASKS__ __POLICY__ \x1b[2J\u202e"
     shown = answer.replace("\x1b", r"\x1b").replace("\u202e", r"\u202e")

@@ -47,6 +47,7 @@ def client(mode):
         yield node
 
 
+@pytest.mark.tier("test", cases=["node"])
 @on_daemons
 def test_submit_wait_prints_every_attempt_and_returns_the_last_status(mode, client):
     flags = ("--name", "flaky", "--wait", "--carry", "--restart", "on-failure")

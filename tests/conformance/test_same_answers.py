@@ -118,6 +118,7 @@ def node(shared_deployment, monkeypatch):
     return shared_deployment("node").home
 
 
+@pytest.mark.tier("ci", cases=["0-chat"])
 @pytest.mark.parametrize(("seed", "api"), [*enumerate(TRIED_APIS), (5, "openrouter")])
 def test_answers_and_bill(seed, api, tmp_path, node):
     compare(seed, api, tmp_path, node)

@@ -36,6 +36,7 @@ def new_runs():
     return runs
 
 
+@pytest.mark.tier("test", cases=["node"])
 @pytest.mark.parametrize("mode", ["run", "node", "cluster"])
 def test_shuffled_pilot_of_repetitions_meets_its_threshold(mode, shared_deployment):
     home = None if mode == "run" else shared_deployment(mode).home

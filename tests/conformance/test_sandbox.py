@@ -27,6 +27,8 @@ class SandboxJob(Job):
         return [python, flags, "-c", f"{self.script}; exec(open({workload!r}).read())", *arguments]
 
 
+@pytest.mark.tier("test", cases=["command"])
+@pytest.mark.tier("ci", cases=["fleet-vm"])
 @also_in_vm
 def test_allowed_host_is_reachable_and_model_calls_are_billed(mode):
     skip_without_sandbox()

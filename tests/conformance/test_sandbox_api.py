@@ -9,11 +9,6 @@ from urllib.parse import urlsplit
 
 import httpx
 import pytest
-from e2b_code_interpreter import Sandbox as Interpreter
-
-import maxwell
-from conformance.deployment import AMPLE_SUPPLY, deploy, output_of
-from conformance.sandbox_clients import E2B, PATIENT, operator_of, refused, tenant_of
 from e2b import (
     AsyncSandbox,
     AuthenticationException,
@@ -28,6 +23,11 @@ from e2b import (
     SandboxState,
     TimeoutException,
 )
+from e2b_code_interpreter import Sandbox as Interpreter
+
+import maxwell
+from conformance.deployment import AMPLE_SUPPLY, deploy, output_of
+from conformance.sandbox_clients import E2B, PATIENT, operator_of, refused, tenant_of
 from support.package_index import package_index
 from support.program import HANG_S, await_true
 from support.provider import KEYS, serving
@@ -99,6 +99,7 @@ def test_listings_show_metadata_and_no_token(node, box):
         assert box._envd_access_token not in text
 
 
+@pytest.mark.tier("ci")
 def test_commands(box):
     with pytest.raises(CommandExitException) as failure:
         box.commands.run("whoami; echo $A >&2; exit 3", user="root", envs={"A": "é"}, **PATIENT)
@@ -346,6 +347,7 @@ def test_tenants_have_their_own_view_and_keys_work_nowhere_else(node, options, b
         Sandbox.create(**alice)
 
 
+@pytest.mark.tier("ci")
 def test_run_code(options):
     with Interpreter.create(timeout=3_600, **options) as sandbox:
         sandbox.run_code("x = 20", **PATIENT)

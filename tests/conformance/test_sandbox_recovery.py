@@ -9,12 +9,12 @@ from contextlib import contextmanager
 from urllib.parse import urlsplit
 
 import pytest
+from e2b import Sandbox, SandboxException, Template
 from e2b_code_interpreter import Sandbox as Interpreter
 
 import maxwell
 from conformance.deployment import AMPLE_SUPPLY, CORE_POWER_MW, Daemon, deploy, output_of
 from conformance.sandbox_clients import E2B, PATIENT, operator_of, options_from, refused, tenant_of
-from e2b import Sandbox, SandboxException, Template
 from maxwell.records.api.models import NewGrant
 from support.package_index import package_index
 from support.program import await_true

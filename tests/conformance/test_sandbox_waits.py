@@ -8,11 +8,11 @@ from urllib.parse import urlsplit
 
 import httpx
 import pytest
+from e2b import PtySize, Sandbox, SandboxQuery, Template
 from e2b_code_interpreter import Sandbox as Interpreter
 
 from conformance.deployment import AMPLE_SUPPLY, deploy
 from conformance.sandbox_clients import E2B, PATIENT, operator_of, refused
-from e2b import PtySize, Sandbox, SandboxQuery, Template
 from maxwell.runtimes.vm.images.store import find_image
 from maxwell.runtimes.vm.storage import vm_directory
 from support.program import HANG_S, await_true

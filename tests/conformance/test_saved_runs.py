@@ -71,6 +71,7 @@ def test_reader_equals_a_node_after_restarts_a_retry_and_a_new_judge():
                 assert saved[name] == answers(node.process(name)), name
 
 
+@pytest.mark.tier("test")
 def test_copy_without_a_database_is_read_and_has_no_secret_but_cannot_continue():
     options = ["--tasks=tasks.csv", f"--env=MY_TOKEN={SECRET}", "--env=PLAIN=from-the-environment"]
     cli("run", "--name=e", *options, "--out=out", "--", "sh", "-c", AGENT, "{id}", "x", SECRET)

@@ -70,6 +70,7 @@ def assert_printed(batch, text):
         assert text in batch.printed
 
 
+@pytest.mark.tier("ci", cases=["standalone"])
 @every_way
 def test_resume_keeps_a_wrong_answer_and_retry_counts_its_extra_try(batch):
     script = f"case $0 in a1) echo wrong;; b1) echo stalled; exec sleep 600;; *) {ANSWER};; esac"
@@ -91,6 +92,7 @@ def test_resume_keeps_a_wrong_answer_and_retry_counts_its_extra_try(batch):
     assert column(batch, "solved_without_extra_tries") == ["0", "1", "1"]
 
 
+@pytest.mark.tier("ci", cases=["node"])
 @every_way
 def test_corrected_judge_reads_the_saved_outputs(batch):
     batch.start(agent(), tasks="tasks.csv", judge="grpe -qx {answer}")

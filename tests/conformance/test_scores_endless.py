@@ -43,6 +43,7 @@ def test_comparison_counts_it_and_a_new_judge_can_accept_it(tmp_path):
     assert cli("resume", "--run=out", "--judge=true", cwd=tmp_path).code == 0
 
 
+@pytest.mark.tier("ci", cases=["node"])
 @pytest.mark.parametrize("kind", ["node", "cluster"])
 def test_memory_limit_counts_although_the_judge_finishes_only_later(
     kind, shared_deployment, tmp_path

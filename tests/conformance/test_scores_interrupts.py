@@ -84,6 +84,7 @@ def test_signal_to_a_run(number, preloads, command, tmp_path):
     assert len(runs_of(tmp_path, "b")) == 2
 
 
+@pytest.mark.tier("ci", cases=["node"])
 @pytest.mark.parametrize("kind", ["node", "cluster"])
 def test_kill(kind, command, shared_deployment, tmp_path):
     (tmp_path / "carried").mkdir()

@@ -66,6 +66,7 @@ def daemon_of(tmp_path_factory):
         )
 
 
+@pytest.mark.tier("ci", cases=["confined"])
 @pytest.mark.parametrize("mode", MODES)
 def test_idle_agent_solves_nothing_after_a_good_one(mode, daemon_of, tmp_path, request):
     kind, flags = MODES[mode]

@@ -108,6 +108,7 @@ def counts(tally):
     return tally["solved"], tally["unsolved"], tally["unscored"]
 
 
+@pytest.mark.tier("ci", cases=["shared"])
 @pytest.mark.parametrize("name", ["run", "shared"])
 def test_another_user_gets_the_recomputed_score(owner, reader, name):
     audit = json.loads(reader.text(f"audit {name} --key={owner.key.hex()} --json"))
@@ -153,6 +154,7 @@ def test_only_exports_list_the_rows_that_a_pilot_left_out(reader):
     assert "quiz-6" in reader.text("report --run=shared --csv")
 
 
+@pytest.mark.tier("ci")
 def test_changing_or_removing_any_file_fails_by_its_name(owner, copy):
     files = [path for path in copy.rglob("[!.]*") if path.is_file()]
     assert {"transcripts", "calls", "logs", "saved"} <= {path.parent.name for path in files}
@@ -309,6 +311,7 @@ def test_unknown_files_are_named(owner, copy):
     assert "notes\\udcff" in audit_folder(copy, key=owner.key).unchecked
 
 
+@pytest.mark.tier("ci")
 def test_copy_has_no_secret_and_says_what_it_withholds(owner, copy):
     assert "withholds the judge-only column 'answer', and the judge's output" in owner.shared.err
     assert os.listdir(copy / "node") == ["logs"]

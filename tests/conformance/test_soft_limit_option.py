@@ -81,6 +81,7 @@ def test_limit_of_an_account_or_grant_is_never_soft(mode, tmp_path):
         holder.submit(["true"], **job)
 
 
+@pytest.mark.tier("test", cases=["command"])
 def test_suggested_option_serves_a_refused_call(mode):
     hard = mode.run(Job([THINKING_CALL], funds=None, spend_max=LIMIT))
     assert hard.statuses == [402]

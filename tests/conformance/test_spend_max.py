@@ -11,6 +11,7 @@ from conformance.modes import DAEMON_MODES
 from conformance.steps import chat, message, one_cent_call, parallel, prompt, response
 
 
+@pytest.mark.tier("test", cases=["node"])
 @also_in_vm
 def test_one_cent_calls_spend_at_least_90_percent_of_the_limit(mode):
     """Uses the output maxima that frameworks send by default: none, or the model's own."""
@@ -28,6 +29,7 @@ def test_one_cent_calls_spend_at_least_90_percent_of_the_limit(mode):
     assert result.statuses[-1] == 402
 
 
+@pytest.mark.tier("ci", cases=["cluster"])
 @also_in_vm
 def test_concurrent_calls_share_the_limit(mode):
     job = Job([parallel(*[[one_cent_call()] * 10] * 8)], spend_max="0.30USD")

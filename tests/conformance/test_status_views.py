@@ -30,6 +30,7 @@ def read_metrics(daemon, name):
     return [sample for family in families for sample in family.samples if sample.name == name]
 
 
+@pytest.mark.tier("ci", cases=["node"])
 @pytest.mark.parametrize("mode_name", DAEMON_MODES)
 def test_metrics_distinguish_failure_from_success(mode):
     def exits():

@@ -154,6 +154,7 @@ def test_owners_hold_on_another_node_from_the_first_event_and_after_a_crash(site
     assert status(alice, "resp_x") == 502
 
 
+@pytest.mark.tier("ci")
 def test_a_key_reaches_the_objects_of_its_holders_local_command(site):
     (daemon,) = site.start("a")
     site.provider.reply("/v1/responses", response(1))
@@ -168,6 +169,7 @@ def test_a_key_reaches_the_objects_of_its_holders_local_command(site):
     assert [status(bob, name) for name in names] == [400] * 4
 
 
+@pytest.mark.tier("ci")
 def test_a_backup_carries_new_and_released_records(site):
     site.install_released_file("old")
     (old,) = site.start("old")

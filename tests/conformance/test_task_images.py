@@ -62,6 +62,7 @@ def verdicts(batch):
     return [[attempt.verdict for attempt in task.result.history] for task in batch.tasks()]
 
 
+@pytest.mark.tier("ci")
 def test_failed_pull_interrupts_only_its_task(daemon, registry, work):
     tasks = [{"id": name} for name in "abcd"]
     terms = {"image": f"{registry}/x-{{id}}:1", "tasks": tasks, "cwd": work, "parallel": 1}

@@ -20,6 +20,7 @@ def deployment(request, shared_deployment):
     return shared_deployment(request.param)
 
 
+@pytest.mark.tier("test", cases=["node"])
 def test_export_has_a_row_of_text_per_task(deployment, tmp_path):
     home = deployment.home
     tasks = TaskList(["name", "code"], [["=1+1", "0"], ['é,"\x1b[2J\n', "3"]])
@@ -41,6 +42,7 @@ def test_export_has_a_row_of_text_per_task(deployment, tmp_path):
     assert "does not apply" in home.cli("report", "export", "--since", "7d").err
 
 
+@pytest.mark.tier("test", cases=["node"])
 def test_total_is_explained_and_calls_span_a_retry(deployment, provider, tmp_path):
     home, env = deployment.home, provider.environ("openai")
     if deployment.worker is not home:

@@ -40,6 +40,7 @@ def batch(request, tmp_path, monkeypatch, shared_deployment):
     interface.close()
 
 
+@pytest.mark.tier("ci", cases=["node"])
 def test_corrected_keys_change_the_score_and_run_no_agent(batch, tmp_path):
     runs = tmp_path / "runs"
 

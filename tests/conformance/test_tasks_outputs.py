@@ -90,6 +90,7 @@ def test_why_leads_with_the_input_the_answer_and_the_reason(run):
     assert rows[2]["job_output"] == "".join(f"{n}\n" for n in range(1, 5001)) + "\x1b[2J\0\\xff"
 
 
+@pytest.mark.tier("ci", cases=["node"])
 def test_deciding_attempt_gives_the_outputs(run):
     options = ("--escalate=model=small,large", "--judge=grep large", "--tasks=tasks.csv")
     Path("tasks.csv").write_text("id\na\n")

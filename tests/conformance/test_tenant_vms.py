@@ -82,6 +82,7 @@ def rejected(code, text):
     assert raised.value.code == code
 
 
+@pytest.mark.tier("ci", cases=["node"])
 @pytest.mark.parametrize("kind", KINDS)
 def test_tenant_uploads_a_directory_and_gets_logs_and_results(kind, request, work, tmp_path):
     def check(issuer, entry):

@@ -13,6 +13,7 @@ while True: pass
 """
 
 
+@pytest.mark.tier("ci", cases=["1-node"])
 @only("fleet", "node")
 @pytest.mark.parametrize("joules", [5, 1])
 @also_in_vm

@@ -29,6 +29,7 @@ print("done")
 COMMAND = (sys.executable, "-IS", "agent.py")
 
 
+@pytest.mark.tier("test", cases=["node"])
 def test_transcript_equals_what_the_provider_saw(mode, provider):
     hostile = "What is \x1b[2J\x9b two plus two?"
     calls_made = [

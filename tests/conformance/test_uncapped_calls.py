@@ -19,6 +19,7 @@ GROK = chat(REASONING, model="grok-4.3", max_tokens=300)
 WARNING = "the limit is not guaranteed"
 
 
+@pytest.mark.tier("ci", cases=["command"])
 def test_concurrent_calls_stop_at_the_first_overrun(mode):
     job = Job([parallel(*[[ignore_refusal(GROK)]] * 20)], spend_max="0.10USD")
     result = mode.run(job).verify("bankrupt", overrun=True)

@@ -68,6 +68,7 @@ def test_judged_tasks_are_solved_on_the_node_that_reaches_the_provider(tmp_path)
         await_true("a recovers", lambda: not any(n.unreachable_providers for n in node.nodes()))
 
 
+@pytest.mark.tier("ci")
 def test_task_whose_client_hangs_up_during_an_outage_is_not_scored(tmp_path):
     (work := tmp_path / "work").mkdir()
     with serving() as provider, ExitStack() as stack:

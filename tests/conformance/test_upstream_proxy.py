@@ -19,6 +19,8 @@ from support.certificates import server_tls_context
 from support.package_index import package_index
 from support.program import HANG_S
 
+pytestmark = pytest.mark.tier("test")
+
 AUTHORIZATION = b"Proxy-Authorization: Basic " + b64encode(b"me:s@cret") + b"\r\n"
 TUNNEL = b"CONNECT a.test:443 HTTP/1.1\r\n\r\n"
 GET = b"GET http://a.test/ HTTP/1.1\r\n\r\n"

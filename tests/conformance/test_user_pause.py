@@ -13,6 +13,7 @@ from conformance.test_pause import await_paused, pausable, status
 from support.program import await_true
 
 
+@pytest.mark.tier("ci", cases=["node"])
 @only(*DAEMON_MODES)
 @also_in_vm
 def test_call_in_flight_is_billed_and_only_resume_ends_the_pause(mode, request):

@@ -1,9 +1,12 @@
 """Results reach the submitted directory. `tests/util/file_trees` checks every rule."""
 
+import pytest
+
 from conformance import only
 from conformance.test_vms import ShellJob
 
 
+@pytest.mark.tier("ci")
 @only("cluster")
 def test_file_deleted_after_submission_is_a_conflict(mode):
     # The nodes share a machine, so the job itself can delete the submitter's files while it runs.

@@ -106,6 +106,7 @@ def assert_purses_balance(result: Run, fleet: list[dict[str, object]]) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.tier("ci")
 @settings(settings.get_profile("runs"), max_examples=25)
 @given(fleet=processes(), node=nodes)
 def test_random_fleets_conserve_credits(

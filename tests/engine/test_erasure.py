@@ -25,6 +25,7 @@ TAX_PER_MIB = 4096
 RENT_PER_MIB_S = 400
 
 
+@pytest.mark.tier("test")
 def test_erasure_tax_applies_to_freed_but_not_reused_memory(tmp_path: Path) -> None:
     rounds, records = 100, 4096
     arguments = [str(rounds), str(records)]

@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from support.fleets import process, run
 from support.guests import REPOSITORY, program, write
 
-pytestmark = pytest.mark.native
+pytestmark = [pytest.mark.native, pytest.mark.tier("ci")]
 
 GOLDEN = Path(__file__).with_name("golden.json")
 FILES = ("report.json", "events.jsonl", "receipts.cbor", "summary.cbor")

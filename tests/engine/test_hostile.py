@@ -62,6 +62,7 @@ def run_round(node: DaemonProcess, modules: dict[str, str], rng: random.Random) 
 
 
 @pytest.mark.slow
+@pytest.mark.tier("ci", cases=["a round"])
 @pytest.mark.parametrize(
     "seconds",
     [0, pytest.param(SOAK_S, marks=pytest.mark.timeout(SOAK_S + 900))],

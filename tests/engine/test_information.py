@@ -90,6 +90,7 @@ def exact_bits(event: Event) -> tuple[Decimal, int]:
         return difference / Decimal(2).ln(), count
 
 
+@pytest.mark.tier("test")
 def test_the_learner_is_paid_and_ranks_first(market: Run) -> None:
     learner, copier, noise, looper = (
         market[name] for name in ("learner", "copier", "noise", "looper")

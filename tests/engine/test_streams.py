@@ -88,6 +88,7 @@ def fnv(data: bytes) -> int:
 # Input.
 
 
+@pytest.mark.tier("test")
 @MODES
 def test_piped_input_arrives_intact(tmp_path: Path, mode: list[str]) -> None:
     data = bytes(range(256)) * 3_000 + b"the end"

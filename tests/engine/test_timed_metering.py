@@ -40,6 +40,7 @@ CORE_MW = 8_000
 ATTACKS = [name for name in hostile_names() if "refused" not in hostile_expected(name)]
 
 
+@pytest.mark.tier("test")
 def test_timed_modules_are_billed_for_cpu_time_and_terminated(tmp_path: Path) -> None:
     result = run(
         [

@@ -46,6 +46,7 @@ def net_received(result: Run, name: str, funds: int) -> int:
     return record.paid_credits + record.returned_credits - funds
 
 
+@pytest.mark.tier("test")
 @pytest.mark.parametrize("cells", [1, 2])
 @pytest.mark.parametrize("deterministic", [True, False])
 def test_transfer_credits_the_recipient(tmp_path: Path, cells: int, deterministic: bool) -> None:
@@ -269,6 +270,7 @@ def test_discard_zeroes_whole_pages(tmp_path: Path) -> None:
         assert run([process("d", module)], duration="1 s")["d"].exit_code == expected
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.alone
 def test_transfer_reaches_migrated_process(tmp_path: Path) -> None:
     """A transfer reaches a process that was migrated to another cell.

@@ -19,7 +19,7 @@ from support.provider.billing import Model
 from support.provider.openai_api import SEARCH_RESULT
 from support.provider.request import ApiError, Request, Stream, data_event
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.tier("22")]
 
 LONG_RUN_S = 1_500
 NOTE = "The river is the Nile."

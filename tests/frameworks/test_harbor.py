@@ -12,7 +12,7 @@ import pytest
 from frameworks.project import PROGRAMS, Project
 from frameworks.small_image import serving_image
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_800)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_800), pytest.mark.tier("22")]
 
 RECIPE = ("python", "my examples/harbor/run.py", "my tasks", "--out", "run")
 WORKDIR = "/srv/work"

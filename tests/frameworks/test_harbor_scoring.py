@@ -14,7 +14,7 @@ from frameworks.project import PROGRAMS, Project
 from frameworks.test_harbor import write_task
 from support.guests import REPOSITORY
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.tier("22")]
 
 EXAMPLE = REPOSITORY / "examples/harbor"
 FATES = {

@@ -8,7 +8,7 @@ from frameworks.project import NO_TELEMETRY
 from frameworks.test_readme_command import assert_served_and_billed, settings, write_dotenv
 from runtimes.command.sandbox import skip_without_sandbox
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.tier("22")]
 
 
 @pytest.mark.parametrize(

@@ -45,6 +45,7 @@ def assert_served_and_billed(run, provider):
     assert not any(key in run.stderr for key in KEYS.values())
 
 
+@pytest.mark.tier("ci", cases=["openai_agents-openai-default"])
 @pytest.mark.parametrize(
     ("agent", "service", "model"),
     [

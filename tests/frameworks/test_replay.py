@@ -23,7 +23,7 @@ from support.sizes import sized
 
 TASKS, STEPS, HELD_STEP = sized(small=(2, 5, 3), large=(20, 30, 24))
 LONG_RUN_S = sized(small=600, large=7_200)
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(LONG_RUN_S)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(LONG_RUN_S), pytest.mark.tier("22")]
 
 MAXWELL = (sys.executable, "-m", "maxwell")
 COMMANDS = {

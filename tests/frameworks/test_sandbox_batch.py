@@ -13,7 +13,7 @@ from frameworks.project import PROGRAMS
 from maxwell.records.api.daily_usage import read_daily_usage
 from support.program import await_true
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("vm_environment")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("vm_environment"), pytest.mark.tier("22")]
 
 
 @pytest.mark.timeout(1_800)

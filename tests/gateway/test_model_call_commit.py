@@ -13,7 +13,7 @@ from maxwell.gateway.engine.funds.budget_hooks import PurseOwner
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.util.fdio import wait_readable
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.tier("ci")]
 
 CALL = {"model": "gpt-4o-mini", "max_tokens": 500, "messages": [{"role": "user", "content": "hi"}]}
 

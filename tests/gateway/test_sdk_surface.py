@@ -13,7 +13,7 @@ from typing_extensions import TypedDict
 from .sdk_surface import Places
 from .surface_check import LISTED, disagreements, read_surface
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.tier("ci")]
 
 
 @pytest.fixture(scope="module")

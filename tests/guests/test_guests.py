@@ -172,6 +172,7 @@ def test_missing_compiler_error_has_install_hint(
 
 
 @pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_committed_samples_match_rebuild(tmp_path: Path) -> None:
     """If this fails after a change to a sample's source, run `make samples`."""
     samples = [guest for guest in build.guests() if guest.name in build.SAMPLES]

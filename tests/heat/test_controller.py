@@ -69,6 +69,7 @@ def test_overheating_node_has_no_headroom_and_maximum_price() -> None:
     assert node.price_ppm > 100 * cool
 
 
+@pytest.mark.tier("ci", cases=["5-5000"])
 @pytest.mark.parametrize(("jobs", "load_mw"), [(5, 5_000), (60, 4_200)])
 def test_fan_failure_migrates_load_to_peers(jobs: int, load_mw: int) -> None:
     # Three controllers gossip over loopback in virtual time, and a migration takes two seconds. The

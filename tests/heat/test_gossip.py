@@ -28,6 +28,7 @@ from maxwell.lab.heat.transport.memory import MemoryNetwork
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.tier("test")
 def test_nodes_with_real_signatures_see_each_other() -> None:
     nodes = real_nodes(12)
     network = MemoryNetwork(nodes)

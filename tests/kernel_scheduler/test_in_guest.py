@@ -38,6 +38,7 @@ def test_vectors_race_billing_and_node(run_checks):
 
 
 @pytest.mark.slow
+@pytest.mark.tier("9")
 @pytest.mark.timeout(3_600)
 @pytest.mark.parametrize(
     ("module", "selection"),

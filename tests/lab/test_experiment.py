@@ -70,6 +70,7 @@ def found() -> Experiment:
         return scientist_vs_leech(plan, sides=("market", "metered", "allowance"))
 
 
+@pytest.mark.tier("ci", cases=["miner"])
 @pytest.mark.parametrize("kind", ["imitator", "miner"])
 def test_market_bankrupts_leech(
     model: EnergyModel, pays_credits: int, kind: plans.Kind, monkeypatch: pytest.MonkeyPatch

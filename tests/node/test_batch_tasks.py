@@ -122,6 +122,7 @@ def test_link_cannot_lead_out_of_the_working_directory(daemon, tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_total_holds_across_a_crash_and_a_retry(daemon, provider, tmp_path):
     env = provider.environ("openai")
     with connect_sync(daemon.state) as node:

@@ -25,6 +25,7 @@ def provider() -> Iterator[Provider]:
 
 
 @pytest.mark.slow
+@pytest.mark.tier("ci", cases=["few"])
 @pytest.mark.parametrize(
     "kills",
     [

@@ -24,7 +24,7 @@ from maxwell.records.log_files import STDOUT, LogWriter
 from node.daemon_process import DaemonProcess
 from support.program import await_true
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.tier("ci")]
 
 
 @pytest.fixture

@@ -31,7 +31,7 @@ from maxwell.records.api.models import Grant, NewGrant
 from maxwell.records.api.state_dir import read_connection_info
 from support.program import CODE, HANG_S, await_true, environment
 
-pytestmark = [pytest.mark.slow, pytest.mark.native]
+pytestmark = [pytest.mark.slow, pytest.mark.native, pytest.mark.tier("ci")]
 
 
 @pytest.fixture(scope="module")
@@ -382,6 +382,7 @@ def events(state: Path) -> list[str]:
     return found
 
 
+@pytest.mark.tier("test")
 def test_spend_limit_covers_child_jobs(
     owner: SyncNode, state: Path, provider: Provider, tmp_path: Path
 ) -> None:

@@ -50,6 +50,7 @@ def test_spinning_command_and_module_both_go_bankrupt(node: SyncNode) -> None:
         assert 250_000 < ending.energy_uj <= 600_000, ending
 
 
+@pytest.mark.tier("test")
 def test_higher_bid_gets_more_cpu_within_one_account(node: SyncNode) -> None:
     pair = [node.submit("samples:spin.wasm", funds="20 J", bid=bid) for bid in (8.0, 2.0)]
 

@@ -69,6 +69,7 @@ def test_judge_decides(node, project):
 
 
 @pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_confined_job_cannot_alter_its_judge(node, project):
     skip_without_sandbox()
     check_batch(node, project, "--confine")
@@ -163,6 +164,7 @@ def test_fleet_file_needs_a_node(node, project):
 
 
 @pytest.mark.slow
+@pytest.mark.tier("ci", cases=["9"])
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
 def test_restart_repeats_only_the_judge(tmp_path, project, number):
     judge = "trap 'exit 0' TERM; test -e on{task} || { touch on{task}; sleep 999; }; grep 42"

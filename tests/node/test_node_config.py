@@ -321,6 +321,7 @@ def test_example_config_works(tmp_path: Path) -> None:
         assert thinker.wait().exit_code == 0
 
 
+@pytest.mark.tier("test")
 def test_high_temperature_raises_price_and_pauses_low_bids(tmp_path: Path) -> None:
     sensor = tmp_path / "temp1_input"
     sensor.write_text("50000")

@@ -40,7 +40,7 @@ from maxwell.records.api.auth_token import ReloadingToken, load_or_create_token
 from maxwell.records.api.node_address import Address, find_node
 from node.fake_engine import TOKEN, ApiFixture, Client, serving
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.tier("ci")]
 
 HERE = BindAddress("127.0.0.1", 0)
 
@@ -80,6 +80,7 @@ def connection_error(address: str) -> MaxwellError | None:
     return one
 
 
+@pytest.mark.tier("test")
 def test_full_url_is_sufficient_to_connect(outside: tuple[ApiFixture, Address]) -> None:
     served, address = outside
     assert connection_error(address.full_url) is None

@@ -120,6 +120,7 @@ def test_every_example_is_covered() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.tier("ci", cases=["first-run"])
 @pytest.mark.parametrize("name", EARNERS)
 def test_example_runs_on_a_node(
     node: SyncNode, directory: Path, name: str, request: pytest.FixtureRequest

@@ -80,6 +80,7 @@ def descendants(pid: int) -> list[int]:
     return [found for child in children_of(pid) for found in (child, *descendants(child))]
 
 
+@pytest.mark.tier("ci")
 def test_vm_continues_after_a_restart_with_one_log_and_one_bill(state: Path) -> None:
     with DaemonProcess(state) as node:
         job = node.client.submit(TICK, name="job", vm=True, funds="200 J")

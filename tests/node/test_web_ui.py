@@ -37,6 +37,7 @@ def test_web_ui_uses_only_known_routes_and_no_external_resources() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_web_ui_lists_and_funds_processes(served: ApiFixture, tmp_path: Path) -> None:
     program = shutil.which("chromium")
     if program is None:

@@ -18,7 +18,7 @@ from conformance.systemd_plugin import RESULT_PREFIX
 from node_image.conformance_disk import MOUNT, PYTEST, build_conformance_disk
 from support.sizes import sized
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(8 * 3_600)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(8 * 3_600), pytest.mark.tier("16")]
 
 SUITE = "tests/conformance"
 TWO_CORES = f"{SUITE}/test_cores.py"

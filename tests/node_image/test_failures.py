@@ -15,7 +15,7 @@ from maxwell.client.sync import connect_sync
 from maxwell.errors import NodeError
 from node_image.machine import STATE_DIR, TOKEN, WORK_DIR, Machine, node_config
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(3_600)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(3_600), pytest.mark.tier("27")]
 
 CONFIG = node_config(node='name = "box-1"')
 FILL = """

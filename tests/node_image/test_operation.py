@@ -11,7 +11,7 @@ import pytest
 
 from node_image.machine import TOKEN, WAIT_S, Machine, node_config
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(3_600)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(3_600), pytest.mark.tier("28")]
 
 ADDRESS = "10.0.2.77"
 """In QEMU's private network, but not an address that its DHCP server assigns."""

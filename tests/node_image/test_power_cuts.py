@@ -22,7 +22,7 @@ from node_image.machine import STATE_DIR, WORK_DIR
 from support.program import maxwell
 from support.sizes import sized
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(4 * 3_600)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(4 * 3_600), pytest.mark.tier("13")]
 
 SEED = os.environ.get("MAXWELL_TEST_SEED", "0")
 CPUS = 1

@@ -88,6 +88,7 @@ def assert_rejected(code: str, attempt: Any, *arguments: Any, **kwargs: Any) -> 
     return caught.value
 
 
+@pytest.mark.tier("ci")
 def test_proof_verifies_and_round_trips(
     model: Model, network: Network, x: Any, proof: Proof, tmp_path: Path
 ) -> None:

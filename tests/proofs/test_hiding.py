@@ -69,6 +69,7 @@ def assert_rejected(code: str, attempt: Any, *arguments: Any) -> ProofError:
     return caught.value
 
 
+@pytest.mark.tier("test")
 def test_proofs_verify_and_consume_openings(network: Network) -> None:
     model = Model(network, hiding=True, openings=5)
     plain = Model(network)

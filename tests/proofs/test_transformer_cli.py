@@ -56,6 +56,7 @@ def proof(data_dir: Path) -> TransformerProof:
     return model.prove_reply("\x1b[2J\x9b\ndecoding: x", max_tokens=2)
 
 
+@pytest.mark.tier("test")
 @pytest.mark.usefixtures("empty_store")
 def test_chat_round_trip(maxwell: Maxwell, here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     source = str(write_checkpoint(here / "tiny", "llama"))

@@ -60,6 +60,7 @@ def test_tokenizer_can_be_omitted(model: TransformerModel, proof: TransformerPro
     assert (loaded.tokenizer, loaded.prompt) == (b"", "Hello")
 
 
+@pytest.mark.tier("ci")
 def test_changed_token_is_rejected(proof: TransformerProof) -> None:
     first, *rest = proof.reply_tokens
     assert_rejected(replace(proof, reply_tokens=(first ^ 1, *rest)), proof.digest)

@@ -56,6 +56,7 @@ def test_crashed_and_nan_trials_do_not_win(race):
     assert (diverged.value, diverged.reports) == (None, 2)
 
 
+@pytest.mark.tier("test")
 def test_buffering_programs_reach_the_target_before_they_exit(race):
     python = [sys.executable, "-E", "-c", "import time; print('loss=1'); time.sleep(9999)"]
     for command in (python, "(echo loss=1; sleep 9999) | grep loss"):

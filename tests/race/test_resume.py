@@ -218,6 +218,7 @@ def test_recovery_adopts_only_its_own_job(race, state, tmp_path, is_name_reused)
     assert (best.value, best.attempts) == (2, 1 + is_name_reused)
 
 
+@pytest.mark.tier("ci")
 def test_released_race_is_extended(race, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     shutil.copytree(Path(__file__).parents[1] / "released/aac8372/race", "out")

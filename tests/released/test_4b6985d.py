@@ -5,6 +5,8 @@ import io
 
 import pytest
 
+pytestmark = pytest.mark.tier("ci")
+
 RELEASE = "4b6985d"
 
 

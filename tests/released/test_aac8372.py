@@ -19,6 +19,8 @@ from released.installation import HERE
 from released.output import subset_assertion
 from support.program import await_true, report_of
 
+pytestmark = pytest.mark.tier("ci")
+
 RELEASE = "aac8372"
 DATA = HERE / RELEASE
 EXPECTED, FENCE = (

@@ -6,6 +6,8 @@ import pytest
 
 from released.installation import HERE
 
+pytestmark = pytest.mark.tier("ci")
+
 RELEASE = "7fbb819"
 NOW_S = json.loads((HERE / RELEASE / "state/node.fence").read_text())["written_s"] + 60
 

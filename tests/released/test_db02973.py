@@ -13,6 +13,8 @@ from maxwell.errors import NodeError
 from maxwell.node.storage.database import Store
 from maxwell.records.api.state_dir import fits_socket_address
 
+pytestmark = pytest.mark.tier("ci")
+
 RELEASE = "db02973"
 AGENT = """#!/bin/sh
 echo "$MAXWELL_TASK_ID:$MAXWELL_TASK_MODEL" | tee -a "$RIG/ran"

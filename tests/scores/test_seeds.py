@@ -30,6 +30,8 @@ def server(scenario, tmp_path, monkeypatch):
         yield server
 
 
+@pytest.mark.tier("test", cases=["1"])
+@pytest.mark.tier("ci", cases=["2", "3", "4", "43"])
 @pytest.mark.parametrize("seed", range(1, 501))
 def test_simulated_node(scenario):
     programs = Programs(scenario)
@@ -37,6 +39,7 @@ def test_simulated_node(scenario):
         User(scenario, programs, machine).play()
 
 
+@pytest.mark.tier("ci", cases=["1"])
 @pytest.mark.parametrize("seed", range(1, 41))
 def test_simulated_cluster(scenario):
     programs = Programs(scenario)

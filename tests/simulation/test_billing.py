@@ -37,7 +37,7 @@ from simulation.steps import (
 )
 from simulation.world import J, attempted
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.tier("ci")]
 
 REFUND_S = 3
 LAB = {"account": "lab", "funds": "10 J"}

@@ -21,7 +21,7 @@ from simulation.steps import funded_cluster
 from simulation.test_shared_limits import batch_of, granted, payer, stated
 from simulation.world import World
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.tier("ci")]
 
 CALL = Call(duration_s=0.01)
 LIMITED = {"kind": "command", "funds": "1 J", "spend_max": "100 USD"}

@@ -36,6 +36,7 @@ def kills(batch):
     return sum(attempt.lacked_memory for attempt in agent_runs(batch))
 
 
+@pytest.mark.tier("test", cases=["command"])
 @EACH_KIND
 @simulated
 async def test_five_times_the_memory_needs_no_kill(world, kind):

@@ -13,7 +13,7 @@ from simulation.steps import drain, funded_cluster, join, stored_rows
 from simulation.tasks import STEPS, TaskBatch, send_resume
 from simulation.world import attempted
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.tier("ci")]
 
 FAULTS = 4
 """A fault strikes this many runs, so a job that is always restarted pays for five."""

@@ -10,7 +10,7 @@ from simulation.scenario import simulated
 from simulation.steps import IDLE, drain, funded_cluster, on_row, running, stored_rows
 from simulation.world import J, attempted
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.tier("ci")]
 
 
 @pytest.mark.parametrize("is_remote", [False, True])

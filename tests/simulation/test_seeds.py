@@ -13,6 +13,8 @@ from simulation.__main__ import parse_seeds
 from simulation.machine.programs import Compute, Script
 from simulation.world import ViolationError, World
 
+pytestmark = pytest.mark.tier("8")
+
 TESTS = Path(__file__).resolve().parents[1]
 SOURCE = TESTS.parent / "python"
 CI_SEEDS = ("1", "2-8", "9-12", "13-17")
@@ -35,6 +37,8 @@ def simulate(*arguments, source=SOURCE, **variables):
 
 
 @pytest.mark.slow
+@pytest.mark.tier("test", cases=["1"])
+@pytest.mark.tier("ci", cases=["2-8", "9-12", "13-17", "late-calls-in-the-total"])
 @pytest.mark.parametrize(
     "seeds",
     [
@@ -53,6 +57,7 @@ def test_fixed_seeds_keep_the_invariants(seeds):
 
 
 @pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_spending_keeps_the_limits_that_the_fixed_seeds_do_not_reach():
     """These seeds bind an account, a job, a grant and a conversation."""
     run = simulate("18,27,42", "--story=spending")

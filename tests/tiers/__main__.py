@@ -31,7 +31,7 @@ class Step(NamedTuple):
 
 
 def steps_of(number: str, shard: Shard, parallel_options: list[str]) -> Iterator[Step]:
-    if shard.tests:
+    if shard.has_tests:
         yield Step("set-up", [*MAKE, "test-setup", *shard.setup])
         pytest = [*PYTEST, *TIMEOUTS, f"--tier={number}"]
         if shard.loopback_only:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import redirect_stdout
 from io import StringIO
@@ -11,64 +11,82 @@ from pathlib import Path
 
 import pytest
 
-from tiers.plan import CI, QUICK, Plan, file_of, is_all_slow, selects
+from tiers.plan import CI, QUICK, Plan, case_of, file_of
 
 
 class Collection:
-    """A pytest plugin that records whether each test is slow, by its ID."""
+    """A pytest plugin that keeps the collected tests."""
 
     def __init__(self) -> None:
-        self.tests: dict[str, bool] = {}
+        self.items: list[pytest.Item] = []
 
     def pytest_collection_finish(self, session: pytest.Session) -> None:
-        for item in session.items:
-            self.tests[item.nodeid] = item.get_closest_marker("slow") is not None
+        self.items = session.items
 
 
-def unreached_tests(repository: Path, plan: Plan, tests: dict[str, bool]) -> Iterator[str]:
+def unreached_tests(plan: Plan, items: list[pytest.Item]) -> Iterator[str]:
     """Describes the tests that have no tier, or are in a file that their tier does not import."""
-    quick_files = {file_of(test) for test, is_slow in tests.items() if not is_slow}
-    for file in sorted(quick_files):
-        if is_all_slow(repository, file):
+    files = set()
+    for item in items:
+        if tier := plan.tier_of(item):
+            files.add((file_of(item.nodeid), tier))
+        else:
+            yield f"{item.nodeid} is in no tier; add its directory to tests/tiers/shards.toml"
+    for file, tier in sorted(files):
+        if tier in plan.shards and not plan.shards[tier].has_tests:
+            yield f"{file} has tests of shard {tier}, which runs none"
+        elif plan.may_have_tests(tier, file):
+            continue
+        elif tier == QUICK:
             yield f"{file} seems to be marked `slow` as a whole, but has quick tests"
-    for test in filter(tests.get, tests):
-        tier = plan.tier_of(test, is_slow=True)
-        if tier is None or not plan.may_have_slow_tests(tier, file_of(test)):
-            yield f"{test} is in no tier; add its directory to tests/tiers/shards.toml"
+        else:
+            yield f'{file} has tests of tier {tier}, but no literal `mark.tier("{tier}")`'
 
 
-def stale_entries(plan: Plan, tests: dict[str, bool]) -> Iterator[str]:
-    """Describes the entries that select nothing, as after a test is renamed."""
-    tiers = {test: plan.tier_of(test, is_slow=is_slow) for test, is_slow in tests.items()}
-    for tier, entries in plan.listed.items():
-        members = [test for test in tiers if tiers[test] == tier]
-        for entry in entries:
-            if not any(selects(entry, test) for test in members):
-                yield f"{entry} selects no test for [{tier}] in tests/tiers/features.toml"
-    for prefix, count in Counter(prefix for prefix, _ in plan.prefixes).items():
+def stale_markers(plan: Plan, items: list[pytest.Item]) -> Iterator[str]:
+    """Describes the markers that select nothing, as after a case is renamed."""
+    wanted, selected = {}, defaultdict(set)
+    for item in items:
+        for node, marker in item.iter_markers_with_node("tier"):
+            key = (node.nodeid.partition("[")[0], marker.args[0])
+            wanted.setdefault(key, set()).update(marker.kwargs.get("cases", ()))
+            if plan.tier_of(item) == marker.args[0]:
+                selected[key].add(case_of(item))
+    for (name, tier), cases in wanted.items():
+        if not selected[name, tier]:
+            yield f"{name} selects no test for tier {tier}"
+        for case in sorted(cases - selected[name, tier]):
+            yield f"{name}[{case}] selects no test for tier {tier}"
+
+
+def stale_directories(plan: Plan, items: list[pytest.Item]) -> Iterator[str]:
+    """Describes the directories of shards that are repeated or have no tests."""
+    files = {file_of(item.nodeid) for item in items}
+    directories = Counter(name for shard in plan.shards.values() for name in shard.directories)
+    for directory, count in directories.items():
         if count > 1:
-            yield f"{prefix} is in tests/tiers/shards.toml more than once"
-        if not any(test.startswith(prefix) for test in tests):
-            yield f"{prefix} in tests/tiers/shards.toml matches no test"
+            yield f"{directory} is in tests/tiers/shards.toml more than once"
+        if not any(file.startswith(f"tests/{directory}/") for file in files):
+            yield f"{directory} in tests/tiers/shards.toml matches no test"
 
 
 def main() -> int:
-    repository = Path.cwd()
-    plan, collection = Plan(repository), Collection()
+    plan, collection = Plan(Path.cwd()), Collection()
     options = ["--collect-only", "-qq", "-m", ""]
     with redirect_stdout(StringIO()) as output:
         status = pytest.main(options, plugins=[collection])
     if status != pytest.ExitCode.OK:
         sys.stderr.write(output.getvalue())
         return status
-    tests = collection.tests
-    problems = [*unreached_tests(repository, plan, tests), *stale_entries(plan, tests)]
+    items = collection.items
+    checks = (unreached_tests, stale_markers, stale_directories)
+    problems = [problem for check in checks for problem in check(plan, items)]
     for problem in problems:
         sys.stderr.write(f"error: {problem}\n")
-    counts = Counter(plan.tier_of(test, is_slow=is_slow) for test, is_slow in tests.items())
+    counts = Counter(map(plan.tier_of, items))
     sharded = sum(counts[number] for number in plan.shards)
     sys.stdout.write(
-        f"{len(tests):,} tests: {counts[QUICK]:,} in `make test`, {counts[CI]:,} more in CI, "
+        f"{len(items):,} tests: {counts[QUICK]:,} in `make test`, {counts[CI]:,} more in CI, "
         f"{sharded:,} in shards\n"
     )
     return int(bool(problems))

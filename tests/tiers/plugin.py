@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tiers.plan import QUICK, SLOW_DIRECTORY, Plan, file_of, is_all_slow
+from tiers.plan import QUICK, SLOW_DIRECTORY, Plan, file_of
 
 
 class TierSelection:
@@ -25,20 +25,14 @@ class TierSelection:
         if not collection_path.is_relative_to(config.rootpath):
             return None
         file = collection_path.relative_to(config.rootpath).as_posix()
-        if self._plan.may_have_slow_tests(self._tier, file):
-            return None
-        if self._tier == QUICK and not is_all_slow(config.rootpath, file):
-            return None
-        return True
+        return None if self._plan.may_have_tests(self._tier, file) else True
 
     def pytest_collection_modifyitems(
         self, config: pytest.Config, items: list[pytest.Item]
     ) -> None:
         selected, deselected = [], []
         for item in items:
-            is_slow = item.get_closest_marker("slow") is not None
-            tier = self._plan.tier_of(item.nodeid, is_slow=is_slow)
-            if tier == self._tier or item.path in self._named_files:
+            if self._plan.tier_of(item) == self._tier or item.path in self._named_files:
                 selected.append(item)
             else:
                 deselected.append(item)
@@ -51,6 +45,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "tier(name, cases): the tier that runs this slow test")
     tier = config.getoption("tier")
     invocation = config.invocation_params
     named_files = set()

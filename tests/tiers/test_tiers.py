@@ -11,9 +11,10 @@ import pytest
 from simulation.test_seeds import CI_SEEDS
 from support.guests import REPOSITORY
 from support.program import environment
-from tiers.plan import CI, QUICK, Plan, file_of
+from tiers.plan import CI, QUICK, SLOW_DIRECTORY, Plan, file_of
 
 SLOW_MODULE = "pytestmark = pytest.mark.slow"
+SLOW_FILE = f"import pytest\n{SLOW_MODULE}\ndef test_inner(): pass"
 FILES = {
     "pytest.ini": """
 [pytest]
@@ -28,21 +29,15 @@ test-setup:
 broken: ; false
 last: ; touch last
 """,
-    "tests/tiers/features.toml": """
-[test]
-one = ["a/test_slow.py::test_modes[1]"]
-[ci]
-other = ["a/test_slow.py::test_modes"]
-""",
     "tests/tiers/shards.toml": """
 [1]
 name = "first"
-tests = ["a/"]
+directories = ["a"]
 setup = ["broken"]
 targets = ["broken", "last"]
 [2]
 name = "second"
-tests = ["a/test_slow.py::test_modes_", "conformance/"]
+directories = ["a/inner", "conformance"]
 """,
     "tests/a/test_mixed.py": """
 import pytest
@@ -56,17 +51,21 @@ def test_alone(): pass
     "tests/a/test_slow.py": f"""
 import pytest
 {SLOW_MODULE}
+@pytest.mark.tier("test", cases=["1"])
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("mode", [1, 10])
 def test_modes(mode): pass
+@pytest.mark.tier("2")
 def test_modes_again(): pass
 """,
+    "tests/a/inner/test_inner.py": SLOW_FILE,
     "tests/conformance/test_unmarked.py": "def test_scenario(): pass",
 }
 TIERS = {
     "test": ["modes[1]", "quick"],
     "ci": ["modes[10]"],
     "1": ["alone", "failing"],
-    "2": ["modes_again", "scenario"],
+    "2": ["inner", "modes_again", "scenario"],
 }
 
 
@@ -96,12 +95,13 @@ def executed(done):
 
 
 @pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_each_test_runs_in_one_tier(run):
     assert {tier: executed(run("pytest", "--tier", tier)) for tier in TIERS} == TIERS
     assert executed(run("pytest", "-m", "")) == sorted(chain(*TIERS.values()))
     check = run("tiers.check")
     assert check.returncode == 0, check.stderr
-    assert check.stdout == "7 tests: 2 in `make test`, 1 more in CI, 4 in shards\n"
+    assert check.stdout == "8 tests: 2 in `make test`, 1 more in CI, 5 in shards\n"
 
 
 @pytest.mark.slow
@@ -115,8 +115,12 @@ def test_directory_runs_its_default_tests_and_a_file_all(run):
 @pytest.mark.parametrize(
     ("name", "text", "message"),
     [
-        ("b/test_new.py", FILES["tests/a/test_slow.py"], "test_modes_again is in no tier"),
-        ("a/test_slow.py", "def test_renamed(): pass", "test_modes selects no test for [ci]"),
+        ("b/test_new.py", SLOW_FILE, "test_inner is in no tier"),
+        (
+            "a/test_slow.py",
+            FILES["tests/a/test_slow.py"].replace("[1, 10]", "[2, 10]"),
+            "test_modes[1] selects no test for tier test",
+        ),
         ("conformance/test_unmarked.py", "", "shards.toml matches no test"),
         ("a/test_new.py", "import absent", "No module named 'absent'"),
         (
@@ -159,15 +163,27 @@ def test_shards_are_numbered_from_one_and_name_existing_targets():
     assert named <= set(" ".join(targets).split())
 
 
-def test_ci_runs_the_tests_that_kill_the_mutants():
+def collected(node):
+    if isinstance(node, pytest.Item):
+        return [node]
+    return [item for child in node.collect() for item in collected(child)]
+
+
+def tiers_of(session, entry):
+    """Returns the tiers of the tests in a file of this repository, or of a function or a case."""
+    module = pytest.Module.from_parent(session, path=REPOSITORY / file_of(entry))
     plan = Plan(REPOSITORY)
+    return {plan.tier_of(item) for item in collected(module) if item.nodeid.startswith(entry)}
+
+
+def test_ci_runs_the_tests_that_kill_the_mutants(request):
     targets = tomllib.loads((REPOSITORY / "tests/spending/mutants.toml").read_text())
     for entry in {entry for target in targets.values() for entry in target["tests"]}:
-        may_be_slow = "mark.slow" in (REPOSITORY / file_of(entry)).read_text()
-        assert plan.tier_of(entry, is_slow=may_be_slow) in {QUICK, CI}, entry
+        if "mark.slow" in (REPOSITORY / file_of(entry)).read_text() or SLOW_DIRECTORY in entry:
+            assert tiers_of(request.session, entry) <= {QUICK, CI}, entry
 
 
 @pytest.mark.parametrize("seeds", CI_SEEDS)
-def test_ci_runs_the_seeds_that_catch_the_planted_faults(seeds):
+def test_ci_runs_the_seeds_that_catch_the_planted_faults(request, seeds):
     test = f"tests/simulation/test_seeds.py::test_fixed_seeds_keep_the_invariants[{seeds}]"
-    assert Plan(REPOSITORY).tier_of(test, is_slow=True) in {QUICK, CI}
+    assert tiers_of(request.session, test) in ({QUICK}, {CI})

@@ -8,7 +8,7 @@ from maxwell.cli.ui.proved_text import escape_invisible
 from maxwell.proofs import TransformerProof
 from verifier.conftest import STORED
 
-pytestmark = [pytest.mark.slow, pytest.mark.native]
+pytestmark = [pytest.mark.slow, pytest.mark.native, pytest.mark.tier("ci")]
 
 
 def test_page_accepts_a_released_proof_and_rejects_a_changed_reply(verifier):

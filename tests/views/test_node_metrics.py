@@ -98,6 +98,7 @@ def families() -> dict[str, Metric]:
 
 
 @pytest.mark.slow
+@pytest.mark.tier("ci")
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="no promtool here")
 def test_metrics_pass_promtool_check() -> None:
     checked = subprocess.run(

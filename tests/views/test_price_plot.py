@@ -23,6 +23,7 @@ def texts(svg: bytes) -> str:
     return " ".join("".join(node.itertext()) for node in ElementTree.fromstring(svg).iter())
 
 
+@pytest.mark.tier("ci")
 def test_chart_labels_processes_and_outcomes(report: Report) -> None:
     svg = prices_svg(report.history, report.record)
     shown = texts(svg)

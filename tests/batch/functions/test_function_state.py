@@ -9,7 +9,7 @@ import pytest
 
 from support.program import HANG_S, environment
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.tier("ci")]
 
 HARNESS = """
 import json, os, pathlib, subprocess, sys, tempfile

@@ -28,6 +28,7 @@ TEXT = "aab" * 100 + "cb" * 150
 BELIEF = (0.75, 0.25, 0.0)
 
 
+@pytest.mark.tier("test")
 def test_predicate_claims_are_paid_or_lose_their_stake(tmp_path):
     code = """
     right, wrong = guest.claim(1000003), guest.claim(1000001, 0.5)

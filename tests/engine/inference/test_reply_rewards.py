@@ -67,6 +67,7 @@ def outcomes(result, name):
     return json.loads(result.output[name, "stdout"])
 
 
+@pytest.mark.tier("ci")
 def test_only_the_proof_of_the_ordered_reply_is_paid(result):
     seen = outcomes(result, "prover")
     assert {name for name, code in seen.items() if code != "rejected"} == {"honest", "passed audit"}

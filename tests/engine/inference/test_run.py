@@ -57,6 +57,7 @@ def spent(record: ProcessRecord) -> int:
     return record.paid_credits + record.returned_credits
 
 
+@pytest.mark.tier("test")
 @pytest.mark.parametrize("tier", ["T0", "T3"])
 def test_honest_guest_is_paid_shape_derived_price(tmp_path: Path, tier: str) -> None:
     result = run_inference_fleet([inference_process("t")], tier=tier, directory=tmp_path)
@@ -169,6 +170,7 @@ def sums_data(*, wrong: int = 0) -> str:
     return f'(data (i32.const 131072) "{text}")'
 
 
+@pytest.mark.tier("ci")
 def test_at_tier_1_the_guest_computes_and_the_host_checks(tmp_path: Path) -> None:
     length = 8 * 2 * sum(part[0].size for part in sums_of(network().proof_model, inputs(1)))
     give = (

@@ -157,6 +157,7 @@ def digests(run_: Run) -> list[str]:
     return [cell.decisions_digest for cell in run_.report.record.cells]
 
 
+@pytest.mark.tier("test")
 def test_in_process_runs_are_reproducible() -> None:
     first, second = run_small_fleet(3), run_small_fleet(3)
     assert first.report.record == second.report.record

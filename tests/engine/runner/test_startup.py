@@ -14,7 +14,7 @@ from maxwell.config.module_resolver import resolve_module
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.engine.drivers.wasm.module_compiler import ModuleCompiler
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.tier("ci")]
 
 TRACING_SCRIPT = """
 import json, sys

@@ -53,6 +53,7 @@ def fleet(tmp_path, rewards, processes=(SCIENTIST,), **node):
     return parse_fleet(tables, tmp_path)
 
 
+@pytest.mark.tier("ci")
 def test_price_escrow_and_budget_follow_from_one_trial(tmp_path):
     trials_run = []
     priced = priced_fleet(fleet(tmp_path, [primes()]), on_trial=trials_run.append)

@@ -58,6 +58,7 @@ def text_of(poller: StatusPoller) -> str:
 
 
 @pytest.mark.slow
+@pytest.mark.tier("ci")
 def test_console_fingerprint_and_configured_token_reach_the_node(layout: Layout) -> None:
     poller = StatusPoller(layout)
     assert "Status:      starting" in text_of(poller)

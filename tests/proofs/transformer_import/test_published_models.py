@@ -44,6 +44,7 @@ def prove_and_verify(directory: Path, name: str, *options: str) -> dict:
     return json.loads(verified.out)
 
 
+@pytest.mark.tier("ci")
 def test_minilm_embedding_is_proved(tmp_path):
     text = "A proof shows that the model computed this embedding."
     statement = prove_and_verify(tmp_path, "minilm", "--prompt", text)

@@ -19,7 +19,7 @@ from maxwell.errors import ConfigError
 from maxwell.runtimes.command.confine.git_repository import find_repository
 from runtimes.command.sandbox import run_confined, skip_without_sandbox
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.tier("ci")]
 
 GIT = "git -c user.name=a -c user.email=a@example.invalid -c protocol.file.allow=always"
 

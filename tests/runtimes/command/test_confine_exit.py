@@ -55,6 +55,7 @@ def test_orphans_are_killed_and_reported(workspace: Workspace) -> None:
     assert "warning" not in workspace.confined("--", "sh", "-c", "exit 4").stderr
 
 
+@pytest.mark.tier("ci")
 def test_memory_limit_is_enforced(any_start: Workspace) -> None:
     result = any_start.confined(
         "--memory-max", "200MiB", "--", sys.executable, "-S", "-c", ALLOCATE_MEMORY

@@ -55,6 +55,7 @@ def test_interpreter_defaults_to_path(workspace: Workspace) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.tier("ci")
 @needs_cpython
 def test_script_runs_under_wasm(workspace: Workspace) -> None:
     result = workspace.maxwell("run", "--wasm", "agent.py", "--", "-v", input="typed")

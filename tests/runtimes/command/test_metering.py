@@ -13,7 +13,7 @@ import maxwell
 from maxwell.runtimes.command.cgroups import METERS
 from runtimes.command.trees import BURN, TREES
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.tier("ci")]
 
 RELATIVE_TOLERANCE = 0.02
 TOLERANCE_S = 0.005

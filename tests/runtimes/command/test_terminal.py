@@ -101,6 +101,7 @@ def test_ctrl_c_interrupts_only_command(terminal: Terminal) -> None:
     assert "130" in terminal.run("echo $?").splitlines()
 
 
+@pytest.mark.tier("test")
 def test_ctrl_z_suspends_and_fg_resumes(terminal: Terminal) -> None:
     terminal.write(f"{python('counts')}\n".encode())
     terminal.read_until("working")

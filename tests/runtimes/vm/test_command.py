@@ -78,6 +78,7 @@ def test_each_start_has_fresh_randomness_and_the_current_time(tmp_path):
     assert len(samples) == 2
 
 
+@pytest.mark.tier("ci")
 def test_guest_has_no_network_device_and_none_of_the_hosts_variables(tmp_path):
     """Its processor does not offer nested virtualisation either."""
     script = "grep -m1 ^flags /proc/cpuinfo; ls /sys/class/net; echo ${SECRET-unset} $MODE; pwd; "

@@ -46,6 +46,7 @@ print(json.dumps(seen))
 """
 
 
+@pytest.mark.tier("ci")
 def test_files_are_copied_in_and_back_under_the_rules_of_a_sandbox(tmp_path):
     unchanged = {".git": None, ".git/config": "", "venv": None, "venv/pyvenv.cfg": ""}
     unchanged |= {"vendor": None, ".env": f"OPENAI_API_KEY={KEY}\nCOLOUR=blue\n"}

@@ -282,6 +282,7 @@ def test_directories_differ(project, library, shared):
     assert (project.shared("lib"), len(project.warnings)) == (shared, 1)
 
 
+@pytest.mark.tier("ci")
 def test_known_library_gets_each_tasks_directory(project):
     project.install("lib.py", "from multiprocessing import process")
     for task in TASKS:
@@ -323,6 +324,7 @@ def test_library_loads_dotenv_in_each_task(project):
     assert (project.shared("lib"), project.shared("reader")) == (SHARED, NOT_SHARED)
 
 
+@pytest.mark.tier("ci")
 def test_random_numbers_are_independent_but_the_hash_seed_is_shared(project):
     project.borrow("numpy")
     imports = "import multiprocessing, numpy.random, random, tempfile, uuid"

@@ -137,6 +137,7 @@ def test_confined_command_and_judge_go_through_uv(cwd, confined_project):
     assert [result.stdout for result in forked] == [result.stdout for result in ordinary]
 
 
+@pytest.mark.tier("ci")
 def test_confined_launcher_has_nothing_of_a_task(confined_project, tmp_path):
     """A stand-in for uv describes its sandbox in a variable, which each fork receives."""
     (tmp_path / "secret").touch()

@@ -54,6 +54,7 @@ def memory_of(pid):
     return b"".join(chunks)
 
 
+@pytest.mark.tier("ci")
 def test_it_holds_no_key_or_column_and_ends_with_the_batch(project, daemon, node):
     project.borrow("dotenv")
     project.install("lib.py", "import dotenv; dotenv.load_dotenv()")
@@ -79,6 +80,7 @@ def test_it_holds_no_key_or_column_and_ends_with_the_batch(project, daemon, node
     await_true("the shared process has ended", lambda: not is_running(shared))
 
 
+@pytest.mark.tier("ci", cases=["killed"])
 @pytest.mark.parametrize("victim", ["killed", "stopped", "fork server"])
 def test_its_loss_costs_no_task(project, daemon, node, victim):
     project.install("lib.py")

@@ -15,7 +15,7 @@ from runtimes.vm.images.samples import docker_archive, shell_layer
 from runtimes.vm.images.test_settings import ACCOUNT_FILES
 from support.program import HANG_S
 
-pytestmark = [pytest.mark.slow, pytest.mark.native]
+pytestmark = [pytest.mark.slow, pytest.mark.native, pytest.mark.tier("ci")]
 
 ENTRY_SCRIPT = """
 while read -r key value; do case $key in Uid:|Groups:) echo $value; esac; done < /proc/self/status

@@ -49,6 +49,7 @@ def derive(base, name, *entries, layers=(), sandbox_id=""):
     return image
 
 
+@pytest.mark.tier("ci")
 def test_series_of_deltas_is_a_valid_file_system(base, tmp_path):
     many = [(f"./opt/new/{number:040}", {}) for number in range(200)]
     first = derive(base, "one", ("./opt", DIRECTORY), ("./opt/new", DIRECTORY), *many)

@@ -95,6 +95,7 @@ def test_all_formats_give_the_same_digest(archive: Path, here: Path) -> None:
     assert image.names == names
 
 
+@pytest.mark.tier("ci")
 def test_pull_from_a_registry(maxwell: Maxwell, archive: Path, registry: str, store: Path) -> None:
     name = f"{registry}/team/agent:v1"
     options = ("--dest-tls-verify=false", "--digestfile=digest")
