@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 
 import pytest
 
-from conformance.test_tenant_vms import rejected
+from conformance.isolation.test_tenant_vms import rejected
 from maxwell.client.requests import process_path
 from support.program import HANG_S, await_true
 

@@ -9,10 +9,10 @@ import pytest
 
 from conformance import only
 from conformance.deployment import Deployment, cli, output_of
+from conformance.isolation.test_guest_api import ScriptJob
 from conformance.job import Job
 from conformance.modes import NodeMode
 from conformance.steps import PAUSE, chat, one_cent_call, parallel, prompt
-from conformance.test_guest_api import ScriptJob
 from support.program import await_true
 from support.reasoning_provider import serving
 

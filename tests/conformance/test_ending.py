@@ -3,11 +3,11 @@
 import re
 
 from conformance import only
+from conformance.batches.test_advice import agent
 from conformance.deployment import cli
 from conformance.job import Job
 from conformance.modes import DAEMON_MODES
 from conformance.steps import one_cent_call
-from conformance.test_advice import agent
 from maxwell.client.sync import connect_sync
 
 ENERGY = r"maxwell: used [\d.]+ k?J in total \(.*estimated, within a factor of \d+.*\)"

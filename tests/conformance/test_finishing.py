@@ -5,7 +5,7 @@ import sys
 
 from conformance import only
 from conformance.deployment import AMPLE_SUPPLY, cli, deploy
-from conformance.test_guest_api import ScriptJob
+from conformance.isolation.test_guest_api import ScriptJob
 from support.program import await_true
 from support.provider import serving
 

@@ -4,8 +4,8 @@ import json
 import sys
 
 from conformance import only
+from conformance.batches.test_cluster_tasks import AGENT
 from conformance.steps import one_cent_call
-from conformance.test_cluster_tasks import AGENT
 from maxwell import connect_sync
 from maxwell.records.task_results import TaskList
 from support.program import await_true

@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from conformance.deployment import cli
-from conformance.test_guest_api import ScriptJob
+from conformance.isolation.test_guest_api import ScriptJob
 from support.provider import directive, faults, serving
 from support.sizes import sized
 

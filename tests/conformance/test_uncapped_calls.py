@@ -6,11 +6,11 @@ import pytest
 
 import maxwell
 from conformance import only
+from conformance.batches.test_tasks import AGENT
 from conformance.deployment import cli
 from conformance.job import Job
 from conformance.modes import DAEMON_MODES
 from conformance.steps import chat, ignore_refusal, parallel, prompt, response
-from conformance.test_tasks import AGENT
 from maxwell.records.api.models import NewGrant
 
 REASONING = prompt(output_tokens=30_000, ignore_maximum=True, latency_ms=200)

@@ -3,7 +3,7 @@
 import pytest
 
 from conformance import only
-from conformance.test_vms import ShellJob
+from conformance.isolation.test_vms import ShellJob
 
 
 @pytest.mark.tier("ci")

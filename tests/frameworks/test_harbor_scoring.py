@@ -1,6 +1,6 @@
 """examples/harbor scores only what an agent is to blame for, with real Harbor and without a VM.
 
-A stand-in for the node reports each sandbox's fate. conformance/test_sandbox_recovery.py verifies
+A stand-in for the node reports each sandbox's fate. conformance/sandboxes/test_sandbox_recovery.py verifies
 that a node reports a crash in the same way.
 """
 

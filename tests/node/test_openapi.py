@@ -64,14 +64,20 @@ def test_routes_match_openapi_schema(served: ApiFixture, client: Client) -> None
     assert sorted(operations) == sorted(route.name for route in ROUTES)
     # `wait` blocks until the process exits, so it must follow `kill`.
     last = ("kill", "wait")
-    requires_vm = ("vm", "directory", "delete_directory")  # See conformance/test_tenant_vms.py.
-    requires_job = [r.name for r in RUNNING_JOB_ROUTES]  # See conformance/test_running_jobs.py.
+    requires_vm = (
+        "vm",
+        "directory",
+        "delete_directory",
+    )  # See conformance/isolation/test_tenant_vms.py.
+    requires_job = [
+        r.name for r in RUNNING_JOB_ROUTES
+    ]  # See conformance/isolation/test_running_jobs.py.
     requires_job += ["tasks", "retry_submission"]  # See test_batch_tasks.py.
-    requires_job += ["comparison"]  # See conformance/test_comparison.py.
-    requires_job += ["batch_copy", "private_terms"]  # See conformance/test_publishing.py.
-    requires_job += ["threshold"]  # See conformance/test_sampling.py.
-    requires_job += ["batch_copy", "private_terms"]  # See conformance/test_publishing.py.
-    requires_job += ["transcript"]  # See conformance/test_transcripts.py.
+    requires_job += ["comparison"]  # See conformance/batches/test_comparison.py.
+    requires_job += ["batch_copy", "private_terms"]  # See conformance/batches/test_publishing.py.
+    requires_job += ["threshold"]  # See conformance/batches/test_sampling.py.
+    requires_job += ["batch_copy", "private_terms"]  # See conformance/batches/test_publishing.py.
+    requires_job += ["transcript"]  # See conformance/calls/test_transcripts.py.
     requires_job += ["grant_env"]  # See test_model_keys.py.
     requires_job += ["update_prices", "reset_prices"]  # See conformance/test_price_updates.py.
     for name in [*(operations.keys() - {*last, *requires_vm, *requires_job, "events"}), *last]:

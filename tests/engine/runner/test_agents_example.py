@@ -27,7 +27,7 @@ def test_whole_crowd_finishes_and_the_high_bidder_pays_at_most_its_bid(tmp_path)
     assert f"An urgent call waited {waits['urgent']}, and a patient one {waits['patient']}." in out
     assert "Agents stopped for looping: 2." in out
     # On a busy machine, the agents are too slow to reach the limit and nobody pays a premium.
-    # simulation/test_call_auction.py and conformance/test_rate_limits.py test the premium.
+    # simulation/test_call_auction.py and conformance/calls/test_rate_limits.py test the premium.
     assert 1 <= float(urgent[1]) <= 8
 
 

@@ -17,8 +17,8 @@ import pytest
 import maxwell
 from conformance import also_in_vm, only
 from conformance.deployment import deploy
+from conformance.isolation.test_tenant_vms import ALLOW, HTTPS, Tenant, rejected
 from conformance.job import Job
-from conformance.test_tenant_vms import ALLOW, HTTPS, Tenant, rejected
 from maxwell.config import NodeConfig
 from maxwell.engine.core.host_ports import CHOSEN_PORTS, listen_on_free_port
 from runtimes.command.sandbox import skip_without_sandbox

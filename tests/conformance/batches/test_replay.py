@@ -12,8 +12,8 @@ from contextlib import suppress
 
 import pytest
 
+from conformance.batches.test_batch_functions import column, project  # noqa: F401 - a fixture
 from conformance.deployment import cli, spawn
-from conformance.test_batch_functions import column, project  # noqa: F401 - a fixture
 from maxwell.client.sync import SyncNode
 from maxwell.errors import ConfigError
 from maxwell.records.api.models import Submission

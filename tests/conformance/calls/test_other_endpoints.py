@@ -3,11 +3,11 @@
 import pytest
 
 from conformance import only
+from conformance.calls.test_calls import source
 from conformance.deployment import output_of
 from conformance.job import Job
 from conformance.modes import unwrapped
 from conformance.steps import PAUSE, call, chat, ignore_refusal, one_cent_call
-from conformance.test_calls import source
 from support.program import await_true
 from support.provider import openai_api
 

@@ -17,8 +17,8 @@ import pytest
 import maxwell
 from conformance import only, sandbox_checks
 from conformance.deployment import CORE_POWER_MW, clean_environment, cli, deploy, output_of
+from conformance.isolation.test_tenant_vms import ALLOW, HTTPS, Tenant, rejected
 from conformance.modes import DAEMON_MODES
-from conformance.test_tenant_vms import ALLOW, HTTPS, Tenant, rejected
 from maxwell.client.requests import process_path
 from maxwell.cluster.transport.relay import ACK_TIMEOUT_S
 from maxwell.errors import MaxwellError
@@ -27,7 +27,7 @@ from runtimes.command.sandbox import skip_without_sandbox
 from support.program import HANG_S, await_true
 
 IDLE = ["sleep", "3600"]
-EXAMPLE = Path(__file__).parents[2] / "examples" / "sandbox.py"
+EXAMPLE = Path(__file__).parents[3] / "examples" / "sandbox.py"
 _numbers = itertools.count(1)
 
 

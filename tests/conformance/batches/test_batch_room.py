@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from conformance.test_scores import batch, column  # noqa: F401 - `batch` is a fixture
+from conformance.batches.test_scores import batch, column  # noqa: F401 - `batch` is a fixture
 from maxwell.records.batch_holds import HOLD_REASONS
 from support.program import await_true
 

@@ -8,9 +8,9 @@ import pytest
 
 import maxwell
 from conformance import only, steps
+from conformance.calls.test_calls import calls, source
 from conformance.deployment import cli, output_of
 from conformance.job import Job
-from conformance.test_calls import calls, source
 from maxwell.batch.runs.saved_run import SavedRun
 from maxwell.errors import ConfigError
 from support.provider import ANSWER, KEYS

@@ -12,7 +12,7 @@ import pytest
 import maxwell
 from cli.conftest import here
 from conformance.deployment import AMPLE_SUPPLY, cli, deploy, spawn, terminate
-from conformance.test_tenant_vms import ALLOW, HTTPS, Tenant
+from conformance.isolation.test_tenant_vms import ALLOW, HTTPS, Tenant
 from runtimes.vm.images.samples import docker_archive, shell_layer
 from runtimes.vm.images.test_import import registry, skopeo_copy
 from support.program import await_true

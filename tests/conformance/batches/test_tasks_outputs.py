@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from conformance.batches.test_scores import batch, column, every_way  # noqa: F401 - a fixture
 from conformance.deployment import cli, deploy, output_of
-from conformance.test_scores import batch, column, every_way  # noqa: F401 - a fixture
 from maxwell import connect_sync
 from maxwell.errors import NodeError
 from maxwell.records.task_results import TaskList, TaskOutputs

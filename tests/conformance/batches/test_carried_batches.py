@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from conformance.batches.test_cluster_tasks import AGENT
 from conformance.deployment import cli, deploy
 from conformance.steps import one_cent_call
-from conformance.test_cluster_tasks import AGENT
 from maxwell import connect_sync
 from maxwell.errors import ConfigError, NodeError
 from maxwell.util.file_trees.archive.index import LARGE_BYTES

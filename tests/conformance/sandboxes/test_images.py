@@ -4,8 +4,8 @@ import pytest
 
 from conformance import only_in_vm
 from conformance.deployment import deploy
+from conformance.isolation.test_tenant_vms import ALLOW, HTTPS, Tenant
 from conformance.job import Job
-from conformance.test_tenant_vms import ALLOW, HTTPS, Tenant
 from maxwell.runtimes.vm.images.importer import import_image
 from runtimes.vm.images.samples import docker_archive, shell_layer
 from runtimes.vm.images.test_settings import ACCOUNT_FILES

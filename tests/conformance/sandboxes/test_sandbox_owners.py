@@ -13,8 +13,8 @@ from e2b import Sandbox
 import maxwell
 from conformance.deployment import AMPLE_SUPPLY, CORE_POWER_MW, cli, deploy
 from conformance.sandbox_clients import E2B, operator_of, tenant_of
+from conformance.sandboxes.test_sandbox_api import CALL_MODEL
 from conformance.test_any_program import remote_url
-from conformance.test_sandbox_api import CALL_MODEL
 from maxwell.records.api.daily_usage import read_daily_usage
 from maxwell.records.model_bill import total
 from runtimes.vm.images.test_registry import registry

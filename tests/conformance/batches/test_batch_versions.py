@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 import maxwell
+from conformance.batches.test_scores import open_interface
 from conformance.deployment import Daemon, cli, output_of
-from conformance.test_scores import open_interface
 from maxwell.errors import ConfigError
 
 needs_sandbox = pytest.mark.skipif(not shutil.which("bwrap"), reason="needs bubblewrap")

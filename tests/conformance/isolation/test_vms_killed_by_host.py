@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from conformance.deployment import cli, terminate
-from conformance.test_run_sandboxes import python
+from conformance.sandboxes.test_run_sandboxes import python
 from support.program import CODE, HANG_S, await_true, descendants, environment
 
 SCRIPT = "echo running; [ {attempt} = 2 ] || sleep 600; echo 42"

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from cli.conftest import here
-from conformance.test_task_images import empty_store
+from conformance.sandboxes.test_task_images import empty_store
 from runtimes.vm.images.test_registry import registry
 from support.program import HANG_S, await_true, started
 

@@ -13,10 +13,10 @@ from msgspec.structs import replace
 
 import maxwell
 from conformance.deployment import clean_environment, cli, deploy
+from conformance.isolation.test_tenant_vms import ALLOW, HTTPS, Tenant
 from conformance.job import toml_table
 from conformance.steps import one_cent_call
 from conformance.test_options import PROBE_MODULE
-from conformance.test_tenant_vms import ALLOW, HTTPS, Tenant
 from maxwell.client import requests
 from maxwell.client.retry import retry_submission
 from maxwell.errors import ConfigError, MaxwellError

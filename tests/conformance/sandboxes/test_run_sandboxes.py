@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from conformance.test_sandbox_api import CALL_MODEL
+from conformance.sandboxes.test_sandbox_api import CALL_MODEL
 from maxwell import local_node
 from maxwell.batch.runs.node_state import RunNodeState
 from maxwell.cli import main

@@ -5,10 +5,10 @@ import sys
 
 import pytest
 
+from conformance.batches.test_batch_shares import AGENT
 from conformance.deployment import deploy
 from conformance.modes import DAEMON_MODES
 from conformance.steps import TARIFF_MODEL, prompt
-from conformance.test_batch_shares import AGENT
 from maxwell import connect_sync
 
 TASKS = 40

@@ -10,7 +10,14 @@ import msgspec
 import pytest
 
 import maxwell as api
-from conformance.test_report_page import AGENTS, CHROMIUM, MARKUP, browse, open_task, with_mock
+from conformance.batches.test_report_page import (
+    AGENTS,
+    CHROMIUM,
+    MARKUP,
+    browse,
+    open_task,
+    with_mock,
+)
 from maxwell.batch.comparison.opening import compared_runs
 from maxwell.batch.comparison.page import comparison_page
 from maxwell.batch.publishing.sources import publication_of

@@ -6,8 +6,8 @@ import re
 import pytest
 
 from conformance.deployment import cli, deploy
+from conformance.isolation.test_tenant_vms import ALLOW, HTTPS, Tenant
 from conformance.job import toml_table
-from conformance.test_tenant_vms import ALLOW, HTTPS, Tenant
 from support.git import COMMIT, ENVIRON, shell
 from support.vm_files import write_tree
 

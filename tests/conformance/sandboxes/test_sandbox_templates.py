@@ -12,8 +12,8 @@ from e2b import BuildException, Sandbox, Template, TemplateException, wait_for_f
 
 import maxwell
 from conformance.deployment import AMPLE_SUPPLY, deploy, output_of
+from conformance.isolation.test_tenant_vms import Tenant
 from conformance.sandbox_clients import E2B, PATIENT, operator_of, options_from, refused, tenant_of
-from conformance.test_tenant_vms import Tenant
 from maxwell.runtimes.vm.images.store import find_image
 from support.program import HANG_S, await_true
 

@@ -6,9 +6,9 @@ import signal
 
 import pytest
 
+from conformance.batches.test_tasks import isolation, on  # noqa: F401
 from conformance.deployment import deploy
 from conformance.steps import one_cent_call
-from conformance.test_tasks import isolation, on  # noqa: F401
 from maxwell import connect_sync
 from maxwell.errors import MaxwellError
 from maxwell.records.api.models import Submission

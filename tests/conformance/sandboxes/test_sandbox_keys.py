@@ -11,8 +11,8 @@ from cluster.mixed_nodes import needs
 from cluster.old_release import RDB02973
 from conformance.deployment import AMPLE_SUPPLY, deploy
 from conformance.sandbox_clients import E2B, PATIENT, operator_of
-from conformance.test_sandbox_api import CALL_MODEL
-from conformance.test_sandbox_owners import PRELUDE, info, python, remaining, submit
+from conformance.sandboxes.test_sandbox_api import CALL_MODEL
+from conformance.sandboxes.test_sandbox_owners import PRELUDE, info, python, remaining, submit
 from maxwell.records.model_bill import total
 from support.program import await_true
 from support.provider import serving

@@ -1,0 +1,1 @@
+"""Scenarios of batches: their tasks, scores, reports and restarts."""

@@ -1,0 +1,1 @@
+"""Scenarios of model calls: their bills, their limits and each provider's API."""

@@ -1,0 +1,1 @@
+"""Scenarios of confinement and VMs: what a job can read, write and reach."""

@@ -1,0 +1,1 @@
+"""Scenarios of E2B's sandboxes, and of the images of tasks."""
