@@ -80,7 +80,7 @@ FORK_SERVER = ForkServer()
 FORKING_TESTS = tuple(
     f"tests/{name}"
     for name in (
-        "audit/", "batch/comparison/", "batch/views/", "cli/", "client/", "cluster/",
+        "audit/", "batch/comparison/", "batch/views/", "cli/", "client/test_", "cluster/",
         "conformance/", "energy/test_", "engine/", "faults/test_bad_input", "faults/test_missing",
         "gateway/", "guests/", "heat/", "lab/", "market/grants/", "node/test_", "proofs/", "race/",
         "records/", "released/", "runtimes/command/", "runtimes/outbound/", "security/",

@@ -1,7 +1,7 @@
 """examples/harbor scores only what an agent is to blame for, with real Harbor and without a VM.
 
-A stand-in for the node reports each sandbox's fate. conformance/sandboxes/test_sandbox_recovery.py verifies
-that a node reports a crash in the same way.
+A stand-in for the node reports each sandbox's fate. conformance/sandboxes/test_sandbox_recovery.py
+verifies that a node reports a crash in the same way.
 """
 
 import json
