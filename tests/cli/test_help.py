@@ -103,19 +103,23 @@ def test_short_help_of_resume_covers_a_new_judge(output) -> None:
     assert re.search(r"maxwell resume --run \S+ --judge ", output("maxwell resume -h"))
 
 
-@pytest.mark.parametrize("mode", ["--tasks absent.csv", "--sandboxes"])
-def test_full_help_of_run_has_the_options_of_a_private_node(output, mode: str) -> None:
-    accepted = listed_flags(output(f"maxwell run {mode} --help")) - {"--count"}
-    assert accepted <= listed_flags(output("maxwell run --help"))
+def test_full_help_of_a_batch_omits_the_options_that_it_rejects(output) -> None:
+    accepted = listed_flags(output("maxwell run --tasks absent.csv --help"))
+    assert accepted > BATCH_FLAGS
+    assert listed_flags(output("maxwell run --help")) - accepted > {"--budget", "--wasm"}
 
 
-def test_listed_option_that_needs_tasks_says_so(maxwell: Maxwell, output) -> None:
-    own = {"-h", "--help", *(flag for p in COMMANDS["maxwell run"].params for flag in p.opts)}
-    flags = listed_flags(output("maxwell run --help")) - own
-    assert flags > BATCH_FLAGS
-    for flag in flags:
+def test_listed_option_that_needs_tasks_says_so(maxwell: Maxwell) -> None:
+    run = COMMANDS["maxwell run"]
+    listed = run.listed_options(click.Context(run))
+    options = {option.opts[0]: option for heading, option in listed if "with --tasks" in heading}
+    del options["--tasks"]
+    assert options.keys() > BATCH_FLAGS
+    for flag, option in options.items():
+        value = getattr(option.type, "choices", ["1%" if flag == "--solved-min" else "1"])[0]
+        words = [flag] if option.is_flag else [flag, value]
         # `test` is also a program, which must not be taken for a command that lacks its `--`.
-        result = maxwell("run", "--name", "test", flag, "1", "--", "true")
+        result = maxwell("run", "--name", "test", *words, "--", "true")
         assert result.code == 2
         assert f"{flag} requires --tasks" in result.err
         assert "hint: add `--tasks FILE`" in result.err

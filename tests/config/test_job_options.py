@@ -11,10 +11,9 @@ import click
 import pytest
 
 import maxwell
-from maxwell.batch.runs.work import command_submission
 from maxwell.cli.app import program, run_command_line
 from maxwell.client import requests
-from maxwell.client.submission import Terms, submission
+from maxwell.client.submission import Shell, Terms, build_submission, submission
 from maxwell.config import ProcessConfig, parse_fleet
 from maxwell.config.job_options import (
     JOB_OPTIONS,
@@ -179,7 +178,8 @@ def test_invalid_value_names_its_flag():
 def test_submit_sends_a_sandboxs_provider_keys_only_through_a_socket(address, monkeypatch):
     """A loopback port can be a tunnel to another machine."""
     monkeypatch.setenv("OPENAI_API_KEY", "secret")
-    work = command_submission(["true"], {"confine": True, "energy_max": "1 J"}, (), address, print)
+    terms = {"confine": True, "energy_max": "1 J"}
+    work = build_submission(["true"], terms, address, print, Shell((), (), print))
     assert ("OPENAI_API_KEY" in work.process.get("env", {})) == bool(address.socket)
 
 
@@ -202,7 +202,6 @@ def test_invalid_image_does_not_send_the_environment():
 
 
 ALIASES = [
-    ("submit", "--funds", "--budget"),
     ("submit", "--timeout", "--deadline"),
     ("submit", "--workdir", "--folder"),
     ("submit", "--on-exhausted", "--on-broke"),

@@ -1,16 +1,17 @@
-"""Builds API submissions from the Python client's arguments."""
+"""Builds the submission of a job, for the command line, `run_batch` and the clients."""
 
 from __future__ import annotations
 
 import os
 from subprocess import PIPE
-from typing import TYPE_CHECKING, Final, Literal, TypedDict, cast
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypedDict, cast
 
 from maxwell.config.job_options import JOB_OPTIONS, OPTIONS_BY_FLAG_WORD, OPTIONS_BY_KEY
 from maxwell.config.job_rules import is_enabled, process_table, requests_vm
 from maxwell.config.replay_source import NEEDS_RUN, REPLAY_HINT
 from maxwell.errors import ConfigError, choices_hint
 from maxwell.records.api.models import Submission
+from maxwell.records.api.node_address import PRIVATE_NODE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -188,38 +189,134 @@ _PLAIN_OPTIONS: Final = tuple(
 """The options whose values go to the node unchanged."""
 
 
-def client_submission(
+class Shell(NamedTuple):
+    """Makes a job start as from a shell: `env` adds to this process's environment."""
+
+    assigned: Sequence[str]
+    """The variables of `env` whose values the user wrote out. Only they can have placeholders."""
+    env_files: Sequence[str]
+    """The files that others were read from, which a sandbox hides."""
+    on_note: Callable[[str], None]
+
+
+def build_submission(
     target: str | os.PathLike[str] | Sequence[str],
     terms: Terms,
     address: Address,
     on_warning: Callable[[str], None],
+    shell: Shell | None = None,
 ) -> Submission:
-    """Builds the submission for a call of `submit`, first reading its tasks."""
-    is_command = not isinstance(target, str | os.PathLike)
-    if terms.get("tasks") is not None:
-        from maxwell.client.task_lists.reader import (
-            judge_only_files,
-            make_base_directory,
-            read_task_list,
-            respelled_job,
-        )
+    """Reads a job's tasks, adds what it needs from this process, and builds its submission.
 
-        program = target if is_command else [os.fspath(target)]
-        words = [str(word) for word in (*program, *terms.get("args", ()))]
-        tasks = read_task_list(words, terms, on_warning)
-        words, terms = respelled_job(words, terms, tasks)
-        target = words[: len(program)] if is_command else words[0]
-        terms = {
-            **terms,
-            "args": words[len(program) :],
-            "tasks": tasks,
-            "judge_only_files": judge_only_files(terms),
-        }
-        if is_command and not address.requires_upload:
-            make_base_directory(tasks, terms)
-    if is_command:
-        terms = _with_virtual_environment(terms, address)
-    return submission(target, terms, is_away=address.is_remote)
+    Args:
+        target: a module path, or a command as an argument list.
+        terms: job options.
+        address: the node.
+        on_warning: called with each warning about the tasks.
+        shell: None for a client's `submit`, whose `env` replaces the environment.
+    """
+    is_command = not isinstance(target, str | os.PathLike)
+    program = list(target) if is_command else [os.fspath(target)]
+    if terms.get("tasks") is not None:
+        assigned = None if shell is None else shell.assigned
+        program, terms = _with_task_list(program, terms, on_warning, assigned)
+    if not is_command:
+        return submission(program[0], terms, is_away=address.is_remote)
+    if shell is not None:
+        return _shell_submission(program, terms, address, shell)
+    if not address.requires_upload and (tasks := _task_list(terms)) is not None:
+        from maxwell.client.task_lists.reader import make_base_directory
+
+        make_base_directory(tasks, terms)
+    return submission(program, _with_virtual_environment(terms, address), is_away=address.is_remote)
+
+
+def _with_task_list(
+    program: list[str],
+    terms: Terms,
+    on_warning: Callable[[str], None],
+    assigned: Sequence[str] | None,
+) -> tuple[list[str], Terms]:
+    """Replaces `tasks` with its rows, and spells the job's placeholders like their columns."""
+    from maxwell.client.task_lists.reader import judge_only_files, read_task_list, respelled_job
+
+    words = [str(word) for word in (*program, *terms.get("args", ()))]
+    hidden = _as_list(terms.get("judge_only"))
+    terms = {**terms, "judge_only_files": judge_only_files(terms)}
+    terms["judge_only"] = [*hidden, *_column_names(hidden, ())]  # The columns are unknown yet.
+    tasks = read_task_list(words, terms, on_warning, assigned)
+    words, terms = respelled_job(words, terms, tasks)
+    return words[: len(program)], {
+        **terms,
+        "args": words[len(program) :],
+        "tasks": tasks,
+        "judge_only": _column_names(hidden, tasks.columns),
+        "reveal": _column_names(_as_list(terms.get("reveal")), tasks.columns),
+    }
+
+
+def _column_names(texts: Sequence[str], columns: Sequence[str]) -> list[str]:
+    """Splits `a,b` into two names, unless a column has that name."""
+    names: list[str] = []
+    for text in texts:
+        names += [text] if text in columns else map(str.strip, text.split(","))
+    return names
+
+
+def _as_list(texts: Sequence[str] | None) -> list[str]:
+    return [texts] if isinstance(texts, str) else [str(text) for text in texts or ()]
+
+
+def _task_list(terms: Terms) -> TaskList | None:
+    """Returns the `tasks` of a job, which must have been read."""
+    return cast("TaskList | None", terms.get("tasks"))
+
+
+def _shell_submission(
+    program: list[str], terms: Terms, address: Address, shell: Shell
+) -> Submission:
+    """Checks a command, and gives it the caller's environment."""
+    from maxwell.config.env_file import files_to_mask
+    from maxwell.config.schema import ENTRY_POINT
+
+    is_confined = is_enabled(terms, "confine")
+    terms = {**terms, "confine": is_confined}
+    if address.socket:  # A remote node has other programs and files.
+        directory = _check_local_command(program[0], terms)
+        if is_confined:
+            terms["masked_files"] = files_to_mask(shell.env_files, directory or ".")
+    # A loopback port can be a tunnel, so a sandbox's provider keys go only through a socket.
+    if address.socket or not is_confined:
+        # A private node inherits the keys anyway, but a resume requires only those submitted.
+        is_private_batch = address == PRIVATE_NODE and terms.get("tasks") is not None
+        terms = with_caller_environment(terms, address, sends_keys=is_private_batch)
+    if terms.get("image") and (*program, *terms.get("args", ())) == ENTRY_POINT:
+        program = []  # The node names the job after its image.
+    work = submission(program, terms, is_away=address.is_remote)
+    venv = os.environ.get("VIRTUAL_ENV")
+    if venv and work.carry and not (requests_vm(terms) or (work.carried and work.carried.venv)):
+        shell.on_note(f"{venv} is not carried, so jobs use each node's Python packages")
+    return work
+
+
+def _check_local_command(program: str, terms: Terms) -> str | None:
+    """Checks the program, and returns the part of its directory that is the same for all tasks."""
+    from maxwell.runtimes.command.program_check import check_program
+
+    directory = os.fspath(terms.get("cwd") or "") or None
+    is_known = not requests_vm(terms)  # A VM looks the program up in its image.
+    if (tasks := _task_list(terms)) is not None:
+        from maxwell.client.task_lists.reader import make_base_directory
+
+        is_relative = "/" in program and not os.path.isabs(program)
+        path = f"{directory}/{program}" if is_relative else program
+        is_known &= not _depends_on_task(path, terms, tasks)
+        directory = make_base_directory(tasks, terms) or None
+    if directory is not None and not os.path.isdir(directory):
+        raise ConfigError(f"--workdir: no such directory: {directory}", code="MX1015")
+    if is_known:
+        check_program(program, {**os.environ, **(terms.get("env") or {})}, directory)
+    return directory
 
 
 def submission(
@@ -271,7 +368,7 @@ def submission(
     if isinstance(stdin, str):
         process["stdin"] = stdin
     has_default_parallel = False
-    count, tasks = terms.get("count"), cast("TaskList | None", terms.get("tasks"))
+    count, tasks = terms.get("count"), _task_list(terms)
     if tasks is None and terms.get("vary"):
         hint = "pass `tasks`; for repetitions, use `repeat` instead of `count`"
         raise ConfigError("vary: requires tasks", code="MX1009", hint=hint)
@@ -335,10 +432,10 @@ def _with_repeat_field(tasks: TaskList) -> TaskList:
     return replace(tasks, vary=vary, repeat=repeat or tasks.repeat)
 
 
-def _depends_on_task(directory: str, terms: Terms, tasks: TaskList) -> bool:
+def _depends_on_task(path: str, terms: Terms, tasks: TaskList) -> bool:
     from maxwell.config.tasks import task_template
 
-    return task_template(tasks.columns, terms.get("escalate")).is_in(directory)
+    return task_template(tasks.columns, terms.get("escalate")).is_in(path)
 
 
 def with_caller_environment(terms: Terms, address: Address, *, sends_keys: bool = False) -> Terms:

@@ -127,9 +127,9 @@ class SyncNode:
             MaxwellError: the node rejected the job; the subclass matches the error code.
             NodeError: MX2001 if the node is unreachable.
         """
-        from maxwell.client.submission import client_submission
+        from maxwell.client.submission import build_submission
 
-        build = partial(client_submission, target, terms, self.address, self.on_warning)
+        build = partial(build_submission, target, terms, self.address, self.on_warning)
         work = build() if terms.get("tasks") is None else run_blocking(build)
         return (self.send(work))[0]
 

@@ -111,6 +111,8 @@ class JobOption:
     """Whether a client with only a grant may set it. It must not reach the host's resources."""
     pins: Literal["never", "unless_carried", "always"] = "never"
     """When it refers to resources of the submitter's node, so that no other can run the job."""
+    needs_shared_node: bool = False
+    """Whether a private node lacks the configuration that it names, or has no use for it."""
     is_file: bool = False
     """Whether it names a file that is uploaded for a remote node."""
 
@@ -387,13 +389,13 @@ JOB_OPTIONS: Final = (
             "HOST_PORT defaults to PORT, and 0 picks a free one. Short form: -p.", repeats=True),
     ),
     JobOption(
-        "requests", read=_texts, workload="module", pins="always",
+        "requests", read=_texts, workload="module", pins="always", needs_shared_node=True,
         flag=Flag("--request", "NAME", ISOLATION, "submit",
             "Allow a module to use this outbound request rule from the node's configuration.",
             repeats=True),
     ),
     JobOption(
-        "models", read=_texts, pins="always",
+        "models", read=_texts, pins="always", needs_shared_node=True,
         flag=Flag("--model", "NAME", MODELS, "submit",
             "Allow the job to call this model from the node's configuration. A command calls a "
             "transformer through the OpenAI API.", repeats=True),
@@ -435,19 +437,19 @@ JOB_OPTIONS: Final = (
             "which it gets a 429. 0 passes the provider's refusals through.  [default: 1h]"),
     ),
     JobOption(
-        "rewards", read=_texts,
+        "rewards", read=_texts, needs_shared_node=True,
         flag=Flag("--reward", "NAME", MODELS, "submit",
             "Allow the job to earn this reward from the node's configuration.", repeats=True),
     ),
     JobOption(
-        "account", is_grantable=True,
+        "account", is_grantable=True, needs_shared_node=True,
         flag=Flag("--account", "NAME", FUNDING, "submit",
             "Account that pays for the job.  [default: the `default` account]"),
     ),
     JobOption(
         "funds", read=lambda table, key: table.energy_uj(key, default=None),
         field="funds_uj", is_grantable=True,
-        flag=Flag("--funds --budget", "ENERGY", FUNDING, "submit retry",
+        flag=Flag("--funds", "ENERGY", FUNDING, "submit retry",
             "Initial balance, such as 5J. Does not limit model calls.  [default: refills "
             "up to --energy-max, else 1MJ per GPU, else 10kJ; 20J for a module without a limit]"),
     ),
@@ -492,7 +494,7 @@ JOB_OPTIONS: Final = (
         field="start_after_ns", is_grantable=True,
     ),
     JobOption(
-        "count", is_grantable=True,
+        "count", is_grantable=True, needs_shared_node=True,
         flag=Flag("--count", "N", BATCHES, "submit",
             "Run a batch of N jobs, NAME-1 to NAME-N, each with its number in MAXWELL_INDEX. "
             "Funds and limits apply to each job.", values="count"),
@@ -617,3 +619,7 @@ OPTIONS_BY_FLAG_WORD: Final = {
 def options_of(subcommand: str) -> tuple[JobOption, ...]:
     """Returns the options that a subcommand has flags for."""
     return tuple(o for o in JOB_OPTIONS if o.flag and subcommand in o.flag.subcommands.split())
+
+
+PRIVATE_NODE_OPTIONS: Final = tuple(o for o in options_of("submit") if not o.needs_shared_node)
+"""The options of `run_batch`, and of `maxwell run` with `--tasks` or `--sandboxes`."""

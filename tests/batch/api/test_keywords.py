@@ -11,26 +11,28 @@ import pytest
 import maxwell
 from maxwell.batch.api.keywords import keywords_of, read_command, read_keywords
 from maxwell.cli.commands import resume, retry, run
-from maxwell.cli.run_tasks import private_node_command
 
-ONLY_FLAGS = {"json", "verbose", "debug", "count", "wait", "run", "node"}
-"""They format a command's output, select a node, or cannot be used with tasks."""
+ONLY_FLAGS = {"json", "verbose", "debug", "wait", "run", "node"}
+"""They format a command's output, or select a node."""
 
 
 @pytest.mark.parametrize(
     ("operation", "command"),
     [
-        ("run_batch", private_node_command(run.command, (), is_batch=True)),
+        ("run_batch", run.command),
         ("resume", resume.command),
         ("retry", retry.command),
     ],
 )
 def test_every_flag_is_a_keyword_and_the_reverse(operation, command):
     expected = {}
-    for option in command.params:
-        if isinstance(option, click.Option) and option.name not in ONLY_FLAGS:
+    context = click.Context(command)
+    context.params["tasks"] = "tasks.csv"
+    for _, option in command.listed_options(context):
+        if option in command.params and option.name not in ONLY_FLAGS:
+            term = "deadline" if option.name == "duration" else option.name
             flag = next(flag for flag in option.opts if flag.startswith("--"))
-            expected |= dict.fromkeys((flag[2:].replace("-", "_"), option.name), option.name)
+            expected |= dict.fromkeys((flag[2:].replace("-", "_"), term), term)
     assert expected.pop("no_progress")
     expected["progress"] = "progress"
     assert {word: term for word, (term, _) in keywords_of(operation).items()} == expected

@@ -16,7 +16,7 @@ from pathlib import Path
 import openpyxl
 import pytest
 
-from maxwell.client.submission import client_submission
+from maxwell.client.submission import build_submission
 from maxwell.client.task_lists.reader import read_task_list
 from maxwell.config.tasks import TaskTemplate, check_tasks
 from maxwell.errors import ConfigError
@@ -348,7 +348,7 @@ def test_header_in_another_case_is_recognized_and_kept(header):
 
 def submitted(*words, **terms):
     terms["tasks"] = [{"ID": "1", "Name": "a", "Attempt": "b"}]
-    work = client_submission(["agent", *words], terms, Address(socket="unused"), lambda _: None)
+    work = build_submission(["agent", *words], terms, Address(socket="unused"), lambda _: None)
     assert work.tasks.columns == ["ID", "Name", "Attempt"]
     return work.process
 

@@ -56,7 +56,7 @@ def test_user_writes_results_and_skipped_settings_are_reported(mode, image):
 def test_tenant_runs_an_entry_point(image, tmp_path, tmp_path_factory):
     with deploy("node", tmp_path_factory.mktemp("node"), (*HTTPS, ALLOW)) as nodes:
         tenant = Tenant.issue(nodes.home)
-        submit = ("submit", "--wait", "--budget=1kJ", "--image", image)
+        submit = ("submit", "--wait", "--funds=1kJ", "--image", image)
         done = tenant.cli(*submit, cwd=tmp_path)
         assert done.code == 3, done.err
         assert "has no user 'none'" in tenant.cli(*submit, "--user=none", cwd=tmp_path).err

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import threading
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
@@ -15,6 +15,7 @@ from maxwell.views.call_table import escaped
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from contextlib import AbstractContextManager
     from pathlib import Path
 
 FIRST_LINE_S: Final = 5.0
@@ -134,6 +135,9 @@ class RunDisplay(RunObserver):
 
     def warning(self, text: str) -> None:
         self._print(f"warning: {text}", is_warning=True)
+
+    def steps(self) -> AbstractContextManager[Callable[[str], None]]:
+        return nullcontext(self.progress)
 
     def opened(self, run: Path, state: Path | None) -> None:
         self._node_options = [] if state is None else ["--node", str(state)]

@@ -11,16 +11,14 @@ from maxwell.batch.api.result import BatchResult
 from maxwell.batch.api.result_text import ShownComparison
 from maxwell.batch.api.waiting import holding, run_to_end, showing_hints
 from maxwell.batch.functions import prepare
-from maxwell.batch.runs.batch_run import BatchRun
 from maxwell.batch.runs.column_types import save_column_types
-from maxwell.batch.runs.launch import claim_new_run, take_node_flags
+from maxwell.batch.runs.launch import NewRun, RunOptions
 from maxwell.batch.runs.sandboxes import RunSandboxes
-from maxwell.batch.runs.work import command_submission, split_inputs, with_task_list
-from maxwell.client.submission import submission
+from maxwell.batch.runs.work import split_inputs
+from maxwell.client.submission import Shell, build_submission
 from maxwell.config import process_name
 from maxwell.errors import ConfigError
 from maxwell.records.api.node_address import PRIVATE_NODE
-from maxwell.records.batch_run import BatchRunFile
 from maxwell.records.run_directory import RunDirectory
 
 if TYPE_CHECKING:
@@ -66,41 +64,24 @@ def run_batch(
     with showing_hints():
         terms = read_keywords("run_batch", {"tasks": tasks, "judge": judge, "out": out, **options})
         display = RunDisplay(quiet=terms.pop("quiet", None), progress=terms.pop("progress", None))
-        directory = _new_directory(terms.pop("out", None))
+        terms["out"] = _new_directory(terms.get("out"))
         _check_batch(terms)
-        source, replay = terms.pop("replay", None), None
-        flags = take_node_flags(terms)
-        image_cache_max = terms.pop("image_cache_max", None)
+        run_options = RunOptions(*(terms.pop(key, None) for key in RunOptions._fields))
         has_sandboxes = terms.pop("sandboxes", False)
         sandboxes = RunSandboxes.take(terms, is_command=True) if has_sandboxes else None
-        assigned = list(terms.get("env", ()))
-        env_files = take_env_files(terms)
+        shell = Shell(list(terms.get("env", ())), take_env_files(terms), display.note)
         terms["stdin"], terms["files"] = split_inputs(terms.get("stdin", ()))
         target = command if callable(command) else read_command(command)
         job = prepare(target, terms, display.warning)
-        work = _submission(job.command, cast("Terms", job.terms), assigned, env_files, display)
-        if source is not None:
-            from maxwell.batch.replay.preparation import plan_replay
-
-            replay = plan_replay(source, work, display)
-            work = replay.work
-        if sandboxes is not None:
-            sandboxes.prepare(display.progress)
-        name = str((work.process or {})["name"])
-        file = BatchRunFile(name, flags, image_cache_max=image_cache_max)
-        run_dir = claim_new_run(directory, file, display)
-    run_dir.path = run_dir.path.absolute()  # Another thread may change the working directory.
-    run = BatchRun(run_dir, file, observer=display)
-    with (
-        holding(run_dir, display),
-        showing_hints(display),
-        run.running(sandboxes, replay=replay) as node,
-    ):
-        display.note(f"running {name} in {run_dir.path}")
+        work = _submission(job.command, cast("Terms", job.terms), shell, display)
+        run = NewRun(work, run_options, sandboxes, display)
+    path = run.directory.path.absolute()  # Another thread may change the working directory.
+    run.directory.path = path
+    with holding(run.directory, display), showing_hints(display), run.running() as node:
         node.functions.keep(job)
-        save_column_types(run_dir.path, job.columns)
-        run_to_end(node, work, name, display)
-    return BatchResult(run_dir.path)
+        save_column_types(path, job.columns)
+        run_to_end(node, run.work, run.name, display)
+    return BatchResult(path)
 
 
 def open_run(path: str | os.PathLike[str]) -> BatchResult:
@@ -163,15 +144,9 @@ def _check_batch(terms: dict[str, Any]) -> None:
 
 
 def _submission(
-    words: Sequence[str],
-    terms: Terms,
-    assigned: Sequence[str],
-    env_files: Sequence[str],
-    display: RunDisplay,
+    words: Sequence[str], terms: Terms, shell: Shell, display: RunDisplay
 ) -> Submission:
-    target, *args = words
-    terms = {**terms, "args": args, "name": terms.get("name") or process_name(Path(target).name)}
-    target, terms = with_task_list(target, terms, assigned, display.warning)
-    if is_module(target):
-        return submission(target, terms)
-    return command_submission([target], terms, env_files, PRIVATE_NODE, display.note)
+    program, *args = words
+    terms = {**terms, "args": args, "name": terms.get("name") or process_name(Path(program).name)}
+    target = program if is_module(program) else [program]
+    return build_submission(target, terms, PRIVATE_NODE, display.warning, shell)

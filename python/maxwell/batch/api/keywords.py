@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal, SupportsIndex, cast
 
 from maxwell.config.env_file import read_env_file
-from maxwell.config.job_options import FLAG_NAMES, options_of
+from maxwell.config.job_options import FLAG_NAMES, PRIVATE_NODE_OPTIONS, options_of
 from maxwell.config.job_rules import check_values, process_table
 from maxwell.errors import ConfigError, choices_hint
 from maxwell.records.pick_options import check_pick_values
@@ -33,8 +33,6 @@ if TYPE_CHECKING:
 
 Operation = Literal["run_batch", "resume", "retry"]
 
-_OMITTED: Final = frozenset({"account", "requests", "models", "rewards", "count"})
-"""The job options that need the configuration of a shared node, or exclude `tasks`."""
 _MEANT: Final = {
     "budget": "total_spend_max",
     "epochs": "repeat",
@@ -220,12 +218,11 @@ def _flag_reader(term: str, flag: Flag) -> _Reader:
 def keywords_of(operation: Operation) -> dict[str, tuple[str, _Reader]]:
     """Maps each accepted keyword to the option's name in `Terms`, and to its reader."""
     keywords = {name: (name, read) for name, read in _OWN[operation].items()}
-    for option in options_of("submit" if operation == "run_batch" else "retry"):
+    for option in PRIVATE_NODE_OPTIONS if operation == "run_batch" else options_of("retry"):
         assert option.flag is not None
-        if option.term not in _OMITTED:
-            word = option.flag.name.removeprefix("--").replace("-", "_")
-            entry = option.term, _flag_reader(option.term, option.flag)
-            keywords |= {word: entry, option.term: entry}
+        word = option.flag.name.removeprefix("--").replace("-", "_")
+        entry = option.term, _flag_reader(option.term, option.flag)
+        keywords |= {word: entry, option.term: entry}
     return keywords
 
 

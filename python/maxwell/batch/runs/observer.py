@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from contextlib import AbstractContextManager
     from pathlib import Path
 
 
@@ -17,6 +19,10 @@ class RunObserver:
 
     def warning(self, text: str) -> None:
         """Reports something that the user may have to act on."""
+
+    def steps(self) -> AbstractContextManager[Callable[[str], None]]:
+        """Yields a function that shows the current step of a long preparation."""
+        return nullcontext(lambda _step: None)
 
     def opened(self, run: Path, state: Path | None) -> None:
         """Names the run that later messages are about, and its node's state while that runs."""

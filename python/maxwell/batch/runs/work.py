@@ -1,51 +1,21 @@
-"""Builds submissions as the command line means them: a job gets its caller's environment."""
+"""What the command line and the Python API share in reading inputs and continuing a batch."""
 
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
-from maxwell.client.submission import submission, with_caller_environment
 from maxwell.config.env_file import files_to_mask
-from maxwell.config.job_rules import is_enabled, requests_vm
+from maxwell.config.job_rules import is_enabled
 from maxwell.errors import ConfigError
-from maxwell.records.api.node_address import PRIVATE_NODE
 from maxwell.units import format_count
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
-    from maxwell.client.submission import Terms
     from maxwell.client.sync import SyncNode
     from maxwell.records.api.models import Process, Submission
-    from maxwell.records.api.node_address import Address
-    from maxwell.records.task_results import Command, TaskList
-
-
-def with_task_list(
-    target: str, terms: Terms, assigned: Iterable[str], on_warning: Callable[[str], None]
-) -> tuple[str, Terms]:
-    """Reads the `tasks` of a job. Only the variables that are `assigned` can have placeholders."""
-    from maxwell.client.task_lists.reader import judge_only_files, read_task_list, respelled_job
-
-    words = [target, *terms.get("args", ())]
-    hidden = terms.get("judge_only", ())
-    terms["judge_only"] = (*hidden, *_split_columns(hidden, ()))  # The columns are unknown yet.
-    terms["judge_only_files"] = judge_only_files(terms)
-    tasks = read_task_list(words, terms, on_warning, assigned)
-    (target, *args), terms = respelled_job(words, terms, tasks)
-    terms.update({"tasks": tasks, "args": args})
-    terms["judge_only"] = _split_columns(hidden, tasks.columns)
-    terms["reveal"] = _split_columns(terms.get("reveal", ()), tasks.columns)
-    return target, terms
-
-
-def _split_columns(texts: Sequence[str], columns: Sequence[str]) -> tuple[str, ...]:
-    """Splits `a,b` into two names, unless a column has that name."""
-    names: list[str] = []
-    for text in texts:
-        names += [text] if text in columns else map(str.strip, text.split(","))
-    return tuple(names)
+    from maxwell.records.task_results import Command
 
 
 def split_inputs(texts: Sequence[str]) -> tuple[str | None, dict[str, str]]:
@@ -70,50 +40,6 @@ def split_inputs(texts: Sequence[str]) -> tuple[str | None, dict[str, str]]:
             code="MX1019",
         )
     return (streams[0] if streams else None), files
-
-
-def command_submission(
-    words: list[str],
-    terms: Terms,
-    env_files: Sequence[str],
-    address: Address,
-    on_note: Callable[[str], None],
-) -> Submission:
-    """Checks a command, and gives it the caller's environment. `env_files` are hidden from it."""
-    from maxwell.config.schema import ENTRY_POINT
-
-    terms["confine"] = is_enabled(terms, "confine")
-    directory = os.fspath(terms.get("cwd") or "") or None
-    if address.socket:  # A remote node has other programs and files.
-        from maxwell.runtimes.command.program_check import check_program
-
-        is_known = not requests_vm(terms)  # A VM looks the program up in its image.
-        if (tasks := cast("TaskList | None", terms.get("tasks"))) is not None:
-            from maxwell.client.task_lists.reader import make_base_directory
-            from maxwell.config.tasks import task_template
-
-            template = task_template(tasks.columns, terms.get("escalate"))
-            is_relative = "/" in words[0] and not os.path.isabs(words[0])
-            is_known &= not template.is_in(f"{directory}/{words[0]}" if is_relative else words[0])
-            directory = make_base_directory(tasks, terms) or None
-        if directory is not None and not os.path.isdir(directory):
-            raise ConfigError(f"--workdir: no such directory: {directory}", code="MX1015")
-        if is_known:
-            check_program(words[0], {**os.environ, **(terms.get("env") or {})}, directory)
-        if terms["confine"]:
-            terms["masked_files"] = files_to_mask(env_files, directory or ".")
-    # A loopback port can be a tunnel, so a sandbox's provider keys go only through a socket.
-    if address.socket or not terms["confine"]:
-        # A private node inherits the keys anyway, but a resume requires only those submitted.
-        is_private_batch = address == PRIVATE_NODE and terms.get("tasks") is not None
-        terms = with_caller_environment(terms, address, sends_keys=is_private_batch)
-    if terms.get("image") and (*words, *terms.get("args", ())) == ENTRY_POINT:
-        words = []  # The node names the job after its image.
-    work = submission(words, terms, is_away=address.is_remote)
-    venv = os.environ.get("VIRTUAL_ENV")
-    if venv and work.carry and not (requests_vm(terms) or (work.carried and work.carried.venv)):
-        on_note(f"{venv} is not carried, so jobs use each node's Python packages")
-    return work
 
 
 def next_submission(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections import Counter
-from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -14,15 +13,22 @@ from maxwell.batch.runs.directories import claim_run_directory, select_run_direc
 from maxwell.cli.options.help_layout import Option
 from maxwell.cli.options.image_cache import image_cache_option
 from maxwell.cli.options.job import (
-    TASKS_HELP,
+    batch_flags,
     check_flags,
+    flags_of,
+    given_flags,
     job_flags,
     read_variables,
     reject_with_fleet,
     target_arguments,
 )
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.options.workload_argument import TargetCommand, is_command_target, is_fleet
+from maxwell.cli.options.workload_argument import (
+    HintedUsage,
+    TargetCommand,
+    is_command_target,
+    is_fleet,
+)
 from maxwell.cli.run_fleet import (
     EXIT_INTERNAL,
     EXIT_PIPE,
@@ -43,9 +49,10 @@ from maxwell.config.job_options import (
     ISOLATION,
     LIMITS,
     MODELS,
+    PRIVATE_NODE_OPTIONS,
     options_of,
 )
-from maxwell.config.job_rules import check_values, is_enabled, process_table
+from maxwell.config.job_rules import check_values, is_enabled, process_table, requests_vm
 from maxwell.records.run_directory import RunDirectory
 
 if TYPE_CHECKING:
@@ -64,44 +71,50 @@ _SCHEDULING: Final = "Scheduling"
 _WITH_TASKS: Final = "Batches and restarts (with --tasks)"
 _WITH_PRIVATE_NODE: Final = "Other job options (with --tasks or --sandboxes)"
 
+_PRIVATE_NODE_ONLY: Final = tuple(
+    option
+    for option in PRIVATE_NODE_OPTIONS
+    if option.key != "deadline" and option not in options_of("run")  # `run` has its own --timeout.
+)
+_BATCH_ONLY: Final = {
+    *("vary", "pick", "pick_margin", "repeat", "shuffle", "tasks_max", "solved_min"),
+    *("judge_only", "reveal", "replay"),
+    *(option.term for option in PRIVATE_NODE_OPTIONS if option.requires == ("count", None)),
+}
+_FOREGROUND_ONLY: Final = {
+    *("seed", "deterministic", "erasure_tax", "heat", "prometheus"),
+    *("models", "wasm", "interactive", "tty"),
+}
+"""The parameters that a private node does not support. A batch does not support `budget` either."""
+
 
 class _RunCommand(TargetCommand):
-    """Hands a command line with `--tasks` or `--sandboxes` to the command for a private node."""
-
-    def make_context(
-        self,
-        info_name: str | None,
-        args: list[str],
-        parent: click.Context | None = None,
-        **extra: Any,  # noqa: ANN401 - the arguments of `click.Context`
-    ) -> click.Context:
-        flags = {word.partition("=")[0] for word in takewhile("--".__ne__, args)}
-        if flags.isdisjoint(("--tasks", "--sandboxes")):
-            return super().make_context(info_name, args, parent, **extra)
-        from maxwell.cli.run_tasks import private_node_command
-
-        if not flags.isdisjoint(("-it", "-ti")):
-            flags.add("--tty")
-        checked = () if extra.get("resilient_parsing") else flags
-        private = private_node_command(self, checked, is_batch="--tasks" in flags)
-        return private.make_context(info_name, args, parent, **extra)
+    """Lists the options that need a private node apart, and after `--tasks` only a batch's."""
 
     def listed_options(self, ctx: click.Context) -> Iterator[tuple[str, click.Option]]:
-        """Also yields the options that only the command for a private node accepts."""
-        from maxwell.cli.run_tasks import private_node_command
-
-        yield from super().listed_options(ctx)
-        skipped = {parameter.opts[0] for parameter in self.get_params(ctx)}
-        skipped.add("--count")  # It cannot be combined with --tasks.
-        for heading, option in private_node_command(self, (), is_batch=True).listed_options(ctx):
-            if option.opts[0] not in skipped:
-                yield (_WITH_TASKS if heading == BATCHES else _WITH_PRIVATE_NODE), option
+        is_batch = isinstance(ctx.params.get("tasks"), str)
+        private = {option.term for option in _PRIVATE_NODE_ONLY}
+        for heading, option in super().listed_options(ctx):
+            if heading == BATCHES:
+                yield _WITH_TASKS, option
+            elif option.name in private:
+                yield _WITH_PRIVATE_NODE, option
+            elif not (is_batch and option.name in {*_FOREGROUND_ONLY, "budget"}):
+                yield heading, option
 
 
 @click.command(cls=_RunCommand, headings=(_WITH_TASKS, *HEADINGS, _SCHEDULING, _WITH_PRIVATE_NODE))
 @target_arguments
+@batch_flags
+@flags_of(_PRIVATE_NODE_ONLY)
 @click.option(
-    "--tasks", cls=Option, heading=_WITH_TASKS, metavar="FILE", expose_value=False, help=TASKS_HELP
+    "--replay",
+    cls=Option,
+    heading=BATCHES,
+    type=click.Path(path_type=Path),
+    metavar="RUN",
+    help="Answer model calls with the replies in this run directory while the requests match, and "
+    "pay only for the others. Someone else's run requires --confine or --vm.",
 )
 @click.option(
     "--sandboxes",
@@ -252,6 +265,7 @@ def command(
     json: bool,
     prometheus: Path | None,
     sandboxes: bool,
+    replay: Path | None,
     image_cache_max: str | None,
     wasm: bool,
     interactive: bool,
@@ -266,8 +280,9 @@ def command(
     no command, the image's entry point runs.
 
     With --tasks, a batch runs on a private node, and `maxwell resume --run DIR` continues it.
-    Limits apply to each job, except for --total-spend-max. `maxwell run --tasks FILE --help` lists
-    only the options that a batch accepts.
+    Limits apply to each job, except for --total-spend-max. Without --solved-min or --pick, it exits
+    with 1 unless every task succeeds. `maxwell run --tasks FILE --help` lists only the options that
+    a batch accepts.
 
     A WebAssembly module is a path, pypi:PACKAGE/FILE.wasm or samples:FILE.wasm. Its output and exit
     code are passed through, and a usage summary is printed to standard error.
@@ -287,33 +302,38 @@ def command(
       maxwell run agent.wasm --energy-max 5J -- --verbose input.txt
       maxwell run fleet.toml --power 12W
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
-    start_logging(settings)
-    del sandboxes  # `_RunCommand` hands it to another command.
+    del replay  # `run_on_private_node` reads it from the context.
+    context = click.get_current_context()
+    is_command = is_command_target(context, target, args)
+    is_script = target.endswith(".py") and not is_command
+    _check_node_flags(context, is_batch=job["tasks"] is not None, has_sandboxes=sandboxes)
     if budget is not None and power is not None:
         raise click.UsageError("--budget and --power are mutually exclusive")
-    context = click.get_current_context()
-    is_script = target.endswith(".py") and not is_command_target(context, target, args)
+    if image_cache_max is not None:
+        from maxwell.runtimes.vm.images.cache_limit import set_limit
+
+        set_limit(image_cache_max)
+    if sandboxes or job["tasks"] is not None:
+        from maxwell.cli.run_tasks import run_on_private_node
+
+        return run_on_private_node(context, job, settings)
+    start_logging(settings)
     for key in process_table(job, options_of("run")):
         if wasm and is_enabled({key: True}, "confine"):
             raise click.UsageError(f"--wasm and {FLAG_NAMES[key]} are mutually exclusive")
     if duration is not None:
         check_values({"deadline": duration})
-    if image_cache_max is not None:
-        from maxwell.runtimes.vm.images.cache_limit import set_limit
-
-        set_limit(image_cache_max)
-        is_vm = is_enabled(process_table(job, options_of("run")), "vm")
-        is_command = is_script or is_command_target(context, target, args)
-        if not is_vm and (is_command or not is_fleet(target)):
-            raise click.UsageError("--image-cache-max applies only to VMs and --sandboxes")
+    has_unused_cache = image_cache_max is not None and not requests_vm(job)
+    if has_unused_cache and (is_script or is_command or not is_fleet(target)):
+        raise click.UsageError("--image-cache-max applies only to VMs and --sandboxes")
     if wasm and not is_script:
         raise click.UsageError("--wasm requires a SCRIPT.py before `--`")
     if interactive or tty:
-        workload = "command" if is_command_target(context, target, args) else "other"
+        workload = "command" if is_command else "other"
         check_terminal_flags(context.params, "script" if is_script and not wasm else workload)
     if is_script and not wasm:
         return run_script(context, settings)
-    if is_command_target(context, target, args):
+    if is_command:
         return run_command_target(context, settings)
     node: dict[str, object] = {
         key: value
@@ -356,6 +376,24 @@ def command(
         node["budget"] = job["energy_max"] or BUDGET_DEFAULT
     config = single_module(target, args=args, process=process_table(job), node=node)
     return _run_single(_with_heat(config, heat), out, settings, json=json)
+
+
+def _check_node_flags(context: click.Context, *, is_batch: bool, has_sandboxes: bool) -> None:
+    """Rejects the flags that need a private node if there is none, and the reverse."""
+    if is_batch or has_sandboxes:
+        mode = "--tasks" if is_batch else "--sandboxes"
+        for flag in given_flags(context, _FOREGROUND_ONLY | ({"budget"} if is_batch else set())):
+            raise HintedUsage(f"{flag} cannot be used with {mode}", "see `maxwell run --help`")
+    if is_batch:
+        return
+    private = () if has_sandboxes else _PRIVATE_NODE_ONLY
+    for_tasks = {o.term for o in private if o.flag and o.flag.heading == BATCHES} | _BATCH_ONLY
+    hint = "add `--tasks FILE`, or use `maxwell submit`"
+    for flag in given_flags(context, for_tasks):
+        advice = "add `--tasks FILE`" if flag == "--replay" else hint  # A node cannot replay.
+        raise HintedUsage(f"{flag} requires --tasks", advice)
+    for flag in given_flags(context, {option.term for option in private}):
+        raise HintedUsage(f"{flag} requires --tasks or --sandboxes", hint)
 
 
 def _with_heat(config: FleetConfig, sensor: str | None) -> FleetConfig:

@@ -12,22 +12,19 @@ import click
 from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
 from maxwell.cli.options.help_layout import Option
 from maxwell.cli.options.job import (
-    TASKS_HELP,
+    batch_flags,
     check_flags,
     job_flags,
-    pick_options,
     read_variables,
     reject_with_fleet,
-    solved_min_option,
     target_arguments,
-    tasks_max_option,
 )
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.workload_argument import TargetCommand, is_command_target, is_fleet
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.cli.ui.process_notices import announce
 from maxwell.cli.ui.vm_progress import show_vm_preparation
-from maxwell.config.job_options import BATCHES, ENVIRONMENT, HEADINGS
+from maxwell.config.job_options import ENVIRONMENT, HEADINGS
 from maxwell.config.job_rules import requests_vm
 from maxwell.errors import ConfigError
 
@@ -44,37 +41,7 @@ UPLOAD_NOTICE_BYTES: Final = 16 << 20
 
 @click.command(cls=TargetCommand, headings=HEADINGS)
 @target_arguments
-@click.option("--tasks", cls=Option, heading=BATCHES, metavar="FILE", help=TASKS_HELP)
-@click.option(
-    "--vary",
-    cls=Option,
-    heading=BATCHES,
-    multiple=True,
-    metavar="NAME=A,B",
-    help="Run each of --tasks with each value as {NAME}, and compare the values. Repeat the option "
-    "for every combination.",
-)
-@pick_options
-@click.option(
-    "--repeat",
-    cls=Option,
-    heading=BATCHES,
-    type=int,
-    metavar="N",
-    help="Run each of --tasks and each variant N times, numbered by {repetition}, and report "
-    "pass@k.",
-)
-@click.option(
-    "--shuffle",
-    cls=Option,
-    heading=BATCHES,
-    type=int,
-    metavar="SEED",
-    help="Start the tasks in the random order that this number gives, so that a pilot is a fair "
-    "sample.",
-)
-@tasks_max_option
-@solved_min_option
+@batch_flags
 @job_flags("submit")
 @click.option(
     "--wait",
@@ -139,8 +106,8 @@ def command(
 
 def build_work(target: str, options: dict[str, Any], address: Address) -> Submission:
     """Checks the command line's job options, and turns them into a submission."""
-    from maxwell.batch.runs.work import command_submission, split_inputs, with_task_list
-    from maxwell.client.submission import fleet_submission, submission
+    from maxwell.batch.runs.work import split_inputs
+    from maxwell.client.submission import Shell, build_submission, fleet_submission
 
     context = click.get_current_context()
     is_command = is_command_target(context, target, options["args"])
@@ -148,37 +115,33 @@ def build_work(target: str, options: dict[str, Any], address: Address) -> Submis
     is_module = not (is_command or is_script or is_fleet(target))
     if options["cwd"] is not None and is_script:
         raise click.UsageError("--workdir applies only to commands")
-    if options.get("preload") and is_script:
+    if options["preload"] and is_script:
         raise ConfigError(
             "--preload cannot be used with SCRIPT.py, which is always sandboxed",
             code="MX1009",
             hint=f"to run it without a sandbox, use `-- python {target}`",
         )
-    if options["carry"] and is_module:
+    if options.get("carry") and is_module:
         raise click.UsageError(
             "--carry applies only to commands; modules are transferred automatically"
         )
-    if is_command or is_script or is_module:
-        options["confine"] |= is_script
-        _check_flags(options, is_command=not is_module)
-    else:
+    if not (is_command or is_script or is_module):
         reject_with_fleet(context, options)
+        return fleet_submission(target)
+    options["confine"] |= is_script
+    _check_flags(options, is_command=not is_module)
     if 0 < (bid := options["bid"] or 0) < 1:
         print_warning(
             f"--bid {bid:g} is below the minimum price of 1, so the process will get no CPU time"
         )
-    options["vary"] = _read_vary(options["vary"]) if options.get("vary") else None
-    env_files = options.pop("env_files")
+    options["vary"] = _read_vary(options["vary"]) if options["vary"] else None
     options["stdin"], options["files"] = split_inputs(options["stdin"])
     assigned = [text.partition("=")[0] for text in options["env"] if "=" in text]
-    options["env"] = read_variables(options["env"], env_files)
+    shell = Shell(assigned, options.pop("env_files"), _print_note)
+    options["env"] = read_variables(options["env"], shell.env_files)
     terms = cast("Terms", options)
-    if options["tasks"] is not None:
-        target, terms = with_task_list(target, terms, assigned, print_warning)
-    if is_command or is_script:
-        words = _script_command(target, terms, address) if is_script else [target]
-        return command_submission(words, terms, env_files, address, _print_note)
-    return submission(target, terms) if is_module else fleet_submission(target)
+    program = _script_command(target, terms, address) if is_script else [target]
+    return build_submission(target if is_module else program, terms, address, print_warning, shell)
 
 
 def send_work(
@@ -235,14 +198,14 @@ def _read_vary(texts: tuple[str, ...]) -> dict[str, list[str]]:
 
 
 def _check_flags(options: dict[str, Any], *, is_command: bool) -> None:
-    if options.get("vary") and options["tasks"] is None:
+    if options["vary"] and options["tasks"] is None:
         raise click.UsageError("--vary requires --tasks; for repetitions, add --repeat N")
-    if options.get("pick") not in (None, "none") and not options.get("vary"):
+    if options["pick"] not in (None, "none") and not options["vary"]:
         raise click.UsageError("--pick requires --tasks and --vary, such as --vary model=a,b,c")
-    if options.get("repeat") is not None and options["tasks"] is None:
+    if options["repeat"] is not None and options["tasks"] is None:
         raise click.UsageError("--repeat requires --tasks; to repeat one command, use --count N")
     if options["tasks"] is not None:
-        if options["count"] is not None:
+        if options.get("count") is not None:
             raise click.UsageError("--tasks and --count are mutually exclusive")
         options = {**options, "count": 1}  # The list is read only if the flags are valid.
     check_flags("submit", options, is_command=is_command)

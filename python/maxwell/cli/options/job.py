@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -18,6 +19,7 @@ from maxwell.errors import ConfigError
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping, Sequence
 
+    from maxwell.config.job_options import JobOption
     from maxwell.config.job_rules import Conflict
 
 _Function = TypeVar("_Function", bound="Callable[..., object]")
@@ -55,12 +57,6 @@ def target_arguments(function: _Function) -> _Function:
     metavar = "FLEET.toml|MODULE.wasm|SCRIPT.py|-- COMMAND"
     return click.argument("target", cls=TargetArgument, metavar=metavar)(function)
 
-
-TASKS_HELP: Final = (
-    "Run a batch with one job for each row of a CSV, JSON, Parquet or Excel file, or each line "
-    "of a text file; - is standard input. Columns fill {name} in the arguments, --env and "
-    "--workdir, and set MAXWELL_TASK_NAME. A line of text is {task}."
-)
 
 tasks_max_option: Final = click.option(
     "--tasks-max",
@@ -114,11 +110,53 @@ def pick_options(function: _Function) -> _Function:
     )(function)
 
 
+def batch_flags(function: _Function) -> _Function:
+    """Adds the flags that choose the tasks of a new batch, and what they must achieve."""
+    flag = partial(click.option, cls=Option, heading=BATCHES)
+    tasks = flag(
+        "--tasks",
+        metavar="FILE",
+        is_eager=True,  # It selects the options that `maxwell run --help` lists.
+        help="Run a batch with one job for each row of a CSV, JSON, Parquet or Excel file, or each "
+        "line of a text file; - is standard input. Columns fill {name} in the arguments, --env and "
+        "--workdir, and set MAXWELL_TASK_NAME. A line of text is {task}.",
+    )
+    vary = flag(
+        "--vary",
+        multiple=True,
+        metavar="NAME=A,B",
+        help="Run each of --tasks with each value as {NAME}, and compare the values. Repeat the "
+        "option for every combination.",
+    )
+    repeat = flag(
+        "--repeat",
+        type=int,
+        metavar="N",
+        help="Run each of --tasks and each variant N times, numbered by {repetition}, and report "
+        "pass@k.",
+    )
+    shuffle = flag(
+        "--shuffle",
+        type=int,
+        metavar="SEED",
+        help="Start the tasks in the random order that this number gives, so that a pilot is a "
+        "fair sample.",
+    )
+    for add in (solved_min_option, tasks_max_option, shuffle, repeat, pick_options, vary, tasks):
+        function = add(function)
+    return function
+
+
 def job_flags(subcommand: str) -> Callable[[_Function], _Function]:
-    """Adds a subcommand's job options. Each becomes a keyword argument, named as in Python."""
+    """Adds a subcommand's job options."""
+    return flags_of(options_of(subcommand))
+
+
+def flags_of(options: Sequence[JobOption]) -> Callable[[_Function], _Function]:
+    """Adds the flags of job options. Each becomes a keyword argument, named as in Python."""
 
     def add(function: _Function) -> _Function:
-        for option in reversed(options_of(subcommand)):
+        for option in reversed(options):
             flag = option.flag
             assert flag is not None
             form: dict[str, Any] = {"metavar": flag.metavar, "multiple": flag.repeats}

@@ -18,31 +18,8 @@ from maxwell.errors import ModuleError
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-SUBMIT_ONLY: Final = {"node", "wait", "carry", "account", "requests", "models", "rewards"}
-"""The parameters of `submit` that `run` lacks even with --tasks."""
-
 _DASHES: Final = "maxwell.words_after_dashes"
 _MODULES: Final = ("pypi:", "samples:", "cache:")
-_BATCH_FLAGS: Final = (
-    "--escalate",
-    "--grade",
-    "--grade-max",
-    "--judge",
-    "--judge-only",
-    "--reveal",
-    "--judge-timeout",
-    "--preload",
-    "--total-spend-max",
-    "--failures-max",
-    "--parallel",
-    "--pick",
-    "--pick-margin",
-    "--repeat",
-    "--shuffle",
-    "--solved-min",
-    "--tasks-max",
-    "--vary",
-)
 _SOFT_AMOUNT: Final = re.compile(r"--soft-limit=\$?(\d*\.?\d+) ?(?:USD)?", re.IGNORECASE)
 _WASM_MAGIC: Final = b"\0asm"
 _TARGET_HINT: Final = "pass a fleet file (.toml), a module (.wasm), or a command after `--`"
@@ -67,7 +44,7 @@ class TargetCommand(Command):
             first = next((at for at, word in enumerate(before) if _is_program(word)), None)
             of_submit = _submit_option(ctx, error.option_name)
             if after and (of_submit is not None or error.option_name == "--replay"):
-                first = None  # The word is a value, as in `--name test --judge true -- agent`.
+                first = None  # The word is a value, as in `--name test --wait -- agent`.
             if first is None or "--" in before:
                 if error.option_name == "--count":
                     raise HintedUsage(
@@ -84,16 +61,6 @@ class TargetCommand(Command):
                         f"{error.option_name} is not an option of `maxwell {ctx.info_name}`",
                         "use `maxwell run --vm -it`, or `maxwell exec -it JOB -- COMMAND` for a "
                         "job on a node",
-                    ) from error
-                if error.option_name in _BATCH_FLAGS:
-                    raise HintedUsage(
-                        f"{error.option_name} requires --tasks",
-                        "add `--tasks FILE`, or use `maxwell submit`",
-                    ) from error
-                if of_submit is not None and of_submit.name not in SUBMIT_ONLY:
-                    raise HintedUsage(
-                        f"{error.option_name} requires --tasks or --sandboxes",
-                        "add `--tasks FILE`, or use `maxwell submit`",
                     ) from error
                 if of_submit is not None:
                     raise HintedUsage(

@@ -8,9 +8,11 @@ from maxwell.batch.runs.observer import RunObserver
 from maxwell.cli.options.output_flags import Settings
 from maxwell.cli.ui.advised_commands import select_node
 from maxwell.cli.ui.console import print_note, print_warning
+from maxwell.cli.ui.step_progress import step_progress
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from contextlib import AbstractContextManager
     from pathlib import Path
 
 
@@ -25,6 +27,9 @@ class RunNotices(RunObserver):
 
     def warning(self, text: str) -> None:
         print_warning(text)
+
+    def steps(self) -> AbstractContextManager[Callable[[str], None]]:
+        return step_progress(self._settings)
 
     def opened(self, run: Path, state: Path | None) -> None:
         select_node(None if state is None else str(state), run)
