@@ -649,7 +649,7 @@ EXPLANATIONS: Final[dict[str, str]] = {
     "MX2030": (
         "The node cannot reach or join the cluster. No NATS server with JetStream is reachable at "
         "the `--join` address, the credentials were rejected, another node has the same name, or "
-        "a running node has a release before 0.4.0, which needs an upgrade with all nodes stopped. "
+        "a running node has a release before 0.6.0, which needs an upgrade with all nodes stopped. "
         "The node retries automatically and continues to run local work."
     ),
     "MX2031": (

@@ -8,10 +8,7 @@ import pytest
 from batch.driver import LOST, SOLVED, WRONG, new_batch, outcomes, resumed, retried, run
 from maxwell.batch.core.batch import Batch
 from maxwell.batch.core.cursor import BatchCursor
-from maxwell.cluster.ledger.restrictions import schema9_keys
-from maxwell.node.storage.task_store import BatchRecord
 from maxwell.records.run_order import Shuffle
-from maxwell.records.task_results import Scores
 
 ORDER = [3, 5, 2, 1, 4]
 """Seed 4, by `for n in 1 2 3 4 5; do echo $(printf 4:$n | sha256sum) $n; done | sort`."""
@@ -71,21 +68,3 @@ def test_every_task_is_solved_once_through_losses_pauses_and_restarts(seed):
     assert sorted(solved) == [*range(1, 13)]
     assert outcomes(batch) == ["succeeded"] * 12
     assert [*dict.fromkeys(started)] == [Shuffle(seed, 12).index_at(n) for n in range(1, 13)]
-
-
-def test_older_node_cannot_take_over_an_order_or_a_threshold():
-    cursors = {
-        "cursors/plain": BatchCursor(is_portable=True),
-        "cursors/shuffled": BatchCursor(is_portable=True, shuffle=Shuffle(0, 5)),
-        "cursors/threshold": BatchCursor(is_portable=True, solved_min="1%"),
-    }
-    rows = {key: msgspec.json.encode(cursor) for key, cursor in cursors.items()}
-    assert schema9_keys((), rows) == ("cursors/shuffled", "cursors/threshold")
-
-
-@pytest.mark.parametrize("option", [{}, {"shuffle": Shuffle(0, 5)}, {"solved_min": "1%"}])
-@pytest.mark.parametrize("solved", [2, 5])
-def test_older_node_cannot_take_them_over_after_an_early_stop(option, solved):
-    cursor = BatchCursor(last_index=solved, succeeded=solved, scores=Scores(), **option)
-    rows = {"records/b": msgspec.json.encode(BatchRecord(0.0, 5, None, "", cursor))}
-    assert bool(schema9_keys((), rows)) == (bool(option) and solved < 5)

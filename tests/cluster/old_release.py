@@ -49,12 +49,14 @@ class Release:
 
 
 R8F54533 = Release("8f54533")
-"""0.3.0, the newest release whose live nodes are refused."""
+"""0.3.0, whose rows need a conversion."""
 RDB02973 = Release("db02973")
-"""0.4.0, the oldest release that can be upgraded one node at a time."""
+"""0.4.0, whose keys and paused sandboxes must still work."""
 R4B6985D = Release("4b6985d")
-"""0.5.0, the previous release."""
-RELEASES = {release.commit: release for release in (R8F54533, RDB02973, R4B6985D)}
+"""0.5.0, the newest release whose live nodes are refused."""
+PREVIOUS = Release("64703dd")
+"""0.6.0, the only release that can be upgraded one node at a time."""
+RELEASES = {release.commit: release for release in (R8F54533, RDB02973, R4B6985D, PREVIOUS)}
 
 
 def extract(release: Release) -> None:

@@ -1,10 +1,8 @@
-"""Real nodes judge a carried attempt again without its command, also beside release 0.4.0."""
+"""Real nodes judge a carried attempt again without its command."""
 
 import pytest
 
-from cluster.mixed_nodes import needs, prefix
 from cluster.nodes import cluster, placing_on, set_draining
-from cluster.old_release import RDB02973
 from support.program import await_true, maxwell
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
@@ -73,56 +71,3 @@ def test_drain_repeats_only_the_judge_of_a_vm(tmp_path, project):
         (project / "check.sh").write_text(CHECK)
         run(a, project, "resume", "eval", "--tasks-max", "1")
         assert_solved_once(a, 1)
-
-
-def remove(lost, survivor, project):
-    lost.stop()
-    await_true("it has left", lambda: survivor.nodes()[lost.name].state != "up")
-    result = maxwell("node", "rm", lost.name, "--node", str(survivor.state), cwd=project)
-    assert result.code == 0, result.err
-
-
-def await_log(node, text):
-    await_true(text, lambda: text in node.state.with_suffix(".log").read_text())
-
-
-@needs(RDB02973)
-def test_node_of_0_4_0_does_not_adopt_a_pilot(tmp_path, project):
-    inside = {"old": prefix(RDB02973.environ)}
-    with cluster(tmp_path, "new", "old", inside=inside) as (new, old):
-        (project / "check.sh").write_text("misspelt")
-        with placing_on(old, [new, old]):
-            submit(new, project, "--tasks-max", "1").wait()
-        remove(new, old, project)
-        await_log(old, "failed to replicate the ledger")
-        assert old.client.submit(["true"], cwd=project, carry=True).wait().exit_code == 0
-        assert "took over" not in old.state.with_suffix(".log").read_text()
-        new.start()
-        new.await_joined()
-        (project / "check.sh").write_text(CHECK)
-        run(new, project, "resume", "eval")
-        assert_solved_once(new)
-
-
-@needs(RDB02973)
-@pytest.mark.parametrize("is_finished", [False, True])
-def test_batch_that_returns_from_0_4_0_has_scores(tmp_path, project, is_finished):
-    inside = {"old": prefix(RDB02973.environ)}
-    gate, started = tmp_path / "gate", tmp_path / "started"
-    wait = f"touch {started}; until test -e {gate}; do sleep 0.1; done"
-    agent = f"test {{id}} = y || exit; {wait}; {AGENT}"
-    with cluster(tmp_path, "new", "old", inside=inside) as (new, old):
-        with placing_on(old, [new, old]):
-            batch = submit(new, project, "--parallel", "1", agent=agent)
-            await_true("the first task has failed", lambda: batch.info().batch.failed)
-            await_true("the second runs", started.exists)
-        remove(new, old, project)
-        await_log(old, "took over the accounts")
-        if is_finished:
-            gate.touch()
-            old.client.process("eval").wait()
-        new.start()
-        await_log(new, "took back its accounts")
-        gate.touch()
-        progress = new.client.process("eval").wait().batch
-        assert (progress.succeeded, progress.scores.unsolved.names) == (1, {1: "x"})

@@ -1,4 +1,4 @@
-"""Commands, limits and bills work between a node of release db02973 and a current one."""
+"""Commands, limits and bills work between a node of the previous release and a current one."""
 
 import asyncio
 import json
@@ -8,15 +8,15 @@ import pytest
 
 from cluster.mixed_nodes import DEFAULT_OPTIONS, Agents, account, needs, prefix, reported
 from cluster.nodes import cluster, placing_on, set_draining
-from cluster.old_release import RDB02973
+from cluster.old_release import PREVIOUS
 from maxwell.cluster.core.row_versions import decode_job
 from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from support.program import await_true, maxwell
 from support.provider import serving
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), needs(RDB02973)]
-ENVIRONS = {"old": RDB02973.environ, "new": {}}
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), needs(PREVIOUS)]
+ENVIRONS = {"old": PREVIOUS.environ, "new": {}}
 BUDGET = ("--budget", "1MJ")
 
 

@@ -1,4 +1,4 @@
-"""A running cluster of an earlier release is upgraded one node at a time, and then loses a node.
+"""A running cluster of the previous release is upgraded one node at a time, and then loses a node.
 
 `cluster.old_release` builds that release. Each job appends to a journal outside its directory,
 which shows how often it ran.
@@ -13,7 +13,7 @@ import pytest
 
 from cluster.mixed_nodes import DEFAULT_OPTIONS, Agents, account, needs, numbers, prefix
 from cluster.nodes import Member, placing_on, set_draining
-from cluster.old_release import R4B6985D, RDB02973
+from cluster.old_release import PREVIOUS
 from maxwell.client.sync import connect_sync
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import GrantError
@@ -23,7 +23,7 @@ from maxwell.version import __version__
 from support.program import await_true, maxwell
 from support.provider import serving
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_200), pytest.mark.tier("29")]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_200), pytest.mark.tier("29"), needs(PREVIOUS)]
 NAMES = ("a", "b", "c")
 STEP = 10
 COUNT = 5 * STEP
@@ -36,29 +36,22 @@ VM = """token=$(cat /proc/sys/kernel/random/uuid); echo $token
 until [ -e go ]; do sleep 0.2; done; echo $token > result"""
 
 
-@pytest.fixture(
-    params=[pytest.param(one, id=one.commit, marks=needs(one)) for one in (RDB02973, R4B6985D)]
-)
-def release(request):
-    return request.param
-
-
-def authorization(release, directory):
+def authorization(directory):
     """Returns the NATS users, with the permissions that the old release asks for."""
     users = []
     for name in NAMES:
-        printed = maxwell("cluster", "permissions", name, cwd=directory, env=release.environ)
+        printed = maxwell("cluster", "permissions", name, cwd=directory, env=PREVIOUS.environ)
         users.append({"user": name, "password": "secret", "permissions": json.loads(printed.out)})
     return f"authorization {json.dumps({'users': users})}"
 
 
 class Deployment:
-    """Three nodes that start on an old release, with `options` and the variables in `environ`."""
+    """Three nodes that start on the previous release, with `options` and `environ`."""
 
-    def __init__(self, release, root, stack, options=(), environ=None):
-        self.release, self.root, self.stack, self.nodes = release, root, stack, {}
+    def __init__(self, root, stack, options=(), environ=None):
+        self.root, self.stack, self.nodes = root, stack, {}
         self.options, self.environ = options, environ or {}
-        settings = authorization(release, root)
+        settings = authorization(root)
         self.nats = stack.enter_context(LocalServer(root / "nats", settings=settings))
         self.limit = 0
         for name in NAMES:
@@ -74,7 +67,7 @@ class Deployment:
 
     def start(self, name, *, is_old):
         url = self.nats.url.replace("//", f"//{name}:secret@")
-        inside = prefix(self.environ | (self.release.environ if is_old else {}))
+        inside = prefix(self.environ | (PREVIOUS.environ if is_old else {}))
         node = self.nodes[name] = Member(self.root / name, url, *self.options, inside=inside)
         node.start()
         self.stack.callback(node.stop)
@@ -121,11 +114,11 @@ class Deployment:
 
 
 @pytest.mark.parametrize("order", ["abc", "cba"], ids=["home-first", "home-last"])
-def test_rolling_upgrade_keeps_jobs_accounts_and_grants(tmp_path, release, order):
+def test_rolling_upgrade_keeps_jobs_accounts_and_grants(tmp_path, order):
     for name in ("batch", "service"):
         (tmp_path / name).mkdir()
     with ExitStack() as stack:
-        deployment = Deployment(release, tmp_path, stack)
+        deployment = Deployment(tmp_path, stack)
         nodes = deployment.nodes
         home = nodes["a"].client
         home.open_account("lab", funds="30 kJ")
@@ -184,11 +177,11 @@ def test_rolling_upgrade_keeps_jobs_accounts_and_grants(tmp_path, release, order
 
 
 @pytest.mark.parametrize("order", ["abc", "cba"], ids=["home-first", "home-last"])
-def test_rolling_upgrade_keeps_a_batch_with_a_total(tmp_path, release, order):
+def test_rolling_upgrade_keeps_a_batch_with_a_total(tmp_path, order):
     """NATS keeps the permissions of the old release throughout."""
     with serving() as provider, ExitStack() as stack:
         environ = provider.environ("openai")
-        deployment = Deployment(release, tmp_path, stack, DEFAULT_OPTIONS, environ)
+        deployment = Deployment(tmp_path, stack, DEFAULT_OPTIONS, environ)
         nodes, agents = deployment.nodes, Agents(tmp_path / "agents", provider)
         terms = {"parallel": 3, "total_spend_max": "1 USD"}
         agents.submit(nodes["a"], "batch", "default", count=5 * 4, **terms)
@@ -237,10 +230,10 @@ def check_vm_resumes(node, name, directory, token):
 
 @pytest.mark.usefixtures("vm_environment")
 @pytest.mark.parametrize("order", ["abc", "cba"], ids=["home-first", "home-last"])
-def test_rolling_upgrade_keeps_agents_limits_and_suspended_vms(tmp_path, release, order):
+def test_rolling_upgrade_keeps_agents_limits_and_suspended_vms(tmp_path, order):
     with serving() as provider, ExitStack() as stack:
         environ = provider.environ("openai")
-        deployment = Deployment(release, tmp_path, stack, DEFAULT_OPTIONS, environ)
+        deployment = Deployment(tmp_path, stack, DEFAULT_OPTIONS, environ)
         nodes, agents = deployment.nodes, Agents(tmp_path / "agents", provider)
         home = nodes["a"].client
         home.open_account("lab", share="30 %")

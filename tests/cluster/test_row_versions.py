@@ -21,11 +21,11 @@ def test_node_row_without_a_version_is_outdated() -> None:
     assert row_versions.decode_node(b'{"name":"a","id":"1","epoch":1}').is_outdated
 
 
-@pytest.mark.parametrize("schema", range(1, 8))
-def test_job_row_of_any_release_is_written_back_as_version_7(schema: int) -> None:
+@pytest.mark.parametrize("schema", range(1, 10))
+def test_job_row_of_any_release_is_written_back_as_version_9(schema: int) -> None:
     fields = {"state": "running", "lives": [{"node": "b", "fence": 1, "grant": "g.0"}]}
     row = row_versions.decode_job(stored(schema, **fields))
-    assert json.loads(row_versions.encode_row(row)) == json.loads(stored(7, **fields))
+    assert json.loads(row_versions.encode_row(row)) == json.loads(stored(9, **fields))
 
 
 def test_vm_of_release_0_2_still_requires_its_providers() -> None:

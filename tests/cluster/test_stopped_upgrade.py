@@ -1,4 +1,4 @@
-"""A live node of release 0.3.0 is refused, and its cluster is upgraded with all nodes stopped."""
+"""A live node before 0.6.0 is refused, and its cluster is upgraded with all nodes stopped."""
 
 from collections import Counter
 from contextlib import ExitStack
@@ -7,7 +7,7 @@ import pytest
 
 from cluster.mixed_nodes import Agents, account, needs, prefix
 from cluster.nodes import Member, placing_on
-from cluster.old_release import R8F54533
+from cluster.old_release import R4B6985D, R8F54533
 from maxwell.cluster.node_api_models import drain, membership
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import NodeError
@@ -15,7 +15,7 @@ from maxwell.records.api.models import NewGrant
 from support.program import await_true, maxwell
 from support.provider import serving
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600), needs(R8F54533)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 
 @pytest.fixture
@@ -24,13 +24,20 @@ def provider():
         yield server
 
 
+@pytest.fixture(
+    params=[pytest.param(one, id=one.commit, marks=needs(one)) for one in (R8F54533, R4B6985D)]
+)
+def release(request):
+    return request.param
+
+
 @pytest.fixture
-def start(tmp_path, provider):
+def start(tmp_path, provider, release):
     """Returns a function that starts a node of either release."""
     with LocalServer(tmp_path / "nats") as server, ExitStack() as stack:
 
         def start_node(name, *, is_old):
-            environ = provider.environ("openai") | (R8F54533.environ if is_old else {})
+            environ = provider.environ("openai") | (release.environ if is_old else {})
             node = Member(tmp_path / name, server.url, "--budget", "1MJ", inside=prefix(environ))
             node.start()
             stack.callback(node.stop)

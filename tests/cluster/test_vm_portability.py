@@ -36,7 +36,7 @@ class Router(SubmissionRouter):
             return value
 
         self.reconciler = Reconciler("a", "id", rng=Random(0))
-        node = NodeRow(name="a", id="id", epoch=1, cells=1, schema_max=7, runs_vms=True)
+        node = NodeRow(name="a", id="id", epoch=1, cells=1, schema_max=9, runs_vms=True)
         self.reconciler.metrics = self.reconciler.nodes["a"] = node
         self._engine = self._locator = None
         self._uploads = job.uploads

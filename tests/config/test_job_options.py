@@ -75,8 +75,8 @@ def test_grant_holders_cannot_refer_to_the_host():
 
 
 def test_released_row_schemas_gain_no_keys():
-    """A new option needs a higher schema, or nodes of 0.4.0 would take its jobs."""
-    assert keys_with(lambda option: option.schema <= 7) == {
+    """A new option needs a higher schema, or nodes of the previous release would take its jobs."""
+    assert keys_with(lambda option: option.schema <= 9) == {
         "name", "module", "args", "command", "energy_max", "spend_max", "conversation_spend_max",
         "on_spend_max", "on_loop", "deadline", "memory_max", "disk_max", "cores", "gpus", "env",
         "env_file", "env_only", "folder", "stdin", "umask", "tty", "confine", "vm", "image",
@@ -84,10 +84,8 @@ def test_released_row_schemas_gain_no_keys():
         "model_servers", "fallback_price", "model_wait_max", "rewards", "account", "funds",
         "top_up", "on_broke", "pause_reserve", "urgency", "bid_ppm", "horizon", "start_after",
         "count", "parallel", "total_spend_max", "escalate", "failures_max", "judge", "judge_folder",
-        "restart", "retries",
-    }  # fmt: skip
-    assert keys_with(lambda option: option.schema == 8) == {
-        "soft_limit", "discount", "judge_only", "judge_only_files",
+        "restart", "retries", "soft_limit", "discount", "judge_only", "judge_only_files",
+        "preload", "grade", "transcripts",
     }  # fmt: skip
 
 

@@ -14,7 +14,7 @@ import pytest
 
 import maxwell
 from cluster.mixed_nodes import needs
-from cluster.old_release import RDB02973
+from cluster.old_release import PREVIOUS, RDB02973
 from conformance.deployment import AMPLE_SUPPLY, Daemon, output_of
 from maxwell.client import requests
 from maxwell.cluster.transport.local_nats_server import LocalServer
@@ -132,7 +132,7 @@ def running_site(root, old=""):
         nodes = {}
         for name in "abc":
             own = environ | {"MAXWELL_DATA_DIR": str(root / f"{name}-data")}
-            own |= RDB02973.environ if name in old else {}
+            own |= PREVIOUS.environ if name in old else {}
             nodes[name] = Daemon(root / name, *options, "--name", name, environ=own)
             nodes[name].start()
             stack.callback(nodes[name].stop)
@@ -298,7 +298,7 @@ def test_both_ends_of_a_call_deliver_it_when_they_stop(tmp_path):
 
 
 @needs(RDB02973)
-def test_a_key_of_the_last_release_works_at_every_node(tmp_path):
+def test_a_key_of_0_4_0_works_at_every_node(tmp_path):
     with serving() as provider:
         environ = provider.environ("openai") | {"MAXWELL_DATA_DIR": str(tmp_path / "a-data")}
         old = Daemon(tmp_path / "a", *AMPLE_SUPPLY, environ=environ | RDB02973.environ)
@@ -324,20 +324,16 @@ def test_many_paid_streams_outlive_a_restart_of_nats(tmp_path):
 
 
 @pytest.mark.timeout(400)
-@needs(RDB02973)
+@needs(PREVIOUS)
 def test_keys_work_beside_a_node_of_the_last_release(tmp_path):
     with running_site(tmp_path, old="b") as site:
         old_token = site.grant(via="b")
         old_key, key = site.key(old_token, "b"), site.key(site.grant())
-        assert site.answers(key, "ac") | site.answers(old_key, "b") == {ANSWER}
+        assert site.answers(key) | site.answers(old_key) == {ANSWER}
         assert site.nodes["c"].request("ps").count("key-") == 2
         with site.client("c") as node:
             assert not node.revoke_grant(old_token).unreached
         assert site.answers(old_key) == {401}
-        site.nodes["a"].stop(signal.SIGKILL)
-        assert site.ask("c", key) == 400, "the old node has taken over"
-        site.bring_back("a")
-        assert site.answers(key, "ac") == {ANSWER}
 
 
 @pytest.mark.timeout(400)

@@ -15,8 +15,6 @@ from genai_prices import update_prices
 from genai_prices.update_prices import DEFAULT_UPDATE_URL
 
 import maxwell
-from cluster.mixed_nodes import needs
-from cluster.old_release import RDB02973
 from conformance.deployment import AMPLE_SUPPLY, Daemon, cli
 from conformance.test_cluster_keys import running_site
 from maxwell.cli.commands.prices import update
@@ -211,11 +209,3 @@ def test_every_node_of_a_cluster_gets_the_list_or_is_named(user, new_list, tmp_p
         reset = prices(user, "reset", *selected, code=1)
         assert "down" in reset["node c"]
         assert not any(is_served(*key) for key in keys[:2])
-
-
-@needs(RDB02973)
-def test_node_of_an_older_release_is_named(user, new_list, tmp_path):
-    with running_site(tmp_path, old="c") as site:
-        stored = prices(user, "update", new_list, "--node", site.nodes["a"].state, code=1)
-    assert stored["node b"]["changes"]["added"] == ["openai/newcomer"]
-    assert "older Maxwell" in stored["node c"]

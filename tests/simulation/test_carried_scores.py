@@ -10,9 +10,8 @@ from maxwell.client import requests
 from maxwell.cluster.core import leases
 from maxwell.cluster.jobs import local, result_store
 from maxwell.cluster.jobs.file_transfer import JobFiles
-from maxwell.cluster.ledger.store import Head
 from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS
-from maxwell.config.job_options import PRELOAD_SCHEMA, SCHEMA_MIN, SCORES_SCHEMA
+from maxwell.config.job_options import SCHEMA_MIN, SCORES_SCHEMA
 from maxwell.records.task_results import TaskList
 from simulation.jobs import PROVIDER_KEY
 from simulation.machine.programs import Call, Script, Sleep, Write
@@ -226,89 +225,54 @@ async def test_only_the_latest_solved_batches_keep_their_directories(world, monk
     assert services[0].retry_inputs.keys() == {"failed", "second", "third"}
 
 
-def is_readable_by_0_4_0(world, home):
-    return is_readable(world, home, known_prefix="")
-
-
-def is_readable_by_0_5_0(world, home):
-    return is_readable(world, home, known_prefix="restricted-")
-
-
-def is_readable(world, home, known_prefix):
-    """Looks for a ledger's first chunk where an earlier release does."""
+def stored_head(world, home):
     stored = world.nats.last(STREAM, f"{SUBJECTS}ledger.>")
-    subject = f"{SUBJECTS}ledger.{home.name}"
-    head = msgspec.msgpack.decode(zlib.decompress(stored[subject]), type=Head)
-    return f"{subject}.{head.version.generation.removeprefix(known_prefix)}.0" in stored
+    return msgspec.msgpack.decode(zlib.decompress(stored[f"{SUBJECTS}ledger.{home.name}"]))
+
+
+def is_readable_by_previous_release(world, home):
+    """Looks for a ledger's first chunk where that release does."""
+    generation = stored_head(world, home)["version"]["generation"]
+    return bool(world.nats.last(STREAM, f"{SUBJECTS}ledger.{home.name}.{generation}.0"))
 
 
 @pytest.mark.slow
 @simulated
-async def test_ledger_with_unjudged_work_passes_over_a_node_of_0_4_0(world, monkeypatch):
+async def test_ledger_with_a_judges_time_limit_passes_over_the_previous_release(world, monkeypatch):
+    a, c = await funded_cluster(world, "ac")
+    await drain(a)
+    batch = await world.send(define(world, a, judges=[Script((Sleep(120),))], judge_timeout="1h"))
     with monkeypatch.context() as patch:
         patch.setattr(leases, "SCHEMA_VERSION", SCHEMA_MIN)
         await funded_cluster(world, "b")
-    a, c = await funded_cluster(world, "ac")
-    batch = await world.send(define(world, a, judges=[BROKEN]))
-    assert is_readable_by_0_4_0(world, a)
-    await finish(batch)
-    await retire(a, c)
-    assert not is_readable_by_0_4_0(world, a)
-    await await_holder(c)
-    assert (await resume(batch, c)).succeeded == 1
-    assert_judged_on(batch, c)
-    await asyncio.sleep(1)
-    assert is_readable_by_0_4_0(world, a)
-
-
-@pytest.mark.slow
-@simulated
-async def test_ledger_with_a_hidden_column_is_closed_to_0_4_0(world):
-    (a,) = await funded_cluster(world, "a")
-    batch = define(world, a, judge_only=["answer"])
-    batch.options["tasks"] = TaskList(["id", "answer"], [["t1", "42"]])
-    await world.send(batch)
-    assert not is_readable_by_0_4_0(world, a)
-    await finish(batch)
-    assert stored_rows(world)["eval-1"].schema > SCHEMA_MIN
-
-
-@pytest.mark.slow
-@simulated
-async def test_ledger_with_a_graded_batch_is_closed_to_0_5_0(world):
-    (a,) = await funded_cluster(world, "a")
-    batch = await world.send(define(world, a, grade="grade: (.+)"))
-    assert not is_readable_by_0_5_0(world, a)
-    await finish(batch)
-    assert stored_rows(world)["eval-1"].schema == PRELOAD_SCHEMA
-
-
-@pytest.mark.slow
-@simulated
-async def test_ledger_with_a_judges_time_limit_is_closed_to_0_6_0(world):
-    (a,) = await funded_cluster(world, "a")
-    batch = await world.send(define(world, a, judge_timeout="1h", grade="grade: (.+)"))
-    assert not is_readable(world, a, known_prefix="schema9-")
-    await finish(batch)
-    assert stored_rows(world)["eval-1"].schema == SCORES_SCHEMA
-
-
-@pytest.mark.slow
-@simulated
-async def test_ledger_with_a_preloaded_batch_passes_over_a_node_of_0_5_0(world, monkeypatch):
-    a, c = await funded_cluster(world, "ac")
-    await drain(a)
-    batch = await world.send(define(world, a, judges=[Script((Sleep(120),))], preload=True))
-    with monkeypatch.context() as patch:
-        patch.setattr(leases, "SCHEMA_VERSION", PRELOAD_SCHEMA - 1)
-        await funded_cluster(world, "b")
-    assert not is_readable_by_0_5_0(world, a)
+    assert not is_readable_by_previous_release(world, a)
     await retire(a, c)
     await await_holder(c)
     assert (await finish(batch, c)).succeeded == 1
-    assert stored_rows(world)["eval-1"].schema == PRELOAD_SCHEMA
+    assert stored_rows(world)["eval-1"].schema == SCORES_SCHEMA
     await asyncio.sleep(1)
-    assert is_readable_by_0_5_0(world, a)
+    assert is_readable_by_previous_release(world, a)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("prefix", "field"), [("restricted-", "restricted"), ("schema9-", "preloading")]
+)
+@simulated
+async def test_ledger_that_an_earlier_release_has_restricted_is_adopted(world, prefix, field):
+    a, b = await funded_cluster(world, "ab")
+    batch = await world.send(define(world, a, judges=[BROKEN]))
+    await finish(batch)
+    await asyncio.sleep(1)
+    a.crash()
+    head = stored_head(world, a)
+    head["version"] |= {"generation": prefix + head["version"]["generation"], field: ["cursors/e"]}
+    client = await world.nats.connect("nats://simulated", "b")
+    data = zlib.compress(msgspec.msgpack.encode(head))
+    await client.jetstream().publish(f"{SUBJECTS}ledger.a", data)
+    await client.close()
+    await await_holder(b)
+    assert (await world.status(batch, b)).batch.count == 1
 
 
 @pytest.mark.slow
@@ -319,13 +283,3 @@ async def test_preloaded_job_knows_its_task_variables_on_another_node(world):
     await start_long_judge(world, batch, b)
     (entry,) = b.daemon.engine.processes
     assert (entry.config.preload, entry.config.task_variables) == (True, ("PWD", "QUESTION"))
-
-
-@pytest.mark.slow
-@simulated
-async def test_batch_with_a_soft_limit_is_closed_to_0_4_0(world):
-    (a,) = await funded_cluster(world, "a")
-    batch = await world.send(define(world, a, total_spend_max="1 USD", soft_limit=True))
-    assert not is_readable_by_0_4_0(world, a)
-    await finish(batch)
-    assert stored_rows(world)["eval-1"].schema > SCHEMA_MIN

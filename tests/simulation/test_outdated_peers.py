@@ -1,4 +1,4 @@
-"""Nodes refuse a live peer before 0.4.0, and keep newer options from a peer of 0.4.0."""
+"""Nodes refuse a live peer before 0.6.0, and keep newer options from a peer of 0.6.0."""
 
 import asyncio
 import dataclasses
@@ -29,7 +29,7 @@ from simulation.steps import (
 
 pytestmark = pytest.mark.slow
 
-ADVICE = "before 0.4.0, which runs on b; stop all nodes"
+ADVICE = "before 0.6.0, which runs on b; stop all nodes"
 
 
 async def store(world, key, value):
@@ -69,7 +69,7 @@ async def membership_of(node):
     return await node.client.ask(node_api_models.membership())
 
 
-@pytest.mark.parametrize("schema", [3, 6])
+@pytest.mark.parametrize("schema", [3, 8])
 @simulated
 async def test_node_joins_only_after_the_old_peer_has_crashed(world, schema):
     (a,) = await funded_cluster(world, "a")
@@ -88,7 +88,7 @@ async def test_node_joins_only_after_the_old_peer_has_crashed(world, schema):
 @simulated
 async def test_members_refuse_and_work_around_an_old_peer_that_starts_later(world):
     a, c = await funded_cluster(world, "ac")
-    async with old_peer(world, 6):
+    async with old_peer(world, 8):
         assert ADVICE in (await membership_of(a)).warnings[-1]
         for request in (
             node_api_models.drain("b", on=True),
@@ -111,7 +111,7 @@ async def test_job_on_an_old_peer_cannot_be_changed(world):
     await asyncio.sleep(1)
     b.crash()
     row = json.loads(world.nats.last(STREAM, f"{SUBJECTS}node.b").popitem()[1])
-    await store(world, "node.b", row | {"schema_max": 6})
+    await store(world, "node.b", row | {"schema_max": 8})
     await asyncio.sleep(1)
     for request in (requests.fund("j", "1 J"), requests.fund("j", None, spend_max="2 USD")):
         with refused("MX2030", ADVICE):
@@ -134,10 +134,7 @@ async def test_old_member_that_is_down_blocks_no_option_queue_or_takeover(world,
     assert (await world.status(batch, c)).outcome is None
 
 
-@pytest.mark.parametrize(
-    "schema",
-    [1, 5, 6],
-)
+@pytest.mark.parametrize("schema", [1, 5, 8])
 @simulated
 async def test_running_and_waiting_jobs_continue_from_old_rows(world, schema):
     nodes = a, _ = await funded_cluster(world, "ab")
@@ -185,14 +182,3 @@ async def test_node_gets_no_work_with_a_newer_option(world, monkeypatch):
     await asyncio.sleep(1)
     batch = await world.submit(a, "late", SHORT, **terms)
     assert (await world.wait(batch)).batch.succeeded == 2
-
-
-@pytest.mark.parametrize(("schema", "is_kept"), [(7, False), (8, False), (9, True)])
-@simulated
-async def test_batch_keeps_transcripts_only_if_every_peer_can(world, schema, is_kept):
-    (a,) = await funded_cluster(world, "a")
-    async with old_peer(world, schema):
-        batch = await world.submit(a, "j", SPIN, kind="carried", count=2, parallel=1)
-        await asyncio.sleep(5)
-        assert (await world.status(batch)).has_transcripts == is_kept
-        assert all(row.schema <= schema for row in stored_rows(world).values())

@@ -86,7 +86,7 @@ def read_tasks(body: Submission) -> tuple[Submission, TaskTemplate | None]:
     return replace(body, process=process, has_default_parallel=is_default), template
 
 
-def with_transcripts_decided(body: Submission, *, default: bool = True) -> Submission:
+def with_transcripts_decided(body: Submission) -> Submission:
     """States whether a batch of commands has `transcripts`, so that its later runs keep that.
 
     A retry without the key continues a batch that has none.
@@ -94,7 +94,7 @@ def with_transcripts_decided(body: Submission, *, default: bool = True) -> Submi
     process = body.process or {}
     if not runs_command(process) or (body.tasks is None and "parallel" not in process):
         return body
-    return replace(body, process={"transcripts": default and not body.is_retry} | process)
+    return replace(body, process={"transcripts": not body.is_retry} | process)
 
 
 def _check_placeholders(

@@ -464,7 +464,7 @@ class Member:
                 await self.nats_warnings.check(store, self.client)
             await asyncio.sleep(interval_s)
             if self.reconciler.successor_of("") == self.name:
-                await self.load_nodes()  # A node of release 0.1 does not announce itself.
+                await self.load_nodes()  # An outdated peer may not announce itself.
 
     async def _leave(self) -> None:
         """Releases jobs and marks this node as `left`, so that peers take over at once."""

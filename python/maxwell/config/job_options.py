@@ -30,10 +30,8 @@ if TYPE_CHECKING:
 
     from maxwell.config.table_reader import Table
 
-SCHEMA_MIN: Final = 7
-"""The row schema of release 0.4.0, which every running node of a cluster must support."""
-PRELOAD_SCHEMA: Final = 9
-"""The first row schema whose nodes support `preload`, `grade` and `transcripts`."""
+SCHEMA_MIN: Final = 9
+"""The row schema of the previous release, which every running node of a cluster must support."""
 SCORES_SCHEMA: Final = 10
 """The first row schema whose nodes tell whether an attempt had a fair chance."""
 RESTARTS: Final = ("never", "lost", "on-failure", "always")
@@ -246,7 +244,7 @@ JOB_OPTIONS: Final = (
             "Limit on the cost of each conversation that a command has with a model."),
     ),
     JobOption(
-        "soft_limit", schema=8, read=_switch, field="has_soft_limit", workload="command",
+        "soft_limit", read=_switch, field="has_soft_limit", workload="command",
         requires=("spend_max", None), or_requires=("total_spend_max", "conversation_spend_max"),
         excludes="energy_max", hint="an energy limit is never soft; remove one of the two",
         flag=Flag("--soft-limit", None, LIMITS, "run submit retry",
@@ -415,14 +413,14 @@ JOB_OPTIONS: Final = (
             "as 15USD,75USD."),
     ),
     JobOption(
-        "discount", schema=8, read=read_discounts, field="discounts", workload="command",
+        "discount", read=read_discounts, field="discounts", workload="command",
         is_grantable=True,
         flag=Flag("--discount", "cache|flex", MODELS, "run submit race retry",
             "Pay less for the same model calls. `cache` adds prompt cache markers to "
             "conversations, and `flex` uses the provider's slower tier.", repeats=True),
     ),
     JobOption(
-        "transcripts", schema=PRELOAD_SCHEMA, read=_switch, field="has_transcripts",
+        "transcripts", read=_switch, field="has_transcripts",
         workload="command", is_grantable=True,
         flag=Flag("--transcripts", None, MODELS, "run submit retry",
             "Keep the requests and replies of model calls, up to 64 MiB for each attempt, for "
@@ -528,7 +526,7 @@ JOB_OPTIONS: Final = (
             "Cancel the batch's queued jobs after N jobs have failed in a row.", values="count"),
     ),
     JobOption(
-        "preload", schema=PRELOAD_SCHEMA, read=_switch, workload="command",
+        "preload", read=_switch, workload="command",
         requires=("count", None), excludes="vm",
         hint="a VM cannot share a process with other jobs; remove one of the two",
         flag=Flag("--preload", None, BATCHES, "submit retry",
@@ -550,7 +548,7 @@ JOB_OPTIONS: Final = (
             "is unsolved.  [default: 5min]"),
     ),
     JobOption(
-        "grade", schema=PRELOAD_SCHEMA, read=_grade_pattern, workload="command",
+        "grade", read=_grade_pattern, workload="command",
         requires=("judge", None),
         flag=Flag("--grade", "REGEX", BATCHES, "submit retry",
             "Pattern whose one group captures a grade in the judge's output. The last finite match "
@@ -575,7 +573,7 @@ JOB_OPTIONS: Final = (
         requires=("confine", True), pins="always",
     ),
     JobOption(
-        "judge_only", schema=8, read=_texts, workload="command", requires=("judge", None),
+        "judge_only", read=_texts, workload="command", requires=("judge", None),
         flag=Flag("--judge-only", "COLUMN", BATCHES, "submit",
             "Give this column of --tasks, or each of a,b, only to the judge. That is the default "
             "for an answer key, and for a column that only the judge names.", repeats=True),
@@ -587,7 +585,7 @@ JOB_OPTIONS: Final = (
             repeats=True),
     ),
     JobOption(
-        "judge_only_files", schema=8, read=_absolute_paths, workload="command",
+        "judge_only_files", read=_absolute_paths, workload="command",
         requires=("judge", None),
     ),
     JobOption(

@@ -69,16 +69,16 @@ class CallAsk(msgspec.Struct, frozen=True, array_like=True):
     most: Amount
     least: Amount
     enough: Amount | None
-    """Unused. It keeps the positions of the later fields, which nodes of 0.4.0 rely on."""
+    """Unused. It keeps the positions of the later fields, which nodes of schema 9 rely on."""
     may_wait: bool
     trial: Amount | None = None
     """The amount that the payer may approve instead, to make the call a trial."""
     is_optional: bool = False
-    """A payer of 0.4.0 ignores this, and approves the offer if it fits."""
+    """See `Reserve.is_optional`."""
     expected_microusd: int | None = None
     """Under a soft limit, the dollars to hold once `most` has been approved."""
     patience_ms: int = 0
-    """How long the payer may delay it if its task is a runaway. Earlier releases allow no delay."""
+    """How long the payer may delay it if its task is a runaway."""
 
 
 class CallReport(msgspec.Struct, frozen=True, omit_defaults=True):

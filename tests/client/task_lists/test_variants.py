@@ -2,16 +2,13 @@
 
 import itertools
 
-import msgspec
 import pytest
 from msgspec.structs import replace
 
-from batch.driver import new_batch
 from maxwell.batch.submission import read_tasks
 from maxwell.batch.task_matching import added_rows, chosen_variants
 from maxwell.client.submission import submission
 from maxwell.client.task_lists.reader import read_task_list
-from maxwell.cluster.ledger.restrictions import restricted_keys
 from maxwell.errors import ConfigError
 
 TASKS = [{"id": "1", "prompt": "p"}, {"id": "11", "prompt": "q"}]
@@ -108,15 +105,6 @@ def test_equal_task_is_added_with_all_its_variants():
     known, _ = read({"n": [1, 1, 2]}, "agent {n}", tasks=["a"])
     given, _ = read(known.vary, "agent {n}", tasks=["a", "a"])
     assert added_rows("batch", known, given) == known.rows
-
-
-@pytest.mark.parametrize("vary", [{}, {"n": [1, 2]}])
-def test_only_an_upgraded_node_adopts_a_running_batch_with_variants(vary):
-    template = replace(
-        new_batch(4).template, tasks=accepted(read(vary, "agent {prompt}")[0]), cluster_job="{}"
-    )
-    rows = {"batches/b": msgspec.json.encode(template, enc_hook=str)}
-    assert bool(restricted_keys((), rows)) == bool(vary)
 
 
 def test_retry_chooses_by_id_variant_or_job():

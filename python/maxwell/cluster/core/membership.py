@@ -33,8 +33,8 @@ class Ring:
     """The roles that follow from the members' announced states, as node `name` sees them.
 
     Attributes:
-        outdated: the peers that are up on a release before 0.4.0. They are watched, but have no
-            role; see `outdated_peers`.
+        outdated: the peers that are up, but older than the previous release. They are watched,
+            but have no role; see `outdated_peers`.
         schema: the newest schema version that every node in `up` supports.
         up: the other nodes that are up, in name order.
         group: the next `GROUP_SIZE` of them after this node.

@@ -1,4 +1,4 @@
-"""The refusal to work with a live node of a release before 0.4.0.
+"""The refusal to work with a live node that is older than the previous release.
 
 A node does not join while such a peer renews its lease (`LeaseManager.awaits_upgrade`). If the peer
 starts later, the members stay, because leaving would pause their jobs. They give it no role
@@ -20,7 +20,7 @@ def upgrade_advice(ring: Ring) -> str:
     if not ring.outdated:
         return ""
     return (
-        "this release cannot work with Maxwell before 0.4.0, which runs on "
+        "this release cannot work with Maxwell before 0.6.0, which runs on "
         f"{', '.join(ring.outdated)}; stop all nodes, upgrade them, then start them again"
     )
 
@@ -36,6 +36,6 @@ def outdated_peers_error(ring: Ring) -> NodeError:
 
 
 def check_not_outdated(ring: Ring, node: str) -> None:
-    """Raises `NodeError` (MX2030) if a node is up on a release before 0.4.0."""
+    """Raises `NodeError` (MX2030) if a node is up on an outdated release."""
     if node in ring.outdated:
         raise outdated_peers_error(ring)

@@ -16,14 +16,8 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.cluster.core.job_status import abridge_ending
-from maxwell.cluster.core.state_schema import (
-    JUDGING_SCHEMA,
-    ROW_BYTES_MAX,
-    SCHEMA_VERSION,
-    JobRow,
-    NodeRow,
-)
-from maxwell.config.job_options import JOB_OPTIONS, PRELOAD_SCHEMA, SCHEMA_MIN
+from maxwell.cluster.core.state_schema import ROW_BYTES_MAX, SCHEMA_VERSION, JobRow, NodeRow
+from maxwell.config.job_options import JOB_OPTIONS, SCHEMA_MIN
 from maxwell.records.api.abridged_text import BRIEF_BYTES_MAX
 
 _OVERHEAD_BYTES: Final = 1_024
@@ -50,10 +44,6 @@ def required_schema(row: JobRow) -> int:
     submission: dict[str, Any] = msgspec.json.decode(row.work or "{}")
     process: dict[str, Any] = submission.get("process") or {}
     versions = [option.schema for option in JOB_OPTIONS if option.key in process]
-    if row.judged is not None:  # An earlier release would run the command.
-        versions.append(JUDGING_SCHEMA)
-    if row.preload:
-        versions.append(PRELOAD_SCHEMA)
     return max(versions, default=SCHEMA_MIN)
 
 
@@ -104,7 +94,7 @@ def _converted(row: JobRow) -> JobRow:
     """
     if row.schema >= SCHEMA_MIN:
         return row
-    if row.vm is not None and not row.providers:
+    if row.vm is not None and not row.providers:  # Release 0.2.0 had them only for VMs.
         row = replace(row, providers=row.vm.providers)
     return replace(row, schema=SCHEMA_MIN)
 

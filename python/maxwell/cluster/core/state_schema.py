@@ -17,16 +17,10 @@ from maxwell.records.model_bill import ModelBill
 from maxwell.records.preload_bill import PreloadBill, add_preload_bills
 from maxwell.records.recordings import RecordingSource
 
-JUDGING_SCHEMA: Final = 8
-"""The first schema whose nodes keep an attempt's work apart from its verdict."""
-SMALL_SHARE_SCHEMA: Final = 9
-"""The first schema whose nodes give a job no more funds than have been reserved for it."""
 PARTIAL_TRANSCRIPT_SCHEMA: Final = 10
 """The first schema whose nodes count the space of a result only once, although it is replaced."""
 # No row holds an option that always pins its job.
-SCHEMA_VERSION: Final = max(
-    JUDGING_SCHEMA, *(option.schema for option in JOB_OPTIONS if option.pins != "always")
-)
+SCHEMA_VERSION: Final = max(option.schema for option in JOB_OPTIONS if option.pins != "always")
 """The newest row schema that this release supports; see `row_versions`."""
 ROW_BYTES_MAX: Final = 512 << 10
 """Size limit of a row, including a job's arguments and environment. NATS allows 1 MiB."""
@@ -239,7 +233,7 @@ class VmJob(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fa
     is_implicit: bool = False
     """Whether it was submitted without `--carry`, and so starts on its home node if it can."""
     providers: tuple[str, ...] = ()
-    """Where release 0.2 stored `JobRow.providers`. Only `row_versions` reads it."""
+    """The former place of `JobRow.providers`. Only `row_versions` reads it."""
     excluded: tuple[str, ...] = ()
     """Relative paths in the submitted directory that were not sent and must not be written."""
     has_unsaved_files: bool = False

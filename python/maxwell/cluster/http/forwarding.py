@@ -49,7 +49,7 @@ class _ForwardedSubmission(msgspec.Struct, frozen=True):
     submission: api.Submission
     directory: CarriedDirectory | None
     has_default_parallel: bool = False
-    """Repeats the field of `submission`, because a node of 0.4.0 reads and writes only this."""
+    """Repeats the field of `submission`, because a node of schema 9 reads only this."""
 
 
 class HomeForwarder:
@@ -215,7 +215,6 @@ class HomeForwarder:
 
     async def _accept(self, request: Request) -> ASGIApp:
         forwarded = await read_json_body(request, _ForwardedSubmission, has_tasks=True)
-        forwarded.submission.has_default_parallel = forwarded.has_default_parallel
         if forwarded.submission.carry_node == self._member.name and forwarded.directory is None:
             return await self._retry(forwarded.submission)
         names = await self._handlers.router.submit(forwarded.submission, forwarded.directory)

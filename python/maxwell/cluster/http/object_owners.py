@@ -16,7 +16,6 @@ from msgspec import msgpack
 from starlette.responses import Response
 from starlette.routing import Route
 
-from maxwell.cluster.core.state_schema import JUDGING_SCHEMA
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.gateway.shared.object_owners import (
     FILE_ERRORS,
@@ -92,9 +91,8 @@ class ClusterOwners:
         return list(filter(self._can_ask, self._member.reconciler.membership.ring.group))
 
     def _can_ask(self, peer: str) -> bool:
-        row = self._member.reconciler.nodes.get(peer)
-        is_able = row is not None and row.is_up and row.schema_max >= JUDGING_SCHEMA
-        return is_able and self._member.relay.is_connected
+        ring = self._member.reconciler.membership.ring
+        return ring.is_up(peer) and self._member.relay.is_connected
 
     async def _ask(self, peer: str, path: str, body: bytes) -> bytes | None:
         """Returns a peer's answer, or None if it gives none."""

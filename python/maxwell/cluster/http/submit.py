@@ -42,7 +42,7 @@ from maxwell.config.batches import batch_names, is_member_name
 from maxwell.config.cores import check_cores, check_gpus
 from maxwell.config.exclusion_warnings import exclusion_warnings
 from maxwell.config.exclusions import directory_patterns, requested_patterns
-from maxwell.config.job_options import JOB_OPTIONS, PRELOAD_SCHEMA
+from maxwell.config.job_options import JOB_OPTIONS
 from maxwell.config.job_rules import requests_vm, runs_command
 from maxwell.config.schema import URGENCY_MILLIS_DEFAULT
 from maxwell.config.soft_limit import daily_limit_error
@@ -106,8 +106,8 @@ class _PreparedJob(NamedTuple):
     parsed: Submit
 
 
-def _for_peers(submission: api.Submission, config: ProcessConfig) -> api.Submission:
-    """Omits the keys that have no effect, because a node of an earlier release may lack them."""
+def _without_unused_keys(submission: api.Submission, config: ProcessConfig) -> api.Submission:
+    """Omits the keys that have no effect, and that each job's row would repeat."""
     process = dict(submission.process or {})
     if not config.has_transcripts:
         process.pop("transcripts", None)
@@ -129,7 +129,7 @@ def _retry_submission(submission: api.Submission, parsed: Submit, row: JobRow) -
         has_default_parallel=config.has_default_parallel,
         carry_node=row.directory_node if row.folder_at else "",
     )
-    return retry_submission(_for_peers(submission, config), parsed.tasks)
+    return retry_submission(_without_unused_keys(submission, config), parsed.tasks)
 
 
 def _is_finished_batch(process: api.Process | None) -> bool:
@@ -224,7 +224,7 @@ class SubmissionRouter:
         return retry.carry_node != self._member.name or not await asyncio.to_thread(path.is_dir)
 
     async def _kept_directory(self, retry: api.Submission) -> CarriedDirectory | None:
-        """Returns a batch's directory as it was last sent, unless an earlier release sent it."""
+        """Returns a batch's directory as it was last sent, if the cluster has kept it."""
         files = self._member.files
         if (row := files.retry_inputs.get(str((retry.process or {}).get("name")))) is None:
             return None
@@ -242,8 +242,7 @@ class SubmissionRouter:
         """
         submission = await with_only_added_tasks(self._engine, submission)
         if is_portable(submission) or is_plain_vm(submission):
-            schema = self._member.reconciler.membership.ring.schema
-            submission = with_transcripts_decided(submission, default=schema >= PRELOAD_SCHEMA)
+            submission = with_transcripts_decided(submission)
         if directory is None and not REQUEST_GRANT.get() and await self.lacks_directory(submission):
             directory = await self._kept_directory(submission)
             submission = await with_image_digest(submission)
@@ -376,7 +375,7 @@ class SubmissionRouter:
             spec = with_relative_masks(spec, carried.path)
         has_bid = config.bid_ppm is not None or config.urgency_millis > URGENCY_MILLIS_DEFAULT
         stored = replace(  # These fields describe the request or the batch, and not a job.
-            without_run_options(_for_peers(spec, config)),
+            without_run_options(_without_unused_keys(spec, config)),
             has_default_parallel=False,
             is_retry=False,
             withheld_env=[],

@@ -20,7 +20,6 @@ from msgspec.structs import replace
 
 from maxwell.cluster.core.assignment import TOO_HOT
 from maxwell.cluster.core.job_status import encode_error, lost_row
-from maxwell.cluster.core.state_schema import SMALL_SHARE_SCHEMA
 from maxwell.cluster.jobs.bill_delivery import BillSender, bills_of, without_attempt
 from maxwell.cluster.jobs.reservation_client import INSUFFICIENT_FUNDS, ReservationClient
 from maxwell.config.account_names import join_account, split_account
@@ -146,8 +145,7 @@ class RemoteBilling:
 
     async def share_credits(self, job: ProcessConfig) -> int:
         """Returns the credits to reserve for each attempt of a job on another node."""
-        has_earlier_release = self._member.reconciler.membership.ring.schema < SMALL_SHARE_SCHEMA
-        if has_earlier_release or not job.funding.has_working_balance:
+        if not job.funding.has_working_balance:
             return job.funds_uj
         return (await self._engine.request(messages.SizeShare(job), messages.ShareSize)).credits
 

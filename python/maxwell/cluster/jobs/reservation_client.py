@@ -155,7 +155,7 @@ class ReservationClient:
             await self.release((unused & suspects) - self._shares_in_rows(home))
         if swept_ms is None:
             for share in used - listing.credits.keys():
-                await self.is_open(share)  # Keeps a reservation from 0.1.0 from expiring.
+                await self.is_open(share)  # Converts an old reservation before it expires.
 
     def _shares_in_rows(self, home: str) -> set[str]:
         rows = (row for row in self._member.reconciler.unsettled.values() if row.home == home)

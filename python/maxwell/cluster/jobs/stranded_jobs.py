@@ -6,7 +6,6 @@ import asyncio
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.cluster.core.provider_reach import caller_of, probe_of
-from maxwell.cluster.core.state_schema import JUDGING_SCHEMA
 from maxwell.cluster.jobs.provider_probes import INTERVAL_S, TIMEOUT_S
 from maxwell.cluster.jobs.providers import endpoint_of
 from maxwell.records.model_bill import error_status
@@ -137,7 +136,7 @@ class StrandedJobs:
         probes = (
             probe_of(node, endpoint)
             for node in self._reconciler.nodes.values()
-            if node.is_up and node.schema_max >= JUDGING_SCHEMA and endpoint.is_known_to(node)
+            if node.is_up and not node.is_outdated and endpoint.is_known_to(node)
         )
         is_down_for_all = all(probe is not None and probe.error for probe in probes)
         return is_down_for_all or bool(self._target(row, endpoint))

@@ -16,8 +16,7 @@ from msgspec.structs import replace
 from nats.errors import Error as NatsError
 from nats.js.errors import APIError, NotFoundError
 
-from maxwell.cluster.core.state_schema import JUDGING_SCHEMA
-from maxwell.cluster.ledger.restrictions import restricted_keys, schema9_keys, schema10_keys
+from maxwell.batch.core.template import BatchTemplate
 from maxwell.cluster.transport.jetstream import (
     DELETE_MARKER_TTL_S,
     REQUEST_TIMEOUT_S,
@@ -26,8 +25,9 @@ from maxwell.cluster.transport.jetstream import (
     key_of,
 )
 from maxwell.cluster.transport.payload_limit import data_bytes_max
-from maxwell.config.job_options import PRELOAD_SCHEMA, SCHEMA_MIN, SCORES_SCHEMA
+from maxwell.config.job_options import SCHEMA_MIN, SCORES_SCHEMA
 from maxwell.node.rpc.ledger_messages import Rows, apply_changes
+from maxwell.records.stored_paths import decode_path
 
 if TYPE_CHECKING:
     from maxwell.cluster.transport.connection import Client
@@ -37,18 +37,15 @@ TAIL_BYTES_MAX: Final = 4 << 10
 """Size above which the changes in the head move to a chunk."""
 CHANGE_CHUNKS: Final = 64
 """A new snapshot is due after this many chunks of changes for each chunk of the snapshot."""
-_PREFIXES: Final = {
-    SCHEMA_MIN: "",
-    JUDGING_SCHEMA: "restricted-",
-    PRELOAD_SCHEMA: "schema9-",
-    SCORES_SCHEMA: "schema10-",
-}
+_PREFIXES: Final = {SCHEMA_MIN: "", SCORES_SCHEMA: "schema10-"}
 """Precedes the generation in the stored head of a ledger that needs the schema.
 
-An earlier release reads a ledger before it claims it, and finds no chunks under an unknown prefix.
+A node without that schema reads a ledger before it claims it, and finds no chunks under the prefix.
+Stored heads can also have the prefixes of earlier schemas, all of which end with a hyphen.
 """
 LEDGER_SCHEMAS: Final = tuple(_PREFIXES)
 """The possible values of `Version.schema`."""
+_decode_template: Final = msgspec.json.Decoder(BatchTemplate, dec_hook=decode_path).decode
 
 
 class Version(msgspec.Struct, frozen=True):
@@ -62,30 +59,19 @@ class Version(msgspec.Struct, frozen=True):
     sequence: int = 0
     """See `Holding.sequence`."""
     writer: str = ""
-    restricted: tuple[str, ...] = ()
-    """See `restricted_keys`."""
-    preloading: tuple[str, ...] = ()
-    """See `schema9_keys`."""
     scoring: tuple[str, ...] = ()
-    """See `schema10_keys`."""
+    """The keys of the rows that need `SCORES_SCHEMA`."""
 
     @property
     def schema(self) -> int:
         """The schema that its holder must support."""
-        if self.scoring:
-            return SCORES_SCHEMA
-        if self.preloading:
-            return PRELOAD_SCHEMA
-        return JUDGING_SCHEMA if self.restricted else SCHEMA_MIN
+        return SCORES_SCHEMA if self.scoring else SCHEMA_MIN
 
     def restricted_by(self, changes: Rows) -> Version:
         """Returns the version with the restrictions that apply after some changes."""
-        return replace(
-            self,
-            restricted=restricted_keys(self.restricted, changes),
-            preloading=schema9_keys(self.preloading, changes),
-            scoring=schema10_keys(self.scoring, changes),
-        )
+        unchanged = (key for key in self.scoring if key not in changes)
+        changed = (key for key, value in changes.items() if _needs_scores_schema(key, value))
+        return replace(self, scoring=(*unchanged, *changed))
 
     @property
     def needs_snapshot(self) -> bool:
@@ -130,8 +116,7 @@ class LedgerStore:
         except NotFoundError:
             return Head()
         head = msgspec.msgpack.decode(zlib.decompress(message.data), type=Head)
-        prefix = _PREFIXES[head.version.schema]
-        head = _with_generation(head, head.version.generation.removeprefix(prefix))
+        head = _with_generation(head, head.version.generation.rpartition("-")[2])
         return replace(head, revision=message.seq)
 
     async def commit(self, home: str, old: Head, new: Head) -> Head:
@@ -202,6 +187,15 @@ class LedgerStore:
         if not self._client.is_connected:
             raise TimeoutError  # The client would buffer the write.
         return (await self._js.publish(subject, data, headers=headers)).seq
+
+
+def _needs_scores_schema(key: str, value: bytes) -> bool:
+    """Returns whether a row is a portable batch with an option that an older holder would drop."""
+    if not (value and key.startswith("batches/")):
+        return False
+    template = _decode_template(value)
+    config = template.config
+    return template.is_portable and bool(config.judge_timeout_ns or config.grade_max)
 
 
 def _with_generation(head: Head, generation: str) -> Head:

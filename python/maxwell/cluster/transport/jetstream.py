@@ -136,7 +136,7 @@ class ClusterStore:
                 f"`nats stream edit {STREAM} --allow-msg-ttl`"
             )
         if info.config.num_replicas > 1 and not self._reads_leader:
-            # A replica can lag behind. Earlier releases did not ask for this permission.
+            # A replica can lag behind. The permissions of this node may not allow the request.
             with suppress(TimeoutError, NatsError):
                 with suppress(NotFoundError):
                     await self._js.get_last_msg(STREAM, f"{SUBJECTS}{KEY}")

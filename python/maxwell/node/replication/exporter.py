@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.batch.submission import cluster_job_of
 from maxwell.config.account_names import split_account
 from maxwell.engine.job_status import KEY_COMMAND, process_status
 from maxwell.node.replication.replica import ReplicatedTotal, encode, task_key
@@ -230,9 +229,7 @@ class LedgerExporter:
         if not template.is_portable:
             public = replace(public, command=config.command[:1], args=(), stdin_data=None)
         home = self.home_of(config.account)
-        cluster_job = cluster_job_of(template)  # Nodes of 0.4.0 read a job's limit from there.
-        template = replace(template, config=public, cluster_job=cluster_job)
-        return home, f"batches/{config.name}", template
+        return home, f"batches/{config.name}", replace(template, config=public)
 
     def _cursor(self, number: int, cursor: BatchCursor) -> _Row:
         home, key = self._exported[self._batches][number]

@@ -17,25 +17,23 @@ from maxwell.batch.core.results import ProvisionalResult
 from maxwell.batch.status import batch_status
 from maxwell.market.grants.token import grant_of
 from maxwell.node.replication.merge import merged_total
+from maxwell.node.replication.old_replicas import has_record_changed
 from maxwell.node.replication.replica import Replica, local_name
 from maxwell.node.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.node.storage.state import AccountRow
 from maxwell.records.api.daily_usage import split_usage_key, usage_key
 from maxwell.records.call_approvals import CallUsage
-from maxwell.records.model_bill import total
 from maxwell.records.task_results import TaskResult
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from maxwell.batch.core.cursor import BatchCursor
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.node.services.accounts import AccountManager
     from maxwell.node.services.batches.service import BatchServices
     from maxwell.node.services.grants import GrantManager
     from maxwell.node.services.remote_calls import RemoteCallManager
     from maxwell.node.storage.exit_history import ExitHistory
-    from maxwell.node.storage.task_store import BatchRecord
     from maxwell.node.storage.usage import UsageTracker
     from maxwell.records.api.daily_usage import UsageRow
     from maxwell.records.api.models import Process
@@ -134,7 +132,7 @@ class LedgerImporter:
         adopted: dict[str, str] = {}
         for name, status in results.items():
             record = theirs.records.get(name)
-            is_corrected = record is not None and _has_changed(base.records.get(name), record)
+            is_corrected = record is not None and has_record_changed(base.records.get(name), record)
             is_news = is_corrected or (name, status.submitted_at) not in known
             if is_news and not self._is_superseded(status):
                 account, node = local_name(status.account, home), home or msgspec.UNSET
@@ -204,19 +202,6 @@ def _changes(old: Mapping[str, T], new: Mapping[str, T]) -> Iterator[tuple[str, 
 def _submitted_s(replica: Replica, batch: str) -> float | None:
     record = replica.records.get(batch)
     return None if record is None else record.submitted_s
-
-
-def _has_changed(old: BatchRecord | None, new: BatchRecord) -> bool:
-    """Compares the records of a finished batch, except for the fields that 0.4.0 has dropped."""
-    if old is None or old.cursor is None or new.cursor is None or new.cursor.scores is not None:
-        return old != new
-    return old.submitted_s != new.submitted_s or _corrected(old.cursor) != _corrected(new.cursor)
-
-
-def _corrected(cursor: BatchCursor) -> tuple[int, ...]:
-    """Returns the counts that can change after a batch has finished."""
-    bill = total(cursor.models)
-    return cursor.provisional, cursor.used_uj, bill.cost_microusd, bill.unconfirmed_microusd
 
 
 def _by_batch(entries: Mapping[str, msgspec.Raw], kind: type[T]) -> dict[str, dict[int, T]]:

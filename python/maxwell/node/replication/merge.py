@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from maxwell.market.daily_limits import DailySpend
 from maxwell.market.grant_limits import Allowance
 from maxwell.market.grants.token import PREFIX, grant_of
+from maxwell.node.replication.old_replicas import clamp_unconfirmed
 from maxwell.node.replication.replica import Replica
 from maxwell.node.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.node.services.key_conversations import grant_of_row
@@ -77,7 +78,7 @@ def merged_total(batch: str, base: Replica, ours: Replica, theirs: Replica) -> i
 
 
 def _is_reservation(name: str, row: GrantRow, ours: Replica) -> bool:
-    """Also recognises reservations in 0.1.0's format: grants that no job draws from."""
+    """Does not rely on `row.shares`, which a reservation lacks until it has been converted."""
     return row.holder == HOLDER and not ours.allowances.get(name, Allowance()).drawn_uj
 
 
@@ -89,7 +90,7 @@ def _merge_grants(merged: Replica, base: Replica, ours: Replica, theirs: Replica
     for name, row in (ours.grants | theirs.grants).items():
         if not _is_reservation(name, row, ours):
             if name in ours.grants or name not in base.grants:
-                floor = row.floor_credits  # A replica that release 0.3 stored has none.
+                floor = row.floor_credits  # None if an old replica lacks it.
                 if floor in (None, base.grants.get(name, row).floor_credits):
                     floor = ours.grants.get(name, row).floor_credits
                 merged.grants[name] = replace(row, floor_credits=floor)
@@ -180,8 +181,6 @@ def _merge_usage(merged: Replica, base: Replica, ours: Replica, theirs: Replica)
             if plus != minus:
                 row.add(a - b for a, b in zip(plus.counters, minus.counters, strict=True))
                 row.basic_income_credits += plus.basic_income_credits - minus.basic_income_credits
-        # A replica that an earlier release stored lacks these, which looks like a decrease.
-        row.unconfirmed_credits = max(0, row.unconfirmed_credits)
-        row.unconfirmed_microusd = max(0, row.unconfirmed_microusd)
+        clamp_unconfirmed(row)
         if key in ours.usage or any(row.counters) or row.basic_income_credits:
             merged.usage[key] = row

@@ -40,7 +40,7 @@ class OfflineShare(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class ReplicatedTotal(msgspec.Struct, frozen=True):
-    """A batch's `TotalSpend`, with the limit of its template, which nodes of 0.4.0 require."""
+    """A batch's `TotalSpend`, with the limit of its template, which nodes of schema 9 require."""
 
     limit_microusd: int
     spent_microusd: int = 0

@@ -15,6 +15,7 @@ from maxwell.node.replication.key_handover import KeyHandover
 from maxwell.node.replication.merge import merge
 from maxwell.node.replication.offline_guard import OfflineGuard
 from maxwell.node.replication.offline_shares import Floor, offline_shares, total_shares
+from maxwell.node.replication.old_replicas import drop_uncharged_calls
 from maxwell.node.replication.replica import OfflineShare, decode_replica, encode, local_name
 from maxwell.node.replication.unreached import UnreachedHomes
 from maxwell.node.rpc import ledger_messages as rpc
@@ -267,8 +268,7 @@ class LedgerService:
         theirs.charge_leases()
         if request.base is not None:
             base = decode_replica(request.base)
-            if not any(row.unconfirmed_microusd for row in theirs.usage.values()):
-                base.in_flight = {}  # A replica that release 0.2 stored has not charged them.
+            drop_uncharged_calls(base, theirs)
             base.charge_leases()
         merged, overdrawn = merge(base, ours, theirs, {job.account for job in self._processes()})
         has_outdated_keys = self._keys.retire_outdated(ours, merged)

@@ -15,10 +15,10 @@ import msgspec
 from starlette.responses import Response
 from starlette.routing import Route
 
-from maxwell.cluster.core.state_schema import JUDGING_SCHEMA
+from maxwell.cluster.core.outdated_peers import check_not_outdated
 from maxwell.cluster.http.keys.shared_secrets import SharedSecrets
 from maxwell.cluster.http.keys.tunnel import REQUEST_TIMEOUT_S, RETRY_S, Tunnels
-from maxwell.errors import ConfigError, GrantError, MaxwellError, NodeError
+from maxwell.errors import GrantError, MaxwellError, NodeError
 from maxwell.node.http.key_cipher import new_key, open_key
 from maxwell.node.http.key_service import CallRoute, invalid_key_error
 from maxwell.node.rpc.messages import Done, ForwardCalls, KeyTerms, SetOpenReplies
@@ -106,14 +106,7 @@ class ClusterKeys:
         raise invalid_key_error()
 
     async def issue(self, terms: KeyTerms) -> api.GrantEnv:
-        issued = await self._at_holder(terms, partial(self._issue_at, terms), _ISSUE_WAIT_S)
-        if issued.discounts != terms.discounts:  # Release 0.4.0 ignores them.
-            raise ConfigError(
-                "discount: the node that holds the grant does not support it",
-                code="MX1009",
-                hint="upgrade that node, or omit --discount",
-            )
-        return issued
+        return await self._at_holder(terms, partial(self._issue_at, terms), _ISSUE_WAIT_S)
 
     async def route(self, key: str, terms: KeyTerms) -> CallRoute:
         return await self._at_holder(terms, partial(self._route_to, key, terms), CALL_WAIT_S)
@@ -212,13 +205,7 @@ class ClusterKeys:
         return Response(self._encode((self._tunnels.offer(route.link, peer), route.gateway_key)))
 
     async def _ask(self, node: str, path: str, message: object, kind: type[T]) -> T:
-        row = self._member.reconciler.nodes.get(node)
-        if row is not None and row.schema_max < JUDGING_SCHEMA:
-            raise ConfigError(
-                f"the grant's model calls must go to node {node!r}, which runs an older release",
-                code="MX1009",
-                hint="upgrade that node, or run `maxwell grant env` with its address in --node",
-            )
+        check_not_outdated(self._member.reconciler.membership.ring, node)
         response = await self._member.relay.request(
             node, "POST", path, self._encode(message), timeout_s=REQUEST_TIMEOUT_S
         )

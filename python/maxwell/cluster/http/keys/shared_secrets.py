@@ -54,9 +54,7 @@ class SharedSecrets:
         latest.pop(self._reconciler.metrics.id, None)
         for id_, row in latest.items():
             text, secret = self._known.get(id_, ("", b""))
-            # A node of 0.4.0 drops the field when it marks a peer as failed.
-            is_dropped = not (row.key_secret or row.is_up)
-            if not secret or (text != row.key_secret and not is_dropped):
+            if not secret or text != row.key_secret:
                 self._known[id_] = row.key_secret, self._decrypt(row.key_secret)
         return [secret for id_ in latest if (secret := self._known[id_][1])]
 
