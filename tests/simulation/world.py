@@ -176,7 +176,7 @@ class World:
     def _on_log(self, text):
         process = CURRENT.get()
         self.note(f"{process.name if process else 'log'}: {text}")
-        if "Traceback" in text:
+        if "Traceback" in text or "BUG:" in text:
             self.fail("exception", text)
 
     def _on_store(self, _stream, subject, sequence, data, _headers, sender):

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from maxwell.cluster.core.actions import Action, Enqueue
 from maxwell.cluster.core.assignment import TOO_HOT
 from maxwell.cluster.core.job_cache import ObservedRevision
+from maxwell.cluster.core.job_phases import phase_of
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.assignment import JobAssignment
@@ -136,7 +137,8 @@ class JobQueue:
     def place(self, row: JobRow, now_ms: int, actions: list[Action]) -> None:
         """Advances a queued job that was offered to this node, or that this node coordinates."""
         members, assignment = self._members, self._assignment
-        if row.name in self.skipped and not row.node and assignment.can_claim(row):
+        is_offered = phase_of(row) == "offered"
+        if row.name in self.skipped and not is_offered and assignment.can_claim(row):
             actions.append(assignment.claim(row))
             return
         # Without a reservation, only the home node can run a job.
@@ -152,9 +154,9 @@ class JobQueue:
             return
         seen = self._cache.seen[row.name]
         assignment.queued.setdefault(row.name, now_ms)
-        if row.node and not (is_open and now_ms - seen.at_ms < HOLD_MS):
+        if is_offered and not (is_open and now_ms - seen.at_ms < HOLD_MS):
             actions.append(assignment.offer(row))
-        elif row.grants and not row.node:
+        elif row.grants and not is_offered:
             last = self._published.get(row.name)
             is_due = last is None or last.revision != seen.revision
             is_due = is_due or (last is not None and now_ms - last.at_ms >= REPUBLISH_MS)

@@ -1,4 +1,18 @@
-"""Reconciles the attempts on this node with their jobs' rows, and applies restart policies."""
+"""Runs the jobs that this node has claimed, and applies their restart policies.
+
+The engine's events change only a job's `LocalAttempt`. `OwnedJobs.reconcile` then compares that
+with the job's row, and takes one step:
+
+| The attempt is | The step | The row's next phase |
+|---|---|---|
+| missing | Start it. | |
+| `starting` | Wait for the engine. | |
+| `running` | Publish that. Stop it if the job is killed or must move. | `running` |
+| `refused` | Offer the job to other nodes, unless none could start it. | waiting, or `ended` |
+| `ended` | Restart the job, hand its VM over, or end it. | waiting, `reserved` or `ended` |
+
+Once the row no longer names the attempt, `OwnedJobs.stop_unowned` stops and forgets it.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +69,7 @@ class OwnedJobs:
         self._assignment = assignment
         self._vms = vms
 
-    # Input events.
+    # Events and requests, which change only the local attempt.
 
     def adopt(self, name: str, job: str, fence: int) -> None:
         """Resumes tracking a job attempt that started before the API process restarted.
@@ -136,7 +150,7 @@ class OwnedJobs:
         node = self._members.nodes.get(target)
         if node is not None and not self._assignment.has_gpus(row, node):
             # The thermal controller chooses by spare power alone.
-            funded = replace(row, grants=("any",))
+            funded = replace(row, grants=("any",))  # It gets a reservation before it moves.
             target = attempt.target or self._assignment.choose_node(
                 funded, exclude=self._members.name
             )
@@ -164,140 +178,157 @@ class OwnedJobs:
             return row
         return replace(_with_pid(row, attempt), state="running")
 
-    # Reconciliation.
-
-    def stop_unowned(self, name: str, attempt: LocalAttempt, actions: list[Action]) -> None:
-        """Stops the local process of a job that is no longer assigned to this node."""
-        if not attempt.is_active:
-            row = self._cache.rows.get(name)
-            billed = row and with_true_bill(_with_billed_pid(row, attempt), attempt)
-            if billed is not None and billed.id == attempt.id and billed != row:
-                actions.append(self._cache.write(billed))
-            else:
-                self._cache.set_attempt(name, None)
-        elif not attempt.is_stopping:
-            attempt.is_stopping = True
-            actions.append(
-                Stop(name, attempt.fence, "reassigned", "the job was reassigned to another node")
-            )
+    # Reconciliation, which turns the attempt's state into actions.
 
     def reconcile(
         self, row: JobRow, attempt: LocalAttempt | None, now_ms: int, actions: list[Action]
     ) -> None:
-        """Reconciles a job assigned to this node."""
-        is_killed = row.kill_reason is not None
+        """Takes the next step for a job that this node has claimed."""
+        has_started = row.state == "running" or bool(attempt and attempt.pid)
         if attempt is None and self._is_inherited(row):
-            self.adopt(row.name, row.id, row.fence)
-            if row.folder:
-                actions.append(Abandon(row))
-            else:
-                self.on_exited(row.name, row.fence, "", NODE_LOST)
+            self._give_up_inherited(row, actions)
         elif row.epoch != self._leases.epoch:
             # Reclaim a job from an earlier epoch that no peer has taken over.
             actions.append(self._cache.write(replace(row, epoch=self._leases.epoch)))
-        elif is_killed and row.state == "reserved" and not (attempt and attempt.pid):
+        elif row.kill_reason is not None and not has_started:
             actions.append(self._cache.write(killed_row(row)))
         elif attempt is None:
+            # If the row says `running`, the engine already has the process, under an unknown epoch.
             epoch = row.epoch if row.state == "reserved" else 0
             self._cache.set_attempt(row.name, LocalAttempt(row.id, row.fence, epoch))
             actions.append(Start(row))
-        elif attempt.state == "refused":
-            row = replace(row, usage=attempt.usage or row.usage)
-            if attempt.is_final:
-                actions.append(self._cache.write(self._ended_row(row, attempt)))
-            else:
-                refused = (*row.refused, self._members.name)
-                row = replace(
-                    _with_grant_released(row), refused=refused, reason=attempt.exit_record
-                )
-                actions.append(self._assignment.offer(row))
-        elif attempt.state == "ended":
-            row = row if attempt.results is None else attempt.results(row)
-            attempt.is_final |= is_killed
-            if attempt.checkpoint is None or attempt.is_final or attempt.exited.limit_reached:
-                self._finish_or_restart(row, attempt, actions)
-            else:
-                self._vms.hand_over(_with_pid(row, attempt), attempt, actions)
         elif attempt.state == "running":
             self._reconcile_running(row, attempt, now_ms, actions)
+        elif attempt.state == "refused":
+            self._reconcile_refused(row, attempt, actions)
+        elif attempt.state == "ended":
+            self._reconcile_ended(row, attempt, actions)
 
-    def _reconcile_running(
-        self, row: JobRow, attempt: LocalAttempt, now_ms: int, actions: list[Action]
-    ) -> None:
-        """Publishes that a local job is running, and moves it if it must leave this node."""
-        if attempt.epoch != self._leases.epoch:
-            attempt.epoch = self._leases.epoch
-            actions.append(Renew(row.name, self._leases.epoch))
-        if row.kill_reason is not None and not attempt.is_final:
-            attempt.is_final = True
-            actions.append(Stop(row.name, attempt.fence, "kill_requested", row.kill_reason))
-        if attempt.is_final:
-            attempt.target = ""
-        elif row.vm is None:
-            if self._assignment.must_leave(row) and not attempt.target and row.is_movable:
-                attempt.target = self._assignment.choose_node(row, exclude=self._members.name)
-        elif (
-            row.state == "running"
-            and row.vm.checkpoint is None
-            and not self._leases.is_shutting_down
-        ):
-            self._vms.move(row, attempt, now_ms, actions)
-        if attempt.seen_ms is None:
-            attempt.seen_ms = now_ms
-        is_short = row.home == self._members.name and now_ms - attempt.seen_ms < SHORT_JOB_MS
-        if row.state == "reserved" and not is_short:
-            actions.append(self._cache.write(replace(_with_pid(row, attempt), state="running")))
-        elif attempt.target and not attempt.is_stopping:
-            attempt.is_stopping = True
-            reason = f"migrating to node {attempt.target}"
-            actions.append(Stop(row.name, attempt.fence, "migrated", reason))
-
-    def _finish_or_restart(self, row: JobRow, attempt: LocalAttempt, actions: list[Action]) -> None:
-        """Marks a job as ended or reschedules it, according to its restart policy."""
-        row = _with_pid(row, attempt)
-        if (ended := ended_with_saved_work(row)) is not None and not _has_result(attempt):
-            actions.append(self._cache.write(ended))
+    def stop_unowned(self, name: str, attempt: LocalAttempt, actions: list[Action]) -> None:
+        """Stops an attempt that its job's row no longer names, corrects its bill and forgets it."""
+        if attempt.is_active:
+            if not attempt.is_stopping:
+                attempt.is_stopping = True
+                reason = "the job was reassigned to another node"
+                actions.append(Stop(name, attempt.fence, "reassigned", reason))
             return
-        row = replace(row, saved_work=None)
-        exited = replace(attempt.exited, was_told_to_move=attempt.is_stopping)
-        job = job_facts(row, is_killed=attempt.is_final)
-        if after_exit(exited, job) != "restart":
-            actions.append(self._cache.write(self._ended_row(row, attempt)))
-            return
-        row = vm_rows.restarted(row, _restart_cause(row, attempt))
-        row = replace(row, refused=(), reason="", usage=attempt.usage or row.usage)
-        row = for_restart(row, is_continued=exited.is_continued)
-        is_evacuated = attempt.is_evacuating and bool(attempt.target)
-        row = replace(row, evacuated_from=self._members.name if is_evacuated else "")
-        row = replace(row, previous_cost=row.previous_cost + attempt.cost)
-        failures = row.failures + counts_as_failure(exited, job)
-        delay_ns = retry_delay_ns(failures) if exited.is_failure and row.retries else 0
-        losses = _losses(row, attempt)
-        delay_ns = max(delay_ns, loss_delay_ns(losses))
-        row = replace(row, failures=failures, losses=losses, retry_delay_ns=delay_ns)
-        if exited.is_failure:
-            others = (node for node in row.failed_on if node != row.node)
-            row = replace(row, failed_on=(*others, row.node)[-FAILED_NODES_MAX:])
-        actions.append(self._assignment.offer(row, target=attempt.target))
-
-    def _ended_row(self, row: JobRow, attempt: LocalAttempt) -> JobRow:
-        if row.kill_reason is not None and not attempt.exit_record:
-            return killed_row(row)
-        if row.vm is not None and not attempt.exit_record:
-            row = replace(row, pid=0)  # The engine has no record of the process.
-        return replace(row, state="ended", ending=attempt.exit_record, refused=(), reason="")
+        row = self._cache.rows.get(name)
+        billed = row and with_true_bill(_with_billed_pid(row, attempt), attempt)
+        if billed is not None and billed.id == attempt.id and billed != row:
+            actions.append(self._cache.write(billed))
+        else:
+            self._cache.set_attempt(name, None)
 
     def _is_inherited(self, row: JobRow) -> bool:
         """Returns whether an earlier node of this name may have started the current attempt.
 
         The engine knows nothing of that start, and so would repeat it.
         """
-        rival = self._leases.rival
-        if rival is None or row.epoch > rival.epoch:
+        earlier = self._leases.rival
+        if earlier is None or row.epoch > earlier.epoch:
             return False
-        return rival.id != self._leases.metrics.id or (
-            row.state == "reserved" and rival.state != "left"
+        has_other_state_directory = earlier.id != self._leases.metrics.id
+        return has_other_state_directory or (row.state == "reserved" and earlier.state != "left")
+
+    def _give_up_inherited(self, row: JobRow, actions: list[Action]) -> None:
+        """Treats the attempt as lost, so that the job's restart policy applies."""
+        self.adopt(row.name, row.id, row.fence)
+        if row.folder:
+            actions.append(Abandon(row))
+        else:
+            self.on_exited(row.name, row.fence, "", NODE_LOST)
+
+    def _reconcile_running(
+        self, row: JobRow, attempt: LocalAttempt, now_ms: int, actions: list[Action]
+    ) -> None:
+        """Publishes that a job is running, and stops it if it is killed or must leave this node."""
+        if attempt.epoch != self._leases.epoch:
+            attempt.epoch = self._leases.epoch
+            actions.append(Renew(row.name, self._leases.epoch))
+        if row.kill_reason is not None and not attempt.is_final:
+            attempt.is_final = True
+            actions.append(Stop(row.name, attempt.fence, "kill_requested", row.kill_reason))
+        self._plan_move(row, attempt, now_ms, actions)
+        if attempt.seen_ms is None:
+            attempt.seen_ms = now_ms
+        may_be_short = row.home == self._members.name and now_ms - attempt.seen_ms < SHORT_JOB_MS
+        if row.state == "reserved" and not may_be_short:
+            actions.append(self._cache.write(replace(_with_pid(row, attempt), state="running")))
+        elif attempt.target and not attempt.is_stopping:
+            attempt.is_stopping = True
+            reason = f"migrating to node {attempt.target}"
+            actions.append(Stop(row.name, attempt.fence, "migrated", reason))
+
+    def _plan_move(
+        self, row: JobRow, attempt: LocalAttempt, now_ms: int, actions: list[Action]
+    ) -> None:
+        """Sets `attempt.target` if the job must restart elsewhere. `VmMoves` decides for a VM."""
+        if attempt.is_final:
+            attempt.target = ""
+        elif row.vm is None:
+            if self._assignment.must_leave(row) and not attempt.target and row.is_movable:
+                attempt.target = self._assignment.choose_node(row, exclude=self._members.name)
+        else:
+            has_resumed = row.state == "running" and row.vm.checkpoint is None
+            if has_resumed and not self._leases.is_shutting_down:
+                self._vms.move(row, attempt, now_ms, actions)
+
+    def _reconcile_refused(self, row: JobRow, attempt: LocalAttempt, actions: list[Action]) -> None:
+        """Passes on a job that could not start here, or ends it if it can start nowhere."""
+        row = replace(row, usage=attempt.usage or row.usage)
+        if attempt.is_final:
+            actions.append(self._cache.write(_ended_row(row, attempt)))
+            return
+        refused = (*row.refused, self._members.name)
+        row = replace(_with_grant_released(row), refused=refused, reason=attempt.exit_record)
+        actions.append(self._assignment.offer(row))
+
+    def _reconcile_ended(self, row: JobRow, attempt: LocalAttempt, actions: list[Action]) -> None:
+        """Hands a suspended VM over, and applies the restart policy to any other exit."""
+        row = _with_pid(row if attempt.results is None else attempt.results(row), attempt)
+        attempt.is_final |= row.kill_reason is not None
+        may_continue = not (attempt.is_final or attempt.exited.limit_reached)
+        if attempt.checkpoint is not None and may_continue:
+            self._vms.hand_over(row, attempt, actions)
+            return
+        if (ended := ended_with_saved_work(row)) is not None and not _has_result(attempt):
+            actions.append(self._cache.write(ended))
+            return
+        row = replace(row, saved_work=None)
+        exited = replace(attempt.exited, was_told_to_move=attempt.is_stopping)
+        job = job_facts(row, is_killed=attempt.is_final)
+        if after_exit(exited, job) == "restart":
+            row = replace(row, failures=row.failures + counts_as_failure(exited, job))
+            row = self._restarted_row(row, attempt, exited)
+            actions.append(self._assignment.offer(row, target=attempt.target))
+        else:
+            actions.append(self._cache.write(_ended_row(row, attempt)))
+
+    def _restarted_row(self, row: JobRow, attempt: LocalAttempt, exited: ExitFacts) -> JobRow:
+        """Adds an attempt to its job's history, and sets the backoff of the next one."""
+        row = vm_rows.restarted(row, _restart_cause(row, attempt))
+        row = replace(row, refused=(), reason="", usage=attempt.usage or row.usage)
+        row = for_restart(row, is_continued=exited.is_continued)
+        if exited.is_failure:
+            others = (node for node in row.failed_on if node != row.node)
+            row = replace(row, failed_on=(*others, row.node)[-FAILED_NODES_MAX:])
+        failure_delay_ns = retry_delay_ns(row.failures) if exited.is_failure and row.retries else 0
+        losses = _losses(row, attempt)
+        return replace(
+            row,
+            evacuated_from=self._members.name if attempt.is_evacuating and attempt.target else "",
+            previous_cost=row.previous_cost + attempt.cost,
+            losses=losses,
+            retry_delay_ns=max(failure_delay_ns, loss_delay_ns(losses)),
         )
+
+
+def _ended_row(row: JobRow, attempt: LocalAttempt) -> JobRow:
+    if row.kill_reason is not None and not attempt.exit_record:
+        return killed_row(row)
+    if row.vm is not None and not attempt.exit_record:
+        row = replace(row, pid=0)  # The engine has no record of the process.
+    return replace(row, state="ended", ending=attempt.exit_record, refused=(), reason="")
 
 
 def _has_result(attempt: LocalAttempt) -> bool:
@@ -337,12 +368,12 @@ def _with_grant_released(row: JobRow) -> JobRow:
 
 
 def _with_pid(row: JobRow, local: LocalAttempt) -> JobRow:
-    """Returns the job's state with the ID of its local process filled in."""
+    """Returns the row with the ID of its local process filled in."""
     return replace(_with_billed_pid(row, local), pid=local.pid or row.pid)
 
 
 def _with_billed_pid(row: JobRow, local: LocalAttempt) -> JobRow:
-    """Returns the job's state with the process ID from which an overdue bill is computed."""
+    """Returns the row with the process ID from which an overdue bill is computed."""
     attempts = tuple(
         replace(attempt, pid=local.pid or attempt.pid) if attempt.fence == local.fence else attempt
         for attempt in row.lives

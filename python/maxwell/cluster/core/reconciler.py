@@ -332,9 +332,7 @@ class Reconciler:
         if row is not None and cache.is_withdrawn(row) and row.state != "ended":
             actions.append(cache.write(replace(row, state="ended", ending=_WITHDRAWN, refused=())))
             return
-        is_owned = (
-            row is not None and row.node == self.name and row.state in ("reserved", "running")
-        )
+        is_owned = row is not None and row.node == self.name and row.is_claimed
         if attempt is not None and not (is_owned and row and attempt.is_for(row)):
             self._owned.stop_unowned(name, attempt, actions)
             if name in cache.attempts:
@@ -351,7 +349,7 @@ class Reconciler:
         cache.flush_amendments(name, actions)
 
     def _assign(self, row: JobRow, now_ms: int, actions: list[Action], *, is_queued: bool) -> None:
-        if row.state != "waiting":
+        if row.is_claimed:
             self._coordination.take_over(row, actions)
         elif row.kill_reason is not None:
             actions.append(self._cache.write(killed_row(row)))

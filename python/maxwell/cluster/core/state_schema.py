@@ -314,6 +314,7 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     made_at: str = ""
     """The submission time in UTC, ISO 8601."""
     state: JobState = "waiting"
+    """See `job_phases`."""
     node: str = ""
     """The node that runs, has reserved or is being offered the job."""
     epoch: int = 0
@@ -406,6 +407,11 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     def own_recordings(self) -> tuple[RecordingSource, ...]:
         """The job's own processes that its attempt continues. Its result names them too."""
         return tuple(source for source in self.recordings if not source.is_borrowed)
+
+    @property
+    def is_claimed(self) -> bool:
+        """Whether `node` has the job's current attempt, which it may not have started yet."""
+        return self.state in ("reserved", "running")
 
     @property
     def is_placeholder(self) -> bool:

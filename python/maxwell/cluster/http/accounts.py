@@ -99,8 +99,7 @@ class AccountHandlers:
         counts = Counter(
             self._member.reconciler.account_of(row)
             for row in self._member.reconciler.unsettled.values()
-            if row.state == "waiting"
-            or (row.state in ("reserved", "running") and row.node != row.home)
+            if row.state == "waiting" or (row.is_claimed and row.node != row.home)
         )
         return [replace(one, processes=one.processes + counts[one.name]) for one in accounts]
 

@@ -168,7 +168,7 @@ class JobLocator:
 
     def is_lost(self, row: JobRow) -> bool:
         """Returns whether a job is reserved or running on a node that is down."""
-        return row.state in ("reserved", "running") and not self.is_up(row.node)
+        return row.is_claimed and not self.is_up(row.node)
 
     async def local_process(self, name: str) -> api.Process | None:
         """Looks up a local process by name."""

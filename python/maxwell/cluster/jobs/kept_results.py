@@ -207,7 +207,7 @@ class KeptResults:
     def _is_awaited(self, row: JobRow) -> bool:
         now = self._member.reconciler.jobs.get(row.name, row)
         is_same = (now.id, now.fence, now.kill_reason) == (row.id, row.fence, None)
-        return is_same and now.state in ("reserved", "running")
+        return is_same and now.is_claimed
 
     async def _store(
         self, row: JobRow, process: Process, archive: str, paths: dict[str, Path]

@@ -338,7 +338,7 @@ class RemoteBilling:
         return node is not None and node.is_removed
 
     def _is_stranded(self, row: JobRow) -> bool:
-        is_claimed = row.state in ("reserved", "running")
+        is_claimed = row.is_claimed
         return is_claimed and row.restart == "never" and self._is_removed(row.node)
 
     async def _maintain(self, name: str) -> None:
@@ -419,8 +419,7 @@ class RemoteBilling:
         """Returns whether an account has or expects credits, or has jobs that may return some."""
         reconciler = self._member.reconciler
         if any(
-            (row.grants or row.lives or row.state in ("reserved", "running"))
-            and reconciler.account_of(row) == account
+            (row.grants or row.lives or row.is_claimed) and reconciler.account_of(row) == account
             for row in reconciler.unsettled.values()
         ):
             return True
@@ -477,7 +476,7 @@ def _as_failed(fence: int, error: MaxwellError) -> Amendment:
 
 def _as_lost(fence: int, clock: Clock) -> Amendment:
     def change(row: JobRow) -> JobRow:
-        if row.fence != fence or row.state not in ("reserved", "running"):
+        if row.fence != fence or not row.is_claimed:
             return row
         return lost_row(row, f"node {row.node} was removed", clock)
 

@@ -12,6 +12,7 @@ import msgspec
 from nats.errors import Error as NatsError
 
 from maxwell.cluster.core import actions, row_versions
+from maxwell.cluster.core.job_phases import transition_error
 from maxwell.cluster.core.membership import GROUP_SIZE
 from maxwell.cluster.jobs.error_boundary import log
 from maxwell.cluster.transport.jetstream import ClusterStore, key_of
@@ -284,6 +285,8 @@ class RowSync:
             NodeError: MX2034 if JetStream is full, MX1006 if the row exceeds `max_payload`.
         """
         assert self.store is not None
+        if isinstance(action, actions.WriteJob):
+            self._check_transition(action)
         revision = None
         try:
             revision = await self.store.write(action)
@@ -301,6 +304,14 @@ class RowSync:
             self._reconciler.on_write_result(action, revision, self._member.now_ms())
             self.wake(action.row.name if isinstance(action, actions.WriteJob) else "")
         return revision
+
+    def _check_transition(self, action: actions.WriteJob) -> None:
+        """Only logs an invalid transition, because a peer may have written the earlier row."""
+        name = action.row.name
+        if action.last != self._reconciler.revision_of(name):
+            return  # The cache no longer has the row that the write is based on.
+        if error := transition_error(self._reconciler.jobs.get(name), action.row):
+            log(error)
 
     def _log_oversized(self, error: NodeError) -> None:
         if error.message not in self._oversized:

@@ -1,4 +1,12 @@
-"""Gives the jobs whose provider this node cannot reach to peers that can."""
+"""Gives the jobs whose provider this node cannot reach to peers that can.
+
+1. A job *stalls* when one of its model calls gets no response. Its endpoint is then suspected, so
+   this node and its peers probe it; see `provider_probes`.
+2. A reply or a successful probe ends the stall. Otherwise, a job that waits becomes *overdue*.
+3. An overdue job moves to a peer whose probe has succeeded, if this node's still fails.
+
+A stalled job that fails instead of waiting is repeated on such a peer; see `successor`.
+"""
 
 from __future__ import annotations
 
@@ -21,17 +29,19 @@ if TYPE_CHECKING:
     from maxwell.records.model_bill import ModelBill
 
 UNPAID_WAIT_MS: Final = 10_000
+"""How long a job that no model has answered yet waits before it is overdue."""
 PAID_WAIT_MS: Final = 300_000
 """How long a job that a model has answered waits for its node to recover. It would pay again."""
-_VERDICT_S: Final = 2 * (INTERVAL_S + TIMEOUT_S)
+_PROBES_TIMEOUT_S: Final = 2 * (INTERVAL_S + TIMEOUT_S)
 """The time for a probe here, and then for one on each peer."""
 
 
 class _Stall(NamedTuple):
-    """A process that has had `answers` replies, and none since a call to `endpoint` failed."""
+    """The time for which a process has had no reply, since a call to `endpoint` failed."""
 
     endpoint: Endpoint
-    answers: int
+    replies: int
+    """The number of replies before that. A different count shows that the stall is over."""
     since_ms: int
     is_judge_only: bool
     """Whether the command had finished unhindered, so that its work stands."""
@@ -47,46 +57,47 @@ class StrandedJobs:
         self._stalls: dict[int, _Stall] = {}
         """By process ID."""
         self._overdue: dict[str, _Stall] = {}
-        """The jobs that had waited long enough at the latest sample."""
+        """By job name, as of the latest sample."""
 
     def on_sample(self, processes: Iterable[Process]) -> None:
-        """Notes the running jobs whose calls do not get through."""
+        """Updates the stalls of the running jobs, and finds those that are overdue."""
         self._overdue = {}
         for process in processes:
             if not (process.models or process.call_wait):
                 continue
             row = self._running_row(process)
-            if row is None or (stall := self._track(row, process)) is None:
+            if row is None or (stall := self._update_stall(row, process)) is None:
                 continue
             if process.judging and not stall.is_judge_only:
-                continue  # A move would keep the hindered work; see `successor`.
-            wait_ms = PAID_WAIT_MS if stall.answers else UNPAID_WAIT_MS
+                continue  # Its command was hindered too, so `successor` repeats the whole job.
+            wait_ms = PAID_WAIT_MS if stall.replies else UNPAID_WAIT_MS
             is_waiting = process.call_wait is not None or process.state == "blocked"
             is_overdue = self._member.now_ms() - stall.since_ms >= wait_ms
             if is_waiting and is_overdue and row.is_movable and not process.paused:
                 self._overdue[row.name] = stall
 
     async def run(self) -> None:
-        """Moves the jobs that have waited long enough, until cancelled."""
+        """Moves the overdue jobs, until cancelled."""
         while True:
             await asyncio.sleep(until_tick_s(INTERVAL_S))
             for endpoint in dict.fromkeys(stall.endpoint for stall in self._overdue.values()):
                 # A peer may merely have been the first to notice the end of an outage.
-                if self._moves(endpoint) and await self._probes.fails(endpoint):
-                    for name, target in self._moves(endpoint).items():
+                if self._possible_moves(endpoint) and await self._probes.fails(endpoint):
+                    for name, target in self._possible_moves(endpoint).items():
                         self._reconciler.migrate(name, target)
                     self._member.wake()
 
     async def successor(self, row: JobRow, failed: Process) -> str:
         """Returns the node that should repeat a failed job, if this node's connection is why."""
-        stall = self._track(row, failed)
+        stall = self._update_stall(row, failed)
         if stall is None or stall.is_judge_only or row.restart == "never":
             return ""
         await self._member.wait_until(
-            lambda: self._has_verdict(row, stall.endpoint), timeout_s=_VERDICT_S
+            lambda: self._are_probes_conclusive(row, stall.endpoint), timeout_s=_PROBES_TIMEOUT_S
         )
-        if self._target(row, stall.endpoint) and await self._probes.fails(stall.endpoint):
-            return self._target(row, stall.endpoint)
+        endpoint = stall.endpoint
+        if self._peer_that_reaches(row, endpoint) and await self._probes.fails(endpoint):
+            return self._peer_that_reaches(row, endpoint)  # It may have changed during the probe.
         return ""
 
     def forget(self, exited: Process) -> None:
@@ -100,37 +111,45 @@ class StrandedJobs:
             return None
         return self._member.jobs.get(process.name)
 
-    def _track(self, row: JobRow, process: Process) -> _Stall | None:
-        """Updates and returns a process's stall, which an answer or a successful probe ends."""
-        answers = sum(bill.calls - bill.failed for bill in process.models)
+    def _update_stall(self, row: JobRow, process: Process) -> _Stall | None:
+        """Updates and returns a process's stall, which a reply or a successful probe ends."""
+        replies = sum(bill.calls - bill.failed for bill in process.models)
         stall = self._stalls.pop(process.pid, None)
-        if not (stall and stall.answers == answers and self._probes.is_suspected(stall.endpoint)):
-            provider = _awaited_provider(process) or _failing_provider(process.models)
-            if not provider:
-                return None
-            endpoint = endpoint_of(provider, self._member.env.submission_of(row))
-            if endpoint is None:
-                return None
-            judging = process.judging
-            is_judge_only = bool(judging and not _failing_provider(judging.command_models))
-            stall = _Stall(endpoint, answers, self._member.now_ms(), is_judge_only)
-        self._stalls[process.pid] = stall
-        self._probes.suspect(stall.endpoint, caller_of(row))
+        if not (stall and stall.replies == replies and self._probes.is_suspected(stall.endpoint)):
+            stall = self._new_stall(row, process, replies)
+        if stall is not None:
+            self._stalls[process.pid] = stall
+            self._probes.suspect(stall.endpoint, caller_of(row))
         return stall
 
-    def _moves(self, endpoint: Endpoint) -> dict[str, str]:
+    def _new_stall(self, row: JobRow, process: Process, replies: int) -> _Stall | None:
+        """Returns a stall that begins now, if the process's latest call has got no response."""
+        provider = _awaited_provider(process) or _failing_provider(process.models)
+        if not provider:
+            return None
+        endpoint = endpoint_of(provider, self._member.env.submission_of(row))
+        if endpoint is None:
+            return None
+        judging = process.judging
+        is_judge_only = bool(judging and not _failing_provider(judging.command_models))
+        return _Stall(endpoint, replies, self._member.now_ms(), is_judge_only)
+
+    def _possible_moves(self, endpoint: Endpoint) -> dict[str, str]:
         """Returns a node for each overdue job of an endpoint that some peer can take."""
         moves: dict[str, str] = {}
         for name, stall in self._overdue.items():
             row = self._member.jobs.get(name)
-            if row and stall.endpoint == endpoint and (target := self._target(row, endpoint)):
+            if row is None or stall.endpoint != endpoint:
+                continue
+            if target := self._peer_that_reaches(row, endpoint):
                 moves[name] = target
         return moves
 
-    def _target(self, row: JobRow, endpoint: Endpoint) -> str:
+    def _peer_that_reaches(self, row: JobRow, endpoint: Endpoint) -> str:
         return self._reconciler.assignment.node_that_reaches(row, endpoint)
 
-    def _has_verdict(self, row: JobRow, endpoint: Endpoint) -> bool:
+    def _are_probes_conclusive(self, row: JobRow, endpoint: Endpoint) -> bool:
+        """Returns whether the endpoint works here, works on a peer, or is down for all nodes."""
         if self._reconciler.is_shutting_down or not self._probes.is_suspected(endpoint):
             return True
         probes = (
@@ -139,7 +158,7 @@ class StrandedJobs:
             if node.is_up and not node.is_outdated and endpoint.is_known_to(node)
         )
         is_down_for_all = all(probe is not None and probe.error for probe in probes)
-        return is_down_for_all or bool(self._target(row, endpoint))
+        return is_down_for_all or bool(self._peer_that_reaches(row, endpoint))
 
 
 def _awaited_provider(process: Process) -> str:

@@ -61,7 +61,7 @@ async def _store(member: MemberContext, name: str, version: int, usage: JobUsage
     position = attempt.fence, version
 
     def is_current(row: JobRow) -> bool:
-        return attempt.is_for(row) and row.state in ("reserved", "running")
+        return attempt.is_for(row) and row.is_claimed
 
     def update(row: JobRow) -> JobRow:
         if not is_current(row) or row.checkpoint >= position:
