@@ -1,4 +1,14 @@
-"""Applies the rules of `maxwell.records.judge_rules` to a process that has ended."""
+"""Turns the exit of a command or of its judge into the exit status of their job.
+
+`apply_judge` handles every exit, with the rules of `maxwell.records.judge_rules`:
+
+1. It adds what the process's output and the machine tell about a failure.
+2. If the job's work still awaits a verdict, a judge is due, and `job_exits` starts it.
+3. At that judge's exit, the command's status and the judge's combine into the job's.
+4. A failure that the host's lack of memory has caused is taken back.
+
+`judge_state` has the stages that this leads through, and `judging_of` reports the result.
+"""
 
 from __future__ import annotations
 
@@ -21,47 +31,11 @@ from maxwell.records.judging import Judging
 
 if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
-    from maxwell.engine.core.judge_output import JudgeOutput
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.records.exit_policy import Decision
     from maxwell.records.judging import KeptAttempt
 
 _OWN_FAILURES: Final = frozenset({"exited", "signal", "wrong_answer", "judge_failed"})
-
-
-class JudgeState:
-    """The facts about a judge that its job's exit status does not have."""
-
-    def __init__(self) -> None:
-        self.is_next = False
-        """Whether the process has exited, and its job continues with its judge."""
-        self.unjudged_exit: ExitStatus | None = None
-        """How the command ended, if a judge was due after this process."""
-        self.answer_digest = ""
-        self.answer_start = b""
-        """The beginning of the judge's input."""
-        self.answer_failure: ExitStatus | None = None
-        """Set if the log lacks some of the command's standard output, which no judge may see."""
-        self.loss = ""
-        """Why the output of a kept attempt cannot be judged, now or later."""
-        self.output: JudgeOutput | None = None
-        """Set once the judge has been given its input."""
-        self.exit_code: int | None = None
-        self.has_verdict = False
-        self.grade: float | None = None
-        self.lacks_grade = False
-        self.reached_limit = ""
-        """See `Judging.reached_limit`."""
-        self.had_setback = False
-        self.crash = ""
-        self.function_error = ""
-        """The type of the exception that the job's own command has raised, if it is a function."""
-        self.errors = b""
-        """The end of the standard error of a batch's command."""
-        self.answer_end = b""
-        """The end of its standard output, if it has had a key withheld."""
-        self.is_work_void = False
-        """Whether the command lacked memory and was not accepted, so that it must run again."""
 
 
 def watch_errors(entry: ProcessEntry, stderr: bytes, *, is_function: bool) -> None:
@@ -73,6 +47,83 @@ def watch_errors(entry: ProcessEntry, stderr: bytes, *, is_function: bool) -> No
 
         if name := function_error(stderr.decode(errors="replace")):
             entry.judge.function_error = name
+
+
+def is_judged_next(entry: ProcessEntry, status: ExitStatus) -> bool:
+    """Returns whether a judge will continue a job whose command has ended with `status`."""
+    if not entry.config.judge or entry.job.judged_exit is not None or entry.judge.answer_failure:
+        return False
+    return _decide(entry, status, is_node_stopping=False) == "judge"
+
+
+def apply_judge(entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | None) -> ExitStatus:
+    """Returns the exit status of a job or of its judge, and advances `entry.judge`.
+
+    `stopping` is `Engine.stopping`.
+    """
+    state = entry.judge
+    if state.answer_failure and rules.needs_judge(status, is_judge=False):
+        state.advance("job_ended")
+        return state.answer_failure
+    status = _explained(entry, status)
+    if entry.config.judge:
+        status = _judged_status(entry, status, stopping)
+    if state.is_next:
+        return status
+    state.advance("job_ended")
+    status = blamed_on_host(entry, status)
+    if status.cause == "host_memory":
+        had_shortage = entry.job.command_lacked_memory
+        state.advance("host_killed_after_shortage" if had_shortage else "host_killed")
+    return status
+
+
+def judging_of(entry: ProcessEntry) -> Judging | None:
+    """Returns `Process.judging`, or None unless the job's command has finished."""
+    state = entry.judge
+    if state.stage == "void":
+        return None
+    if (command := entry.job.judged_exit) is not None:
+        models = entry.job.command_usage.models
+    elif (command := state.unjudged_exit) is not None:
+        models = entry.bill.usage.models
+    else:
+        return None
+    found = state.findings or Judging(command=command)
+    judging = replace(
+        found,
+        command_models=models,
+        answer_digest=state.answer_digest,
+        has_verdict=state.has_verdict,
+        had_setback=found.had_setback and not (state.has_verdict or found.reached_limit),
+        grade=found.grade if state.has_verdict else None,
+    )
+    if state.output is None or judging.is_accepted:
+        return judging
+    return replace(judging, output=state.output.tail(), output_digest=state.output.digest())
+
+
+def with_remaining_limits(config: ProcessConfig, kept: KeptAttempt) -> ProcessConfig:
+    """Gives a job that runs only a judge the part of its own limits that the attempt has left."""
+    if (limit_microusd := config.own_spend_max_microusd) is not None:
+        config = replace(config, spend_max_microusd=max(1, limit_microusd - kept.cost_microusd))
+    if (limit_uj := config.energy_max_uj) is not None:
+        config = replace(config, energy_max_uj=max(1, limit_uj - kept.energy_uj))
+    return config
+
+
+# The causes of a failure.
+
+
+def _explained(entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
+    """Adds a process's exception, error message, setback, missing file or withheld key."""
+    state = entry.judge
+    if state.function_error and (status.cause, status.exit_code) == ("exited", 1):
+        status = rules.raised_status(status, state.function_error)
+    status = _with_setback(entry, _with_error(entry, status, state.errors))
+    if state.errors and (status.cause, status.exit_code) == ("exited", 0):
+        status = with_missing_file(entry, status, state.errors)
+    return with_withheld_key(entry, status)
 
 
 def _with_error(entry: ProcessEntry, status: ExitStatus, output: bytes) -> ExitStatus:
@@ -96,37 +147,6 @@ def _with_error(entry: ProcessEntry, status: ExitStatus, output: bytes) -> ExitS
     return with_missing_file(entry, replace(status, error=error, error_kind=kind), output)
 
 
-def is_judged_next(entry: ProcessEntry, status: ExitStatus) -> bool:
-    """Returns whether a judge will continue a job whose command has ended with `status`."""
-    if not entry.config.judge or entry.job.judged_exit is not None or entry.judge.answer_failure:
-        return False
-    return _decide(entry, status, is_node_stopping=False) == "judge"
-
-
-def apply_judge(entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | None) -> ExitStatus:
-    """Returns the exit status of a job or of its judge, and updates `entry.judge`.
-
-    `stopping` is `Engine.stopping`.
-    """
-    if entry.judge.answer_failure and rules.needs_judge(status, is_judge=False):
-        return entry.judge.answer_failure
-    if entry.judge.function_error and (status.cause, status.exit_code) == ("exited", 1):
-        status = rules.raised_status(status, entry.judge.function_error)
-    status = _with_setback(entry, _with_error(entry, status, entry.judge.errors))
-    if entry.judge.errors and (status.cause, status.exit_code) == ("exited", 0):
-        status = with_missing_file(entry, status, entry.judge.errors)
-    status = with_withheld_key(entry, status)
-    if entry.config.judge:
-        status = _judged_status(entry, status, stopping)
-    if entry.judge.is_next:
-        return status
-    status = blamed_on_host(entry, status)
-    if status.cause == "host_memory":
-        entry.judge.has_verdict = False
-        entry.judge.is_work_void = entry.job.command_lacked_memory
-    return status
-
-
 def _with_setback(entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
     if (clock := entry.launch.clock) is None:
         return status
@@ -135,19 +155,23 @@ def _with_setback(entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
     return replace(status, setback="paused") if clock.was_paused else status
 
 
+# Whether a judge is due.
+
+
 def _judged_status(
     entry: ProcessEntry, status: ExitStatus, stopping: ExitStatus | None
 ) -> ExitStatus:
-    command = entry.job.judged_exit
-    entry.judge.unjudged_exit = None  # A limit may have changed the status since it was set.
+    """Handles the exit of either process of a job that has a judge."""
+    command = entry.job.judged_exit  # None if this process is the command.
     if _needs_judge(entry, status):
         entry.judge.unjudged_exit = command or status
         return _before_judge(entry, status, stopping)
+    entry.judge.unjudged_exit = None  # A limit may have changed the status since it was set.
     if command is None or rules.is_ended_from_outside(status):
         return status
     if entry.judge.loss:
         return ExitStatus("trapped", "restore_failed", entry.judge.loss)
-    return _apply_verdict(entry, command, status)
+    return _after_judge(entry, command, status)
 
 
 def _before_judge(
@@ -158,9 +182,9 @@ def _before_judge(
         stopping = status
     match _decide(entry, status, is_node_stopping=stopping is not None):
         case "judge":
-            entry.judge.is_next = True
+            entry.judge.advance("judge_due")
             return status
-        case "batch":
+        case "batch":  # The batch judges the work later.
             assert stopping is not None, "BUG: a running node has not judged a job"
             return stopping
         case _:
@@ -187,50 +211,42 @@ def _needs_judge(entry: ProcessEntry, status: ExitStatus) -> bool:
     return rules.needs_judge(status, is_judge=entry.job.judged_exit is not None)
 
 
-def _apply_verdict(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) -> ExitStatus:
+# The verdict.
+
+
+def _after_judge(entry: ProcessEntry, command: ExitStatus, judge: ExitStatus) -> ExitStatus:
+    """Returns a job's exit status once its judge has ended, and stores the judge's findings."""
+    state = entry.judge
     if command.outcome == "bankrupt":
         entry.limit_reached = True
-    entry.judge.grade = _read_grade(entry)
+    found = Judging(command=command, exit_code=judge.exit_code, grade=_read_grade(entry))
     if rules.has_accepted(judge):
-        entry.judge.lacks_grade = requires_grade(entry.config.grade) and entry.judge.grade is None
-        if not entry.judge.lacks_grade:
+        if requires_grade(entry.config.grade) and found.grade is None:
+            found = replace(found, lacks_grade=True)
+        else:
             entry.earnings.results += 1
-    if entry.judge.lacks_grade:
+    if found.lacks_grade:
         status = rules.ungraded_status()
     elif entry.is_batch_job:
         status = rules.judged_task_status(command, judge, entry.bill.models)
-        entry.judge.had_setback = bool(judge.setback)
-        clock = entry.launch.clock
-        entry.judge.reached_limit = rules.reached_limit(
-            judge,
-            entry.bill.models,
-            was_kept_by_calls=clock is not None and clock.was_kept_by_calls,
-            has_spent_funds=has_spent_own_funds(entry),
-        )
+        limit = _reached_limit(entry, judge)
+        found = replace(found, had_setback=bool(judge.setback), reached_limit=limit)
     else:
         status = rules.judged_status(command, judge)
-    entry.judge.exit_code = judge.exit_code
-    is_commands = status is command or status.error_kind in ("file", "variable")
-    if entry.is_batch_job and entry.judge.output is not None and not is_commands:
-        status = rules.heeding_outage(_with_error(entry, status, entry.judge.output.end))
-        problem = judges_key_problem(entry, entry.judge.output.end)
-        status = rules.heeding_key_problem(status, problem)
-    entry.judge.has_verdict = status.cause != "judge_failed"
-    if entry.judge.has_verdict and judge.exit_code and entry.judge.output is not None:
-        entry.judge.crash = entry.judge.output.crash(judge.exit_code)
+    is_commands_failure = status is command or status.error_kind in ("file", "variable")
+    if entry.is_batch_job and state.output is not None and not is_commands_failure:
+        status = _with_judges_error(entry, status, state.output.end)
+    if status.cause != "judge_failed":
+        state.advance("verdict")
+        if judge.exit_code and state.output is not None:
+            found = replace(found, crash=state.output.crash(judge.exit_code))
+    state.findings = found
     # After a failed command, a crash is no news: the judge has had no proper answer to read.
-    if status.cause == "wrong_answer" and not command.exit_code:
-        return _with_crash(entry, status)
+    if found.crash and status.cause == "wrong_answer" and not command.exit_code:
+        if not entry.is_batch_job:  # A batch's summary lists the errors.
+            entry.warnings.append(rules.CRASH_WARNING)
+        return rules.crashed_status(status, found.crash)
     return status
-
-
-def _with_crash(entry: ProcessEntry, rejected: ExitStatus) -> ExitStatus:
-    """Names a crash of the judge in the reason, if there was one."""
-    if not entry.judge.crash:
-        return rejected
-    if not entry.is_batch_job:  # A batch's summary lists the errors.
-        entry.warnings.append(rules.CRASH_WARNING)
-    return rules.crashed_status(rejected, entry.judge.crash)
 
 
 def _read_grade(entry: ProcessEntry) -> float | None:
@@ -243,38 +259,17 @@ def _read_grade(entry: ProcessEntry) -> float | None:
     return grade
 
 
-def judging_of(entry: ProcessEntry) -> Judging | None:
-    """Returns `Process.judging`, or None unless the job's command has finished."""
-    state = entry.judge
-    if state.is_work_void:
-        return None
-    if (command := entry.job.judged_exit) is not None:
-        models = entry.job.command_usage.models
-    elif (command := state.unjudged_exit) is not None:
-        models = entry.bill.usage.models
-    else:
-        return None
-    judging = Judging(
-        command=command,
-        command_models=models,
-        answer_digest=state.answer_digest,
-        has_verdict=state.has_verdict,
-        exit_code=state.exit_code,
-        reached_limit=state.reached_limit,
-        had_setback=state.had_setback and not (state.has_verdict or state.reached_limit),
-        grade=state.grade if state.has_verdict else None,
-        lacks_grade=state.lacks_grade,
-        crash=state.crash,
+def _reached_limit(entry: ProcessEntry, judge: ExitStatus) -> str:
+    clock = entry.launch.clock
+    return rules.reached_limit(
+        judge,
+        entry.bill.models,
+        was_kept_by_calls=clock is not None and clock.was_kept_by_calls,
+        has_spent_funds=has_spent_own_funds(entry),
     )
-    if state.output is None or judging.is_accepted:
-        return judging
-    return replace(judging, output=state.output.tail(), output_digest=state.output.digest())
 
 
-def with_remaining_limits(config: ProcessConfig, kept: KeptAttempt) -> ProcessConfig:
-    """Gives a job that runs only a judge the part of its own limits that the attempt has left."""
-    if (limit_microusd := config.own_spend_max_microusd) is not None:
-        config = replace(config, spend_max_microusd=max(1, limit_microusd - kept.cost_microusd))
-    if (limit_uj := config.energy_max_uj) is not None:
-        config = replace(config, energy_max_uj=max(1, limit_uj - kept.energy_uj))
-    return config
+def _with_judges_error(entry: ProcessEntry, status: ExitStatus, output: bytes) -> ExitStatus:
+    """Adds a judge's error, and takes back its rejection if it could not use its model."""
+    status = rules.heeding_outage(_with_error(entry, status, output))
+    return rules.heeding_key_problem(status, judges_key_problem(entry, output))

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from maxwell.engine.job_status import (
     exited_process,
 )
-from maxwell.node.services.judging import add_judge
+from maxwell.node.storage.checkpoints import apply_continuation
 from maxwell.node.storage.usage import usage_account
 
 if TYPE_CHECKING:
@@ -133,10 +133,7 @@ class JobExits:
             self._engine.forget(entry)
             return
         if entry.judge.is_next:
-            self._batches.before_judge(entry.config)
-            is_deferred = self._shutdown.has_begun
-            if judge := add_judge(self._engine, self._persistent, entry, is_deferred=is_deferred):
-                self._new_judges.append(judge)
+            self._continue_with_judge(entry)
             return
         self._exited.add(exited)
         self._events.publish("ended", entry, exited.process)
@@ -150,6 +147,23 @@ class JobExits:
             else:
                 self._sponsors.release(entry.config.rewards)
         self._engine.forget(entry)
+
+    def _continue_with_judge(self, entry: ProcessEntry) -> None:
+        """Replaces an exited process with its job's judge.
+
+        The judge is a new process tree, in a new sandbox or VM, so nothing that the job left
+        running can reach it. It keeps the job's number, logs, limits and bill, and clients see one
+        exit: the verdict.
+        """
+        self._batches.before_judge(entry.config)
+        job = self._persistent.save_for_judge(entry)
+        self._engine.forget(entry)
+        if self._shutdown.has_begun:
+            return  # The stored judge runs in the next boot.
+        judge = self._engine.add(entry.config, entry.admitted, job, number=entry.number)
+        if job.continuation is not None:
+            apply_continuation(judge)
+        self._new_judges.append(judge)
 
     def _continue_sandbox(self, entry: ProcessEntry) -> None:
         self._sandboxes.forget(entry)
