@@ -1,8 +1,15 @@
 """Reserves credits for attempts that run on other nodes, and pays their bills.
 
-A reservation is one grant that covers a range of attempts. Each attempt has a share of it,
-named `ID.k`. Settling a share deletes it, so that a repeated bill charges nothing, and the
-reservation is deleted with its last share. Reservations have no token and never expire.
+A *reservation* is a grant, without a token or an expiry, that covers a range of attempts. Each
+attempt has a *share* of it, named `ID.k`, which passes through these steps:
+
+1. `Reserve` opens it, and moves its credits out of the paying account.
+2. While the attempt runs, `ExtendGrant` adds credits to it, and `ReportCalls` asks the paying
+   account to approve the attempt's model calls.
+3. `Settle` returns its credits to that account, and charges the attempt's bill instead.
+
+Settling deletes the share, so that a repeated request for it has no effect. The reservation is
+deleted with its last share.
 """
 
 from __future__ import annotations
@@ -52,11 +59,11 @@ SPARE_DIVISOR: Final = 10
 class _Share(NamedTuple):
     """A share that is still open."""
 
-    name: str
+    account: str
     """The ledger account of its reservation."""
     suffix: str
-    """Its key in `row.shares`."""
-    row: GrantRow
+    """Its key in `reservation.shares`."""
+    reservation: GrantRow
 
 
 def _split(share: str) -> tuple[str, str]:
@@ -86,7 +93,7 @@ class ReservationManager:
         """The GPU energy that each open share has reported."""
 
     def handle(self, operation: ReservationOperation) -> Shares:
-        """Handles a request.
+        """Reserves, extends, settles or lists shares, and returns those that the caller gets.
 
         Raises:
             InsufficientEnergy: MX1301 if the account cannot pay for one attempt.
@@ -114,7 +121,7 @@ class ReservationManager:
         with self._calls.one_posting():
             decisions = deque(self._answer(report) for report in full_reports)
         renewed = self._calls.renew(renewals)
-        answers: list[Answer] = []
+        answers: list[Answer] = []  # In the order of the request.
         for report in request.reports:
             if isinstance(report, Renewal):
                 answers.append(report.share in renewed)
@@ -123,25 +130,24 @@ class ReservationManager:
         return CallAnswers(answers)
 
     def _answer(self, report: CallReport) -> CallAnswer:
-        self._migrate(report.share)
         share = self._find(report.share)
         if share is None:
             denials = dict.fromkeys(ask.id for ask in report.asks)
             return CallAnswer(denials)
-        return self._calls.report(share.row.payer, report)
+        return self._calls.report(share.reservation.payer, report)
 
     def finish_revoked(self) -> None:
         """Charges the calls in flight of the reservations that the operator has revoked."""
         for share, payer in self._calls.payers.items():
-            self._migrate(share)
             if self._find(share) is None:
                 self._calls.finish(share, payer, None)
 
     def _require_home(self, home: str) -> None:
-        """Only the holder of the accounts knows that a missing share has been settled."""
+        """Raises unless this node holds a home's accounts. Else its shares would seem settled."""
         self._accounts.require(join_account(DEFAULT_ACCOUNT, home))
 
     def _list(self, home: str) -> dict[str, int]:
+        """Returns the credits of each open share that one of a home node's accounts pays for."""
         return {
             name.removeprefix(PREFIX) + suffix: credits
             for name, row in self._grants.rows.items()
@@ -150,6 +156,7 @@ class ReservationManager:
         }
 
     def _reserve(self, request: Reserve) -> dict[str, int]:
+        """Opens a reservation, and returns the credits of each of its shares."""
         if len(self._grants.rows) >= GRANTS_MAX:
             raise NodeError(
                 f"too many grants and credit reservations (maximum {GRANTS_MAX:,})",
@@ -181,35 +188,36 @@ class ReservationManager:
         return max(required, min(required + request.ahead, within_spare))
 
     def _extend(self, request: ExtendGrant) -> Shares:
-        self._migrate(request.grant)
+        """Raises a share to its required credits, and towards the preferred ones if it can."""
         share = self._find(request.grant)
         if share is None:
             return Shares({})
-        name, suffix, row = share
+        account, suffix, reservation = share
+        payer = reservation.payer
         if request.gpu_uj or request.starting_gpus:
-            self._cover_gpus(request.grant, row, request.gpu_uj, request.starting_gpus)
-        reserved, required = row.shares[suffix], request.required_credits
+            self._cover_gpus(request.grant, payer, request.gpu_uj, request.starting_gpus)
+        reserved, required = reservation.shares[suffix], request.required_credits
         missing = max(0, required - reserved)
-        free = self._economy.cover(row.payer, missing)
-        has_income = self._economy.has_income(row.payer)
+        free = self._economy.cover(payer, missing)
+        has_income = self._economy.has_income(payer)
         if has_income and free < missing:  # The first job to ask would take all income.
-            free //= self._grants.share_count(row.payer)
+            free //= self._grants.share_count(payer)
         available = reserved + free
         spare = max(0, available - required)
         total = min(available, request.preferred_credits, required + spare // SPARE_DIVISOR)
         if total > reserved:
-            self._ledger.extend_grant(name, row.payer, total - reserved)
-            self._grants.update(name, replace(row, shares=row.shares | {suffix: total}))
+            self._ledger.extend_grant(account, payer, total - reserved)
+            shares = reservation.shares | {suffix: total}
+            self._grants.update(account, replace(reservation, shares=shares))
         return Shares({request.grant: max(total, reserved)}, has_income)
 
     def _settle(self, bill: Bill) -> None:
-        self._migrate(bill.grant)
+        """Closes a share, and charges its payer for the attempt's model calls and other use."""
         share = self._find(bill.grant)
         if share is None:
             return
-        row = share.row
-        used = bill.used or Used()
-        self._cover_gpus(bill.grant, row, used.gpu_uj)
+        payer, used = share.reservation.payer, bill.used or Used()
+        self._cover_gpus(bill.grant, payer, used.gpu_uj)
         calls = CallUsage(
             used.model_calls,
             used.model_cost_microusd,
@@ -217,57 +225,53 @@ class ReservationManager:
             bill.call_credits,
             *bill.call_counts,
         )
-        self._calls.finish(bill.grant, row.payer, calls if used.ended else None)
+        self._calls.finish(bill.grant, payer, calls if used.ended else None)
         del self._gpu_uj[bill.grant]
         self._close(share)
-        charged = max(0, min(bill.credits, self._ledger.balance(row.payer)))
-        self._ledger.expire(row.payer, charged)
-        self._ledger.dollar_payers.release(row.payer, BALANCE_MIN)
+        charged = max(0, min(bill.credits, self._ledger.balance(payer)))
+        self._ledger.expire(payer, charged)
+        self._ledger.dollar_payers.release(payer, BALANCE_MIN)
+        # `finish` has recorded the calls.
         used = replace(used, model_calls=0, model_cost_microusd=0, unconfirmed_microusd=0)
-        self._usage.record_bill(row.payer, replace(used, paid_credits=charged))
+        self._usage.record_bill(payer, replace(used, paid_credits=charged))
 
     def _close(self, share: _Share) -> None:
         """Returns a share's credits to its payer, and deletes a reservation with its last share."""
-        name, suffix, row = share
-        shares = dict(row.shares)
-        credits = min(shares.pop(suffix), self._ledger.balance(name))
-        self._ledger.move(name, row.payer, credits)
+        account, suffix, reservation = share
+        shares = dict(reservation.shares)
+        credits = min(shares.pop(suffix), self._ledger.balance(account))
+        self._ledger.move(account, reservation.payer, credits)
         if shares:
-            self._grants.update(name, replace(row, shares=shares))
+            self._grants.update(account, replace(reservation, shares=shares))
         else:
-            self._grants.close(name)
+            self._grants.close(account)
 
-    def _cover_gpus(self, share: str, row: GrantRow, total_uj: int, cards: int = 0) -> None:
+    def _cover_gpus(self, share: str, payer: str, total_uj: int, cards: int = 0) -> None:
+        """Passes on the GPU energy that a share has used since its last report."""
         # The previous boot may have covered an unknown share's total already.
         before_uj = self._gpu_uj.get(share, total_uj)
         self._gpu_uj[share] = max(before_uj, total_uj)
-        self._accounts.cover_gpus(row.payer, self._gpu_uj[share] - before_uj, cards)
+        self._accounts.cover_gpus(payer, self._gpu_uj[share] - before_uj, cards)
 
     def _find(self, share: str) -> _Share | None:
         """Returns a share, unless it has been settled or its reservation revoked."""
-        name, suffix = _split(share)
-        row = self._unrevoked_row(name)
-        if row is None or suffix not in row.shares:
+        account, suffix = _split(share)
+        reservation = self._grants.rows.get(account)
+        if reservation is None or self._ledger.grants[account].is_revoked:
             return None
-        return _Share(name, suffix, row)
+        if not suffix:
+            reservation = self._migrate(account, reservation)
+        return _Share(account, suffix, reservation) if suffix in reservation.shares else None
 
-    def _migrate(self, share: str) -> None:
+    def _migrate(self, account: str, grant: GrantRow) -> GrantRow:
         """Converts a reservation from 0.1.0, an ordinary grant that expires, when it is first used.
 
         It gets a single share without a suffix, which is how its attempt refers to it.
         """
-        name, suffix = _split(share)
-        if suffix:
-            return
-        row = self._unrevoked_row(name)
-        if row is None or row.is_reservation or row.holder != HOLDER:
-            return
-        self._grants.update(name, replace(row, shares={"": self._ledger.balance(name)}))
-        self._ledger.grants[name].expires_s = None
-        self._ledger.grants.changed.add(name)
-
-    def _unrevoked_row(self, name: str) -> GrantRow | None:
-        row = self._grants.rows.get(name)
-        if row is None or self._ledger.grants[name].is_revoked:
-            return None
-        return row
+        if grant.is_reservation or grant.holder != HOLDER:
+            return grant
+        reservation = replace(grant, shares={"": self._ledger.balance(account)})
+        self._grants.update(account, reservation)
+        self._ledger.grants[account].expires_s = None
+        self._ledger.grants.changed.add(account)
+        return reservation
