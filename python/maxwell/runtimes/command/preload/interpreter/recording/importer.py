@@ -1,4 +1,13 @@
-"""Repeats a task's import under all watchers, and finds out which modules depend on which."""
+"""Repeats a task's import under all watchers, and finds out which modules depend on which.
+
+`Importer.run` has three steps:
+
+1. It installs the watchers, and two hooks of its own: `_loading` surrounds the loading of each
+   module, and `_on_statement` follows each `import` statement.
+2. It runs the import. A watcher or a hook may refuse it at any point, which does not return.
+3. It collects the new modules, the events and the earlier imports that they need into a
+   `SharedImport`, from which a fork reveals them to its task.
+"""
 
 from __future__ import annotations
 
@@ -41,17 +50,21 @@ class Importer:
         self._left_out = left_out
         self._thread = get_ident()
         self._module_count = len(sys.modules)
-        self._used: set[str] = set()
-        self._former: dict[str, tuple[object, ...]] = {}
+        self._used_modules: set[str] = set()
+        """The names that the import has asked for. They lead to the earlier imports it needs."""
+        self._replaced: dict[str, tuple[object, ...]] = {}
         """The attribute that each new submodule has replaced in its package."""
         self._searched: set[str] = set()
+        """The top-level names that were looked up on the path."""
         self._patches: dict[str, list[str]] = {}
+        """The attributes that the task had changed before its import, by package."""
         for patch in recording.request.patches:
             self._patches.setdefault(package_of(patch), []).append(patch)
 
     def run(self) -> SharedImport:
         """Returns the result, unless the recording gives up."""
         recording = self._recording
+        # A module with `__getattr__` may import on demand, and cache the result in an attribute.
         lazy_modules = {
             name: set(attributes_of(module))
             for name, module in sys.modules.items()
@@ -65,14 +78,15 @@ class Importer:
             OutsideWatcher(recording)
             self._watch_import_statements()
             recording.watch(sys.modules["_frozen_importlib"], "_new_module", _adjacent_module)
-            intercept_imports(self._around)
+            intercept_imports(self._loading)
             recording.finish.callback(intercept_imports, nullcontext)
             self._import()
             warm_up(recording.older_modules)
             process.wait_for_threads()
-        return self._result(lazy_modules)
+        return self._collect(lazy_modules)
 
     def _import(self) -> None:
+        """Runs the import statement, unless the task's patches may have changed its outcome."""
         request = self._recording.request
         if (
             IMPORT_HOOKS in request.patches
@@ -91,7 +105,8 @@ class Importer:
                 self._recording.refuse(f"raises {type(error).__name__} outside a task")
 
     @contextmanager
-    def _around(self, name: str) -> Generator[None]:
+    def _loading(self, name: str) -> Generator[None]:
+        """Checks a module before and after it is loaded, and keeps it on the stack meanwhile."""
         recording = self._recording
         self._add_dependency(name)
         if name in sys.modules or get_ident() != self._thread:
@@ -105,7 +120,7 @@ class Importer:
                 recording.refuse(f"loads {name}, which is not an installed library")
         parent, _, child = name.rpartition(".")
         if child in (siblings := attributes_of(sys.modules.get(parent))):
-            self._former[name] = (siblings[child],)
+            self._replaced[name] = (siblings[child],)
         self._at_boundary()
         recording.stack.append(name)
         try:
@@ -117,6 +132,7 @@ class Importer:
             recording.stack.pop()
 
     def _at_boundary(self) -> None:
+        """Attributes everything so far to the running module, before another one takes over."""
         # A module may add others to `sys.modules` itself, as compiled packages do.
         for name in [*islice(reversed(sys.modules), max(0, len(sys.modules) - self._module_count))]:
             self._add_dependency(name)
@@ -125,6 +141,7 @@ class Importer:
             function()
 
     def _after_module(self, name: str) -> None:
+        """Checks a module that has been loaded, and records its repair if a fork needs one."""
         module = sys.modules[name]
         if is_users(attributes_of(module).get("__spec__")):
             self._recording.refuse("runs code that is not an installed library")
@@ -167,12 +184,12 @@ class Importer:
     def _on_statement(self, name: str, fromlist: Sequence[str]) -> None:
         self._add_dependency(name)
         if name in self._recording.older_modules:
-            self._used.update(f"{name}.{item}" for item in fromlist)
+            self._used_modules.update(f"{name}.{item}" for item in fromlist)
         if package_of(name) in self._patches:
             self._check_patches(self._patches[package_of(name)])
 
     def _add_dependency(self, name: str) -> None:
-        self._used.add(name)
+        self._used_modules.add(name)
         self._shared.dependencies.setdefault(self._recording.package, set()).add(package_of(name))
 
     def _check_patches(self, patches: list[str]) -> None:
@@ -186,7 +203,10 @@ class Importer:
                 return
 
     def _may_use(self, module: CodeType, patch: str) -> bool:
-        """Searches a module's functions too, if the patch may be meant for its import."""
+        """Returns whether a module's code names a patched attribute.
+
+        Its functions count too, if the patch may be meant for its import.
+        """
         name = patch.rpartition(".")[2]
         if patch in _STREAMS:  # The standard library's top level names them only to run as scripts.
             return (
@@ -194,8 +214,8 @@ class Importer:
             )
         return name in _names_in(module, is_nested=not self._recording.request.is_lazy)
 
-    def _result(self, lazy_modules: dict[str, set[str]]) -> SharedImport:
-        """`lazy_modules` has the former attributes of the modules that cache imports in them."""
+    def _collect(self, lazy_modules: dict[str, set[str]]) -> SharedImport:
+        """Builds the result. `lazy_modules` has those modules' attributes before the import."""
         older = self._recording.older_modules
         result = SharedImport(package_of(self._recording.request.name))
         # The names are copied so that they are adjacent too; see `_adjacent_module`.
@@ -204,18 +224,20 @@ class Importer:
         }
         result.events = self._recording.events
         result.searched = frozenset(self._searched)
+        # An older module that has gained a reference to a new one needs a binding.
         for name, module in result.modules.items():
             parent, _, child = name.rpartition(".")
-            self._used.add(parent)
+            self._used_modules.add(parent)
             if parent in older and attributes_of(sys.modules.get(parent)).get(child) is module:
-                result.bindings.append(Binding(parent, child, module, self._former.get(name, ())))
+                replaced = self._replaced.get(name, ())
+                result.bindings.append(Binding(parent, child, module, replaced))
         for name, former in lazy_modules.items():
             attributes = attributes_of(sys.modules.get(name))
             for key in attributes.keys() - former:
                 if getattr(attributes[key], "__module__", None) in result.modules:
                     result.bindings.append(Binding(name, key, attributes[key]))
-                    self._used.add(name)
-        direct = set(filter(None, map(self._shared.by_module.get, self._used)))
+                    self._used_modules.add(name)
+        direct = set(filter(None, map(self._shared.by_module.get, self._used_modules)))
         required = direct.union(*(one.requires for one in direct))
         result.requires = [one for one in self._shared.imports if one in required]
         return result

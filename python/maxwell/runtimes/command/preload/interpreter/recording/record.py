@@ -1,4 +1,9 @@
-"""The state of the import that is being recorded, which all watchers share."""
+"""The state of the import that is being recorded, which all watchers share.
+
+A watcher patches functions with `Recording.watch`. When the library calls one, the watcher either
+adds an event, which each fork repeats when its task imports that library, or refuses the import.
+`Recording.finish` removes the patches again.
+"""
 
 from __future__ import annotations
 
@@ -31,6 +36,8 @@ class Recording:
         give_up: receives the reason for a refusal, and the modules that it applies to.
 
     Attributes:
+        older_modules: the modules that were loaded before this import.
+        events: what a fork must check or repeat, in order.
         stack: the modules that are being imported, outermost first.
         at_boundary: functions to call before `stack` changes.
         after_module: functions to call with the name of each module that has been loaded.
@@ -67,6 +74,7 @@ class Recording:
         *args: object,
         **kwargs: object,
     ) -> None:
+        """Adds an event of the running package, for which a fork calls `function`."""
         self.events.append(Event(kind, self.package, partial(function, *args, **kwargs)))
 
     def add_effect(self, package: str, effect: Callable[[], object]) -> None:
@@ -74,7 +82,7 @@ class Recording:
         self.events.append(Event("effect", package, effect))
 
     def refuse(self, deed: str) -> NoReturn:
-        """Ends the import without running any more of it. `deed` follows "its import"."""
+        """Ends the import without running any more of it. `deed` follows "the import of M"."""
         self._give_up(f"the import of {self.module} {deed}", self.stack or [self.module])
 
     def refuse_quietly(self) -> NoReturn:
@@ -82,7 +90,10 @@ class Recording:
         self._give_up("", self.stack)
 
     def allows(self, action: Action) -> bool:
-        """Like `is_harmless`, but also for a native module or a repair, which has no frame."""
+        """Returns whether `HARMLESS` lists a caller, or the module that is being imported.
+
+        The latter covers a native module or a repair, which has no frame.
+        """
         return is_harmless(action) or is_among(self.module, HARMLESS[action])
 
     def refuse_unless_harmless(self, action: Action, deed: str) -> None:
@@ -99,7 +110,11 @@ class Recording:
 
 
 class _Watched:
-    """A function's stand-in. A library may keep it, so it outlives each recording."""
+    """Replaces a watched function.
+
+    A library may keep a reference to it, as in `from os import getpid`. It therefore outlives each
+    recording, and behaves like the function itself whenever it has no handler.
+    """
 
     def __init__(self, function: Callable[..., object]) -> None:
         self.__wrapped__ = function
@@ -110,7 +125,7 @@ class _Watched:
             return self.__wrapped__(*args, **kwargs)
         return self.handler(self.__wrapped__, *args, **kwargs)
 
-    # `dotenv` searches from the nearest caller whose file exists.
+    # Hides this frame from `dotenv`, which searches from the nearest caller whose file exists.
     __call__.__code__ = __call__.__code__.replace(co_filename="<preload>")
 
     def __getattr__(self, name: str) -> Any:  # noqa: ANN401
@@ -122,23 +137,25 @@ class _Watched:
     def __hash__(self) -> int:
         return hash(self.__wrapped__)
 
-    def __reduce__(self) -> tuple[object, ...]:
+    def __reduce__(self) -> tuple[object, ...]:  # A pickle must not need this module.
         return partial, (self.__wrapped__,)
 
     def restore(self, owner: object, name: str) -> None:
+        """Puts the function back, unless the library has replaced it meanwhile."""
         self.handler = None
         if getattr(owner, name) is self:
             setattr(owner, name, self.__wrapped__)
 
 
 _WATCHED: dict[object, _Watched] = {}
+"""The one replacement of each function, so that a later recording also sees kept references."""
 
 
 def library_frames() -> Iterator[FrameType]:
     """Yields the frames from a watched call out to the module that is being imported."""
     for frame in calling_frames():
         path = frame.f_code.co_filename
-        if path.startswith(MACHINERY_FILE[:-1]):
+        if path.startswith(MACHINERY_FILE[:-1]):  # Without `>`, it also matches `_external`.
             return
         if not path.startswith((_OWN_DIRECTORY, "<preload>")) and module_of(frame) != "contextlib":
             yield frame
