@@ -163,8 +163,11 @@ class Node:
         if self.is_dead or self.is_stopped:
             return
         actions = self.core.reconcile(self.now) + self.pull()
-        if self.core.lease.until_ms != self.sent_deadline_ms:
-            self.lease, self.sent_deadline_ms = self.core.lease, self.core.lease.until_ms
+        if self.core.leases.lease.until_ms != self.sent_deadline_ms:
+            self.lease, self.sent_deadline_ms = (
+                self.core.leases.lease,
+                self.core.leases.lease.until_ms,
+            )
         for name in {*self.core.group} - self.group:  # A new watch starts with the latest row.
             if stored := self.simulation.store.rows.get(("node", name)):
                 self.simulation.deliver_update(self, "node", *stored)

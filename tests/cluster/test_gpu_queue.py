@@ -85,7 +85,7 @@ def test_job_moves_only_to_a_free_card(cause):
 
     def push():
         if cause == "drain":
-            source.core.is_draining = True
+            source.core.leases.is_draining = True
         elif cause == "heat":
             source.core.migrate("a", "n0")
         else:

@@ -35,7 +35,7 @@ def test_copy_of_a_running_machine_notices_the_other_heartbeats():
     node.on_node_update(replace(row, beat=row.beat + 1), 2, 1)
     assert not node.has_lease(1)
     node.on_node_update(replace(row, state="left"), 3, 2)
-    assert node.has_name_conflict
+    assert node.leases.has_name_conflict
 
 
 @pytest.mark.parametrize("state", ["reserved", "running"])

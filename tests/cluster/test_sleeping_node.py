@@ -19,7 +19,7 @@ from maxwell.heat.settings_scaling import UNIT_MW
 def hot_node(*frozen: str) -> Any:
     """Returns the parts of node a that thermal migration uses. Only node b has spare power."""
     core = Reconciler("a", "id-a", rng=Random(1))
-    core.epoch = 1
+    core.leases.epoch = 1
     for name, room_mw in (("a", 0), ("b", 1_000_000)):
         row = replace(core.metrics, name=name, id=f"id-{name}", epoch=1, headroom_mw=room_mw)
         core.on_node_update(row, 1, 0)

@@ -48,7 +48,7 @@ class QuickSimulation(VmSimulation):
 @pytest.mark.parametrize("restart", ["never", "on-failure"])
 def test_drain_moves_a_vm_without_restarting_it(restart: str) -> None:
     simulation = QuickSimulation(restart)
-    simulation.source.core.is_draining = True
+    simulation.source.core.leases.is_draining = True
     simulation.finish()
     row = simulation.row(JOB)
     assert row.node != simulation.source.name
@@ -75,7 +75,7 @@ def test_crash_at_each_stage_of_a_move(stage: str, victim: str, restart: str) ->
             simulation.schedule(35_000, node.restart)
 
     simulation.on_stage = crash
-    simulation.source.core.is_draining = True
+    simulation.source.core.leases.is_draining = True
     simulation.finish()
     assert crashed
     has_left = STAGES.index(stage) >= STAGES.index("offered")
@@ -97,7 +97,7 @@ def test_vm_that_loses_its_checkpoint_borrows_its_replies_anew() -> None:
             node.checkpoints.clear()
 
     simulation.on_stage = lose_checkpoint
-    simulation.source.core.is_draining = True
+    simulation.source.core.leases.is_draining = True
     simulation.finish()
     assert "no available node could resume its checkpoint" in simulation.history
     assert simulation.row(JOB).usage.models == (bill,)
@@ -107,7 +107,7 @@ def test_vm_moves_to_the_compatible_node() -> None:
     for index in (0, 1):
         simulation = QuickSimulation("lost")
         simulation.peers[index].cpu = "y"
-        simulation.source.core.is_draining = True
+        simulation.source.core.leases.is_draining = True
         simulation.finish()
         assert simulation.row(JOB).node == simulation.peers[1 - index].name
         assert simulation.boots[JOB] == 1
@@ -117,7 +117,7 @@ def test_vm_moves_to_the_compatible_node() -> None:
 def test_incompatible_vm_stays_or_follows_its_restart_policy(restart: str, boots: int) -> None:
     simulation = QuickSimulation(restart)
     simulation.source.cpu = "y"
-    simulation.source.core.is_draining = True
+    simulation.source.core.leases.is_draining = True
     simulation.finish()
     assert simulation.boots[JOB] == boots
     assert (simulation.row(JOB).node == simulation.source.name) == (restart == "never")
@@ -129,7 +129,7 @@ def test_vm_is_not_restarted_on_a_node_with_a_broken_monitor() -> None:
     simulation = QuickSimulation("lost", duration_ms=90_000)
     for node in simulation.peers:
         node.cpu = ""
-    simulation.source.core.is_draining = True
+    simulation.source.core.leases.is_draining = True
     simulation.finish()
     assert (simulation.row(JOB).node, simulation.boots[JOB]) == (simulation.source.name, 1)
 
@@ -139,7 +139,7 @@ def test_vm_is_not_placed_on_a_node_that_cannot_run_vms() -> None:
     for node in simulation.peers:
         node.core.metrics = replace(node.core.metrics, runs_vms=False)
     simulation.run(simulation.now + 6_000)
-    simulation.source.core.is_draining = True
+    simulation.source.core.leases.is_draining = True
     simulation.finish()
     assert (simulation.row(JOB).node, simulation.history) == (simulation.source.name, "")
 

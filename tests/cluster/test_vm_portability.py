@@ -108,7 +108,7 @@ def test_vm_is_pinned_with_a_reason(job, terms, reason):
 
 def test_vm_is_pinned_if_no_node_accepts_jobs(job):
     router = Router(job)
-    router.reconciler.is_draining = True
+    router.reconciler.leases.is_draining = True
     assert "no node can accept it" in submit(job, router)[0]
 
 
@@ -132,7 +132,7 @@ def test_vm_starts_at_home_and_moves_only_to_nodes_with_its_providers(job):
     row = submit(job, router)
     reconciler.on_node_update(replace(peer, providers=("openai",)), 1, 0)
     assert reconciler.pick_node(row) == "a"
-    reconciler.is_draining = True
+    reconciler.leases.is_draining = True
     assert reconciler.pick_node(row) == "b"
     reconciler.on_node_update(peer, 2, 0)
     assert reconciler.pick_node(row) == ""

@@ -226,7 +226,7 @@ class VmSimulation(Simulation):
 
         def drain(drained: Node | None) -> None:
             for node in self.nodes:
-                node.core.is_draining = node is drained
+                node.core.leases.is_draining = node is drained
                 if node is not drained:
                     node.core.cancel_migrations()
 

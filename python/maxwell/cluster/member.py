@@ -124,7 +124,7 @@ class Member:
             providers=configured_providers(os.environ),
             drain_deadline=marked_deadline(Path(config.state)),
         )
-        self.reconciler.is_draining = is_marked_drained(Path(config.state))
+        self.reconciler.leases.is_draining = is_marked_drained(Path(config.state))
         self._rows = RowSync(self)
         self.join_progress: Final = JoinProgress(self, self._rows, self._monitor)
         self.retained_ids: Container[str] = ()
@@ -173,7 +173,7 @@ class Member:
     @property
     def jobs(self) -> dict[str, JobRow]:
         """The cached jobs; empty while another node holds this node's name."""
-        return {} if self.reconciler.has_name_conflict else self.reconciler.jobs
+        return {} if self.reconciler.leases.has_name_conflict else self.reconciler.jobs
 
     async def run(self, app: ASGIApp, **services: Callable[[], Awaitable[None]]) -> None:
         """Participates in the cluster until shutdown, serving peer requests with `app`.
@@ -220,8 +220,8 @@ class Member:
             ]
             try:
                 await self._engine.ended.wait()
-                self.reconciler.is_draining = True  # Do not reschedule jobs onto this node.
-                self.reconciler.is_shutting_down = True
+                self.reconciler.leases.is_draining = True  # Do not reschedule jobs onto this node.
+                self.reconciler.leases.is_shutting_down = True
                 await self.local_jobs.close()
                 for task in workers[1:]:
                     task.cancel()
@@ -291,7 +291,7 @@ class Member:
     def _set_drain_deadline(self, deadline: str) -> None:
         reconciler = self.reconciler
         reconciler.metrics = replace(reconciler.metrics, drain_deadline=deadline)
-        self.thermal.drain(is_on=reconciler.is_draining and not deadline)
+        self.thermal.drain(is_on=reconciler.leases.is_draining and not deadline)
         reconciler.request_heartbeat()
 
     async def drain(self, *, is_on: bool, deadline: str = "") -> NodeRow:
@@ -301,9 +301,9 @@ class Member:
             NodeError: MX2007 if a restart would undo the change, MX2030 if peers may not know it.
         """
         reconciler = self.reconciler
-        reconciler.is_draining = is_on or reconciler.is_shutting_down
+        reconciler.leases.is_draining = is_on or reconciler.leases.is_shutting_down
         self._set_drain_deadline(deadline)
-        if not is_on or (deadline and not reconciler.is_overheated):
+        if not is_on or (deadline and not reconciler.leases.is_overheated):
             reconciler.cancel_migrations()
         self.wake()
         change = f"node {self.name} is {'draining' if is_on else 'no longer draining'}"
@@ -377,17 +377,17 @@ class Member:
         last_logged = ""
         while True:
             self._rows.wakeup.clear()
-            if self.reconciler.has_name_conflict and subscription is not None:
+            if self.reconciler.leases.has_name_conflict and subscription is not None:
                 await subscription.unsubscribe()
                 subscription = None
-            elif not self.reconciler.has_name_conflict and subscription is None:
+            elif not self.reconciler.leases.has_name_conflict and subscription is None:
                 subscription = await self.relay.serve(self.name, app, self._rows.on_notification)
             store.update_watch()
             deadline = self.reconciler.metrics.drain_deadline
             if deadline and deadline < self.clock.utc_text():
                 self._set_drain_deadline("")
             planned = self.reconciler.reconcile(self.now_ms())
-            self.local_jobs.update_lease(self.reconciler.lease)
+            self.local_jobs.update_lease(self.reconciler.leases.lease)
             for action in planned:
                 self._execute(action)
             status = self._status_message() or last_logged
@@ -413,7 +413,7 @@ class Member:
                 f"node {self.name} last ran before a reboot or from a copy of this state "
                 "directory; waiting for that lease to expire"
             )
-        if self.reconciler.has_name_conflict:
+        if self.reconciler.leases.has_name_conflict:
             return (
                 f"cannot join the cluster: node name {self.name} is already in use; choose "
                 "another name with `--name NAME`, or wait for that node's lease to expire if it "

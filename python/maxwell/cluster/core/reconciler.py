@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.cluster.core.actions import Action, Lease, WriteJob, WriteNode
+from maxwell.cluster.core.actions import Action, WriteJob, WriteNode
 from maxwell.cluster.core.announcements import Announcements
 from maxwell.cluster.core.assignment import JobAssignment
 from maxwell.cluster.core.capacity import Capacity
@@ -118,48 +118,6 @@ class Reconciler:
     @metrics.setter
     def metrics(self, value: NodeRow) -> None:
         self.leases.metrics = value
-
-    @property
-    def epoch(self) -> int:
-        """See `LeaseManager`."""
-        return self.leases.epoch
-
-    @epoch.setter
-    def epoch(self, value: int) -> None:
-        self.leases.epoch = value
-
-    @property
-    def is_draining(self) -> bool:
-        """See `LeaseManager`."""
-        return self.leases.is_draining
-
-    @is_draining.setter
-    def is_draining(self, value: bool) -> None:
-        self.leases.is_draining = value
-
-    @property
-    def is_shutting_down(self) -> bool:
-        """See `LeaseManager`."""
-        return self.leases.is_shutting_down
-
-    @is_shutting_down.setter
-    def is_shutting_down(self, value: bool) -> None:
-        self.leases.is_shutting_down = value
-
-    @property
-    def is_overheated(self) -> bool:
-        """See `LeaseManager`."""
-        return self.leases.is_overheated
-
-    @property
-    def has_name_conflict(self) -> bool:
-        """See `LeaseManager`."""
-        return self.leases.has_name_conflict
-
-    @property
-    def lease(self) -> Lease:
-        """See `LeaseManager`."""
-        return self.leases.lease
 
     # Membership.
 

@@ -14,7 +14,6 @@ from starlette.routing import Route
 from maxwell.client import requests
 from maxwell.cluster.core.outdated_peers import check_not_outdated
 from maxwell.cluster.http.account_home_lookup import account_holders, home_down_error
-from maxwell.cluster.http.daily_limits import announce_limit
 from maxwell.cluster.http.revocations import revoke, set_limit
 from maxwell.cluster.http.silent_holders import (
     naming_silent_holders,
@@ -143,7 +142,7 @@ class AccountHandlers:
         if node == self._member.name:
             account, home = split_account(name)
             is_limited = operation.daily_microusd is not None
-            announce_limit(self._member, home or node, account, is_limited=is_limited)
+            _announce_limit(self._member, home or node, account, is_limited=is_limited)
         return json_response(limited)
 
     async def close_account(self, request: Request) -> Response:
@@ -226,3 +225,15 @@ class AccountHandlers:
                 raise home_down_error(subject, node) from error
             raise
         return msgspec.json.decode(response.body, type=call.response_type)
+
+
+def _announce_limit(member: Member, home: str, account: str, *, is_limited: bool) -> None:
+    """Tells the next attempts of an account's commands whether it has a daily limit.
+
+    Modules call no hosted models, so their rows stay as they are.
+    """
+    for row in member.reconciler.unsettled.values():
+        is_affected = (row.home, row.account) == (home, account) and row.folder
+        if is_affected and row.has_daily_limit != is_limited:
+            member.reconciler.amend(row.name, row.id, partial(replace, has_daily_limit=is_limited))
+    member.wake()

@@ -178,7 +178,10 @@ class LocalHandlers(Handlers):
 
     @property
     def _is_evacuating(self) -> bool:
-        return self._member.reconciler.is_draining or self._member.reconciler.is_overheated
+        return (
+            self._member.reconciler.leases.is_draining
+            or self._member.reconciler.leases.is_overheated
+        )
 
     def _describe_pending_move(self, row: JobRow) -> str:
         """Explains why a running job is still on this node, if it should leave."""
@@ -215,7 +218,7 @@ class LocalHandlers(Handlers):
         return submission
 
     def _submission_warnings(self) -> tuple[str, ...]:
-        if not self._member.reconciler.is_draining:
+        if not self._member.reconciler.leases.is_draining:
             return ()
         return (f"node {self.name} is drained, but the job is pinned to it and runs there anyway",)
 
@@ -396,7 +399,11 @@ class ClusterHandlers(LocalHandlers):
             return await self.router.submit(submission)
         if may_be_stored and member.reconciler.leases.awaits_upgrade:
             raise outdated_peers_error(member.reconciler.membership.ring)
-        if may_be_stored and not member.reconciler.has_name_conflict and await self._has_joined():
+        if (
+            may_be_stored
+            and not member.reconciler.leases.has_name_conflict
+            and await self._has_joined()
+        ):
             raise cluster_timeout_error("the job was not submitted")
         is_restarted = (submission.process or {}).get("restart", "never") != "never"
         if may_be_stored and (submission.carry or is_restarted):  # It must outlive this node.

@@ -29,7 +29,7 @@ def membership_of(member: Member) -> Membership:
     has_lease = reconciler.has_lease(member.now_ms())
     advice = upgrade_advice(reconciler.membership.ring)
     state, reason = "joined", ""
-    if reconciler.has_name_conflict:
+    if reconciler.leases.has_name_conflict:
         state = "refused"
         reason = "cannot join the cluster: another node has its name or a copy of its state"
         if member.is_awaiting_lease:

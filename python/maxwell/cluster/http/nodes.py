@@ -121,7 +121,7 @@ class NodeHandlers:
                 code="MX2030",
                 hint=f"try again in {(LEASE_MS + MARGIN_MS) // 1_000} seconds",
             )
-        if self._member.reconciler.has_name_conflict:
+        if self._member.reconciler.leases.has_name_conflict:
             raise NodeError(
                 f"this node has not joined the cluster: node name {local_name} is already in use",
                 code="MX2030",
@@ -156,7 +156,7 @@ class NodeHandlers:
 
     def _record(self, row: NodeRow, *, is_stale: bool = False) -> ClusterNode:
         member = self._member
-        is_here = row.name == member.name and not member.reconciler.has_name_conflict
+        is_here = row.name == member.name and not member.reconciler.leases.has_name_conflict
         holder = member.reconciler.holder_of(row.name)
         return ClusterNode(
             name=row.name,

@@ -91,7 +91,7 @@ class ProcessLister:
         listed = await self._engine.request(wanted, messages.ProcessList)
         processes = [*map(self._member.results.with_warning, listed.processes)]
         reconciler = self._member.reconciler
-        if reconciler.has_name_conflict:
+        if reconciler.leases.has_name_conflict:
             return _Listing(processes)
         rows = [
             (reconciler.revision_of(name), reconciler.with_local_state(row))

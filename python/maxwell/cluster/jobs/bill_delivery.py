@@ -73,7 +73,7 @@ class BillSender:
             and (row.name not in attempts or attempts[row.name].fence != attempt.fence)
             and not attempt.used
         ]
-        if not overdue or reconciler.has_name_conflict:
+        if not overdue or reconciler.leases.has_name_conflict:
             return
         request = messages.ListProcesses(batches=False)
         listing = await self._engine.request(request, messages.ProcessList)

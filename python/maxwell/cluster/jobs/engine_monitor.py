@@ -98,8 +98,8 @@ class EngineMonitor:
         reconciler.health.on_report(node.problem, self._member.now_ms(), can_commit=info.can_commit)
         self.silent_providers = info.silent_providers
         if info.is_shutting_down:  # The wait for the last model replies can take an hour.
-            reconciler.is_draining = True
-            reconciler.is_shutting_down = True
+            reconciler.leases.is_draining = True
+            reconciler.leases.is_shutting_down = True
             reconciler.request_heartbeat()
             self._member.wake()
         reconciler.capacity.busy_gpus = sum(card.state == "busy" for card in node.gpus)

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.cluster.core.actions import Amendment
-    from maxwell.cluster.core.due_jobs import DueJobs
+    from maxwell.cluster.core.job_cache import DueJobs
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.node.storage.uploads import UploadStore

@@ -150,7 +150,7 @@ class StrandedJobs:
 
     def _are_probes_conclusive(self, row: JobRow, endpoint: Endpoint) -> bool:
         """Returns whether the endpoint works here, works on a peer, or is down for all nodes."""
-        if self._reconciler.is_shutting_down or not self._probes.is_suspected(endpoint):
+        if self._reconciler.leases.is_shutting_down or not self._probes.is_suspected(endpoint):
             return True
         probes = (
             probe_of(node, endpoint)

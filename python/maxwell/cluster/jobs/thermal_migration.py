@@ -69,13 +69,13 @@ class ThermalMigration:
             heat,
             idle_mw=idle_mw,
             full_mw=full_mw,
-            boot=self._member.reconciler.epoch,
+            boot=self._member.reconciler.leases.epoch,
             nodes=max(1, len(self._member.reconciler.nodes)),
             power_mw=lambda: self._power_mw,
         )
         host, port = await controller.serve((own_address(self._config.url), 0))
         reconciler = self._member.reconciler
-        if reconciler.is_draining and not reconciler.metrics.drain_deadline:
+        if reconciler.leases.is_draining and not reconciler.metrics.drain_deadline:
             controller.drain()
         reconciler.metrics = replace(
             reconciler.metrics, heat_at=f"{host} {port}", pilot=controller.node

@@ -78,7 +78,7 @@ class LedgerReplicator:
         home = OWN if home == self._reconciler.name else home
         if not self._is_enabled:
             return home == OWN and bool(holdings.held)
-        return home in holdings.heads and holdings.epoch == self._reconciler.epoch
+        return home in holdings.heads and holdings.epoch == self._reconciler.leases.epoch
 
     @property
     def has_yielded(self) -> bool:
@@ -105,7 +105,7 @@ class LedgerReplicator:
         holdings = self._holdings
         return (
             holdings.heads.keys() == holdings.held.keys()
-            and holdings.epoch == self._reconciler.epoch
+            and holdings.epoch == self._reconciler.leases.epoch
             and self._reconciler.has_lease(self._now_ms())
         )
 
@@ -167,8 +167,8 @@ class LedgerReplicator:
         await self._update_batches()
         if not (reconciler.has_lease(self._now_ms()) and self._is_enabled):
             return
-        if holdings.epoch != reconciler.epoch:
-            holdings.epoch, holdings.heads = reconciler.epoch, {}
+        if holdings.epoch != reconciler.leases.epoch:
+            holdings.epoch, holdings.heads = reconciler.leases.epoch, {}
         await self._takeover.verify()
         if holdings.heads and (self._is_changed or self._flushed < self._requested):
             requested, self._is_changed = self._requested, False

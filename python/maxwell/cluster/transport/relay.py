@@ -16,7 +16,6 @@ import msgspec
 from nats.errors import Error as NatsError
 
 from maxwell.client import requests
-from maxwell.cluster.transport.pacing import CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, next_chunk_bytes
 from maxwell.cluster.transport.payload_limit import data_bytes_max
 from maxwell.cluster.transport.unresponsive import record_unresponsive
 from maxwell.errors import ConfigError, NodeError
@@ -36,6 +35,10 @@ HEAD_BYTES_MAX: Final = 512 << 10
 """Maximum body size in the first message of a response that was produced in one piece."""
 RESPONSE_TIMEOUT_S: Final = 30.0
 """Timeout for the start of a response."""
+CHUNK_BYTES_MIN: Final = 8 << 10
+CHUNK_BYTES_MAX: Final = 256 << 10
+ROUND_TRIP_S: Final = 1.0
+"""The target for a chunk and its acknowledgement. A connection is dropped after 4 s of delay."""
 STREAM_AFTER_S: Final = 0.1
 """A response that takes longer than this is streamed."""
 ACK_TIMEOUT_S: Final = 60.0
@@ -374,7 +377,7 @@ class _Responder:
             if chunk or self._is_done:
                 sent_s = loop.time()
                 await self._deliver(chunk)
-                chunk_bytes = next_chunk_bytes(chunk_bytes, len(chunk), loop.time() - sent_s)
+                chunk_bytes = _next_chunk_bytes(chunk_bytes, len(chunk), loop.time() - sent_s)
             if not chunk and self._is_done:
                 return
 
@@ -433,3 +436,21 @@ class _Responder:
         if len(self._content) >= CHUNK_BYTES_MAX and self._request.inbox and not self._is_done:
             self._writable.clear()
             await self._writable.wait()
+
+
+def _next_chunk_bytes(chunk_bytes: int, sent_bytes: int, round_trip_s: float) -> int:
+    """Returns a stream's chunk size, after a chunk of `sent_bytes` has been acknowledged.
+
+    A stream has one chunk in flight, whose round trip includes the queues at both nodes' links. All
+    streams on a slow link therefore shrink until together they queue about `ROUND_TRIP_S` of data,
+    and so do not delay the heartbeats that share their connection.
+
+    >>> [_next_chunk_bytes(64 << 10, 64 << 10, took_s) >> 10 for took_s in (0, 1, 4, 60)]
+    [128, 64, 16, 8]
+    >>> _next_chunk_bytes(64 << 10, 100, 0.01) >> 10  # A short chunk does not test the link.
+    64
+    """
+    if round_trip_s > ROUND_TRIP_S:
+        return max(CHUNK_BYTES_MIN, int(chunk_bytes * ROUND_TRIP_S / round_trip_s))
+    tested_bytes = int(sent_bytes * ROUND_TRIP_S / max(round_trip_s, ROUND_TRIP_S / 2))
+    return min(CHUNK_BYTES_MAX, max(chunk_bytes, tested_bytes))

@@ -222,8 +222,10 @@ class BatchSubmitter:
         """Counts the jobs that have exited and takes new indexes, in one transaction."""
         member = self._member
         homes = member.billing.homes
-        if self._epoch != member.reconciler.epoch:  # Another node may have held them meanwhile.
-            self._epoch, self._homes = member.reconciler.epoch, set()
+        if (
+            self._epoch != member.reconciler.leases.epoch
+        ):  # Another node may have held them meanwhile.
+            self._epoch, self._homes = member.reconciler.leases.epoch, set()
         if is_full := not homes or homes != self._homes:
             self._homes &= homes
             member.billing.shares.keep_only(self._homes)
