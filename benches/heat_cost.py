@@ -14,9 +14,11 @@ import random
 import time
 
 from harness import emit, parse_options
-from maxwell.heat import Ed25519Signer, HeatNode, Hosted, KeyRing, Reading
+from maxwell.heat.controller import HeatNode
 from maxwell.heat.encryption import PacketCipher
+from maxwell.heat.events import Hosted, Reading
 from maxwell.heat.gossip_entry import AGE, make_entry
+from maxwell.heat.signing import Ed25519Signer, KeyRing
 from maxwell.heat.wire import HEADER, Kind
 
 NODES = 39

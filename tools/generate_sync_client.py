@@ -19,8 +19,6 @@ HEADER: Final = '''\
 """The synchronous client for the daemon: `maxwell.connect_sync()`."""
 '''
 NAMES: Final = {
-    "ANSWER": "RESPONSE_TIMEOUT_S",
-    "STREAM_TIMEOUT": "CONNECT_S",
     "AbstractAsyncContextManager": "AbstractContextManager",
     "ClientResponse": "HTTPResponse",
     "aiohttp": "http.client",
@@ -35,7 +33,6 @@ PHRASES: Final = {
     "an asyncio client": "a synchronous client",
     "`async with`": "`with`",
     "`asyncio.subprocess.Process`": "`subprocess.Popen`",
-    "from maxwell.client.transport_sync import LINE_BYTES_MAX as LINE_BYTES_MAX\n": "",
 }
 """Text to replace afterwards, mostly in docstrings, which unasync leaves unchanged."""
 

@@ -121,7 +121,7 @@ def _listens(port: int) -> bool:
 def _running_node(checkout: Path, state: Path) -> Generator[int]:
     """Runs the node of a built checkout, and yields its process ID."""
     program = checkout.resolve() / ".venv/bin/maxwell"
-    words = [program, "up", "--state", state, "--no-page"]
+    words = [program, "up", "--state", state, "--no-web-ui"]
     with subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
         try:
             status = [program, "ps", "--node", state]

@@ -197,7 +197,7 @@ MAXWELL_IMPORT("request") int32_t maxwell_request(const void *request, uint32_t 
 /* INFERENCE
  *
  * The next three functions run registered models on the host and fulfil inference orders. See
- * inference.h for the message layouts and `maxwell docs paid-inference` for a complete example.
+ * inference.h for the message layouts and `maxwell docs guides/proofs` for a complete example.
  *
  * Each call blocks at least until the end of the current epoch (100 ms); waiting uses no energy.
  * The maximum cost, derived from the model's tensor shapes, is debited in advance (-EDQUOT if

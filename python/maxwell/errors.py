@@ -267,14 +267,3 @@ def explain(code: str) -> str:
     raise ConfigError(
         f"unknown error code: {code!r}", code="MX1001", hint=choices_hint(key, EXPLANATIONS)
     )
-
-
-if not TYPE_CHECKING:  # A visible `__getattr__` would hide misspelled imports from type checkers.
-
-    def __getattr__(name: str) -> object:
-        """Loads `EXPLANATIONS` on first use, preserving its released import path."""
-        if name != "EXPLANATIONS":
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from maxwell.error_catalog import EXPLANATIONS
-
-        return EXPLANATIONS

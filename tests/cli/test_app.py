@@ -21,9 +21,6 @@ from maxwell.version import __version__
 HEAVY = ("click", "rich", "matplotlib", "numpy", "msgspec", "maxwell._native")
 
 
-LISTED = [name for name in SUBCOMMANDS if name != "mint"]
-
-
 def test_version(maxwell: Maxwell) -> None:
     for flag in ("--version", "-V"):
         assert maxwell(flag) == (0, f"maxwell {__version__}\n", "")
@@ -40,7 +37,7 @@ def test_version_imports_few_modules(tmp_path: Path) -> None:
 
 def test_help_imports_no_subcommand(tmp_path: Path) -> None:
     result = subprocess_maxwell("help", "--all", cwd=tmp_path, env={"PYTHONPROFILEIMPORTTIME": "1"})
-    assert all(name in result.stdout for name in LISTED)
+    assert all(name in result.stdout for name in SUBCOMMANDS)
     assert "maxwell.cli.commands.run" not in result.stderr
     assert "rich" not in {line.split("|")[-1].strip() for line in result.stderr.splitlines()}
 
@@ -50,7 +47,7 @@ def test_help_groups_subcommands_by_task(maxwell: Maxwell, words) -> None:
     assert [name for group in SUBCOMMAND_GROUPS.values() for name in group] == list(SUBCOMMANDS)
     sections = [" ".join(text.split()) for text in maxwell(*words).out.split("\n\n")]
     for heading, group in SUBCOMMAND_GROUPS.items():
-        rows = " ".join(f"{name} {s.help}" for name, s in group.items() if name in LISTED)
+        rows = " ".join(f"{name} {s.help}" for name, s in group.items())
         assert f"{heading}: {rows}" in sections
     assert "maxwell SUBCOMMAND -h" in sections[-1]
 
@@ -100,7 +97,7 @@ def test_every_listed_subcommand_loads(name: str) -> None:
     [
         (("rnu",), "unknown subcommand 'rnu'", "did you mean `maxwell run`?"),
         (("fleet.toml",), "unknown subcommand 'fleet.toml'", "maxwell run fleet.toml"),
-        (("zzz",), "unknown subcommand 'zzz'", "available subcommands: " + ", ".join(LISTED)),
+        (("zzz",), "unknown subcommand 'zzz'", "available subcommands: " + ", ".join(SUBCOMMANDS)),
         (("stop",), "unknown subcommand 'stop'", "`maxwell kill NAME`"),
         (("ls",), "unknown subcommand 'ls'", "ls runs"),
         (("run",), "missing argument 'FLEET.toml|MODULE.wasm|", "`maxwell run --help` for usage"),

@@ -11,7 +11,6 @@ import pytest
 import maxwell as package
 from cli.conftest import REPOSITORY, Maxwell
 from maxwell.cli.commands.docs import find, pages
-from maxwell.cli.manual_redirects import REDIRECTS
 
 ROOT = Path(package.__file__).parent
 CHECKOUT_ONLY_PATTERN = re.compile(
@@ -68,7 +67,7 @@ def test_referenced_manual_pages_exist() -> None:
     named = {name for text in texts for name in re.findall(r"`maxwell docs ([a-z/-]+)", text)}
     assert len(named) >= 5
     for name in named:
-        assert find(name, ROOT / "docs")[0].is_file()
+        assert find(name, ROOT / "docs").is_file()
 
 
 def test_docs_lists_and_shows_pages(maxwell: Maxwell) -> None:
@@ -79,21 +78,6 @@ def test_docs_lists_and_shows_pages(maxwell: Maxwell) -> None:
     assert page.out == (REPOSITORY / "docs/reference/fleet-file.md").read_text()
     assert maxwell("docs", "docs/reference/fleet-file.md") == page
     assert maxwell("docs", "--path", "fleet-file").out.endswith("/reference/fleet-file.md\n")
-
-
-@pytest.mark.parametrize("name", REDIRECTS)
-def test_old_page_names_redirect(maxwell: Maxwell, name: str) -> None:
-    page, _, heading = REDIRECTS[name].partition("#")
-    shown = maxwell("docs", name).out
-    assert shown.startswith(f"## {heading}\n" if heading else "# ")
-    assert maxwell("docs", "--path", name).out.endswith(f"/{page}.md\n")
-
-
-def test_every_released_page_name_resolves() -> None:
-    names = Path(__file__).with_name("released_page_names.txt").read_text().split()
-    bases = [name.rpartition("/")[2] for name in names]
-    for name in [*names, *(base for base in bases if bases.count(base) == 1)]:
-        assert find(name, ROOT / "docs")[0].is_file()
 
 
 @pytest.mark.parametrize(

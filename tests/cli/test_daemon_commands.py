@@ -190,7 +190,7 @@ def test_accounts(node: ApiFixture, maxwell: Maxwell) -> None:
 
 def test_submit_forwards_options(node: ApiFixture, maxwell: Maxwell, tmp_path: Path) -> None:
     options = (
-        "--budget",
+        "--funds",
         "5J",
         "--urgency",
         "0.7",
@@ -238,7 +238,7 @@ def test_conflicting_options_are_named_as_flags(
     result = maxwell("submit", *arguments.split())
     assert result.code == 2
     assert error in result.err
-    assert "MX1009" in result.err
+    assert "MX1019" in result.err
     assert not node.engine.requests
 
 

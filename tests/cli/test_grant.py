@@ -72,7 +72,7 @@ def test_a_grant_is_narrowed_without_a_node(
 
 
 def test_the_supply_is_shown(node: ApiFixture, maxwell: Maxwell) -> None:
-    assert maxwell("mint").out.splitlines() == [
+    assert maxwell("account", "supply").out.splitlines() == [
         "minted",
         "  opening      300 J  set by the operator",
         "  power         21 J  of 40 J allowed by the power cap; energy is modelled",
@@ -83,7 +83,7 @@ def test_the_supply_is_shown(node: ApiFixture, maxwell: Maxwell) -> None:
         "  burned        15 J",
         "  commons        5 J  premiums, rent, taxes and calls, minus basic income",
     ]
-    supply = json.loads(maxwell("mint", "--json").out)
+    supply = json.loads(maxwell("account", "supply", "--json").out)
     assert supply["cap_uj"] == 40_000_000
 
 
@@ -91,7 +91,7 @@ def test_expired_credits_are_described_as_including_remote_jobs(
     node: ApiFixture, maxwell: Maxwell
 ) -> None:
     """A home node records its payment for a job on another node as expired credits."""
-    supply = json.loads(maxwell("mint", "--json").out) | {"expired_credits": 2_610_000}
+    supply = json.loads(maxwell("account", "supply", "--json").out) | {"expired_credits": 2_610_000}
     assert "jobs on other nodes" in supply_lines(Supply(**supply))[-1]
 
 

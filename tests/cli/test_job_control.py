@@ -28,7 +28,7 @@ from support.program import (
 
 pytestmark = pytest.mark.native
 
-LOOP = ("run", "samples:spin.wasm", "--budget", "9kJ", "--duration", "1h", "--out", "run")
+LOOP = ("run", "samples:spin.wasm", "--budget", "9kJ", "--timeout", "1h", "--out", "run")
 COMMAND_FLEET = """
 [node]
 budget = "9 kJ"

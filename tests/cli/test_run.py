@@ -91,7 +91,7 @@ def test_json_is_the_report_and_nothing_else(
 def test_options_override_the_file(
     maxwell: Maxwell, hypervisor: FakeHypervisor, fleet: str
 ) -> None:
-    arguments = ("--power", "9W", "--seed", "42", "--duration", "3s", "--deterministic")
+    arguments = ("--power", "9W", "--seed", "42", "--timeout", "3s", "--deterministic")
     assert maxwell("run", fleet, *arguments).code == 0
     assert hypervisor.seen is not None
     node = hypervisor.seen.node

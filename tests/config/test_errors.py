@@ -96,7 +96,6 @@ def test_catalog_is_loaded_on_first_use() -> None:
     code = (
         "import sys, maxwell.cli.app, maxwell.engine.runner.fleet\n"
         "assert 'maxwell.error_catalog' not in sys.modules\n"
-        "from maxwell.errors import EXPLANATIONS\n"
-        "assert 'MX1301' in EXPLANATIONS\n"
+        "assert maxwell.errors.explain('MX1301')\n"
     )
     subprocess.run([sys.executable, "-c", code], check=True)

@@ -11,7 +11,7 @@ import click
 import pytest
 
 import maxwell
-from maxwell.cli.app import program, run_command_line
+from maxwell.cli.app import program
 from maxwell.client import requests
 from maxwell.client.submission import Shell, Terms, build_submission, submission
 from maxwell.config import ProcessConfig, parse_fleet
@@ -181,14 +181,13 @@ def test_submit_sends_a_sandboxs_provider_keys_only_through_a_socket(address, mo
     assert ("OPENAI_API_KEY" in work.process.get("env", {})) == bool(address.socket)
 
 
-def test_default_parallel_is_sent_so_that_older_nodes_ignore_it():
-    """They reject unknown fields, and unknown query parameters beside `umask`."""
-    request = requests.submit(submission(["true"], {"count": 3}))
-    body = json.loads(request.body)
-    assert request.path.endswith("?has_default_parallel=1")
-    assert (body.keys(), body["process"]["parallel"]) == ({"id", "process", "folder", "umask"}, 3)
-    explicit = requests.submit(submission(["true"], {"count": 3, "parallel": 3}))
-    assert "has_default_parallel" not in explicit.path
+def test_request_says_whether_parallel_is_the_default():
+    default, explicit = (
+        json.loads(requests.submit(submission(["true"], {"count": 3, **terms})).body)
+        for terms in ({}, {"parallel": 3})
+    )
+    assert (default["has_default_parallel"], default["process"]["parallel"]) == (True, 3)
+    assert "has_default_parallel" not in explicit
 
 
 def test_false_switches_are_omitted():
@@ -197,40 +196,6 @@ def test_false_switches_are_omitted():
 
 def test_invalid_image_does_not_send_the_environment():
     assert "env" not in submission(["true"], {"image": ""}).process
-
-
-ALIASES = [
-    ("submit", "--timeout", "--deadline"),
-    ("submit", "--workdir", "--folder"),
-    ("submit", "--on-exhausted", "--on-broke"),
-    ("run", "--timeout", "--duration"),
-    ("race", "--timeout", "--duration"),
-    ("race", "--workdir", "--folder"),
-    ("up", "--name", "--as"),
-    ("up", "--no-web-ui", "--no-page"),
-    ("up", "--print-unit", "--unit"),
-    ("up", "--print-dashboard", "--board"),
-]
-
-
-@pytest.mark.parametrize(("name", "flag", "alias"), ALIASES)
-def test_old_flag_is_a_hidden_alias(name, flag, alias):
-    command = subcommand(name)
-    context = click.Context(command, info_name=name)
-    assert [flag, alias] in [parameter.opts for parameter in command.params]
-    for shown in (
-        re.findall(r"--[\w-]+", command.get_help(context)),
-        [item.value for item in command.shell_complete(context, "--")],
-    ):
-        assert flag in shown
-        assert alias not in shown
-
-
-def test_old_subcommand_is_a_hidden_alias():
-    assert subcommand("mint") is subcommand("account", "supply")
-    assert "mint" not in program.list_commands(click.Context(program))
-    old, new = subcommand("model", "list"), subcommand("model", "ls")
-    assert (old.callback, old.hidden, new.hidden) == (new.callback, True, False)
 
 
 @pytest.mark.parametrize(
@@ -249,18 +214,3 @@ def test_unknown_option_is_rejected_with_its_real_name(word, key, keyword, tmp_p
         submission(["true"], {word: "1"})
     assert (in_file.value.code, in_file.value.hint) == ("MX1001", f"did you mean {key!r}?")
     assert (in_python.value.code, in_python.value.hint) == ("MX1001", f"did you mean {keyword!r}?")
-
-
-@pytest.mark.parametrize(
-    ("line", "suggestion"),
-    [
-        ("submit --duration 1s -- true", "--timeout"),
-        ("run --deadline 1s -- true", "--timeout"),
-        ("race --deadline 1s", "--timeout"),
-        ("submit --foldr x -- true", "--workdir"),
-        ("up --no-pag", "--no-web-ui"),
-    ],
-)
-def test_mistyped_flag_is_not_corrected_to_an_alias(line, suggestion, capsys):
-    assert run_command_line(line.split()) == 2
-    assert f"did you mean {suggestion}?" in capsys.readouterr().err

@@ -97,13 +97,14 @@ class Job:
     def options(self) -> dict[str, str | bool]:
         return {name: getattr(self, name) for name in OPTIONS if getattr(self, name)}
 
-    def flags(self) -> list[str]:
+    def flags(self, subcommand: str = "run") -> list[str]:
         flags = []
         for name, value in self.options().items():
             if name in REPEATED_FLAGS:
                 flags += [f"{REPEATED_FLAGS[name]}={item}" for item in value]
                 continue
-            flag = "--budget" if name == "funds" else f"--{name.replace('_', '-')}"
+            is_budget = (subcommand, name) == ("run", "funds")
+            flag = "--budget" if is_budget else f"--{name.replace('_', '-')}"
             flags += [flag] if value is True else [flag, str(value)]
         return flags
 

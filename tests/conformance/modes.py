@@ -151,7 +151,14 @@ class NodeMode(Mode):
         if run.job.vm and not (run.job.spend_max or run.job.energy_max):
             # Without a limit, `submit` sends a sandbox only the variables that are named.
             flags += tuple(f"--env={name}" for name in run.environ)
-        arguments = ("--node", self.home.state, "--name", run.name, *run.job.flags(), *flags)
+        arguments = (
+            "--node",
+            self.home.state,
+            "--name",
+            run.name,
+            *run.job.flags("submit"),
+            *flags,
+        )
         return cli("submit", *arguments, *run.target, cwd=run.directory, environ=run.environ)
 
     def audit(self, run: Run) -> str:

@@ -72,7 +72,8 @@ def launch(mode_name, request, tmp_path):
 
     def run(cores):
         result, out = tmp_path / "result", tmp_path / "out"
-        flags = ("--cores", cores, "--budget", "1kJ", f"--env=RESULT={result}")
+        funds = "--funds" if mode_name in DAEMON_MODES else "--budget"
+        flags = ("--cores", cores, funds, "1kJ", f"--env=RESULT={result}")
         command = (*flags, "--", *python(TWO_WORKERS))
         (cwd := tmp_path / "work").mkdir()
         if mode_name in DAEMON_MODES:

@@ -248,7 +248,7 @@ def test_node_skips_a_lost_card_until_it_returns(nvml, tmp_path):
 
 @pytest.mark.parametrize("kind", ["command", "node"])
 def test_cards_stay_locked_while_a_killed_engines_job_lives(kind, nvml, tmp_path):
-    flags = ("--gpus", "2", "--budget", FUNDS)
+    flags = ("--gpus", "2", "--funds" if kind == "node" else "--budget", FUNDS)
     command = ("--", "sh", "-c", "echo $$ >> log; exec sleep 600")
     options = {"cwd": tmp_path, "environ": nvml.environment}
     with ExitStack() as stack:

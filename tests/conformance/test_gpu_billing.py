@@ -55,7 +55,6 @@ class Host:
 
     def _arguments(self, script, options):
         flags = [f"--{key.replace('_', '-')}={value}" for key, value in options.items()]
-        flags = [flag.replace("--funds", "--budget") for flag in flags]
         return ["--name", self.name, "--gpus=1", *flags, "--", "sh", "-c", script]
 
     def status(self):
@@ -76,6 +75,7 @@ class Host:
             return self.wait()
         self.name = f"job{next(self._numbers)}"
         arguments, out = self._arguments(script, options), self.root / self.name
+        arguments = [word.replace("--funds=", "--budget=") for word in arguments]
         if self.mode == "fleet":
             keys = {"name": self.name, "command": ["sh", "-c", script], "gpus": 1, **options}
             (self.cwd / "fleet.toml").write_text(toml_table("[[process]]", keys))

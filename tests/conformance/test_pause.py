@@ -159,7 +159,7 @@ def test_top_up_runs_to_completion_within_energy_max(mode):
 @only(*DAEMON_MODES)
 @pytest.mark.parametrize("key", ["pause_reserve", "energy_max"])
 def test_submit_rejects_a_job_that_could_never_resume(mode, key):
-    flags = pausable(**{key: "2J"}).flags()
+    flags = pausable(**{key: "2J"}).flags("submit")
     done = cli("submit", "--node", mode.home.state, *flags, "--", "true")
     assert done.code == 2
     assert key in done.err.replace("-", "_")

@@ -149,7 +149,7 @@ def test_restart_neither_returns_a_stake_nor_pays_twice(number, directory):
     with node("node", directory, tables(*rewards)) as daemon:
 
         def submit(name, code, *flags):
-            flags += ("--budget=500J", "--reward=rare", "--reward=always", f"--name={name}")
+            flags += ("--funds=500J", "--reward=rare", "--reward=always", f"--name={name}")
             output_of("submit", "--node", daemon.state, *flags, "--", sys.executable, "-c", code)
 
         locked = directory / "locked"

@@ -100,7 +100,6 @@ def test_gap_is_filled_by_model_and_reported(tmp_path: Path) -> None:
     reading = meter.read()
     assert (reading.metered_uj, reading.filled_uj, reading.gaps) == (7 * J, 7 * J, 1)
     assert reading.provenance == "modelled"
-    assert meter.gap_reasons == {"package-0: reset": 1}
     clock.advance(S)
     machine.add("intel-rapl:0", 10 * J)
     reading = meter.read()

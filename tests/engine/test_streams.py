@@ -358,7 +358,7 @@ def test_stdout_and_stderr_order_is_preserved(tmp_path: Path, mode: list[str]) -
 
 
 @pytest.mark.parametrize(
-    "options", [("--budget", "0.2J"), ("--duration", "1s"), ("--deterministic",)]
+    "options", [("--budget", "0.2J"), ("--timeout", "1s"), ("--deterministic",)]
 )
 def test_output_is_delivered_when_guest_is_terminated(
     tmp_path: Path, options: tuple[str, ...]

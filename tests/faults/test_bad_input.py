@@ -126,7 +126,7 @@ def test_a_start_function_that_traps(tmp_path: Path) -> None:
         (("samples:hello.wasm",), 0),
         (("samples:sieve.wasm", "--", "1"), 2),
         (("samples:spin.wasm", "--budget", "50mJ"), 120),
-        (("samples:spin.wasm", "--duration", "200ms"), 124),
+        (("samples:spin.wasm", "--timeout", "200ms"), 124),
         (("samples:sieve.wasm", "--memory-max", "256KiB", "--", "9000000"), 1),
     ],
 )
@@ -220,7 +220,7 @@ def test_binary_or_oversized_fleet_file_is_rejected(tmp_path: Path, content: byt
         (("samples:hello.wasm", "--cells", "0"), 2),
         (("samples:hello.wasm", "--cells", "99999"), 2),
         (("samples:hello.wasm", "--seed", "-1"), 2),
-        (("samples:hello.wasm", "--duration", "0s"), 2),
+        (("samples:hello.wasm", "--timeout", "0s"), 2),
         (("samples:hello.wasm", "--memory-max", "1KiB"), 2),
         (("samples:hello.wasm", "--memory-max", "8GiB"), 2),
         (("samples:hello.wasm", "--env", "novalue"), 2),

@@ -107,7 +107,7 @@ def test_stdin_read_error_is_distinguished_from_eof(tmp_path: Path) -> None:
 
 def test_deleted_run_directory_is_reported(tmp_path: Path) -> None:
     module = write(tmp_path, "sleeper", program(SLEEP_FOREVER))
-    with started("run", module, "--out", "run", "--duration", "3s", cwd=tmp_path) as child:
+    with started("run", module, "--out", "run", "--timeout", "3s", cwd=tmp_path) as child:
         await_true("an epoch", lambda: len(events_so_far(tmp_path / "run")) > 3, while_runs=child)
         shutil.rmtree(tmp_path / "run")
         assert child.wait(HANG_S) == 124

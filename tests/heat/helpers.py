@@ -5,9 +5,11 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
-from maxwell.heat import Ed25519Signer, HeatNode, HeatSettings, KeyRing, Reading, StandInKeys
+from maxwell.heat.controller import HeatNode
+from maxwell.heat.events import Reading
 from maxwell.heat.gossip_entry import State, make_entry
-from maxwell.heat.signing import Signer, StandInSigner
+from maxwell.heat.settings import HeatSettings
+from maxwell.heat.signing import Ed25519Signer, KeyRing, Signer, StandInKeys, StandInSigner
 
 KEYS = StandInKeys(b"tests")
 

@@ -13,15 +13,19 @@ from hypothesis import strategies as st
 from heat.helpers import KEYS, reading, signed, stand_in_node
 from maxwell.cli import main
 from maxwell.errors import EnergyError
-from maxwell.heat import Guard, HeatCounters, HeatSettings, Hosted, PriceLaw, State, reserve_ppm
+from maxwell.heat.counters import HeatCounters
 from maxwell.heat.evacuation_planner import Offer, OfferBook, freeze_count
+from maxwell.heat.events import Hosted
+from maxwell.heat.gossip_entry import State
 from maxwell.heat.host_sensors import Thermometer
 from maxwell.heat.migration_admission import AdmissionControl
 from maxwell.heat.overheat_state_machine import DistressStateMachine
 from maxwell.heat.peer_quarantine import PowerReportChecker, PushSum, Quarantine
-from maxwell.heat.price import LN_PRICE_MAX, redecide_s, target_ln_price
+from maxwell.heat.price import LN_PRICE_MAX, PriceLaw, redecide_s, reserve_ppm, target_ln_price
 from maxwell.heat.price_loop_stability import loop_gain_per_s, margins
+from maxwell.heat.settings import HeatSettings
 from maxwell.heat.temperature_filter import ThermalEstimate
+from maxwell.heat.throttle import Guard
 from maxwell.heat.wire import HEADER_BYTES, WITNESS, Kind
 from maxwell.lab.heat.thermal_model import Plant, PlantModel
 from maxwell.market.thermal_reserve_price import ThermalReserve

@@ -9,7 +9,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from heat.helpers import KEYS, reading, signed, stand_in_node
-from maxwell.heat import HeatNode, Hosted, State
+from maxwell.heat.controller import HeatNode
+from maxwell.heat.events import Hosted
+from maxwell.heat.gossip_entry import State
 from maxwell.heat.wire import DEAL, HEADER, HEADER_BYTES, PROBE, SHARE, WITNESS, Kind
 
 pytestmark = pytest.mark.slow

@@ -9,9 +9,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from heat.helpers import KEYS, real_nodes, signed, stand_in_node
-from maxwell.heat import HeatCounters, State, Swim
+from maxwell.heat.counters import HeatCounters
 from maxwell.heat.gossip import trimmed_mean
-from maxwell.heat.membership import ALIVE, PERIOD_MS, SUSPECT, UPDATE
+from maxwell.heat.gossip_entry import State
+from maxwell.heat.membership import ALIVE, PERIOD_MS, SUSPECT, UPDATE, Swim
 from maxwell.heat.overheat_alerts import QUEUE_MAX, RUMOUR_BYTES, DistressGossip
 from maxwell.heat.settings import (
     ENTRIES_PER_MESSAGE,

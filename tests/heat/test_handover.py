@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from heat.helpers import stand_in_node
-from maxwell.heat import Hosted
-from maxwell.heat.events import Move
+from maxwell.heat.events import Hosted, Move
 from maxwell.heat.migration_handshake import RETRIES_MAX, HandoverProtocol
 from maxwell.heat.wire import ReservationMessage, parse_header
 

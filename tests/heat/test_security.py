@@ -7,12 +7,12 @@ from random import Random
 import pytest
 
 from heat.helpers import KEYS, entry_body, real_nodes, signed
-from maxwell.heat import Ed25519Signer, HeatCounters, KeyRing, Verdict
+from maxwell.heat.counters import HeatCounters
 from maxwell.heat.encryption import SEAL_BYTES, PacketCipher
 from maxwell.heat.gossip import GossipView
 from maxwell.heat.gossip_entry import AGE, ENTRY_BYTES
 from maxwell.heat.peer_directory import PeerDirectory, pack_address, unpack_address
-from maxwell.heat.signing import KEYS_MAX, derive_node_id
+from maxwell.heat.signing import KEYS_MAX, Ed25519Signer, KeyRing, Verdict, derive_node_id
 from maxwell.heat.wire import HEADER_BYTES
 from maxwell.lab.heat.transport.memory import MemoryNetwork
 

@@ -98,10 +98,9 @@ def test_plot_is_reproducible() -> None:
     assert figure_svg(found) == figure_svg(found)
 
 
-def test_json_keeps_released_wording() -> None:
+def test_json_has_the_wording_of_the_table() -> None:
     found = economy([1], turns=1_000)
     data = json.loads(json.dumps(found.to_json()))
-    assert data["columns"][:3] == ["least share", "wait, 99 %", "longest wait"]
-    assert data["says"][0].startswith("in the market, overstating urgency and splitting bring")
-    assert data["limits"][0].startswith("a simulated plant of 12 accounts")
+    assert data["columns"][:3] == ["smallest share", "p99 wait", "longest wait"]
+    assert (data["says"], data["limits"]) == (list(found.says), list(found.limits))
     assert found.markdown().startswith("|  | smallest share | p99 wait | longest wait |")

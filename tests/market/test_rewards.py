@@ -359,7 +359,6 @@ def test_rejection_buffer_has_total_and_per_process_limits() -> None:
         made.subscribe(process, ["r"])
         for _ in range(REFUSALS_PER_PROCESS_MAX + 5):
             made.on_report(process, b"4")
-    assert made.refusals_lost == 5 * len(processes) + REFUSALS_PER_PROCESS_MAX
     assert len(made.take_refusals()) == REFUSALS_MAX
     assert made.on_report(1, b"4") == []
     assert len(made.take_refusals()) == 1

@@ -330,7 +330,7 @@ def test_unusable_certificate_is_rejected(tmp_path: Path) -> None:
 
 
 def test_web_ui_works_over_tls(outside: tuple[ApiFixture, Address]) -> None:
-    served, address = outside
+    served, _ = outside
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -342,18 +342,10 @@ def test_web_ui_works_over_tls(outside: tuple[ApiFixture, Address]) -> None:
         answer.read()
         return answer
 
-    entered = ask("GET", f"/?token={TOKEN}")
-    cookie, *flags = entered.headers["set-cookie"].split("; ")
-    assert {"Secure", "HttpOnly", "SameSite=Strict", "Path=/"} <= set(flags)
-    assert cookie.startswith("__Host-")
     # Any host name is accepted over TLS, since a machine can have several.
-    assert ask("GET", "/", Cookie=cookie, Host="box.example:7654").status == 200
-    served.engine.add("b")
-    kill, here = "/v1/processes/b/kill", f"127.0.0.1:{served.port}"
-    assert ask("POST", kill, Cookie=cookie, Origin=f"http://{here}").status == 403
-    assert ask("POST", kill, Cookie=cookie, Origin=f"https://{here}").status == 200
+    assert ask("GET", f"/?token={TOKEN}", Host="box.example:7654").status == 200
+    assert ask("GET", "/?token=wrong", Host="box.example:7654").status == 401
     browser.close()
-    del address
 
 
 def test_plain_http_redirects_to_https(outside: tuple[ApiFixture, Address]) -> None:

@@ -1,12 +1,10 @@
-"""Tests token, cookie, `Origin` and `Host` checks on the API's loopback listener."""
+"""Tests token and `Host` checks on the API's loopback listener."""
 
 from __future__ import annotations
 
 import asyncio
 import re
-import urllib.request
 from contextlib import closing
-from http.cookiejar import CookieJar
 
 import pytest
 from starlette.responses import Response
@@ -23,35 +21,12 @@ def web(served: ApiFixture) -> Client:
 
 def test_bearer_token_is_required(web: Client) -> None:
     assert web.ask("GET", "/v1/node", Authorization=f"Bearer {TOKEN}")[0] == 200
-    for headers in ({}, {"Authorization": "Bearer x"}, {"Authorization": TOKEN}, {"Cookie": "=;;"}):
+    for headers in ({}, {"Authorization": "Bearer x"}, {"Authorization": TOKEN}):
         status, body = web.ask("GET", "/v1/node", **headers)
         assert status == 401
         assert b"MX2004" in body
     # Tokens in URLs leak into browser history and logs, so only the web UI accepts them.
     assert web.ask("GET", f"/v1/node?token={TOKEN}")[0] == 401
-
-
-def test_cookie_login_requires_same_origin_writes(web: Client, served: ApiFixture) -> None:
-    assert web.ask("GET", "/")[0] == 401
-    assert web.ask("GET", "/?token=wrong")[0] == 401
-    web.request("GET", f"/?token={TOKEN}")
-    answer = web.getresponse()
-    assert b"url=/" in answer.read()
-    cookie, *flags = answer.headers["set-cookie"].split("; ")
-    assert {"HttpOnly", "SameSite=Strict"} <= set(flags)
-    status, page = web.ask("GET", "/", Cookie=f"other=1; {cookie}")
-    assert status == 200
-    assert b"<title>Maxwell" in page
-    served.engine.add("a")
-    kill = "/v1/processes/a/kill"
-    for origin, expected in (
-        (None, 403),
-        ("http://evil.example", 403),
-        ("http://localhost:1", 403),
-        (f"http://localhost:{served.port}", 200),
-    ):
-        headers = {"Cookie": cookie} | ({"Origin": origin} if origin else {})
-        assert web.ask("POST", kill, **headers)[0] == expected, origin
 
 
 @pytest.mark.parametrize(
@@ -89,18 +64,15 @@ def exchange(web: Client, path: str, headers: dict[str, str]) -> tuple[int, list
 @pytest.mark.parametrize(
     "browser", [{"Sec-Fetch-Site": "none"}, {"User-Agent": "Mozilla/5.0", "Accept-Language": "en"}]
 )
-def test_browser_gets_no_cookie_and_loses_old_ones(web: Client, browser: dict[str, str]) -> None:
-    assert exchange(web, f"/?token={TOKEN}", browser)[:2] == (200, [])
-    cookie = exchange(web, f"/?token={TOKEN}", {})[1][0].partition(";")[0]
-    old = browser | {"Cookie": f'app={{"a b"; {cookie}; __Host-maxwell-01234567=x'}
-    flags = "Path=/; HttpOnly; SameSite=Strict"
-    expired = [
-        f"{cookie.partition('=')[0]}=; {flags}; Max-Age=0",
-        f"__Host-maxwell-01234567=; {flags}; Secure; Max-Age=0",
-    ]
+def test_browser_gets_only_the_page_without_a_key(web: Client, browser: dict[str, str]) -> None:
     for path, status in (("/", 200), ("/v1/node", 401), ("/metrics", 401), ("/?token=x", 401)):
-        assert exchange(web, path, old)[:2] == (status, expired)
-        assert exchange(web, path, browser)[:2] == (status, [])
+        assert exchange(web, path, browser)[0] == status
+    assert exchange(web, "/", {})[0] == 401
+
+
+@pytest.mark.parametrize("headers", [{}, {"Sec-Fetch-Site": "none"}])
+def test_login_sets_no_cookie(web: Client, headers: dict[str, str]) -> None:
+    assert exchange(web, f"/?token={TOKEN}", headers)[:2] == (200, [])
 
 
 def test_browser_key_is_valid_only_on_its_port(web: Client, tmp_path_factory) -> None:
@@ -117,29 +89,6 @@ def test_browser_key_is_valid_only_on_its_port(web: Client, tmp_path_factory) ->
             assert exchange(client, "/v1/node", headers)[0] == status
 
 
-def test_python_cookie_jar_logs_in_to_one_port(served: ApiFixture) -> None:
-    jar = CookieJar()
-    opener = urllib.request.build_opener(
-        urllib.request.ProxyHandler({}), urllib.request.HTTPCookieProcessor(jar)
-    )
-    for path in (f"/?token={TOKEN}", "/v1/node"):
-        opener.open(f"http://127.0.0.1:{served.port}{path}").close()
-    jar.add_cookie_header(unsent := urllib.request.Request("http://127.0.0.1:1/"))
-    assert not unsent.has_header("Cookie")
-
-
-@pytest.mark.parametrize("agent", ["curl/8.5.0", "Mozilla/5.0", "Mozilla/5.0 PowerShell/7.4.0"])
-def test_scripts_cookie_is_not_the_token(web: Client, agent: str) -> None:
-    script = {"User-Agent": agent}
-    (header,) = exchange(web, f"/?token={TOKEN}", script)[1]
-    assert "Port" not in header  # .NET would discard the cookie.
-    name, value = header.partition(";")[0].split("=")
-    for stored in (value, TOKEN):  # A jar from a released version holds the token.
-        assert exchange(web, "/v1/node", script | {"Cookie": f"{name}={stored}"})[0] == 200
-    assert exchange(web, "/v1/node", {"Authorization": f"Bearer {value}"})[0] == 401
-    assert exchange(web, f"/?token={value}", script)[0] == 401
-
-
 def test_local_login_is_invalid_from_another_machine() -> None:
     def respond(client: str, query: str = "", **headers: str) -> dict:
         response = {}
@@ -154,7 +103,6 @@ def test_local_login_is_invalid_from_another_machine() -> None:
         return response
 
     login = respond("127.0.0.1", f"token={TOKEN}")
-    cookie = dict(login["headers"])[b"set-cookie"].decode().partition(";")[0]
     (key,) = re.findall("[0-9a-f]{64}", login["body"].decode())
-    for headers in ({"cookie": cookie}, {"authorization": f"Bearer {key}"}):
-        assert [respond(peer, **headers)["status"] for peer in ("::1", "192.0.2.1")] == [200, 401]
+    responses = [respond(peer, authorization=f"Bearer {key}") for peer in ("::1", "192.0.2.1")]
+    assert [response["status"] for response in responses] == [200, 401]

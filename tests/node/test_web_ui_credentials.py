@@ -1,7 +1,6 @@
 """A server on another port of the node's host gets no credential from a real browser."""
 
 import asyncio
-import hashlib
 import json
 import shutil
 import subprocess
@@ -71,11 +70,6 @@ async def check_isolation(profile, url, token, server_port):
             assert await page.run(f"{call}.then(r => r.type, error => error.name)") == expected
         await visit(page, f"{url}?token=wrong")  # This must not end the login.
 
-        is_tls = url.startswith("https")
-        name = f"{'__Host-' * is_tls}maxwell-{hashlib.sha256(token.encode()).hexdigest()[:8]}"
-        released = {"path": "/", "httpOnly": True, "sameSite": "Strict", "secure": is_tls}
-        stored = await page.send("Network.setCookie", name=name, value=token, url=url, **released)
-        assert stored["success"]  # The request for the last page's icon may delete it at once.
         await visit(page, f"{url}?job=web")
         assert not (await page.send("Storage.getCookies"))["cookies"]
         await page.reload()

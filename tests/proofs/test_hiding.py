@@ -310,7 +310,7 @@ def test_cli_hiding_workflow(maxwell: Maxwell, own_store: Path) -> None:
     shown = json.loads(maxwell("model", "inspect", digest, "--json").out)
     assert (shown["profile"], shown["openings"], shown["proofs_left"]) == ("hiding, 100 bits", 5, 1)
     assert "1 proof left" in maxwell("model", "inspect", digest).out
-    assert "weights hidden, 1 proof left" in maxwell("model", "list").out
+    assert "weights hidden, 1 proof left" in maxwell("model", "ls").out
     maxwell("prove", digest, "x.npy", "-o", "r.bin")
     result = maxwell("prove", digest, "x.npy", "-o", "s.bin")
     assert result.code == 125

@@ -75,8 +75,8 @@ def test_list_never_truncates(
     name = "long-" * 20
     digest = TransformerModel.register(Path(source).rename(name)).digest
     monkeypatch.setenv("COLUMNS", "40")
-    heading, row = maxwell("model", "list").out.splitlines()
+    heading, row = maxwell("model", "ls").out.splitlines()
     assert heading.split()[:2] == ["DIGEST", "NAME"]
     assert row.split()[:2] == [digest[:16], name]
     assert row.endswith("KiB  100 bits")
-    assert digest in json.loads(maxwell("model", "list", "--json").out)["models"]
+    assert digest in json.loads(maxwell("model", "ls", "--json").out)["models"]

@@ -52,10 +52,10 @@ def test_missing_calibration_data_warns(maxwell: Maxwell) -> None:
 
 
 def test_an_empty_store_is_listed(maxwell: Maxwell) -> None:
-    result = maxwell("model", "list")
+    result = maxwell("model", "ls")
     assert (result.code, result.out) == (0, "")
     assert "model register" in result.err
-    assert json.loads(maxwell("model", "list", "--json").out)["models"] == {}
+    assert json.loads(maxwell("model", "ls", "--json").out)["models"] == {}
 
 
 @pytest.mark.parametrize(
@@ -111,7 +111,7 @@ def test_register_prove_verify(maxwell: Maxwell, own_store: Path) -> None:
         refused = maxwell("verify", "p.bin", *wrong)
         assert refused.code == 1
         assert "[MX1706]" in refused.err
-    assert digest[:16] in maxwell("model", "list").out
+    assert digest[:16] in maxwell("model", "ls").out
 
 
 def test_tampered_weights_are_detected(maxwell: Maxwell, own_store: Path) -> None:

@@ -114,7 +114,7 @@ def test_cli_reports_and_enforces_level(maxwell: Maxwell, here: Path) -> None:
     assert "plain, 128 bits" in maxwell("model", "inspect", digests["128"]).out
     shown: Any = json.loads(maxwell("model", "inspect", digests["128"], "--json").out)
     assert shown["security"] == 128
-    listed = maxwell("model", "list").out.splitlines()[1:]
+    listed = maxwell("model", "ls").out.splitlines()[1:]
     assert sorted(line.split()[-2:] for line in listed) == [["100", "bits"], ["128", "bits"]]
     result = maxwell("prove", digests["128"], str(SAMPLES), "-o", "p.bin")
     assert ", 128 bits of security, " in result.err

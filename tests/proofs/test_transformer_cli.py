@@ -131,7 +131,7 @@ def test_hiding_with_refresh(maxwell: Maxwell, here: Path, family: str, security
     refreshed = maxwell("model", "refresh", "tiny")
     assert refreshed.out.strip() == digest
     assert "1 proof left" in refreshed.err
-    assert "weights hidden, 1 proof left" in maxwell("model", "list").out
+    assert "weights hidden, 1 proof left" in maxwell("model", "ls").out
     assert maxwell(*prove).code == 0
     verified = json.loads(maxwell("verify", "p", "--model", digest, "--json").out)
     assert (verified["hiding"], verified["security"]) == (True, security)
@@ -190,9 +190,9 @@ def test_verify_loads_no_heavy_packages(proof: TransformerProof) -> None:
 
 
 def test_list_and_inspect(maxwell: Maxwell, here: Path) -> None:
-    models = json.loads(maxwell("model", "list", "--json").out)["models"]
+    models = json.loads(maxwell("model", "ls", "--json").out)["models"]
     assert sorted(about["family"] for about in models.values()) == ["bert", "gpt2", "llama"]
-    assert "llama, " in maxwell("model", "list").out
+    assert "llama, " in maxwell("model", "ls").out
     stored = json.loads(maxwell("model", "inspect", "llama", "--json").out)
     assert (stored["digest"] in models, stored["has_chat_template"]) == (True, True)
     assert "4 query, 2 key and value" in maxwell("model", "inspect", "llama").out

@@ -107,7 +107,7 @@ class Installation:
     def daemon(self, now_s, *options, state="state", config="node.toml"):
         """Runs `maxwell up` with its wall clock set back to `now_s`."""
         code = SET_CLOCK_BACK.format(now_s=now_s) + CODE
-        arguments = ["up", "--state", self.directory / state, "--no-page", *options, config]
+        arguments = ["up", "--state", self.directory / state, "--no-web-ui", *options, config]
 
         def is_ready():
             with suppress(OSError):

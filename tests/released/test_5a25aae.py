@@ -1,6 +1,8 @@
-"""Runs stored by release 5a25aae, and a program written against it, still work."""
+"""Runs stored by release 5a25aae still open."""
 
 import pytest
+
+import maxwell
 
 RELEASE = "5a25aae"
 
@@ -16,6 +18,5 @@ def test_why_and_logs_read_a_stored_run(user):
     assert "Ada" in user.run("logs", "hello", "--run", "run")
 
 
-@pytest.mark.slow
-def test_program_runs_unchanged(user):
-    assert user.python("program.py").endswith("ok\n")
+def test_fleet_file_loads(user):
+    assert maxwell.load_fleet(user.directory / "small.toml").processes

@@ -37,6 +37,7 @@ ANY_VALUE = {
 assert_subset = subset_assertion(ANY_VALUE)
 OFFLINE = EXPECTED["stopped_node"] | EXPECTED["race"] | EXPECTED["models"] | EXPECTED["images"]
 PROOFS = {line.split()[1]: line for line in EXPECTED["proofs"] if (DATA / line.split()[1]).exists()}
+RENAMED_FLAGS = {"--no-page": "--no-web-ui", "--as": "--name"}
 GUEST_REWARDS = {
     "basics": "primes", "claims": "claims", "stream": "text", "infer": "digits", "reply": "answer",
     "ratio": "smaller",
@@ -117,7 +118,8 @@ def test_node_image_boots_with_the_same_settings(tmp_path):
     for name, old in EXPECTED["boot"].items():
         shutil.copyfile(DATA / "boot" / name, tmp_path / "boot/maxwell.toml")
         new = as_json(prepare(Layout(tmp_path)))
-        assert set(old["options"]) <= {word.replace(str(tmp_path), "") for word in new["options"]}
+        options = {RENAMED_FLAGS.get(word, word) for word in old["options"]}
+        assert options <= {word.replace(str(tmp_path), "") for word in new["options"]}
         assert_subset({key: value for key, value in old.items() if key != "options"}, new, name)
 
 
@@ -185,7 +187,6 @@ def test_daemon_resumes_the_state_directory_and_serves_the_same_apis(user):
         assert own == (200, "hello, Ada\n")
         assert_rewards_are_not_paid_again(user)
         assert_race_has_the_same_trials(user)
-        assert user.python("program.py", user.directory / "state", DIGESTS["llama"]) == "ok\n"
     replies = [json.loads(line) for line in user.run("replies", "state", "--json").splitlines()]
     assert_subset(EXPECTED["replies"], replies[:2])
     assert len({reply["prompt"] for reply in replies}) == len(replies) == 4, "each is paid once"
@@ -207,7 +208,7 @@ def test_cluster_is_upgraded_with_all_nodes_stopped(user):
     """The store has job rows of versions 1, 2 and 3, and the row of a removed node."""
 
     def node(name):
-        options = ("--power", "12W", "--cells", "1", "--join", server.url, "--as", name)
+        options = ("--power", "12W", "--cells", "1", "--join", server.url, "--name", name)
         return user.daemon(NOW_S, *options, state=f"cluster/{name}", config="cluster.toml")
 
     def get(path):

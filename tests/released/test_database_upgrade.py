@@ -121,7 +121,7 @@ def test_newer_database_and_backup_are_refused_unchanged(directory):
     assert_raises_newer(database, restore, state, None)
     assert_raises_newer(database, back_up, state, state / "new.db")
     assert_raises_newer(database, read_daily_usage, database)
-    started = maxwell("up", "--state", str(state), "--no-page", "--cells", "1", cwd=directory)
+    started = maxwell("up", "--state", str(state), "--no-web-ui", "--cells", "1", cwd=directory)
     assert_refused(started, 1, "MX2009")
     assert f"schema version is {DATABASE_VERSION + 1}" in " ".join(started.err.split())
     assert files() == before

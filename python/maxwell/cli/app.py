@@ -46,8 +46,6 @@ class Subcommand(NamedTuple):
 
     module: str
     help: str
-    is_alias: bool = False
-    """Whether help and completion omit it."""
 
 
 SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
@@ -133,11 +131,6 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
             "maxwell.cli.commands.usage_report",
             "Show or compare a batch's results, or show daily usage.",
         ),
-        "mint": Subcommand(
-            "maxwell.cli.commands.mint",
-            "Compare the credits a node issued with its power cap.",
-            is_alias=True,
-        ),
     },
     "Auditing": {
         "audit": Subcommand(
@@ -206,8 +199,6 @@ SUBCOMMANDS: Final = {
     name: subcommand for group in SUBCOMMAND_GROUPS.values() for name, subcommand in group.items()
 }
 
-_LISTED: Final = {name: s for name, s in SUBCOMMANDS.items() if not s.is_alias}
-
 _MOST_USED: Final = {
     "Running workloads": ("run", "resume", "retry", "race", "image", "model"),
     "Reading results": ("why", "report", "logs", "audit"),
@@ -235,7 +226,7 @@ class LazyGroup(TwoLevelHelp, click.Group):
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Returns the subcommand names in the order of the help output."""
         del ctx
-        return list(_LISTED)
+        return list(SUBCOMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         del ctx
@@ -267,7 +258,7 @@ class LazyGroup(TwoLevelHelp, click.Group):
             hint = (
                 f"did you mean `maxwell {close}`?"
                 if close
-                else f"available subcommands: {', '.join(_LISTED)}"
+                else f"available subcommands: {', '.join(SUBCOMMANDS)}"
             )
         raise UnknownSubcommand(word, hint)
 
@@ -277,7 +268,7 @@ class LazyGroup(TwoLevelHelp, click.Group):
 
         subcommands = [
             CompletionItem(name, help=subcommand.help)
-            for name, subcommand in _LISTED.items()
+            for name, subcommand in SUBCOMMANDS.items()
             if name.startswith(incomplete)
         ]
         return subcommands + click.Command.shell_complete(self, ctx, incomplete)
@@ -298,7 +289,7 @@ class LazyGroup(TwoLevelHelp, click.Group):
 def _summaries(groups: Mapping[str, Iterable[str]]) -> dict[str, dict[str, str]]:
     """Returns the summary of each subcommand in `groups`, by heading."""
     return {
-        heading: {name: _LISTED[name].help for name in names if name in _LISTED}
+        heading: {name: SUBCOMMANDS[name].help for name in names}
         for heading, names in groups.items()
     }
 

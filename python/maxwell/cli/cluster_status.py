@@ -22,7 +22,7 @@ UNKNOWN_ROUTE: Final = "MX1001"
 
 
 def read_membership(client: SyncNode) -> Membership | None:
-    """Returns a node's status in its cluster, or None for a standalone or older node."""
+    """Returns a node's status in its cluster, or None for a standalone node."""
     from maxwell.cluster.node_api_models import membership
 
     try:

@@ -44,7 +44,6 @@ def check_images() -> Check:
     from maxwell.runtimes.vm.images import tools
     from maxwell.runtimes.vm.images.kernel import cached_kernel
     from maxwell.runtimes.vm.images.names import DEFAULT_NAME
-    from maxwell.runtimes.vm.images.process import OUTDATED_DEFAULT, is_outdated_default
     from maxwell.runtimes.vm.images.store import list_images
     from maxwell.runtimes.vm.storage import vm_directory
     from maxwell.units import format_bytes
@@ -53,7 +52,6 @@ def check_images() -> Check:
     try:
         tools.require_x86_64()
         images, kernel = list_images(), cached_kernel()
-        is_outdated = any(map(is_outdated_default, images))
     except MaxwellError as error:
         return Check(name=name, status="note", detail=error.message, hint=error.hint)
     except OSError as error:
@@ -62,8 +60,6 @@ def check_images() -> Check:
     parts = [f"{len(images)} in {vm_directory()}, {size}" if images else "none"]
     if not any(DEFAULT_NAME in image.names for image in images):
         parts.append("the default image is built on first use")
-    if is_outdated:
-        parts.append(OUTDATED_DEFAULT)
     needs: dict[str, tuple[str, ...]] = {
         "a VM's disk": tools.DISK_TOOLS,
         "`image build`": tools.BUILD_TOOLS,
@@ -81,5 +77,5 @@ def check_images() -> Check:
     hints = [tools.install_hint(installable)] if installable else []
     if "apt" in packages:
         hints.append("without apt, import an image and supply a kernel (`maxwell docs vm-images`)")
-    status = "note" if packages or is_outdated else "ok"
+    status = "note" if packages else "ok"
     return Check(name=name, status=status, detail="; ".join(parts), hint="; ".join(hints) or None)

@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from maxwell.cli.cluster_status import UNKNOWN_ROUTE, read_membership
+from maxwell.cli.cluster_status import read_membership
 from maxwell.cli.daemon_connection import connect
 from maxwell.client.cluster_nodes import nodes
 from maxwell.client.requests import ApiRequest
@@ -61,6 +61,4 @@ def _ask(client: SyncNode, target: str, method: str, query: dict[str, str], body
     try:
         return Outcome(target, client.ask(request))
     except MaxwellError as error:
-        if error.code == UNKNOWN_ROUTE:
-            return Outcome(target, error="it runs an older Maxwell, which cannot update its prices")
         return Outcome(target, error=error.message)

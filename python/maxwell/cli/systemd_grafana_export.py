@@ -40,16 +40,13 @@ def service_options(command: Callable[P, int]) -> Callable[P, int]:
             return command(*args, **kwargs)
         return 0
 
-    for names, text in (
-        ("--print-dashboard --board", "Print a Grafana dashboard for the node's metrics and exit."),
+    for name, text in (
+        ("--print-dashboard", "Print a Grafana dashboard for the node's metrics and exit."),
         ("--system", "With --print-unit, print a system unit instead of a user unit."),
-        (
-            "--print-unit --unit",
-            "Print a systemd unit that starts a node with these options and exit.",
-        ),
+        ("--print-unit", "Print a systemd unit that starts a node with these options and exit."),
     ):
         option = click.option(
-            *names.split(),
+            name,
             cls=Option,
             is_flag=True,
             expose_value=False,

@@ -13,9 +13,6 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from maxwell.client import requests
 from maxwell.client.handle import START_POLL_S, Handle, always_warn, ignore_warning, published_ports
-from maxwell.client.transport_aio import ANSWER as ANSWER
-from maxwell.client.transport_aio import LINE_BYTES_MAX as LINE_BYTES_MAX
-from maxwell.client.transport_aio import STREAM_TIMEOUT as STREAM_TIMEOUT
 from maxwell.client.transport_aio import (
     AsyncTransport,
     file_body,

@@ -37,7 +37,7 @@ class ClusterNode(msgspec.Struct, kw_only=True, frozen=True):
     """The thermal state, such as `ok`, `warm` or `distress`; empty without a sensor."""
     temperature_c: float | None
     version: str
-    """The node's Maxwell version. A node older than 0.2.0 may omit it just after it starts."""
+    """The node's Maxwell version."""
     evacuation_price_ppm: int | None = None
     """The lowered price for jobs from an overheated peer, while the node offers or charges it."""
     runs_vms: bool = False
@@ -81,7 +81,7 @@ class Drain(msgspec.Struct, kw_only=True, forbid_unknown_fields=True, omit_defau
 
     on: bool = True
     deadline: str | None = None
-    """How long running jobs may stay, such as `2h`. Older nodes reject the field."""
+    """How long running jobs may stay, such as `2h`."""
 
 
 def nodes() -> ApiRequest[list[ClusterNode]]:

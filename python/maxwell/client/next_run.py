@@ -153,13 +153,11 @@ class NextRunRequest:
             _read_tasks(process, batch.task_folder, TaskList(list(batch.columns)), on_warning)
         if self._is_resume and batch.tasks_max is not None and (notice := self._pilot_notice()):
             always_warn(on_warning, [notice])
-        # A node of 0.4.0, which reports no scores, would reject the field.
-        is_understood = self._is_resume or batch.scores is not None
         return replace(
             work,
             process=process,
             is_resume=self._is_resume,
-            has_new_judge=self._has_new_judge and is_understood,
+            has_new_judge=self._has_new_judge,
             task_ids=self._task_ids,
             tasks=tasks,
             tasks_max=self._tasks_max,

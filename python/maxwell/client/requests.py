@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 from threading import Lock
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar, cast
 from urllib.parse import quote, urlencode
@@ -53,9 +52,6 @@ _NOT_FOUND: Final = 404
 _BUSY: Final = 503
 _VERSION_MISMATCH_CODES: Final = ("MX1001", "MX1004")
 """Error codes that a version mismatch can cause."""
-_NEWER_SETTING: Final = re.compile(
-    r"unknown (?:field `(?:tasks|pick|pick_margin)`|key '(?:total_spend|failures)_max')"
-)
 
 
 class ApiRequest(NamedTuple, Generic[T]):
@@ -100,16 +96,9 @@ def submit(submission: Submission) -> ApiRequest[Submitted]:
     """Builds an idempotent submit request with no timeout; compiling may take minutes."""
     if not submission.id:
         submission = msgspec.structs.replace(submission, id=os.urandom(16).hex())
-    path = f"{API}/processes"
-    if submission.has_default_parallel:
-        # Older nodes would reject this field, and ignore the query only if it has no umask.
-        path += "?has_default_parallel=1"
-        umask = _current_umask() if submission.umask is None else submission.umask
-        submission = msgspec.structs.replace(submission, has_default_parallel=False, umask=umask)
-    elif submission.process is None or "command" in submission.process:
-        # Older nodes ignore this query parameter, but would reject an unknown field in the body.
-        path += f"?umask={_current_umask()}"
-    return ApiRequest("POST", path, Submitted, _json(submission), is_long_poll=True)
+    if submission.umask is None and (submission.process is None or "command" in submission.process):
+        submission = msgspec.structs.replace(submission, umask=_current_umask())
+    return ApiRequest("POST", f"{API}/processes", Submitted, _json(submission), is_long_poll=True)
 
 
 def _current_umask() -> int:
@@ -367,8 +356,7 @@ def decode_error(address: Address, reply: RawResponse) -> MaxwellError:
             return NodeError(f"{address} has too many connections", hint="try again later")
         return _protocol_error(address, f"status {reply.status}", reply)
     raised = _to_exception(error)
-    is_unknown = reply.status == _NOT_FOUND and raised.code == "MX1001"
-    if is_unknown or _NEWER_SETTING.search(raised.message):
+    if reply.status == _NOT_FOUND and raised.code == "MX1001":
         raised.hint = "the node runs an older version that lacks this feature; upgrade it"
     versions = _version_hint(reply)
     if versions and raised.code in _VERSION_MISMATCH_CODES:

@@ -423,7 +423,7 @@ def submission(
 
 
 def _with_repeat_field(tasks: TaskList) -> TaskList:
-    """Moves `repeat` out of `vary`, so that an older node rejects it by name."""
+    """Moves `repeat` out of `vary`, into its own field of the request."""
     from msgspec.structs import replace
 
     from maxwell.config.variants import without_repeat

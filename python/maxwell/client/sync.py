@@ -10,8 +10,6 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from maxwell.client import requests
 from maxwell.client.handle import START_POLL_S, Handle, always_warn, ignore_warning, published_ports
-from maxwell.client.transport_sync import CONNECT_S as CONNECT_S
-from maxwell.client.transport_sync import RESPONSE_TIMEOUT_S as RESPONSE_TIMEOUT_S
 from maxwell.client.transport_sync import (
     SyncTransport,
     file_body,

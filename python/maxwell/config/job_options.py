@@ -59,8 +59,7 @@ HEADINGS: Final = (LIMITS, ENVIRONMENT, ISOLATION, MODELS, FUNDING, BATCHES)
 class Flag(NamedTuple):
     """The command-line form of a job option."""
 
-    names: str
-    """The flag, followed by its hidden aliases."""
+    name: str
     metavar: str | None
     """The placeholder for its value; None for a switch."""
     heading: str
@@ -72,10 +71,8 @@ class Flag(NamedTuple):
     """The type of its value, or its choices. A count starts at 1 and an index at 0."""
     negation: str = ""
     """The flag that turns off a switch that a batch has by default, or from its last run."""
-
-    @property
-    def name(self) -> str:
-        return self.names.split()[0]
+    short: str = ""
+    """Its name of one letter, such as `-p`."""
 
 
 @dataclass(frozen=True)
@@ -271,7 +268,7 @@ JOB_OPTIONS: Final = (
     JobOption(
         "deadline", field="deadline_ns", is_grantable=True,
         read=lambda table, key: table.duration_ns(key, default=None, minimum=1),
-        flag=Flag("--timeout --deadline", "TIME", LIMITS, "submit retry",
+        flag=Flag("--timeout", "TIME", LIMITS, "submit retry",
             "Time limit for the process, such as 75s. It does not include the judge."),
     ),
     JobOption(
@@ -312,7 +309,7 @@ JOB_OPTIONS: Final = (
     JobOption("env_only", read=_switch, workload="command"),
     JobOption(
         "folder", keyword="cwd", workload="command", pins="unless_carried",
-        flag=Flag("--workdir --folder", "DIR", ENVIRONMENT, "submit",
+        flag=Flag("--workdir", "DIR", ENVIRONMENT, "submit",
             "Working directory of a command. Required for a remote node, except with --vm. With "
             "a grant, it is a local directory to upload.  [default: the current directory; in a "
             "judged batch with --confine, an empty one for each attempt]"),
@@ -382,9 +379,9 @@ JOB_OPTIONS: Final = (
     JobOption(
         "publish", read=_ports, workload="command", requires=("confine", True),
         is_grantable=True, pins="always",
-        flag=Flag("--publish -p", "[HOST_PORT:]PORT", ISOLATION, "run submit",
+        flag=Flag("--publish", "[HOST_PORT:]PORT", ISOLATION, "run submit",
             "Forward a TCP port on the host's 127.0.0.1 to PORT in a VM or a confined command. "
-            "HOST_PORT defaults to PORT, and 0 picks a free one. Short form: -p.", repeats=True),
+            "HOST_PORT defaults to PORT, and 0 picks a free one.", repeats=True, short="-p"),
     ),
     JobOption(
         "requests", read=_texts, workload="module", pins="always", needs_shared_node=True,
@@ -459,7 +456,7 @@ JOB_OPTIONS: Final = (
     JobOption(
         "on_broke", is_grantable=True,
         read=lambda table, key: table.choice(key, ON_BROKE, default="kill"),
-        flag=Flag("--on-exhausted --on-broke", "ACTION", FUNDING, "submit",
+        flag=Flag("--on-exhausted", "ACTION", FUNDING, "submit",
             "Kill the job when it runs out of credits, or pause it until `maxwell fund`.  "
             "[default: kill]", values=ON_BROKE),
     ),

@@ -50,7 +50,7 @@ class PrimeOptions(NamedTuple):
 class RegexOptions(NamedTuple):
     """Options of a reward whose results must match a regular expression.
 
-    See `maxwell.market.RegexResolver`.
+    See `maxwell.market.regex_resolver`.
     """
 
     streams: frozenset[Stream]
@@ -65,7 +65,7 @@ class RegexOptions(NamedTuple):
 class FunctionOptions(NamedTuple):
     """Options of a reward whose results are verified by a Python function.
 
-    See `maxwell.market.CallableResolver`.
+    See `maxwell.market.python_resolver`.
     """
 
     streams: frozenset[Stream]

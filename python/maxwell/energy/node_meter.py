@@ -117,7 +117,6 @@ class NodeMeter:
         self._gaps = 0
         self._hours = HourlyGapTracker(each=by_hour)
         self._read_ns = 0
-        self._gap_reasons: dict[str, int] = {}
         self._cpu_start = cpu_ns()
 
     @property
@@ -131,11 +130,6 @@ class NodeMeter:
     def idle_power_mw(self) -> int:
         """Current estimate of the node's idle power."""
         return self._idle_mw
-
-    @property
-    def gap_reasons(self) -> dict[str, int]:
-        """How often each counter was unusable, by domain and reason."""
-        return dict(self._gap_reasons)
 
     def read(self) -> NodeReading:
         """Returns the energy since construction.
@@ -242,8 +236,6 @@ class NodeMeter:
         if energy_uj is None:
             self._gaps += 1
             self._filled_pj += self._unmeasured_pj
-            for reason in reading.gaps:
-                self._gap_reasons[reason] = self._gap_reasons.get(reason, 0) + 1
         else:
             self._counted_uj += energy_uj
         if energy_uj != 0:

@@ -87,11 +87,11 @@ def information(
     return Finding(
         experiment="information",
         columns=(
-            Column("mean bits/J", ".0f", drawn=True, json_title="bits/J, mean"),
-            Column("min bits/J", ".0f", json_title="least"),
-            Column("max bits/J", ".0f", json_title="most"),
-            Column("smallest agent share", drawn=True, json_title="least share of an agent"),
-            Column("best agent's share", json_title="share of the best"),
+            Column("mean bits/J", ".0f", drawn=True),
+            Column("min bits/J", ".0f"),
+            Column("max bits/J", ".0f"),
+            Column("smallest agent share", drawn=True),
+            Column("best agent's share"),
         ),
         rows=rows,
         says=(
@@ -103,16 +103,6 @@ def information(
             f"five agents ran one kind of task on one core for one second, with {len(seeds)} seeds",
             "energy is modelled as fuel times a constant and does not represent a specific machine",
             f"funding comes from {money}; {BITS_PER_JOULE} bits/J earns a quality weight of 1",
-        ),
-        json_says=(
-            f"weighing bids changes verified bits per joule by {min(gains):+.0%} to "
-            f"{max(gains):+.0%}, and leaves the agent served least {least:.2f} of an equal share",
-            f"earned in the market for each credit burned: {earned}",
-        ),
-        json_limits=(
-            f"five agents, one kind of task, one core for a second, {len(seeds)} seeds",
-            "joules are fuel times a constant, on no machine in particular",
-            f"money comes from {money}; a weight of one is {BITS_PER_JOULE} bits/J",
         ),
     )
 

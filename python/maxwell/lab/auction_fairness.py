@@ -145,11 +145,11 @@ def economy(
     return Finding(
         experiment="economy",
         columns=(
-            Column("smallest share", json_title="least share"),
-            Column("p99 wait", ".0f", json_title="wait, 99 %"),
+            Column("smallest share"),
+            Column("p99 wait", ".0f"),
             Column("longest wait", ".0f"),
             Column("value in the market", drawn=True),
-            Column("others' value", json_title="of the others"),
+            Column("others' value"),
             Column("value under stride", drawn=True),
         ),
         rows=tuple(rows),
@@ -173,25 +173,6 @@ def economy(
             "can gain more",
             f"{SPLIT!r} divides one income among {PARTS} accounts; splitting is profitable if each "
             "new account receives its own basic income",
-        ),
-        json_says=(
-            f"in the market, overstating urgency and splitting bring {lies:.2f} times what honesty "
-            "does, or less",
-            f"the best of {len(gains)} deviations, {best!r}, brings {gains[best][0]:.2f} times",
-            f"the best of {len(searched)} other pairs of declared urgencies, {found_best[0]:g} and "
-            f"{found_best[1]:g} for urgent and calm, brings {searched[found_best]:.2f} times",
-            f"if the calm raced like others, {SILENT!r} would bring {silence:.2f} times what "
-            f"honesty does; that they race with less weight gives all accounts together "
-            f"{all_value:.2f} times the value",
-            f"under stride {gamed!r} brings {gains[gamed][1]:.2f} times",
-        ),
-        json_limits=(
-            f"a simulated plant of {ACCOUNTS} accounts that want every slice; "
-            f"{turns:,} slices, {len(seeds)} seeds",
-            "only the listed strategies were tried, one deviating account at a time; accounts that "
-            "collude can do better",
-            f"{SPLIT}: as many accounts with a part of the income each; where new accounts get a "
-            "basic income of their own, they gain by it",
         ),
     )
 

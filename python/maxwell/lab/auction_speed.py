@@ -45,8 +45,6 @@ def auction_speed(
         ),
         says=says,
         limits=limits,
-        json_says=says,
-        json_limits=limits,
     )
 
 

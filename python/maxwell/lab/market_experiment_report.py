@@ -22,8 +22,6 @@ class Column(msgspec.Struct, frozen=True):
     """Python format specification for the column's values."""
     drawn: bool = False
     """Whether the column appears in the bar chart."""
-    json_title: str | None = None
-    """The column's stable name in `--json` output, if different from `title`."""
 
 
 class Row(msgspec.Struct, frozen=True):
@@ -49,10 +47,6 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
     """Conclusions drawn from the table."""
     limits: tuple[str, ...]
     """Limitations of the experiment."""
-    json_says: tuple[str, ...]
-    """The conclusions as worded in `--json` output, which must not change between releases."""
-    json_limits: tuple[str, ...]
-    """The limitations as worded in `--json` output, which must not change between releases."""
     version: str = __version__
 
     def cells(self) -> list[tuple[str, ...]]:
@@ -79,11 +73,11 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True):
             "schema": SCHEMA,
             "version": self.version,
             "experiment": self.experiment,
-            "columns": [column.json_title or column.title for column in self.columns],
+            "columns": [column.title for column in self.columns],
             "rows": {row.name: list(row.figures) for row in self.rows},
             **({"intervals": intervals} if intervals else {}),
-            "says": list(self.json_says),
-            "limits": list(self.json_limits),
+            "says": list(self.says),
+            "limits": list(self.limits),
         }
 
     def markdown(self) -> str:

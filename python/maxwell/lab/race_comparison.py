@@ -129,8 +129,6 @@ def compare(
         rows=tuple(rows),
         says=tuple(says),
         limits=limits,
-        json_says=tuple(says),
-        json_limits=limits,
     )
 
 

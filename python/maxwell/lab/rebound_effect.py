@@ -89,8 +89,8 @@ def jevons(
     return Finding(
         experiment="jevons",
         columns=(
-            Column("energy ratio", ".3f", drawn=True, json_title="joules, times"),
-            Column("work ratio", drawn=True, json_title="work, times"),
+            Column("energy ratio", ".3f", drawn=True),
+            Column("work ratio", drawn=True),
         ),
         rows=tuple(rows),
         says=(
@@ -103,17 +103,6 @@ def jevons(
             "are simulations that take the elasticity of demand as an input",
             f"the cap is reached at both efficiencies: initial demand is {DEMAND:g} times the cap",
             f"{epochs} epochs and {len(seeds)} seeds; all tasks require the same amount of work",
-        ),
-        json_says=(
-            f"under the cap, joules change by {worst:.2%} at most when efficiency doubles",
-            f"without one they become {free[0].figures[0]:.2f} to {free[-1].figures[0]:.2f} times "
-            "as many: more than before where demand is elastic, which is Jevons' paradox",
-        ),
-        json_limits=(
-            "the first row is the node in virtual time, with primes for work; the others are a "
-            "simulated plant, where the elasticity of demand is put in, not found",
-            f"the cap binds before and after: {DEMAND:g} times of it are wanted at first",
-            f"{epochs} epochs, {len(seeds)} seeds; all tasks need the same work",
         ),
     )
 

@@ -109,7 +109,6 @@ class RewardBook:
         self._refusals: list[Refusal] = []
         self._refused: Counter[ProcessId] = Counter()
         """Number of buffered rejections per process."""
-        self._refusals_lost = 0
         self._unjudged: dict[ProcessId, int] = {}
         self._gaps: set[tuple[ProcessId, Stream]] = set()
         """Streams whose last chunk was dropped."""
@@ -288,11 +287,6 @@ class RewardBook:
         """Number of rejections per process caused by a verification timeout or backlog."""
         return self._unjudged
 
-    @property
-    def refusals_lost(self) -> int:
-        """Total number of rejections dropped because the buffer was full."""
-        return self._refusals_lost
-
     def _reads_stream(self, process: ProcessId, stream: Stream) -> bool:
         if process in self._forwarded and stream in self._forwarded[process][0]:
             return True
@@ -382,7 +376,6 @@ class RewardBook:
             len(self._refusals) >= REFUSALS_MAX
             or self._refused[process] >= REFUSALS_PER_PROCESS_MAX
         ):
-            self._refusals_lost += 1
             return
         self._refused[process] += 1
         self._refusals.append(

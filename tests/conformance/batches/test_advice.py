@@ -147,7 +147,7 @@ def test_batch_of_a_fleet_file_gets_no_advice_that_would_be_refused(daemon, subm
 def test_advised_funding_resumes_a_job(daemon, shell, submit, lacks):
     terms = ("--spend-max=0.005USD", "--on-spend-max=pause", *agent(one_cent_call()))
     if lacks == "energy":
-        terms = ("--funds=2J", "--on-broke=pause", "--pause-reserve=1.5J", "samples:spin.wasm")
+        terms = ("--funds=2J", "--on-exhausted=pause", "--pause-reserve=1.5J", "samples:spin.wasm")
     name = submit(*terms)
     with connect_sync(daemon.state) as node:
         job = node.process(name)

@@ -250,7 +250,7 @@ def test_web_ui_shows_dollars_by_model_and_tool(tmp_path, provider):
         run = Mode(tmp_path, provider).prepare(
             Job([one_cent_call()] * 2, funds=None, spend_max="1USD")
         )
-        flags = ("--node", a.state, "--wait", *run.job.flags(), *run.target)
+        flags = ("--node", a.state, "--wait", *run.job.flags("submit"), *run.target)
         output_of("submit", *flags, cwd=run.directory, environ=run.environ)
         connection = read_connection_info(a.state)
         asyncio.run(check(f"{connection.url}?token={connection.token}"))

@@ -159,7 +159,7 @@ def test_submitted_command_earns_every_type_of_reward(kind, tmp_path):
         daemon.start()
         stack.callback(daemon.stop)
         daemon.await_ready()
-        flags = ("--name=job", "--budget=200J", "--wait", *(f"--reward={n}" for n in rewards))
+        flags = ("--name=job", "--funds=200J", "--wait", *(f"--reward={n}" for n in rewards))
         output_of("submit", "--node", daemon.state, *flags, "--", sys.executable, "-c", code)
         (record,) = json.loads(daemon.request("wait", "job", "--json"))
     # A prime, log2(ln 1000003) bits, log2(2.7) bits and 4 × 4,928 multiplications.

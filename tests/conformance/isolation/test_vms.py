@@ -76,10 +76,10 @@ def test_script_runs_on_the_python_of_the_image(mode, mode_name):
     directory = mode.prepare(
         Job(files={"agent.py": "import os; print(os.uname().release)"})
     ).directory
-    target = ("--emulate", "--budget=1kJ", directory / "agent.py")
-    subcommand = (
-        ("run",) if mode_name == "command" else ("submit", "--wait", "--node", mode.home.state)
-    )
+    target = ("--emulate", directory / "agent.py")
+    subcommand = ("run", "--budget=1kJ")
+    if mode_name != "command":
+        subcommand = ("submit", "--wait", "--node", mode.home.state, "--funds=1kJ")
     assert "cloud" in output_of(*subcommand, *target, cwd=directory)
 
 
@@ -89,7 +89,7 @@ def test_first_use_shows_progress_after_the_monitor(subcommand, vm_environment, 
     copy_images(vm_environment, tmp_path / "vm")
     (tmp_path / "work").mkdir()
     with ExitStack() as stack:
-        flags = ("--vm", "--budget=100J")
+        flags = ("--vm", "--funds=100J" if subcommand == "submit" else "--budget=100J")
         if subcommand == "submit":
             node = stack.enter_context(deploy("node", tmp_path, environ=environ)).home
             flags += ("--wait", "--node", node.state)
@@ -232,11 +232,11 @@ def test_usage_report_equals_the_bill(mode):
 @only("command", "node")
 @only_in_vm
 def test_time_limit_stops_a_vm(mode, mode_name):
-    subcommand = ("run", "--duration=2s")
+    subcommand = ("run", "--timeout=2s", "--budget=1kJ")
     if mode_name == "node":
-        subcommand = ("submit", "--wait", "--node", mode.home.state, "--timeout=2s")
+        subcommand = ("submit", "--wait", "--node", mode.home.state, "--timeout=2s", "--funds=1kJ")
     directory = mode.prepare(Job()).directory
-    assert cli(*subcommand, "--vm", "--budget=1kJ", "--", "sleep", "600", cwd=directory).code == 124
+    assert cli(*subcommand, "--vm", "--", "sleep", "600", cwd=directory).code == 124
 
 
 @only_in_vm

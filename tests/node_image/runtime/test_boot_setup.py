@@ -23,7 +23,7 @@ def boot(layout: Layout, text: str) -> Settings:
 
 def test_settings_keep_the_exact_cap_and_hide_the_password(layout: Layout) -> None:
     settings = boot(layout, MEMBER)
-    assert f"--power 65432mW --as {settings.name}" in " ".join(settings.options)
+    assert f"--power 65432mW --name {settings.name}" in " ".join(settings.options)
     assert settings.environment == {"MAXWELL_JOIN": "tls://box:hunter2@nats.example:4222"}
     assert settings.cluster == "tls://nats.example:4222"
     assert "hunter2" not in layout.last_boot.read_text()

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from maxwell.batch.quotas import BATCHES_MAX
-from maxwell.client.aio import LINE_BYTES_MAX
+from maxwell.client.transport_aio import LINE_BYTES_MAX
 from maxwell.node.main_loop import PROCESSES_MAX
 from maxwell.records.api.abridged_text import (
     BRIEF_BYTES_MAX,

@@ -94,12 +94,6 @@ def test_remote_plain_http_url_is_rejected() -> None:
         assert "secret" not in refused.value.message
 
 
-def test_address_keeps_released_attribute_names():
-    address = Address(host="node", port=7654, token="t", is_remote=True)
-    assert (address.is_away, address.takes_files) == (True, True)
-    assert address.whole == "https://node:7654/?token=t"
-
-
 @pytest.mark.parametrize("field", ["token", "grant"])
 @pytest.mark.parametrize("text", ["secret\nsecret", "secret…"])
 def test_credential_that_cannot_be_sent_is_rejected_without_being_shown(

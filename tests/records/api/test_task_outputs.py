@@ -8,10 +8,7 @@ import tracemalloc
 
 import pytest
 
-from batch.views.test_batch_views import batch
-from maxwell.batch.runs.exported_tasks import exported_tasks
 from maxwell.batch.views.task_table import TaskTable
-from maxwell.errors import NodeError
 from maxwell.records.api.output_text import shortened
 from maxwell.records.api.task_outputs import LogSplitter, judging_notice, read_outputs, split_log
 from maxwell.records.judging import AttemptWork
@@ -144,17 +141,3 @@ def test_output_columns_come_last_and_rename_no_input():
         "maxwell_job_output",
         "judge_output",
     )
-
-
-def test_node_of_an_earlier_release_exports_marks():
-    class EarlierRelease:
-        def info(self):
-            return batch(has_judge=True)
-
-        def tasks(self, *, outputs=False):
-            if outputs:
-                raise NodeError("unknown parameter 'outputs'", code="MX1001")
-            yield Task(index=1, name="b-1", result=TaskResult(outcome="failed", history=(JUDGED,)))
-
-    (task,) = exported_tasks(EarlierRelease())
-    assert all("earlier release" in cell for cell in csv_cells(task))

@@ -29,7 +29,7 @@ _LATER_COLUMNS: Final = (
     "grade_difference_low", "grade_difference_high", "possible_grade_low", "possible_grade_high",
     "grade_with_extra_tries", "share_always_solved",
 )  # fmt: skip
-"""These give way to a compared column of the same title, which releases up to 0.5.0 kept."""
+"""These give way to a compared column of the same title."""
 _PICK_COLUMNS: Final = ("pick_state", "is_partial", "saved_microusd", "saved_uj")
 """Only a batch with a pick has these. The last three are the same in every row."""
 _CHANGE_COLUMNS: Final = (

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
-
-from msgspec.structs import replace
+from typing import TYPE_CHECKING
 
 from maxwell.batch.runs.saved_process import SavedProcess
-from maxwell.errors import ConfigError, MaxwellError, NodeError
-from maxwell.records.api.task_outputs import has_judge, missing_outputs
+from maxwell.errors import ConfigError, NodeError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -16,9 +13,6 @@ if TYPE_CHECKING:
     from maxwell.batch.runs.views import ProcessView
     from maxwell.records.api.models import BatchProgress, Process
     from maxwell.records.task_results import Task
-
-_UNKNOWN_PARAMETER: Final = "MX1001"
-_OLD_NODE: Final = "the batch's node runs an earlier release; use `maxwell logs`"
 
 
 def batch_status(batch: ProcessView) -> tuple[Process, BatchProgress]:
@@ -48,25 +42,10 @@ def all_tasks(tasks: Iterator[Task], name: str, count: int) -> Iterator[Task]:
 
 
 def exported_tasks(batch: ProcessView, length_max: int | None = None) -> Iterator[Task]:
-    """Yields each task with its outputs, or with marks if its node cannot list them.
+    """Returns the tasks with their outputs.
 
     A saved run shortens them to `length_max` as it reads them, which saves memory.
     """
     if isinstance(batch, SavedProcess):
-        yield from batch.tasks(outputs=True, length_max=length_max)
-        return
-    try:
-        yield from batch.tasks(outputs=True)
-    except MaxwellError as error:
-        if error.code != _UNKNOWN_PARAMETER:
-            raise
-        yield from _with_marks(batch)
-
-
-def _with_marks(batch: ProcessView) -> Iterator[Task]:
-    is_judged = has_judge(batch.info())
-    for task in batch.tasks():
-        if (attempt := task.result.deciding_attempt) is None:
-            yield task
-        else:
-            yield replace(task, outputs=missing_outputs(_OLD_NODE, attempt, has_judge=is_judged))
+        return batch.tasks(outputs=True, length_max=length_max)
+    return batch.tasks(outputs=True)

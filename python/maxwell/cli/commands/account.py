@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 import click
 
 from maxwell.cli.cluster_status import printing_unreached, warn_if_incomplete, warn_of_unreached
-from maxwell.cli.commands import mint
 from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
 from maxwell.cli.options.output_flags import common_options
 from maxwell.cli.ui.console import print_warning, terminal_width
@@ -135,7 +134,25 @@ def close(*, names: tuple[str, ...], json: bool, node: str | None) -> int:
     return 0
 
 
-command.add_command(mint.command, "supply")
+@command.command("supply")
+@json_option
+@node_option
+@common_options
+def show_supply(*, json: bool, node: str | None) -> int:
+    """Compare the credits a node issued with its power cap.
+
+    Totals include earlier runs of the daemon. One credit pays for one microjoule. Credits issued
+    outside the cap, such as initial funds or a budget, are listed separately.
+    """
+    with connect(node) as client:
+        supply = client.supply()
+    if json:
+        print_json(supply)
+        return 0
+    from maxwell.views.credit_supply_format import supply_lines
+
+    sys.stdout.writelines(f"{line}\n" for line in supply_lines(supply))
+    return 0
 
 
 def _show(accounts: list[Account], *, json: bool) -> None:

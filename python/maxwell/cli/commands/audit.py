@@ -137,7 +137,7 @@ def _show_checks(audit: Audit) -> None:
     table.add_column(no_wrap=True)
     table.add_column(overflow="fold")
     for check in audit.checks:
-        # The JSON output keeps the released name, `books`.
+        # The JSON output calls this check `books`.
         label = "ledger" if check.name == "books" else check.name
         table.add_row(label, Text("ok", "green"), Text(printable(check.detail)))
     for warning in audit.warnings:

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import click
 
-from maxwell.cli.manual_redirects import REDIRECTS
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_data, stdout_console
 from maxwell.errors import ConfigError, choices_hint
@@ -30,11 +29,11 @@ def command(settings: Settings, *, page: str | None, path: bool) -> int:
         for name, file in pages(root).items():
             click.echo(f"{name:36} {title(file)}")
         return 0
-    file, heading = find(page, root)
+    file = find(page, root)
     if path:
         click.echo(str(file))
         return 0
-    text = section(file.read_text(encoding="utf-8"), heading)
+    text = file.read_text(encoding="utf-8")
     if stdout_console().is_terminal:
         from rich.markdown import Markdown
 
@@ -56,23 +55,19 @@ def title(file: Path) -> str:
         return next((line[2:].strip() for line in lines if line.startswith("# ")), file.stem)
 
 
-def find(query: str, root: Path) -> tuple[Path, str]:
-    """Finds a manual page by its current or former name.
+def find(query: str, root: Path) -> Path:
+    """Returns the file of a manual page.
 
     The name may omit the `docs/` prefix, the subdirectory and the `.md` suffix.
-
-    Returns:
-        The page's file, and the heading of the section to show (empty for the whole page).
 
     Raises:
         ConfigError: MX1019 if the name is unknown or ambiguous.
     """
     known = pages(root)
     name = query.removeprefix("docs/").removesuffix(".md")
-    if name not in known and name not in REDIRECTS:
+    if name not in known:
         base = _base_name(name)
         matches = [page for page in known if _base_name(page) == base]
-        matches = matches or [page for page in REDIRECTS if _base_name(page) == base]
         if not matches:
             hint = choices_hint(name, list(dict.fromkeys(map(_base_name, known))))
             raise ConfigError(f"unknown manual page: {query!r}", code="MX1019", hint=hint)
@@ -80,17 +75,7 @@ def find(query: str, root: Path) -> tuple[Path, str]:
             hint = f"use one of: {', '.join(matches)}"
             raise ConfigError(f"ambiguous page name: {query!r}", code="MX1019", hint=hint)
         name = matches[0]
-    page, _, heading = REDIRECTS.get(name, name).partition("#")
-    return known[page], heading
-
-
-def section(text: str, heading: str) -> str:
-    """Extracts a level-2 section, or returns the whole page if `heading` is empty."""
-    if not heading:
-        return text
-    start = text.index(f"\n## {heading}\n") + 1
-    end = text.find("\n## ", start)
-    return text[start:] if end < 0 else text[start : end + 1]
+    return known[name]
 
 
 def _base_name(page: str) -> str:

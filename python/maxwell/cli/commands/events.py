@@ -4,21 +4,13 @@ from __future__ import annotations
 
 import sys
 from datetime import datetime
-from typing import TYPE_CHECKING
 
 import click
 
 from maxwell.cli.daemon_connection import connect, node_option
 from maxwell.cli.options.output_flags import common_options
 from maxwell.cli.ui.console import printable
-from maxwell.errors import MaxwellError
 from maxwell.util.signal_wakeup import wake_on_signals
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from maxwell.client.sync import SyncNode
-    from maxwell.records.api import models as api
 
 
 @click.command()
@@ -38,7 +30,7 @@ def command(*, json: bool, samples: bool, node: str | None) -> int:
             "--samples requires --json; use `maxwell top` to view metrics as a table"
         )
     with wake_on_signals(), connect(node) as client:
-        for event in _events(client, samples=samples):
+        for event in client.events(samples=samples, pauses=True):
             if json:
                 line = msgspec.json.encode(event).decode()
             elif isinstance(event, Change):
@@ -51,12 +43,3 @@ def command(*, json: bool, samples: bool, node: str | None) -> int:
             sys.stdout.write(f"{line}\n")
             sys.stdout.flush()
     return 0
-
-
-def _events(client: SyncNode, *, samples: bool) -> Iterator[api.Change | api.Sample]:
-    try:
-        yield from client.events(samples=samples, pauses=True)
-    except MaxwellError as error:
-        if error.code != "MX1001":  # An older node rejects the parameter.
-            raise
-        yield from client.events(samples=samples)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from copy import copy
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -429,6 +428,3 @@ def rm(settings: Settings, *, models: tuple[str, ...], force: bool, json: bool) 
 
 
 command.add_command(model_catalog.command)
-_list_alias = copy(list_models)
-_list_alias.hidden = True
-command.add_command(_list_alias, "list")

@@ -85,7 +85,6 @@ EXIT_INTERRUPTED: Final = 130
 @click.option("--judge-timeout", metavar="TIME", help="Time limit for one score.  [default: 5min]")
 @click.option(
     "--workdir",
-    "--folder",
     "cwd",
     cls=Option,
     heading=ENVIRONMENT,
@@ -124,7 +123,6 @@ EXIT_INTERRUPTED: Final = 130
 )
 @click.option(
     "--timeout",
-    "--duration",
     "duration",
     cls=Option,
     heading=LIMITS,

@@ -128,7 +128,6 @@ class _RunCommand(TargetCommand):
 @image_cache_option
 @click.option(
     "--timeout",
-    "--duration",
     "duration",
     cls=Option,
     heading=LIMITS,

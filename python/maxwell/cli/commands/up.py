@@ -90,7 +90,6 @@ _STATE: Final = "State and records"
 )
 @click.option(
     "--no-web-ui",
-    "--no-page",
     "no_page",
     cls=Option,
     heading=_NETWORK,
@@ -201,8 +200,6 @@ _STATE: Final = "State and records"
 )
 @click.option(
     "--name",
-    "--as",
-    "name",
     cls=Option,
     heading=_NETWORK,
     metavar="NAME",

@@ -213,7 +213,7 @@ def _dollars_of_job(job: ProcessView, status: Process) -> DollarBreakdown | None
     try:
         calls = job.calls(on_gap=(lambda _: None) if status.batch else print_warning)
         return break_down(calls, total(status.models))
-    except MaxwellError as error:  # For example, the node runs an older version.
+    except MaxwellError as error:
         print_warning(f"failed to list the model calls: {error.message}")
         return None
 

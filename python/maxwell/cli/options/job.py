@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping, Sequence
 
     from maxwell.config.job_options import JobOption
-    from maxwell.config.job_rules import Conflict
 
 _Function = TypeVar("_Function", bound="Callable[..., object]")
 
@@ -160,7 +159,7 @@ def flags_of(options: Sequence[JobOption]) -> Callable[[_Function], _Function]:
             flag = option.flag
             assert flag is not None
             form: dict[str, Any] = {"metavar": flag.metavar, "multiple": flag.repeats}
-            names = flag.names.split()
+            names = [flag.name, flag.short] if flag.short else [flag.name]
             if flag.negation:
                 names = [f"{flag.name}/{flag.negation}"]
                 form = {"default": None}
@@ -189,7 +188,7 @@ def check_flags(subcommand: str, values: Mapping[str, object], *, is_command: bo
 
     Raises:
         UsageError: flags conflict with each other or with the type of workload.
-        ConfigError: a value is invalid; MX1009 for the conflicts that `submit` gives this code.
+        ConfigError: a value is invalid.
     """
     options = options_of(subcommand)
     process = process_table(values, options)
@@ -200,16 +199,8 @@ def check_flags(subcommand: str, values: Mapping[str, object], *, is_command: bo
         message = f"{FLAG_NAMES[conflict.key]} {conflict.text}"
         if conflict.key == "confine":
             message += "; modules are always sandboxed"
-        if subcommand == "submit" and not _is_usage_error(conflict):
-            raise ConfigError(message, code="MX1009", hint=conflict.hint)
         raise click.UsageError(message)
     check_values(process)
-
-
-def _is_usage_error(conflict: Conflict) -> bool:
-    """Keeps the released code of each conflict: MX1019 for these, and MX1009 for the others."""
-    is_unconfined = conflict.key in {"dirs", "allow_hosts"} and conflict.rule == "requires"
-    return is_unconfined or conflict.key in {"confine", "folder", "urgency"}
 
 
 def given_flags(context: click.Context, names: Collection[str]) -> list[str]:

@@ -282,7 +282,7 @@ class SubmissionRouter:
         if not (is_batch and has_peers) or submission.is_retry or REQUEST_GRANT.get():
             return ()
         pinning = (o for o in JOB_OPTIONS if o.pins == "always" and o.key in process)
-        steps = [f"omit {o.flag.names.split()[0] if o.flag else o.key}" for o in pinning]
+        steps = [f"omit {o.flag.name if o.flag else o.key}" for o in pinning]
         if runs_command(process) and not submission.carry:
             steps.append("add --carry --restart lost")
         advice = " and ".join(steps) or "set parallel, and use no reward or file that only it has"

@@ -25,7 +25,6 @@ from maxwell.runtimes.vm.images.pulls import local_name, obtain_image
 from maxwell.runtimes.vm.images.staging import no_progress
 from maxwell.runtimes.vm.images.store import find_for_tenant, find_image, resolve_image
 from maxwell.runtimes.vm.images.template_images import TemplateImages, remove_names, tags_of
-from maxwell.runtimes.vm.images.upgrade import current_builtin, is_outdated
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -70,7 +69,6 @@ class TemplateStore:
     def __init__(self, settings: E2bSettings) -> None:
         self._settings = settings
         self._builds: dict[str, asyncio.Task[Image]] = {}
-        self._checked: set[str] = set()
         self.leases: Final = TemplateLeases()
         self._log = PreparationLog(is_quiet=settings.is_quiet)
 
@@ -129,9 +127,7 @@ class TemplateStore:
         """Returns a template's image, and waits for a built-in one; raises `E2bError`."""
         image, built_in = await asyncio.to_thread(lookup, text, grant_id), built_in_name(text)
         if image is not None:
-            may_upgrade = built_in not in self._checked and parse_name(built_in) in image.names
-            if not (may_upgrade and await asyncio.to_thread(is_outdated, image)):
-                return image
+            return image
         if built_in:
             return await asyncio.shield(self._built_in(built_in))
         if (evicted := await asyncio.to_thread(find_evicted, text)) and evicted.origin.source:
@@ -201,9 +197,7 @@ class TemplateStore:
     async def _prepare_built_in(self, name: str) -> Image:
         log = partial(self._log.step, _title(name))
         try:
-            resolve = resolve_image if name in self._checked else current_builtin
-            image = await in_background(lambda: resolve(name, log))
-            self._checked.add(name)  # An upgrade is tried once, because it can fail slowly.
+            image = await in_background(lambda: resolve_image(name, log))
             await self.boot(image, log)
         except MaxwellError as error:
             self._log.finish(_title(name), error.message)

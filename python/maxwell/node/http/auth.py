@@ -15,7 +15,6 @@ from starlette.datastructures import Headers
 from starlette.responses import Response
 
 from maxwell.errors import NodeError
-from maxwell.node.http.cookies import cookie_value, expiring_cookies, is_browser, login_cookie
 from maxwell.node.http.grant_auth import grant_of
 from maxwell.node.http.responses import error_response
 from maxwell.node.http.routes import TEXT_TYPE
@@ -48,7 +47,6 @@ class TokenAuthMiddleware:
             return
         headers = Headers(scope=scope)
         response = self._check_transport(scope, headers) or self._authenticate(scope, headers)
-        send = expiring_cookies(headers, send)
         await (self._app if response is None else response)(scope, receive, send)
 
     def _check_transport(self, scope: Scope, headers: Headers) -> Response | None:
@@ -77,33 +75,21 @@ class TokenAuthMiddleware:
 
     def _authenticate(self, scope: Scope, headers: Headers) -> Response | None:
         """Checks credentials. Returns an error or login response, or None to proceed."""
-        token, scheme, host = str(self._token), scope["scheme"], headers.get("host", "")
+        token = str(self._token)
         kind, _, bearer = headers.get("authorization", "").partition(" ")
         if kind.lower() == "bearer" and (
             _constant_time_equals(bearer.strip(), token)
             or _constant_time_equals(bearer.strip(), _browser_key(token, scope))
         ):
             return None
-        # A cookie jar that version 0.1.0 filled holds the token itself.
-        if (cookie := cookie_value(headers, token, scheme)) and any(
-            _constant_time_equals(cookie, key) for key in (_cookie_key(token, scope), token)
-        ):
-            is_allowed = (
-                scope["method"] in ("GET", "HEAD") or headers.get("origin") == f"{scheme}://{host}"
-            )
-            return (
-                None
-                if is_allowed
-                else error_response(_unauthorized_error("cross-origin request rejected"), 403)
-            )
         if grant_of(headers):
             return None  # `GrantAuthMiddleware` validates grants.
         is_page = scope["path"] == "/" and scope["method"] == "GET"
         if is_page:
             offered = _token_of(scope["query_string"])
             if _constant_time_equals(offered, token):
-                return _log_in(token, scope, headers)
-            if not offered and is_browser(headers):
+                return _log_in(token, scope)
+            if not offered and _is_browser(headers):
                 return None  # A navigation cannot send the key, and the page contains no data.
         error = _unauthorized_error("missing or invalid API token")
         if is_page:
@@ -114,6 +100,13 @@ class TokenAuthMiddleware:
         return response
 
 
+def _is_browser(headers: Headers) -> bool:
+    """Returns whether a browser sent a request. A page cannot remove `Sec-Fetch-Site`."""
+    agent = headers.get("user-agent", "")
+    is_old_browser = agent.startswith("Mozilla/") and "accept-language" in headers
+    return "sec-fetch-site" in headers or is_old_browser
+
+
 def _constant_time_equals(text: str, token: str) -> bool:
     return hmac.compare_digest(text.encode(errors="replace"), token.encode())
 
@@ -122,21 +115,12 @@ def _browser_key(token: str, scope: Scope) -> str:
     """Returns a credential that is valid only on this listener's port.
 
     If the node moves to another port, a job may get the old one, and with it the browser's storage.
+    A local client's key is valid only on the loopback, which sandboxes and tenants cannot reach.
     """
     _, port = scope.get("server") or ("", 0)
-    return _derive_key(token, scope, f"web UI {port}")
-
-
-def _cookie_key(token: str, scope: Scope) -> str:
-    """Returns a credential that is valid only as a script's cookie, which no page can send."""
-    return _derive_key(token, scope, f"cookie {scope['scheme']}")
-
-
-def _derive_key(token: str, scope: Scope, purpose: str) -> str:
-    """Keeps a local client's key to the loopback, which sandboxes and tenants cannot reach."""
     client, _ = scope["client"] or ("", 0)
     place = "local" if is_loopback(client) else "remote"
-    return hmac.new(token.encode(), f"{place} {purpose}".encode(), "sha256").hexdigest()
+    return hmac.new(token.encode(), f"{place} web UI {port}".encode(), "sha256").hexdigest()
 
 
 def _unauthorized_error(text: str) -> NodeError:
@@ -148,16 +132,12 @@ def _unauthorized_error(text: str) -> NodeError:
     )
 
 
-def _log_in(token: str, scope: Scope, headers: Headers) -> Response:
+def _log_in(token: str, scope: Scope) -> Response:
     from maxwell.node.http.web_ui import login_response
 
     query = parse_qsl(scope["query_string"].decode("latin-1"))
     view = urlencode([pair for pair in query if pair[0] != "token"])
-    response = login_response(_browser_key(token, scope), f"/?{view}" if view else "/")
-    if not is_browser(headers):
-        cookie = login_cookie(headers, token, scope["scheme"], _cookie_key(token, scope))
-        response.headers["set-cookie"] = cookie
-    return response
+    return login_response(_browser_key(token, scope), f"/?{view}" if view else "/")
 
 
 def _token_of(query: bytes) -> str:

@@ -75,7 +75,7 @@ def _settings(layout: Layout, config: ImageConfig, name: str, copies: dict[str, 
     share = shutil.disk_usage(layout.state_partition).total // KEEP_DIVISOR
     keep_bytes = config.keep_bytes or max(KEEP_BYTES_MIN, min(KEEP_BYTES_DEFAULT_MAX, share))
     address = f"{config.listen}:{config.port}" if config.listen else str(config.port)
-    options = ["--state", str(layout.state), "--no-page", "--http", address]
+    options = ["--state", str(layout.state), "--no-web-ui", "--http", address]
     options += ["--keep", f"{keep_bytes}B"]
     limit = ""
     if config.power_mw is not None:
@@ -94,7 +94,7 @@ def _settings(layout: Layout, config: ImageConfig, name: str, copies: dict[str, 
     environment = dict(config.environment)
     cluster = ""
     if config.join:
-        options += ["--as", name]
+        options += ["--name", name]
         environment[JOIN_VARIABLE] = config.join
         for key in copies.keys() & CREDENTIAL_VARIABLES.keys():
             environment[CREDENTIAL_VARIABLES[key]] = str(copies[key])

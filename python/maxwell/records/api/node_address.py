@@ -90,21 +90,6 @@ class Address(NamedTuple):
         """Whether files must be uploaded, because the client cannot use the node's paths."""
         return self.is_remote or bool(self.grant and not self.socket)
 
-    @property
-    def is_away(self) -> bool:
-        """Backward-compatible alias of `is_remote`."""
-        return self.is_remote
-
-    @property
-    def whole(self) -> str:
-        """Backward-compatible alias of `full_url`."""
-        return self.full_url
-
-    @property
-    def takes_files(self) -> bool:
-        """Backward-compatible alias of `requires_upload`."""
-        return self.requires_upload
-
 
 PRIVATE_NODE: Final = Address(socket="private")
 """Stands for the node that a run will start for itself."""

@@ -174,7 +174,6 @@ def test_settings_are_applied_or_reported(maxwell: Maxwell, here: Path) -> None:
         assert ("runs in /srv, which is not copied back" in warnings[-1]) == is_lost
 
     released = replace(image, config=None, env=process.BUILT_IMAGE_ENV, names=("default:latest",))
-    assert resolve_process(released, ["git"], "").warnings == (process.OUTDATED_DEFAULT,)
     assert resolve_process(released, ["id"], "app") == (("id",), APP, "", ())
 
 

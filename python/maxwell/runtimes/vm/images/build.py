@@ -68,9 +68,8 @@ DPKG_OPTIONS: Final = (
     *(f"path-exclude=/{pattern}" for pattern in _EXCLUDED),
     "path-include=/usr/share/doc/*/copyright",
 )
-DPKG_SETTINGS: Final = "etc/dpkg/dpkg.cfg.d/maxwell"
 _CONFIGURATION: Final = {
-    DPKG_SETTINGS: "".join(f"{option}\n" for option in DPKG_OPTIONS),
+    "etc/dpkg/dpkg.cfg.d/maxwell": "".join(f"{option}\n" for option in DPKG_OPTIONS),
     # A guest's root file system is discarded on exit, so pip may install into it.
     "etc/pip.conf": "[global]\nbreak-system-packages = true\nroot-user-action = ignore\n"
     "disable-pip-version-check = true\n",

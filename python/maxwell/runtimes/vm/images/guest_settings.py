@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-SSH_SETTINGS: Final = "etc/ssh/ssh_config.d/maxwell.conf"
-"""Images from version 0.3.0 and earlier lack this file."""
 GUEST_SETTINGS: Final = {
-    SSH_SETTINGS: b'Match host *,!localhost,!127.0.0.1,!::1 exec "printenv https_proxy"\n'
+    "etc/ssh/ssh_config.d/maxwell.conf": b"Match host *,!localhost,!127.0.0.1,!::1 "
+    b'exec "printenv https_proxy"\n'
     b"    ProxyCommand nc.openbsd -X connect -x ${https_proxy#http://} %h %p\n",
     # The proxy serves one request per connection.
     "etc/apt/apt.conf.d/90maxwell": b'Acquire::http::Pipeline-Depth "0";\n'

@@ -25,12 +25,7 @@ if TYPE_CHECKING:
 
 PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 BUILT_IMAGE_ENV: Final = {"PATH": PATH, "LANG": "C.UTF-8"}
-OUTDATED_DEFAULT: Final = (
-    "the default image is from a release that did not include pip and git; `maxwell image build` "
-    "replaces it"
-)
 _ROOT: Final = re.compile(r"(root|0)?(:(root|0)?)?")
-_NEWER_TOOLS: Final = re.compile(r"\b(pip3?|git|venv)\b")
 
 
 class ImageProcess(NamedTuple):
@@ -92,17 +87,6 @@ def process_variables(
     return {"HOME": account.home, "PATH": PATH, **passed, **image.env, **overrides}
 
 
-def is_outdated_default(image: Image) -> bool:
-    """Returns whether an earlier release built the default image, without pip or git.
-
-    Such an image may have packages that the user added, so it is not replaced automatically.
-    """
-    if image.config is not None or DEFAULT_NAME not in image.names or image.env != BUILT_IMAGE_ENV:
-        return False
-    with translate_os_errors("read the image"), open_image(image.path) as file:
-        return not all(map(Inodes(file).find, ("/usr/bin/git", "/usr/bin/pip")))
-
-
 def _read_account(image: Image, user: str) -> Account:
     with translate_os_errors("read the image"), open_image(image.path) as file:
         passwd, group = map(Inodes(file).read_file, ("/etc/passwd", "/etc/group"))
@@ -113,8 +97,6 @@ def _read_account(image: Image, user: str) -> Account:
 
 def _warnings(image: Image, command: Sequence[str], user: str) -> Iterator[str]:
     if (config := image.config) is None:
-        if any(map(_NEWER_TOOLS.search, command)) and is_outdated_default(image):
-            yield OUTDATED_DEFAULT
         if not _ROOT.fullmatch(user) and DEFAULT_NAME not in image.names:
             yield (
                 f"root owns all files in {image.label}, which is from an earlier release; a new "
