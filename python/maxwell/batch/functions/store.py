@@ -114,6 +114,8 @@ class RunFunctions:
         return [Column(name=name) for name in (*batch.columns, batch.escalate) if name]
 
     def _provide(self, function: FunctionId) -> None:
+        from maxwell.batch.functions.old_packages import converted_files
+
         original, copy = self._directory / function.sha256, Path(function.directory)
         if not original.is_dir():
             raise ConfigError(
@@ -124,9 +126,12 @@ class RunFunctions:
         with _storing(), _locked(copy.parent):
             copy.with_suffix(f".{self._holder}").touch()
             copy.mkdir(exist_ok=True)
+            converted = converted_files(original)
             # The jobs of another run may be reading the same package.
             for file in original.iterdir():
                 partial = shutil.copyfile(file, copy / f".{file.name}")
+                if file.name in converted:
+                    partial.write_bytes(converted[file.name])
                 partial.replace(copy / file.name)
 
 
