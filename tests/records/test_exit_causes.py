@@ -138,7 +138,7 @@ EXEMPT = {
     # Released reports state that events were lost only in a warning, which is signed.
     "audit/verify_run_events.py",
     # The attempts of released versions state only in their reasons whether they were judged.
-    "batch/core/old_attempts.py",
+    "records/old_batches.py",
     # Omits a warning that repeats the bill's own text.
     "views/explain_linux_process.py",
     # Omits text that the title already has.

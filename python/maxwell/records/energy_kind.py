@@ -6,7 +6,6 @@ quote the user's tariff file.
 
 from __future__ import annotations
 
-import re
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 if TYPE_CHECKING:
@@ -44,21 +43,3 @@ def rests_on_default(models: Iterable[ModelBill], energy_uj: int) -> bool:
     """
     default_uj = sum(model.energy_uj for model in models if model.energy_kind == "default_estimate")
     return default_uj * UNCERTAINTY_FACTORS["default_estimate"] > energy_uj
-
-
-def kind_of_old_record(energy_source: str) -> EnergyKind:
-    """Returns the kind of a record from Maxwell 0.4.0 or earlier, which has only the description.
-
-    These are the texts of those releases. A 0.4.0 peer drops the kind from the bills that it
-    rewrites, so today's descriptions must keep them while such peers are supported.
-    """
-    if energy_source.startswith("server CPU time at "):
-        has_gpu = "plus GPU energy above idle" in energy_source
-        return "server_cpu_gpu" if has_gpu else "server_cpu"
-    if energy_source.startswith("default estimate"):
-        return "default_estimate"
-    if re.match(r"ecologits \S+, ±", energy_source):
-        return "output_estimate"
-    if energy_source.startswith("ecologits "):
-        return "published_estimate"
-    return "tariff"

@@ -11,7 +11,8 @@ import msgspec
 from msgspec.structs import force_setattr
 
 from maxwell.records.energy_cost_pair import NOTHING, Amount
-from maxwell.records.energy_kind import EnergyKind, is_local_server, kind_of_old_record
+from maxwell.records.energy_kind import EnergyKind, is_local_server
+from maxwell.records.old_exits import kind_of_old_record
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence

@@ -13,11 +13,12 @@ from msgspec.structs import force_setattr
 
 from maxwell.energy import NO_ENERGY, EnergyBasis, EnergyModel, EnergySplit
 from maxwell.records.bill_groups import ConversationSummary
-from maxwell.records.exit_causes import Cause, cause_of_old_record
+from maxwell.records.exit_causes import Cause
 from maxwell.records.gpu_bill import GpuBill
 from maxwell.records.job_usage import NO_SANDBOXES, JobUsage, SandboxBill
 from maxwell.records.ledger_types import Credits
 from maxwell.records.model_bill import Loop, ModelBill
+from maxwell.records.old_exits import cause_of_old_record
 from maxwell.records.preload_bill import PreloadBill
 from maxwell.records.reply_record import ReplyRecord
 from maxwell.records.states import Outcome

@@ -13,9 +13,8 @@ and its judge. A driver calls `batch.Batch`, which takes each task through these
 4. `cursor` and `scores` count the result. `stop_rules`, `crash_stops` and `judge_checks` cancel the
    rest if they could not succeed.
 
-`next_run` resumes or retries a batch that has finished, and `old_attempts` completes the records of
-earlier releases for that. `cluster_exits`, `node_tallies` and `charges` apply only to jobs that a
-cluster runs.
+`next_run` resumes or retries a batch that has finished. `cluster_exits`, `node_tallies` and
+`charges` apply only to jobs that a cluster runs.
 
 An attempt's *work* is stored apart from its verdict (`records.judging`). While work awaits a
 verdict, the task's next job runs only the judge. `continuations` chooses the recorded replies that

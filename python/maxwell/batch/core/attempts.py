@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from maxwell.batch.core.fair_chance import declines_score, is_spoiled
 from maxwell.batch.core.judge_limits import with_reached_limit, without_reached_limits
-from maxwell.batch.core.old_attempts import inferred_work
 from maxwell.batch.core.verdicts import (
     hindrance_of,
     judgement_of,
@@ -28,6 +27,7 @@ from maxwell.records.judging import (
     KeptAttempt,
 )
 from maxwell.records.model_bill import total
+from maxwell.records.old_batches import inferred_work
 from maxwell.records.task_results import PIDS_MAX, TaskAttempt
 
 if TYPE_CHECKING:

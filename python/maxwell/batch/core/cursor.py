@@ -15,9 +15,10 @@ from maxwell.batch.core.node_tallies import NodeTally
 from maxwell.batch.core.step_totals import StepTotals, counted_attempts, extended_curve
 from maxwell.batch.core.unfinished_repeats import declined_attempt
 from maxwell.config.batches import member_name
-from maxwell.records.exit_causes import Cancellation, is_old_stop_at_total
+from maxwell.records.exit_causes import Cancellation
 from maxwell.records.judging import NOT_SCORED
 from maxwell.records.model_bill import Bill, ModelBill, last_errors, total, with_last_errors
+from maxwell.records.old_batches import is_old_stop_at_total
 from maxwell.records.pick import Pick
 from maxwell.records.preload_bill import PreloadBill, add_preload_bills
 from maxwell.records.run_order import Shuffle

@@ -15,7 +15,6 @@ from maxwell.batch.core.cursor import OMITTED, cancelled
 from maxwell.batch.core.follow_ups import without_interruptions
 from maxwell.batch.core.judge_checks import NewJudgeCheck
 from maxwell.batch.core.judge_limits import was_judged
-from maxwell.batch.core.old_attempts import completed
 from maxwell.batch.core.packed_results import PackedResults
 from maxwell.batch.core.pick_queue import PickQueue
 from maxwell.batch.core.results import NOT_RUN, is_unstarted, taken_results
@@ -24,6 +23,7 @@ from maxwell.batch.core.template import step_count
 from maxwell.batch.core.total import Spending, describe_shortfall
 from maxwell.config.variants import original_task, pilot_rows, variant_numbers, variant_of
 from maxwell.errors import ConfigError, NodeError
+from maxwell.records.old_batches import completed
 from maxwell.records.pick import Goal, Pick
 from maxwell.records.task_results import Command
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from maxwell.batch.core.failure_groups import failure_of, for_reading, with_failure, without_failure
 from maxwell.records.grades import lowered_floor
-from maxwell.records.old_scores import obstacle_of_old_reason
+from maxwell.records.old_batches import obstacle_of_old_result
 from maxwell.records.task_results import Scores, TaskGroup
 
 if TYPE_CHECKING:
@@ -153,8 +153,8 @@ class _Tally:
 
 
 def _cause(result: TaskResult) -> str:
-    if not (result.history and result.history[-1].cause):  # A release up to 0.4.0 ran it.
-        return obstacle_of_old_reason(result.reason) or result.cause
+    if (obstacle := obstacle_of_old_result(result)) is not None:
+        return obstacle or result.cause
     return (result.judged_next or result.history[-1]).obstacle or result.cause
 
 

@@ -20,6 +20,7 @@ from maxwell.node.rpc.batch_messages import GetTasks, TaskPage
 from maxwell.records.api.models import API
 from maxwell.records.api.task_outputs import EXPIRED, LogSplitter, missing_outputs, read_outputs
 from maxwell.records.log_files import FrameDecoder, log_path
+from maxwell.records.old_batches import unrecorded_attempt
 from maxwell.records.task_results import TaskAttempt, TaskOutputs
 from maxwell.views.output_text import CELL_LENGTH_MAX
 
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     from starlette.requests import Request
 
     from maxwell.node.http.engine_client import EngineClient
-    from maxwell.records.task_results import Task, TaskResult
+    from maxwell.records.task_results import Task
 
 _TASKS_AT_ONCE: Final = 8
 """Hides the latency of other nodes. It also bounds the memory that whole outputs take."""
@@ -80,7 +81,7 @@ class TaskListing:
                 yield replace(task, outputs=own)
 
     async def _outputs(self, task: Task, page: TaskPage) -> TaskOutputs:
-        attempt = task.result.deciding_attempt or _unrecorded_attempt(task.result)
+        attempt = task.result.deciding_attempt or unrecorded_attempt(task.result)
         if attempt is None or not attempt.latest_pid:
             return TaskOutputs()
         if attempt.latest_result_id or attempt.node:
@@ -117,10 +118,3 @@ class TaskListing:
         except MaxwellError as error:
             return missing_outputs(error.message, attempt, has_judge=has_judge)
         return splitter.finish()
-
-
-def _unrecorded_attempt(result: TaskResult) -> TaskAttempt | None:
-    """Returns the last attempt of a task that a release before 0.4.0 ran, which kept no history."""
-    if not result.pids:
-        return None
-    return TaskAttempt(number=result.attempts, verdict="interrupted", pid=result.pids[-1])

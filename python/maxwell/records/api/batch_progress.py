@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.records.old_scores import estimated_scores
+from maxwell.records.old_batches import estimated_scores
 
 if TYPE_CHECKING:
     from maxwell.records.api.models import BatchProgress, Process

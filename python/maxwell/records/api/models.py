@@ -22,12 +22,13 @@ from maxwell.records.api.abridged_text import (
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
 from maxwell.records.batch_standing import Standing
 from maxwell.records.code_versions import BatchCode
-from maxwell.records.exit_causes import Cause, cause_of_old_record, is_old_conflict
+from maxwell.records.exit_causes import Cause
 from maxwell.records.gateway_load import GatewayLoad
 from maxwell.records.gpu_bill import GpuBill
 from maxwell.records.heat_view import HeatView
 from maxwell.records.judging import Judging
 from maxwell.records.model_bill import Loop, ModelBill
+from maxwell.records.old_exits import cause_of_old_record, is_old_conflict
 from maxwell.records.pick import Pick
 from maxwell.records.preload_bill import PreloadBill
 from maxwell.records.rate_limits import CallWait, RateLimit

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.records.api.log_reader import LogFormat, LogReader
 from maxwell.records.api.output_text import OutputText, mark
 from maxwell.records.log_files import NOTE, STDERR, STDOUT, FrameDecoder
-from maxwell.records.old_scores import old_reason_names_judge
+from maxwell.records.old_batches import old_reason_names_judge
 from maxwell.records.task_results import TaskOutputs
 
 if TYPE_CHECKING:
