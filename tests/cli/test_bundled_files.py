@@ -82,7 +82,7 @@ def test_docs_lists_and_shows_pages(maxwell: Maxwell) -> None:
 
 @pytest.mark.parametrize(
     ("page", "text"),
-    [("error-codes", "`MX1202`"), ("command-line", "### maxwell run"), ("report", "`energy_uj`"),
+    [("errors", "`MX1202`"), ("command-line", "### maxwell run"), ("run-files", "`energy_uj`"),
      ("experiments", "| substituter |"), ("measurements", "**missed**"), ("python", "def run(")],
 )  # fmt: skip
 def test_docs_shows_generated_sections(maxwell: Maxwell, page: str, text: str) -> None:
