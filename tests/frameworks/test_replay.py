@@ -34,6 +34,7 @@ COMMANDS = {
     "pydantic": "python agent.py {prompt}",
 }
 VARIABLES = NO_TELEMETRY | {
+    "LOGNAME": "agent",  # Its pytest must not share a directory with the one that has the project.
     "MSWEA_CONFIGURED": "1",
     "MSWEA_COST_TRACKING": "ignore_errors",
     "MSWEA_MODEL_RETRY_STOP_AFTER_ATTEMPT": "1",
