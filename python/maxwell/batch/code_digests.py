@@ -25,7 +25,7 @@ from maxwell.runtimes.command.named_code import named_code
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from maxwell.config import ProcessConfig
+    from maxwell.config import JobRequest, ProcessConfig
 
 _VARIANTS_MAX: Final = 256
 """The variants that are searched if they name different code. Each takes some milliseconds."""
@@ -55,7 +55,7 @@ def file_digest(path: str) -> str:
 
 
 def _code(
-    given: str | Sequence[str], words: Sequence[str], config: ProcessConfig, tasks: TaskTemplate
+    given: str | Sequence[str], words: Sequence[str], config: JobRequest, tasks: TaskTemplate
 ) -> tuple[Code, list[list[str]]]:
     """Returns an agent or a judge, and `FoundCode.variant_files`."""
     if function := function_of(given):  # Its digest covers its modules.
@@ -76,7 +76,7 @@ def _code(
 
 
 def _files(
-    words: Sequence[str], config: ProcessConfig, tasks: TaskTemplate, variant: dict[str, str]
+    words: Sequence[str], config: JobRequest, tasks: TaskTemplate, variant: dict[str, str]
 ) -> list[str]:
     """Searches each step of a variant. A task's own directory has only work, and is not found."""
     folder = Path(os.path.normpath((config.folder or Path("/")) / tasks.folder))

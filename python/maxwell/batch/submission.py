@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from maxwell.config.batches import COUNT_MAX
 from maxwell.config.escalation import parse_escalation
+from maxwell.config.job_options import JUDGE_KEYS
 from maxwell.config.job_rules import runs_command
 from maxwell.config.redaction import SECRET_NAME, SECRET_VALUE
 from maxwell.config.tasks import (
@@ -129,7 +130,7 @@ def _check_run_options(body: Submission) -> None:
     if body.task_ids and body.is_resume:
         raise _conflict("task_ids: cannot be used with is_resume, which gives no extra tries")
     if body.has_new_judge and "judge" not in process:
-        key = next((key for key in ("grade", "judge_timeout") if key in process), "has_new_judge")
+        key = next((key for key in JUDGE_KEYS if key in process), "has_new_judge")
         raise _conflict(f"{key}: requires a judge")
     if body.tasks_max is not None and body.tasks_max < 1:
         raise ConfigError("tasks_max: must be at least 1", code="MX1006")

@@ -11,6 +11,7 @@ from maxwell.client import requests
 from maxwell.client.handle import always_warn
 from maxwell.client.retry import RetryTerms, has_tasks_left, missing_grant, retry_submission
 from maxwell.config.job_names import has_grant_suffix
+from maxwell.config.job_options import JUDGE_KEYS
 from maxwell.config.variants import without_repeat
 from maxwell.errors import ConfigError, NodeError, choices_hint
 from maxwell.market.grants.token import grant_of
@@ -104,7 +105,7 @@ class NextRunRequest:
         check_pick_values(self._pick, self._pick_margin)
         self._judge: str | None = terms.get("judge")
         self._has_new_judge = bool(self._judge) or any(
-            terms.get(key) is not None for key in ("grade", "judge_timeout")
+            terms.get(key) is not None for key in JUDGE_KEYS
         )
         if self._is_resume and self._judge == "":
             raise ConfigError("judge: the command is empty", code="MX1006")

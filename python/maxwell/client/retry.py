@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, TypedDict, cast
+from typing import TYPE_CHECKING, cast
 
 from msgspec.structs import replace
 
-from maxwell.client.submission import utf8_variables, with_caller_environment
+from maxwell.client.submission import ChangeableTerms, utf8_variables, with_caller_environment
 from maxwell.client.upload_selection import pack, uploads_directory
 from maxwell.client.upload_sources import was_uploaded
 from maxwell.config.job_names import has_grant_suffix
@@ -24,27 +24,17 @@ if TYPE_CHECKING:
     from maxwell.records.api.node_address import Address
 
 
-class RetryTerms(TypedDict, total=False):
+class RetryTerms(ChangeableTerms, total=False):
     """The options that a retry can change. They mean the same as in `Terms`."""
 
     total_spend_max: str | None
     """The new total, which includes what the batch has spent so far."""
-    spend_max: str | None
     soft_limit: bool | None
     """False makes a soft limit hard again."""
     discount: str | Sequence[str]
     """Replaces the batch's discounts, unless it is empty."""
-    energy_max: str | None
-    funds: str | None
-    memory_max: str | None
-    deadline: str | None
-    parallel: int | None
     dirs: Sequence[str]
     """Directories or files to mount besides the batch's."""
-    judge: str | None
-    judge_timeout: str | None
-    grade: str | None
-    failures_max: int | None
     preload: bool | None
     """True shares all libraries that pass the checks, and False none."""
     transcripts: bool | None

@@ -12,9 +12,11 @@ if TYPE_CHECKING:
     from maxwell.config.parse import load_fleet, parse_fleet
     from maxwell.config.schema import (
         AccountConfig,
+        AssignedJob,
         DirConfig,
         FleetConfig,
         HeatConfig,
+        JobRequest,
         ModelConfig,
         NodeConfig,
         ProcessConfig,
@@ -41,9 +43,11 @@ _EXPORTS: Final = {
     ),
     "maxwell.config.schema": (
         "AccountConfig",
+        "AssignedJob",
         "DirConfig",
         "FleetConfig",
         "HeatConfig",
+        "JobRequest",
         "ModelConfig",
         "NodeConfig",
         "ProcessConfig",
@@ -57,9 +61,11 @@ __getattr__, __dir__ = lazy_names(__name__, _EXPORTS)
 
 __all__ = [
     "AccountConfig",
+    "AssignedJob",
     "DirConfig",
     "FleetConfig",
     "HeatConfig",
+    "JobRequest",
     "ModelConfig",
     "NodeConfig",
     "ProcessConfig",

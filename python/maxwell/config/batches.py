@@ -13,7 +13,7 @@ from maxwell.config.node import PROCESS_NAME_LENGTH_MAX
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from maxwell.config.schema import ProcessConfig
+    from maxwell.config.schema import JobRequest, ProcessConfig
 
 INDEX_VARIABLE: Final = "MAXWELL_INDEX"
 COUNT_MAX: Final = 1_024
@@ -71,7 +71,7 @@ def task_index(key: str) -> int:
     return int(key.partition("/")[2].removeprefix("~"))
 
 
-def is_member_name(name: str, template: ProcessConfig) -> bool:
+def is_member_name(name: str, template: JobRequest) -> bool:
     """Returns whether one of a batch's jobs has this name."""
     batch, index = split_member_name(name)
     return batch == template.name and index <= template.count

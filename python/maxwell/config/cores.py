@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
-    from maxwell.config.schema import ProcessConfig
+    from maxwell.config.schema import JobRequest
 
 
-def check_cores(process: ProcessConfig, available: int, where: str) -> None:
+def check_cores(process: JobRequest, available: int, where: str) -> None:
     """Raises MX1006 if a process requests more than `available` CPU cores.
 
     `where` names the node or run in the error message.
@@ -20,7 +20,7 @@ def check_cores(process: ProcessConfig, available: int, where: str) -> None:
         raise _too_many(f"process {process.name!r}", process.cores, available, where)
 
 
-def check_gpus(process: ProcessConfig, usable: int, where: str, causes: str = "") -> None:
+def check_gpus(process: JobRequest, usable: int, where: str, causes: str = "") -> None:
     """Raises MX1006 if a process requests more than `usable` GPUs. `causes` explains the rest."""
     if process.gpus > usable:
         raise ConfigError(

@@ -5,12 +5,14 @@ Every interface takes its options from `JOB_OPTIONS`, builds a `[[process]]` tab
 
 To add an option, add a row with its key, parser, flag and prerequisites, whether a grant holder may
 set it (by default, no), whether it pins a job to its node, and its row schema in a cluster. Set
-`schema` above the last released one, so that older nodes skip such jobs.
+`schema` above the last released one, so that older nodes skip such jobs. The flag, the keyword of
+`run_batch`, the fleet key and the history follow from the row.
 
-Then add the public types: a `ProcessConfig` field with a default, a `Terms` key and, if `run` has
-the flag, an argument of `maxwell.run`. The daemon stores `ProcessConfig`, so raise
-`DATABASE_VERSION` if it has been released. `tests/config/test_job_options.py` and
-`tests/conformance/test_options.py` name anything that is missing.
+Then add the public types: a `JobRequest` field with a default, a key of `Terms` (of
+`ChangeableTerms` if `retry` has the flag) and, if `run` has the flag, an argument of `maxwell.run`.
+The daemon stores the request, so raise `DATABASE_VERSION` if it has been released.
+`tests/config/test_job_options.py` and `tests/conformance/test_options.py` name anything that is
+missing.
 """
 
 from __future__ import annotations
@@ -618,3 +620,5 @@ def options_of(subcommand: str) -> tuple[JobOption, ...]:
 
 PRIVATE_NODE_OPTIONS: Final = tuple(o for o in options_of("submit") if not o.needs_shared_node)
 """The options of `run_batch`, and of `maxwell run` with `--tasks` or `--sandboxes`."""
+JUDGE_KEYS: Final = tuple(o.key for o in options_of("retry") if o.requires == ("judge", None))
+"""The options that replace a batch's judge, so that its kept attempts are judged again."""

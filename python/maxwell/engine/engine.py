@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell._native import Slot
-    from maxwell.config import FleetConfig, ProcessConfig
+    from maxwell.config import FleetConfig, JobRequest, ProcessConfig
     from maxwell.energy import EnergyModel, NodeReading
     from maxwell.engine.core.clock import RunClock
     from maxwell.engine.core.driver import Driver
@@ -433,7 +433,7 @@ class Engine(ABC):
         return credits
 
 
-def check_memory(process: ProcessConfig, admitted: PreparedWorkload) -> None:
+def check_memory(process: JobRequest, admitted: PreparedWorkload) -> None:
     """Checks that a process's memory limit covers its module's initial memory.
 
     Raises:

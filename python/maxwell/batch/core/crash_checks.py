@@ -22,7 +22,7 @@ import msgspec
 from maxwell.records.model_bill import total
 
 if TYPE_CHECKING:
-    from maxwell.config import ProcessConfig
+    from maxwell.config import JobRequest
     from maxwell.records.api.models import Process
     from maxwell.records.task_results import TaskAttempt
 
@@ -96,7 +96,7 @@ UNTRIED: Final = CrashCheck()
 WORKS: Final = CrashCheck(works=True)
 
 
-def command_crash(config: ProcessConfig, exited: Process) -> Crash | None:
+def command_crash(config: JobRequest, exited: Process) -> Crash | None:
     """Returns the error of a job whose command has failed, unless an answer may have caused it."""
     bill = total(exited.judging.command_models if exited.judging else exited.models)
     if exited.cause != "exited" or not exited.error or exited.error_kind == "hidden":

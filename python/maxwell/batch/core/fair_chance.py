@@ -19,7 +19,7 @@ from maxwell.records.model_bill import SENT_LATE_ERROR, total
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from maxwell.config import ProcessConfig
+    from maxwell.config import JobRequest, ProcessConfig
     from maxwell.records.api.models import Process
     from maxwell.records.model_bill import ModelBill
 
@@ -34,7 +34,7 @@ class _Job(NamedTuple):
     bill: ModelBill
 
 
-def declines_score(config: ProcessConfig, exited: Process) -> bool:
+def declines_score(config: JobRequest, exited: Process) -> bool:
     """Returns whether a command or its judge has reported an error that is worth a repeat."""
     if not (config.judge or config.escalate):
         return False

@@ -24,7 +24,7 @@ from maxwell.records.exit_policy import (
 )
 
 if TYPE_CHECKING:
-    from maxwell.config import ProcessConfig
+    from maxwell.config import JobRequest
     from maxwell.records.api.models import Process
     from maxwell.records.task_results import TaskResult
 
@@ -33,7 +33,7 @@ REPEAT_DELAYS_S: Final = (3, 10)
 
 
 def followed_up(
-    config: ProcessConfig,
+    config: JobRequest,
     before: TaskResult,
     result: TaskResult,
     exited: Process | None,
@@ -66,7 +66,7 @@ def followed_up(
     return result
 
 
-def after_verdict(config: ProcessConfig, result: TaskResult) -> TaskResult:
+def after_verdict(config: JobRequest, result: TaskResult) -> TaskResult:
     """Marks a task as queued if it has another attempt to judge, or is unsolved and has a step."""
     result = without_interruptions(result)
     has_step = result.outcome == "failed" and result.next_step < step_count(config)
@@ -106,7 +106,7 @@ def runs_alone(result: TaskResult) -> bool:
 
 
 def _is_left_to_batch(
-    config: ProcessConfig, result: TaskResult, exited: Process, *, blames_node: bool
+    config: JobRequest, result: TaskResult, exited: Process, *, blames_node: bool
 ) -> bool:
     facts = ExitFacts(
         exited.outcome,
@@ -138,7 +138,7 @@ def _after_memory_kill(result: TaskResult) -> TaskResult:
     return replace(result, outcome="queued", follow_ups=result.follow_ups + 1)
 
 
-def _after_node_fault(config: ProcessConfig, result: TaskResult, exited: Process) -> TaskResult:
+def _after_node_fault(config: JobRequest, result: TaskResult, exited: Process) -> TaskResult:
     last = result.history[-1]
     if last.verdict == "unsolved":
         last = replace(

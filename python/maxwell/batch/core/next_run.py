@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
     from maxwell.batch.core.cursor import BatchCursor
     from maxwell.batch.core.results import TaskResults
-    from maxwell.config import ProcessConfig
+    from maxwell.config import JobRequest, ProcessConfig
     from maxwell.config.variants import Vary
     from maxwell.records.task_results import TaskAttempt, TaskResult
 
@@ -78,7 +78,7 @@ def _next_pick(kept: Pick | None, request: RunRequest) -> Pick | None:
     return replace(kept, margin=request.pick_margin)
 
 
-def continued(config: ProcessConfig, result: TaskResult, command: Command) -> TaskResult:
+def continued(config: JobRequest, result: TaskResult, command: Command) -> TaskResult:
     """Marks a task as queued if a command continues it."""
     if result.outcome == "succeeded":
         return result

@@ -9,7 +9,7 @@ import msgspec
 
 from maxwell.batch.core.versions import TrackedCode
 from maxwell.config.escalation import parse_escalation
-from maxwell.config.schema import ProcessConfig
+from maxwell.config.schema import JobRequest, ProcessConfig
 from maxwell.config.tasks import TaskTemplate
 
 
@@ -49,11 +49,11 @@ class BatchTemplate(msgspec.Struct, frozen=True):
         return self.config.total_spend_max_microusd is not None
 
 
-def step_values(config: ProcessConfig) -> tuple[str, ...]:
+def step_values(config: JobRequest) -> tuple[str, ...]:
     """Returns the value of each step of `--escalate`; none if the batch does not escalate."""
     return parse_escalation(config.escalate).values if config.escalate else ()
 
 
-def step_count(config: ProcessConfig) -> int:
+def step_count(config: JobRequest) -> int:
     """Returns the number of chances that a task has."""
     return len(step_values(config)) or 1

@@ -21,11 +21,11 @@ from maxwell.errors import ConfigError, choices_hint
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from maxwell.config.schema import ProcessConfig
+    from maxwell.config.schema import JobRequest
     from maxwell.config.tasks import TaskTemplate
 
 
-def check_judge_columns(job: ProcessConfig, tasks: TaskTemplate) -> list[str]:
+def check_judge_columns(job: JobRequest, tasks: TaskTemplate) -> list[str]:
     """Checks a batch's template against its columns, and returns warnings.
 
     Raises:

@@ -11,7 +11,7 @@ from maxwell.engine.core.driver import CAPABILITIES, driver_name
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
-    from maxwell.config import ProcessConfig
+    from maxwell.config import AssignedJob, ProcessConfig
     from maxwell.engine.core.economy import Economy
 
 
@@ -25,7 +25,7 @@ def start_wait(economy: Economy, config: ProcessConfig, credits: int) -> str:
     return text + _remedy(economy, config.account)
 
 
-def refill_wait(economy: Economy, config: ProcessConfig) -> str:
+def refill_wait(economy: Economy, config: AssignedJob) -> str:
     """Describes a running job that its account cannot keep up with."""
     return (
         f"waiting for credits, because {_payer(economy, config)} spends more than its income; "
@@ -33,7 +33,7 @@ def refill_wait(economy: Economy, config: ProcessConfig) -> str:
     )
 
 
-def _payer(economy: Economy, config: ProcessConfig) -> str:
+def _payer(economy: Economy, config: AssignedJob) -> str:
     if config.account in economy.payers:
         return "the grant"
     where = " of the node that runs the job and advances its funds" if config.home_account else ""

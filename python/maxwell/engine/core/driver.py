@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from pathlib import Path
 
-    from maxwell.config import ProcessConfig
+    from maxwell.config import AssignedJob, ProcessConfig
     from maxwell.engine.core.gap_billing import CpuUsage
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
@@ -99,7 +99,7 @@ CAPABILITIES: Final = {
 """Capabilities by driver name. Crash recovery reads them before any driver exists."""
 
 
-def driver_name(spec: ProcessConfig) -> str:
+def driver_name(spec: AssignedJob) -> str:
     """Returns the name of the driver that runs a process."""
     if spec.is_key:
         return "key"
@@ -108,7 +108,7 @@ def driver_name(spec: ProcessConfig) -> str:
     return "process" if spec.command else "wasm"
 
 
-def capabilities_of(spec: ProcessConfig) -> Capabilities:
+def capabilities_of(spec: AssignedJob) -> Capabilities:
     return CAPABILITIES[driver_name(spec)]
 
 

@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING
 from maxwell.records.exit_policy import ExitFacts, JobFacts, after_exit
 
 if TYPE_CHECKING:
-    from maxwell.config import ProcessConfig
+    from maxwell.config import AssignedJob
     from maxwell.engine.core.job import Job
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.records.exit_policy import Decision
 
 
-def job_facts(config: ProcessConfig, job: Job, *, is_attached: bool) -> JobFacts:
+def job_facts(config: AssignedJob, job: Job, *, is_attached: bool) -> JobFacts:
     """Describes a job. A portable one has no policy here, because its cluster restarts it."""
     is_task = bool(config.batch or config.cluster_batch)
     return JobFacts(

@@ -13,7 +13,7 @@ from maxwell.records.model_bill import total
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
-    from maxwell.config import NodeConfig, ProcessConfig
+    from maxwell.config import AssignedJob, NodeConfig, ProcessConfig
     from maxwell.engine.core.journal import Journal
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.market.ledger import Ledger
@@ -27,7 +27,7 @@ def without_reserve(credits: int, held: int) -> int:
     return max(0, credits - (credits + held) // SHUTDOWN_DIVISOR)
 
 
-def has_daily_limit(ledger: Ledger, config: ProcessConfig) -> bool:
+def has_daily_limit(ledger: Ledger, config: AssignedJob) -> bool:
     """Returns whether a job that starts now has a payer with a daily limit, on any node."""
     return config.has_home_limit if config.home_account else ledger.has_daily_limit(config.account)
 

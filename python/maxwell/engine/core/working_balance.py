@@ -13,7 +13,7 @@ from maxwell.engine.core.driver import capabilities_of
 from maxwell.market.rent import TAX_PER_KIB, rent_per_second
 
 if TYPE_CHECKING:
-    from maxwell.config import ProcessConfig
+    from maxwell.config import AssignedJob, JobRequest, ProcessConfig
     from maxwell.engine.core.economy import Economy
     from maxwell.engine.core.prepared_workload import PreparedWorkload
 
@@ -86,13 +86,13 @@ def working_balance(
     return WorkingBalance(base, full, memory)
 
 
-def _memory_credits(config: ProcessConfig, module: PreparedWorkload) -> int:
+def _memory_credits(config: JobRequest, module: PreparedWorkload) -> int:
     """Returns the bond and the rent without which a cell could refuse a module's memory."""
     memory_bytes = min(config.memory_max_bytes, module.info.memory_bytes_max or 1 << 32)
     return TAX_PER_KIB * (memory_bytes >> 10) + RENT_S_MIN * rent_per_second(memory_bytes)
 
 
-def _spends_in_lumps(config: ProcessConfig, admitted: PreparedWorkload | None) -> bool:
+def _spends_in_lumps(config: AssignedJob, admitted: PreparedWorkload | None) -> bool:
     """Returns whether reserves, fees or transfers may need all of a job's default funds."""
     has_reserve = capabilities_of(config).suspendable or config.gpus or config.on_broke == "pause"
     imports = () if admitted is None else admitted.info.imports

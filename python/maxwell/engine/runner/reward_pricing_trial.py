@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from pathlib import Path
 
-    from maxwell.config import DirConfig, FleetConfig, ProcessConfig, RewardConfig
+    from maxwell.config import DirConfig, FleetConfig, JobRequest, ProcessConfig, RewardConfig
     from maxwell.energy import EnergyModel
     from maxwell.market.resolver_interface import Resolver
     from maxwell.records.run_metrics import ProcessRecord, RunRecord
@@ -304,7 +304,7 @@ def _trial_fleet(
     )
 
 
-def _copy_writable_dirs(worker: ProcessConfig, directory: Path) -> tuple[DirConfig, ...]:
+def _copy_writable_dirs(worker: JobRequest, directory: Path) -> tuple[DirConfig, ...]:
     """Copies the trial process's writable directories so that the trial has no side effects."""
     dirs: list[DirConfig] = []
     remaining_bytes = COPY_BYTES_MAX
@@ -331,7 +331,7 @@ def _copy_writable_dirs(worker: ProcessConfig, directory: Path) -> tuple[DirConf
 
 
 def _fresh_resolvers(
-    reward: RewardConfig, worker: ProcessConfig, resolvers: Mapping[str, Resolver]
+    reward: RewardConfig, worker: JobRequest, resolvers: Mapping[str, Resolver]
 ) -> dict[str, Resolver]:
     """Copies the result verifiers, so that the real run can still pay for the trial's results."""
     fresh: dict[str, Resolver] = {}

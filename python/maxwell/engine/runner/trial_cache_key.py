@@ -15,8 +15,6 @@ from itertools import islice
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Final
 
-import msgspec
-
 from maxwell.config.module_resolver import resolve_file, resolve_module
 from maxwell.engine.core.temp_dirs import encode_sorted_json
 from maxwell.engine.drivers.wasm.write_back import UNTOUCHED_NS
@@ -25,23 +23,17 @@ from maxwell.errors import ModuleError
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
-    from maxwell.config import DirConfig, FleetConfig, ProcessConfig, RewardConfig
+    from maxwell.config import DirConfig, FleetConfig, JobRequest, ProcessConfig, RewardConfig
 
 FINGERPRINT_FILES_MAX: Final = 4_096
 """Maximum number of files fingerprinted per directory."""
 _SCRIPTS: Final = frozenset({".js", ".lua", ".mjs", ".php", ".pl", ".py", ".rb"})
 """Extensions of scripts, which may import sibling files."""
-_BILLING_FIELDS: Final = frozenset(
-    {"account", "funds_uj", "urgency_millis", "bid_ppm", "horizon_uj", "count", "start_after_ns",
-     "deadline_ns", "top_up", "energy_max_uj", "default_budget_uj", "retries", "on_broke",
-     "pause_reserve_uj", "parallel", "has_default_parallel", "batch", "index",
-     "cluster_batch", "model_wait_max_ns", "total_spend_max_microusd", "failures_max",
-     "escalate", "tenant_grant", "has_soft_limit", "discounts", "preload", "task_variables",
-     "home_share", "has_home_limit", "judge", "judge_folder", "grade", "has_transcripts",
-     "has_explicit_urgency", "judge_timeout_ns", "grade_max", "project_folder", "attempts_folder",
-     "preloads_tested", "replay", "is_offline"}
+_WORK_FIELDS: Final = (
+    "name", "module", "args", "env", "dirs", "stdin", "stdin_data", "rewards", "requests", "models",
+    "memory_max_bytes",
 )  # fmt: skip
-"""Process fields omitted from the cache key because they affect only billing and scheduling."""
+"""The fields that affect what a module computes, and not only its billing and scheduling."""
 
 
 def trial_key(fleet: FleetConfig, reward: RewardConfig, worker: ProcessConfig) -> str:
@@ -49,7 +41,7 @@ def trial_key(fleet: FleetConfig, reward: RewardConfig, worker: ProcessConfig) -
     module = resolve_module(worker.module, fleet.base_dir)
     with module.open("rb") as file:
         digest = hashlib.file_digest(file, "sha256").hexdigest()
-    process = {k: v for k, v in msgspec.structs.asdict(worker).items() if k not in _BILLING_FIELDS}
+    process = {field: getattr(worker, field) for field in _WORK_FIELDS}
     rewards = [
         (r.name, r.resolver, r.options, _fingerprint(_resolver_files(r, fleet.base_dir)))
         for r in fleet.rewards
@@ -106,7 +98,7 @@ class TrialInputs:
         )
 
 
-def _argument_files(worker: ProcessConfig) -> dict[Path, None]:
+def _argument_files(worker: JobRequest) -> dict[Path, None]:
     found: dict[Path, None] = {}
     for argument in worker.args:
         guest = PurePosixPath("/", argument.rpartition("=")[2])

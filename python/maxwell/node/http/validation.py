@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 
     from starlette.requests import Request
 
-    from maxwell.config import FleetConfig, ProcessConfig
+    from maxwell.config import FleetConfig, JobRequest, ProcessConfig
     from maxwell.config.tasks import TaskTemplate
     from maxwell.market.resolver_interface import Resolver
     from maxwell.node.storage.uploads import UploadStore
@@ -424,7 +424,7 @@ def _ignored_keys(tables: Mapping[str, object]) -> tuple[str, ...]:
     )
 
 
-def _funds_warnings(process: ProcessConfig) -> tuple[str, ...]:
+def _funds_warnings(process: JobRequest) -> tuple[str, ...]:
     """Returns a warning if a command's funds could be mistaken for a limit on its model calls."""
     if not process.command or process.energy_max_uj is not None or REQUEST_GRANT.get():
         return ()

@@ -11,14 +11,14 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import TypeAlias
 
-    from maxwell.config import ProcessConfig
+    from maxwell.config import AssignedJob
     from maxwell.market.ledger import Ledger
     from maxwell.node.replication.offline_shares import Floor
 
     _FloorOf: TypeAlias = Callable[[str], Floor | None]
 
 
-def dollars_fit(ledger: Ledger, floor_of: _FloorOf, job: ProcessConfig, microusd: int) -> bool:
+def dollars_fit(ledger: Ledger, floor_of: _FloorOf, job: AssignedJob, microusd: int) -> bool:
     """Returns whether a job's grants, daily limit and total can spare `microusd`."""
     grants, daily = ledger.grants, ledger.daily_limits
     payer = grants.payer_of(job.account)

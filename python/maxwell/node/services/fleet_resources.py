@@ -28,7 +28,7 @@ from maxwell.units import NS_PER_S
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
-    from maxwell.config import ProcessConfig, RewardConfig
+    from maxwell.config import JobRequest, ProcessConfig, RewardConfig
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.subsystems.inference_jobs import InferenceSubsystem
@@ -84,7 +84,7 @@ def needs_loading(work: Submit) -> bool:
     )
 
 
-def uses_own_models(process: ProcessConfig, work: Submit) -> bool:
+def uses_own_models(process: JobRequest, work: Submit) -> bool:
     """Returns whether a process, as submitted, refers to a model that its fleet file defines."""
     proofs = {o.alias or o.reward.name for o in work.offers if is_proof(o.reward.resolver)}
     models = {model.name for model in work.models}

@@ -17,13 +17,13 @@ from maxwell.market.grants.token import grant_of
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from maxwell.config import ProcessConfig
+    from maxwell.config import JobRequest
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.node.storage.database import Table
     from maxwell.records.model_bill import CallRecord
 
 
-def row_prefix(key: ProcessConfig) -> str:
+def row_prefix(key: JobRequest) -> str:
     """Returns the start of the row keys of a model key's conversations."""
     return f"{grant_of(key.account)}/{key.name}/"
 

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from pathlib import Path
 
-    from maxwell.config import ProcessConfig
+    from maxwell.config import AssignedJob, ProcessConfig
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.node.storage.state import PersistentState
@@ -237,7 +237,7 @@ def _mark_stopped(entry: ProcessEntry, reason: str) -> None:
     entry.job = replace(entry.job, stop_reason=reason, paused_by=entry.job.paused_by or "holder")
 
 
-def _funding_advice(config: ProcessConfig) -> str:
+def _funding_advice(config: AssignedJob) -> str:
     if config.home_account:
         return "add funds to the account or grant of its job"
     if grant := grant_of(config.account):

@@ -23,7 +23,7 @@ from maxwell.util.host_port import narrow_allowlist
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from maxwell.config import ProcessConfig
+    from maxwell.config import AssignedJob, JobRequest, ProcessConfig
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.node.rpc.messages import UseSandbox
@@ -221,11 +221,11 @@ def is_over(owner: ProcessEntry) -> bool:
     return owner.sandboxes.are_awaited or energy_exhausted(owner) is not None
 
 
-def _payer(config: ProcessConfig) -> tuple[str, str, bool]:
+def _payer(config: AssignedJob) -> tuple[str, str, bool]:
     return usage_account(config), config.home_account, config.is_tenant
 
 
-def _hosts_within(sandbox: ProcessConfig, owner: ProcessConfig) -> tuple[str, ...]:
+def _hosts_within(sandbox: JobRequest, owner: JobRequest) -> tuple[str, ...]:
     hosts = sandbox.allow_hosts
     return narrow_allowlist(hosts, owner.allow_hosts) if owner.confine else hosts
 

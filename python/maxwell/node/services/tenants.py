@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
     from pathlib import Path
 
-    from maxwell.config import NodeConfig, ProcessConfig
+    from maxwell.config import AssignedJob, JobRequest, NodeConfig, ProcessConfig
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.market.grants.token import Grant
@@ -103,7 +103,7 @@ def check_tenant_capacity(
             )
 
 
-def paused_bytes(engine: AuctionEngine, process: ProcessConfig) -> dict[str, int]:
+def paused_bytes(engine: AuctionEngine, process: JobRequest) -> dict[str, int]:
     """Returns the space of the other sandboxes of a process's grant that are not in memory."""
     sizes: dict[str, int] = {}
     for entry in engine.processes.current.values():
@@ -163,7 +163,7 @@ def provider_environment(environ: Mapping[str, str] = os.environ) -> dict[str, s
     return with_providers(tariff, environ)
 
 
-def _check_image(process: ProcessConfig) -> None:
+def _check_image(process: AssignedJob) -> None:
     """Reports the image of another tenant as missing."""
     from maxwell.runtimes.vm.images.job_images import permitted_reference
 
@@ -171,7 +171,7 @@ def _check_image(process: ProcessConfig) -> None:
         permitted_reference(process)
 
 
-def _copies(process: ProcessConfig) -> int:
+def _copies(process: JobRequest) -> int:
     return min(process.count, process.parallel or 1)
 
 
@@ -201,7 +201,7 @@ def _check_ports(node: NodeConfig, process: ProcessConfig, others: list[ProcessC
         )
 
 
-def _reserved_bytes(process: ProcessConfig) -> dict[str, int]:
+def _reserved_bytes(process: JobRequest) -> dict[str, int]:
     copies = _copies(process)
     return {
         "memory": copies * max(process.memory_max_bytes, VM_BYTES_MIN),
@@ -209,7 +209,7 @@ def _reserved_bytes(process: ProcessConfig) -> dict[str, int]:
     }
 
 
-def _check_hosts(node: NodeConfig, process: ProcessConfig) -> None:
+def _check_hosts(node: NodeConfig, process: JobRequest) -> None:
     from maxwell.util.host_port import covers, parse_allowlist
 
     permitted = parse_allowlist(node.tenant_hosts)

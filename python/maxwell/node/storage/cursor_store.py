@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from maxwell.batch.core.cursor import BatchCursor
-    from maxwell.config import ProcessConfig
+    from maxwell.config import JobRequest, ProcessConfig
     from maxwell.node.storage.state import PersistentState
 
 
@@ -25,7 +25,7 @@ def batch_number(key: str) -> int:
     return int(key.partition("/")[0])
 
 
-def _is_wide(config: ProcessConfig) -> bool:
+def _is_wide(config: JobRequest) -> bool:
     return (config.parallel or 0) > COUNT_MAX
 
 

@@ -27,7 +27,7 @@ from maxwell.records.preload_bill import PreloadBill
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from maxwell.config import ProcessConfig
+    from maxwell.config import AssignedJob
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.node.storage.database import Store
     from maxwell.node.storage.state import GrantRow
@@ -304,7 +304,7 @@ def reporting_account(account: str) -> str:
     return grant_of(account) or account
 
 
-def usage_account(config: ProcessConfig) -> str:
+def usage_account(config: AssignedJob) -> str:
     """Returns the name under which a process's usage is recorded on this node."""
     if config.home_node:
         return HOSTED_PREFIX + config.home_node

@@ -20,7 +20,7 @@ from maxwell.runtimes.command.judge_script import judge_script
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from maxwell.config.schema import ProcessConfig
+    from maxwell.config.schema import JobRequest, ProcessConfig
 
 EXIT_CODE_VARIABLE: Final = "MAXWELL_EXIT_CODE"
 _MODIFIER: Final = re.compile(r"\w+=.*|exec|-e?[uxB]+")
@@ -124,7 +124,7 @@ def _check_syntax(script: str) -> None:
         raise ConfigError(f"judge: {problem}", code="MX1006")
 
 
-def _check_program(word: str, job: ProcessConfig, cwd: Path, home: Path, mode: int) -> None:
+def _check_program(word: str, job: JobRequest, cwd: Path, home: Path, mode: int) -> None:
     path = real(cwd / word)
     if os.path.isabs(word):
         is_on_host = path.is_relative_to(home) or not job.confine
@@ -136,7 +136,7 @@ def _check_program(word: str, job: ProcessConfig, cwd: Path, home: Path, mode: i
         raise ConfigError(text, code="MX1015", hint=f"use {home / word}")
 
 
-def _judge_mounts(job: ProcessConfig) -> list[DirConfig]:
+def _judge_mounts(job: JobRequest) -> list[DirConfig]:
     """Returns the submitted directory, read-only, if a judge in a VM names a path in it."""
     if not job.vm or job.judge_folder is None:
         return []
@@ -152,7 +152,7 @@ def _judge_mounts(job: ProcessConfig) -> list[DirConfig]:
     return [DirConfig(guest=str(name), host=name, read_only=True) for name in sorted(names)]
 
 
-def _writable(job: ProcessConfig) -> list[Path]:
+def _writable(job: JobRequest) -> list[Path]:
     paths = (job.folder, *(entry.host for entry in job.dirs if not entry.read_only))
     return [real(path) for path in paths if path is not None]
 

@@ -33,7 +33,7 @@ from maxwell.util.path_text import as_path, parents_of, real_path
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from maxwell.config.schema import ProcessConfig
+    from maxwell.config.schema import AssignedJob, JobRequest, ProcessConfig
 
 RUN_ENTRIES: Final = ("results.csv", "history.json", NODE_DIR, SAVED_DIR)
 """The parts of a run directory that reveal its list."""
@@ -51,12 +51,12 @@ def without_judge_columns(job: ProcessConfig) -> ProcessConfig:
     return replace(job, env=tuple(pair for pair in job.env if pair[0] not in hidden))
 
 
-def hides_files(job: ProcessConfig) -> bool:
+def hides_files(job: JobRequest) -> bool:
     """Returns whether a job has columns or files that only its judge may read."""
     return bool(job.judge_only or job.judge_only_files)
 
 
-def list_files(job: ProcessConfig) -> tuple[str, ...]:
+def list_files(job: AssignedJob) -> tuple[str, ...]:
     """Returns the `judge_only_files` that hold all tasks of a batch, which no judge gets either."""
     if not (job.batch or job.is_template):
         return ()
@@ -73,7 +73,7 @@ def with_earlier_runs(job: ProcessConfig, *, has_task_directories: bool) -> Proc
     return replace(job, judge_only_files=tuple(dict.fromkeys([*job.judge_only_files, *storable])))
 
 
-def hidden_paths(job: ProcessConfig) -> tuple[str, ...]:
+def hidden_paths(job: JobRequest) -> tuple[str, ...]:
     """Returns the existing, resolved paths that a job's sandbox must not show, outermost first.
 
     This blocks the event loop, so its search for runs since `with_earlier_runs` is bounded.
@@ -128,7 +128,7 @@ def _reachable_part(path: Path) -> Path:
     return next(closed, path)
 
 
-def _visible_roots(job: ProcessConfig) -> set[Path]:
+def _visible_roots(job: JobRequest) -> set[Path]:
     """Returns the directories of a sandbox in which its user may have run batches."""
     roots = {real(path) for path in (job.folder, *(entry.host for entry in job.dirs)) if path}
     if job.judge_folder is not None and is_system_path(real(job.judge_folder)):

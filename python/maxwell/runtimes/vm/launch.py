@@ -51,7 +51,7 @@ from maxwell.util.file_trees.write_back.git.active_paths import GIT_VARIABLES
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from maxwell.config import ProcessConfig
+    from maxwell.config import JobRequest, ProcessConfig
     from maxwell.runtimes.command.confine.bubblewrap_sandbox import GatewayAddress
     from maxwell.runtimes.command.confine.network import NetworkPolicy
     from maxwell.runtimes.command.job_listeners import ListenerSpec
@@ -152,7 +152,7 @@ def prepare_vm(
     return PreparedVm(machine, image, str(template), sandbox, excluded, warnings)
 
 
-def prepare_restore(checkpoint: Path, spec: ProcessConfig) -> PreparedVm:
+def prepare_restore(checkpoint: Path, spec: JobRequest) -> PreparedVm:
     """Checks that this machine can resume a checkpoint.
 
     Raises:
@@ -175,7 +175,7 @@ def prepare_restore(checkpoint: Path, spec: ProcessConfig) -> PreparedVm:
     return PreparedVm(machine, image, "", checked_bubblewrap())
 
 
-def _command(image: Image, spec: ProcessConfig) -> tuple[str, ...]:
+def _command(image: Image, spec: JobRequest) -> tuple[str, ...]:
     return interactive_command(image, spec.command) if spec.tty else spec.command
 
 

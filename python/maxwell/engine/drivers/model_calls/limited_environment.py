@@ -10,13 +10,13 @@ from maxwell.engine.drivers.process.launch_setup import launch_config
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from maxwell.config import ProcessConfig
+    from maxwell.config import AssignedJob
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.gateway.engine.bypass.withholding import Withholding
     from maxwell.market.ledger import Ledger
 
 
-def is_payer_limited(ledger: Ledger, config: ProcessConfig) -> bool:
+def is_payer_limited(ledger: Ledger, config: AssignedJob) -> bool:
     """Returns whether a job's grant or account has a dollar limit, on any node."""
     return config.has_home_limit if config.home_account else ledger.limits_dollars(config.account)
 

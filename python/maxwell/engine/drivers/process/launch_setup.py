@@ -28,7 +28,7 @@ from maxwell.runtimes.command.handle import chosen_meter
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from maxwell.config import ProcessConfig
+    from maxwell.config import JobRequest, ProcessConfig
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.drivers.model_calls.gateway_manager import GatewayManager
@@ -96,7 +96,7 @@ def launch_config(entry: ProcessEntry) -> ProcessConfig:
     return judge_config(config, exit_code(status.outcome, status.exit_code))
 
 
-def command_environment(spec: ProcessConfig) -> dict[str, str]:
+def command_environment(spec: JobRequest) -> dict[str, str]:
     """Returns a command's environment before the model gateway changes it."""
     environ = dict(spec.env) if spec.env_only else {**os.environ, **dict(spec.env)}
     inherited = "" if spec.env_only else os.environ.get(SERVERS_VARIABLE)
@@ -228,7 +228,7 @@ def listeners_of(entry: ProcessEntry) -> ListenerSpec:
     return ListenerSpec(entry.endpoints.exec_socket, entry.endpoints.port_source)
 
 
-def _check_published(spec: ProcessConfig, network: NetworkPolicy | None, gateway_port: int) -> None:
+def _check_published(spec: JobRequest, network: NetworkPolicy | None, gateway_port: int) -> None:
     """Rejects publishing a port on which Maxwell itself listens in the sandbox."""
     proxy_ports = network.proxy_settings(gateway_port)[0] if network else []
     users = dict.fromkeys(proxy_ports, "its allowed hosts") | {gateway_port: "the model gateway"}

@@ -26,7 +26,7 @@ from maxwell.gateway.shared.environment import gateway_key
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Mapping
 
-    from maxwell.config import ProcessConfig
+    from maxwell.config import JobRequest, ProcessConfig
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.drivers.model_calls.gateway_manager import GatewayManager
     from maxwell.engine.drivers.process.launch_setup import HostServices
@@ -111,7 +111,7 @@ def admit_without_image(
     return replace(admitted_image(UNKNOWN_DIGEST, backend), warnings=warnings)
 
 
-def verify_checkpoint(spec: ProcessConfig, checkpoint: Path) -> PreparedVm:
+def verify_checkpoint(spec: JobRequest, checkpoint: Path) -> PreparedVm:
     """Checks that a checkpoint can be restored on this host. Reads all of its files.
 
     Raises:

@@ -30,7 +30,7 @@ from maxwell.util.clock import SYSTEM_CLOCK
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from maxwell.config import ProcessConfig
+    from maxwell.config import JobRequest
     from maxwell.engine.core.temp_dirs import WorkDir
     from maxwell.engine.core.worker_protocol import Message
 
@@ -190,7 +190,7 @@ class GuestStreams:
 
 
 def standard_input(
-    process: ProcessConfig, streams: GuestStreams | None, work_dir: WorkDir
+    process: JobRequest, streams: GuestStreams | None, work_dir: WorkDir
 ) -> Message | None:
     """Returns the stdin settings for a spawn message, or None for no input.
 

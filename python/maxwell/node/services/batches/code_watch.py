@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from maxwell.batch.core.batch import Batch
     from maxwell.batch.core.versions import Code, Digests, TrackedCode
-    from maxwell.config import ProcessConfig
+    from maxwell.config import JobRequest, ProcessConfig
     from maxwell.records.api.models import Process
     from maxwell.util.clock import Clock
 
@@ -182,7 +182,7 @@ class CodeWatch:
             self._core.cursor.cancel(Cancellation("finished", reason, "run_ended"))
 
 
-def _is_work(path: str, code: TrackedCode, job: ProcessConfig) -> bool:
+def _is_work(path: str, code: TrackedCode, job: JobRequest) -> bool:
     """Returns whether a file that has changed is one that the jobs could have been told to write.
 
     Nothing shows which process wrote it. Code that only imports a module does not spell its name.

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from maxwell.batch.core.next_run import NextRun
-    from maxwell.config import ProcessConfig
+    from maxwell.config import JobRequest, ProcessConfig
     from maxwell.node.rpc.messages import Submit
     from maxwell.node.storage.task_store import TaskStore
     from maxwell.records.task_results import TaskResult
@@ -73,7 +73,7 @@ def _replaces_verdicts(next_run: NextRun) -> bool:
 
 
 def _coming_tasks(
-    store: TaskStore, config: ProcessConfig, request: Submit, next_run: NextRun | None
+    store: TaskStore, config: JobRequest, request: Submit, next_run: NextRun | None
 ) -> Iterator[tuple[int, list[str], TaskResult]]:
     if next_run is None:
         cursor = first_cursor(config, request)

@@ -11,14 +11,14 @@ from maxwell.records.pick import Pick
 from maxwell.records.run_order import Shuffle
 
 if TYPE_CHECKING:
-    from maxwell.config import ProcessConfig
+    from maxwell.config import JobRequest
     from maxwell.node.rpc.messages import Submit
 
 _PICK_SEED: Final = 0
 """A pick needs a random order. A fixed one makes it repeatable."""
 
 
-def first_cursor(config: ProcessConfig, request: Submit) -> BatchCursor:
+def first_cursor(config: JobRequest, request: Submit) -> BatchCursor:
     """Returns the cursor with which a submitted batch starts."""
     cursor = BatchCursor.for_steps(step_values(config))
     vary = request.tasks.vary if request.tasks else {}

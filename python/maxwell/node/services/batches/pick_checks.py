@@ -10,12 +10,12 @@ from maxwell.records.function_command import OPTIONAL_GRADE, requires_grade
 from maxwell.records.pick_options import NO_PICK, check_margin_unit, check_pick
 
 if TYPE_CHECKING:
-    from maxwell.config import ProcessConfig
+    from maxwell.config import JobRequest
     from maxwell.node.rpc.messages import Submit
     from maxwell.records.api.models import Process
 
 
-def check_next_pick(config: ProcessConfig, request: Submit, batch: Process) -> None:
+def check_next_pick(config: JobRequest, request: Submit, batch: Process) -> None:
     """Raises `ConfigError` if a resume or retry conflicts with the pick that it would have."""
     ended = batch.batch
     assert ended, "BUG: not a batch"

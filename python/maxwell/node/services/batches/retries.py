@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
     from maxwell.batch.core.cursor import BatchCursor
     from maxwell.batch.core.versions import FoundCode, TrackedCode
-    from maxwell.config import ProcessConfig
+    from maxwell.config import AssignedJob, JobRequest, ProcessConfig
     from maxwell.config.tasks import TaskTemplate
     from maxwell.node.rpc.messages import Submit
     from maxwell.node.storage.task_store import BatchRecord, TaskStore
@@ -206,7 +206,7 @@ class RetryChecks:
         return choose(batch, tasks, rows, wanted, partial(has_succeeded, results))
 
 
-def judge_digest(config: ProcessConfig) -> str:
+def judge_digest(config: JobRequest) -> str:
     """Returns the value of `BatchRecord.judge_digest`."""
     text = f"{config.judge}\0{config.grade}" if config.grade else config.judge
     return hashlib.sha256(text.encode()).hexdigest()
@@ -239,7 +239,7 @@ def _check_retryable(name: str, ended: BatchProgress) -> None:
 
 
 def _check_settings(
-    config: ProcessConfig, ended: BatchProgress, *, has_task_directories: bool
+    config: AssignedJob, ended: BatchProgress, *, has_task_directories: bool
 ) -> None:
     if has_task_directories and (config.is_tenant or config.directory_id):
         raise ConfigError(
@@ -251,7 +251,7 @@ def _check_settings(
         raise ConfigError("escalate: a retry cannot change it", code="MX1009")
 
 
-def _replaces_list(config: ProcessConfig, request: Submit) -> bool:
+def _replaces_list(config: JobRequest, request: Submit) -> bool:
     """Returns whether a resume has all rows, because it corrects some; see `Submit.task_rows`."""
     return len(request.task_rows) == config.count
 

@@ -36,7 +36,7 @@ from maxwell.util.price_directory import price_directory
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-    from maxwell.config.schema import DirConfig, ProcessConfig
+    from maxwell.config.schema import AssignedJob, DirConfig
     from maxwell.runtimes.command.confine.bubblewrap_sandbox import Confinement
     from maxwell.util.file_trees.archive.directory_walk import TreeEntry
 
@@ -96,7 +96,7 @@ def plan_shares(
     return tuple(shares.values())
 
 
-def share_warnings(shares: Sequence[Share], spec: ProcessConfig) -> tuple[str, ...]:
+def share_warnings(shares: Sequence[Share], spec: AssignedJob) -> tuple[str, ...]:
     """Checks each share's exclusions. The sender has checked an uploaded or carried directory."""
     is_copy = bool(spec.directory_id or spec.guest_folder)
     return tuple(

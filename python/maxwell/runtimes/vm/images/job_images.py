@@ -11,7 +11,7 @@ from maxwell.runtimes.vm.images.store import find_for_tenant, not_found_error, r
 if TYPE_CHECKING:
     from contextlib import ExitStack
 
-    from maxwell.config import ProcessConfig
+    from maxwell.config import AssignedJob, ProcessConfig
     from maxwell.runtimes.vm.images.store import Image
     from maxwell.runtimes.vm.spec import Progress
 
@@ -21,7 +21,7 @@ def may_pull(job: ProcessConfig) -> bool:
     return not job.is_tenant and job.sandbox is None and names_registry(job.image)
 
 
-def permitted_reference(job: ProcessConfig) -> str:
+def permitted_reference(job: AssignedJob) -> str:
     """Returns a job's image, or for a tenant its digest, so that the name cannot change hands.
 
     Raises:

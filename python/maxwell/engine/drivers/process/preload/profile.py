@@ -14,7 +14,7 @@ from maxwell.engine.core.temp_dirs import MARK_VARIABLE
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from maxwell.config import ProcessConfig
+    from maxwell.config import AssignedJob
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.runtimes.command.preload.command import PythonCommand
     from maxwell.runtimes.command.preload.launchers import LaunchedCommand
@@ -65,7 +65,7 @@ def profile_of(entry: ProcessEntry, command: PythonCommand, cwd: str, cores: int
     )
 
 
-def varying_variables(config: ProcessConfig, command: PythonCommand | LaunchedCommand) -> set[str]:
+def varying_variables(config: AssignedJob, command: PythonCommand | LaunchedCommand) -> set[str]:
     """Returns the variables whose values depend on the job's task."""
     return {*config.task_variables, *command.derived_variables}
 

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-    from maxwell.config import ProcessConfig
+    from maxwell.config import JobRequest
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.drivers.process.launch_setup import LaunchSpec
@@ -315,6 +315,6 @@ def _forked(launch: LaunchSpec, spec: bytes, preloader: Preloader, shared_pid: i
     return launch._replace(fork_sockets=sockets, fork_spec=spec)
 
 
-def _is_meant_to_fork(config: ProcessConfig, *, is_judge: bool) -> bool:
+def _is_meant_to_fork(config: JobRequest, *, is_judge: bool) -> bool:
     """A batch may be preloaded only for its command, or only for its judge function."""
     return "python" in config.judge if is_judge else function_of(config.judge) is None
