@@ -163,7 +163,7 @@ def energy_method(process: ProcessRecord) -> str:
     return process.energy_basis.method + ("; GPU not counted" if omits_gpu else "")
 
 
-def gpu_lines(bill: GpuBill | None, total_uj: int) -> list[str]:
+def gpu_lines(bill: GpuBill | None, total_uj: int, title: str = "GPU") -> list[str]:
     """Describes the cards' part of a command's energy, `total_uj`, if it has cards."""
     if bill is None:
         return []
@@ -175,7 +175,7 @@ def gpu_lines(bill: GpuBill | None, total_uj: int) -> list[str]:
     if bill.estimated_uj:
         labels.append(f"{joules(bill.estimated_uj)} estimated")
     return [
-        f"GPU: {joules(bill.energy_uj)} above idle ({', '.join(labels)}), making "
+        f"{title}: {joules(bill.energy_uj)} above idle ({', '.join(labels)}), making "
         f"{joules(total_uj)} in total; reserve for stopping {joules(bill.reserve_uj)}"
     ]
 

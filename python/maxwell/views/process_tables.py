@@ -203,8 +203,8 @@ def summary(
         f" + expired {joules(credits.expired)}",
     )
     for process in record.processes:
-        for line in gpu_lines(process.gpu, process.energy_uj):
-            grid.add_row("GPUs", Text(process.name + line.removeprefix("GPU")))
+        for line in gpu_lines(process.gpu, process.energy_uj, process.name):
+            grid.add_row("GPUs", Text(line))
     for bill in fleet_bills(record.processes):
         grid.add_row("models", Text(bill))
     if power is not None:

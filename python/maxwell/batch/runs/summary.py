@@ -18,25 +18,23 @@ if TYPE_CHECKING:
 
 def bill_lines(node: SyncNode, process: Process, verbose: int = 0) -> list[str]:
     """Returns the outcome and bill of an exited job or batch, without its warnings."""
-    from maxwell.batch.views.advice import cut_warning, ending_hint, is_clean_pilot
+    from maxwell.batch.views.advice import ending_hint, is_clean_pilot
     from maxwell.batch.views.explanation import step_lines
-    from maxwell.batch.views.scores import judge_error_text
-    from maxwell.batch.views.summary import short_bill
+    from maxwell.batch.views.summary import explain_batch, short_bill
     from maxwell.views.status_text import shown_lines
 
     is_pilot_done = is_clean_pilot(process.batch) if process.batch else False
     if process.batch and (process.models or is_pilot_done) and not verbose:
         lines = short_bill(process) + step_lines(process.batch) + _daily_lines(node, process)
         return [*lines, *filter(None, [ending_hint(process)])]
-    try:
-        lines = node.ask(requests.bill(process.name)).splitlines()
-    except MaxwellError:  # The node has stopped or is unreachable.
-        return short_bill(process)
-    printed_apart = {cut_warning(process)}
     if process.batch:
-        printed_apart.add(judge_error_text(process.batch))
-    lines = [line for line in shown_lines(lines, verbose) if line not in printed_apart]
-    return lines + _daily_lines(node, process)
+        text = explain_batch(process, has_warnings=False)
+    else:
+        try:
+            text = node.ask(requests.bill(process.name))
+        except MaxwellError:  # The node has stopped or is unreachable.
+            return short_bill(process)
+    return shown_lines(text.splitlines(), verbose) + _daily_lines(node, process)
 
 
 def _daily_lines(node: SyncNode, process: Process) -> list[str]:

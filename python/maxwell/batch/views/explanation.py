@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from maxwell.batch.views.estimates import payable_tasks, seconds_per_task
 from maxwell.batch.views.pick_text import pick_clause
-from maxwell.batch.views.scores import judge_error_text, run_counts
+from maxwell.batch.views.scores import run_counts
 from maxwell.batch.views.shares import confirmed_energy_uj, share_lines
 from maxwell.config.batches import member_name
 from maxwell.records.api.batch_progress import progress_of
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 def detail_lines(batch: Process) -> list[str]:
     """Describes spending, the cost of a success, and the time lost to limits."""
     progress = progress_of(batch)
-    lines = [judge_error_text(progress)] if progress.judge_error else []
+    lines: list[str] = []
     if (bill := total(batch.models)).reached_own_max:
         lines.append(own_max_text(bill))
     lines += avoided_lines(progress)

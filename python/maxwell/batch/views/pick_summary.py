@@ -41,8 +41,10 @@ def pick_summary(batch: Process, report: PickReport) -> PickSummary:
     pick = progress.pick
     assert pick is not None, "BUG: the batch picks nothing"
     values = variants(progress.vary)
+    labels = variant_labels(progress.vary)
     statements = [
-        *choice_lines(pick, variant_labels(progress.vary), uses_grades=report.uses_grades),
+        ": ".join(choice_row(pick, labels, uses_grades=report.uses_grades)),
+        *rival_lines(pick, labels),
         *(f"errors: {clause}" for clause in failure_clauses(progress)),
         *_doubts(batch, pick, report),
         _saving(progress, pick, report),
@@ -62,14 +64,18 @@ def pick_summary(batch: Process, report: PickReport) -> PickSummary:
     )
 
 
-def choice_lines(pick: Pick, labels: Sequence[str], *, uses_grades: bool) -> Iterator[str]:
-    """Names the pick with its goal, and then its rivals. `labels` has one for each variant."""
+def choice_row(pick: Pick, labels: Sequence[str], *, uses_grades: bool) -> tuple[str, str]:
+    """Returns a title, and the pick with its goal. `labels` has one for each variant."""
     goal = _goal_text(pick, uses_grades=uses_grades)
     if pick.choice is None:
-        yield f"no pick: too few runs have a score to find {goal}"
+        return "no pick", f"too few runs have a score to find {goal}"
+    return "pick" if pick.is_decided else "pick so far", f"{labels[pick.choice]}, as {goal}"
+
+
+def rival_lines(pick: Pick, labels: Sequence[str]) -> Iterator[str]:
+    """Names the variants that could still replace the pick."""
+    if pick.choice is None:
         return
-    title = "pick" if pick.is_decided else "pick so far"
-    yield f"{title}: {labels[pick.choice]}, as {goal}"
     yield f"open rivals: {_listed(pick.rivals, labels) or 'none'}"
     if pick.unscored:
         yield f"not considered, with too few scored runs: {_listed(pick.unscored, labels)}"

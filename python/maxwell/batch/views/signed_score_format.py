@@ -6,7 +6,7 @@ import shlex
 from typing import TYPE_CHECKING, Final
 
 from maxwell.batch.views.code_format import code_rows
-from maxwell.batch.views.pick_summary import CAN_BE_WRONG, choice_lines
+from maxwell.batch.views.pick_summary import CAN_BE_WRONG, choice_row, rival_lines
 from maxwell.records.function_command import function_of
 from maxwell.units import format_cost, format_count, format_energy
 from maxwell.views.call_table import escaped
@@ -34,10 +34,8 @@ def score_rows(score: SignedScore) -> Iterator[tuple[str, str]]:
         yield "partial", "the table is partial: under --pick, not every variant ran every task"
     if (pick := score.pick) is not None:
         uses_grades = pick.takes_grades and total.mean_grade is not None
-        choice, *rivals = choice_lines(pick, labels, uses_grades=uses_grades)
-        title, _, text = choice.partition(": ")
-        yield title, text
-        yield from (("", line) for line in (*rivals, CAN_BE_WRONG))
+        yield choice_row(pick, labels, uses_grades=uses_grades)
+        yield from (("", line) for line in (*rival_lines(pick, labels), CAN_BE_WRONG))
     cost = _cost_text(total)
     if score.billed_microusd != total.cost_microusd:
         cost += f"; the batch's whole bill is {format_cost(score.billed_microusd)}"

@@ -10,6 +10,7 @@ from maxwell.batch.views.explanation import detail_lines, excess_lines
 from maxwell.batch.views.failures import failure_lines
 from maxwell.batch.views.pilot_text import estimate_text
 from maxwell.batch.views.progress_format import batch_lines, batch_summary
+from maxwell.batch.views.scores import judge_error_text
 from maxwell.records.model_bill import total
 from maxwell.units import format_cost
 from maxwell.views.discount_format import discount_lines
@@ -52,8 +53,11 @@ def outcome_lines(process: Process) -> list[str]:
     return [exit_status_text(process), *failure_lines(process), *version_lines(process.batch.code)]
 
 
-def explain_batch(batch: Process) -> str:
-    """Describes a batch's progress, its bill, its failures and the waits of its model calls."""
+def explain_batch(batch: Process, *, has_warnings: bool = True) -> str:
+    """Describes a batch's progress, its bill, its failures and the waits of its model calls.
+
+    `has_warnings` includes a failing judge and cut replies, unless the caller warns of them.
+    """
     has_total = batch.batch and batch.batch.total_spend_max_microusd is not None
     bill = "; ".join([bill_text(batch, has_cost=not has_total), *delay_parts(total(batch.models))])
     savings = _savings_lines(batch)
@@ -61,8 +65,9 @@ def explain_batch(batch: Process) -> str:
     lines += wait_lines(batch.call_wait)
     if batch.batch:  # A node also keeps the adopted results of single jobs among its batches.
         advice = soft_limit_advice(batch, batch.batch.total_spend_max_microusd, is_batch=True)
-        lines += [*detail_lines(batch), *advice, estimate_text(batch)]
-        lines += [ending_hint(batch), cut_warning(batch)]
+        lines += [judge_error_text(batch.batch)] if has_warnings else []
+        lines += [*detail_lines(batch), *advice, estimate_text(batch), ending_hint(batch)]
+        lines += [cut_warning(batch)] if has_warnings else []
     return "".join(f"{line}\n" for line in lines if line)
 
 

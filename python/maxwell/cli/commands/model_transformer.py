@@ -28,11 +28,13 @@ def import_progress(settings: Settings, show_step: Callable[[str], None]) -> Cal
     """Shows the importer's steps as progress, and its notes as lines that stay on the screen."""
 
     def report(message: str) -> None:
+        from maxwell.proofs.transformers.importer import Remark
+
         text = message[:1].lower() + message[1:]
-        if text.startswith("warning: "):
-            print_warning(text.removeprefix("warning: "))
-        elif not text.startswith(("note: ", "agreement: ")):
+        if not isinstance(message, Remark):
             show_step(text)
+        elif message.kind == "Warning":
+            print_warning(message.text)
         elif not settings.quiet:
             print_note(text)
 

@@ -154,6 +154,7 @@ def command(
 
 
 def _explain_job(job: ProcessView, *, json: bool, is_verbose: bool) -> None:
+    from maxwell.batch.views.scores import judge_error_text
     from maxwell.cli.task_explanation import own_task, task_facts, task_summary, with_verdicts
     from maxwell.cli.ui.process_notices import shown_comparison, summary_lines
     from maxwell.records.api.sandbox_label import without_token
@@ -161,7 +162,7 @@ def _explain_job(job: ProcessView, *, json: bool, is_verbose: bool) -> None:
     explanation, status = job.why(), job.info()
     if status.batch and not json:
         for warning in status.warnings:
-            if warning not in explanation:
+            if warning != judge_error_text(status.batch):  # The explanation has that one.
                 print_warning(warning)
     text = with_node(explanation)
     if status.batch and status.outcome is None:
@@ -169,8 +170,9 @@ def _explain_job(job: ProcessView, *, json: bool, is_verbose: bool) -> None:
         from maxwell.views.loop_format import loop_notice
 
         jobs = active_jobs(job.node, [job.name])  # They may be on any node of a cluster.
-        notices = wait_notices(one for one in jobs if not one.call_wait).items()
-        text += "".join(f"{notice}\n" for reason, notice in notices if reason not in text)
+        notices = wait_notices(one for one in jobs if not one.call_wait)
+        notices.pop(status.reason or "", None)  # The explanation starts with the batch's own.
+        text += "".join(f"{notice}\n" for notice in notices.values())
         if loops := loop_notice(jobs):
             text += f"{loops}\n"
     if not status.batch:
@@ -201,10 +203,6 @@ def _explain_job(job: ProcessView, *, json: bool, is_verbose: bool) -> None:
         for title, body in sections(dollars, stdout_console().width - 2).items():
             lines += ["", title, *(f"  {line}" for line in body)]
     click.echo(printable("\n".join(map(str.rstrip, lines))))
-    if status.batch and status.reason:  # A stop can leave errors that only its warnings show.
-        for warning in status.warnings:
-            if warning not in text:
-                print_warning(warning)
 
 
 def _dollars_of_job(job: ProcessView, status: Process) -> DollarBreakdown | None:

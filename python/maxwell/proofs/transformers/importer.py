@@ -7,7 +7,7 @@ import os
 import re
 import tempfile
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple, Self
 
 import msgspec
 
@@ -58,6 +58,19 @@ _HUB_URL: Final = re.compile(
     r"(?:https?://(?:huggingface|hf)\.co/|hf://)([\w.-]+/[\w.-]+)", re.ASCII
 )
 _SPACE_HINT: Final = "free some space, or move the model store to another disk"
+
+
+class Remark(str):
+    """A line of progress that reports a finding instead of a step."""
+
+    __slots__ = ("kind", "text")
+    kind: Literal["Note", "Agreement", "Warning"]
+    text: str
+
+    def __new__(cls, kind: Literal["Note", "Agreement", "Warning"], text: str) -> Self:
+        remark = super().__new__(cls, f"{kind}: {text}")
+        remark.kind, remark.text = kind, text
+        return remark
 
 
 class CheckpointInfo(ModelSummary, frozen=True, kw_only=True):
@@ -152,7 +165,7 @@ def import_checkpoint(
         if weights is None:
             raise _unsupported(source, problems)
     for note in info.notes:
-        report(f"Note: {note}")
+        report(Remark("Note", note))
     report(
         f"Converting {info.parameters:,} weights to integers "
         f"({format_bytes(info.checkpoint_bytes)} to {format_bytes(info.weight_bytes)} on disk)"
@@ -275,7 +288,8 @@ def _write_model(
         model = Quantiser(checkpoint.config, file, progress, hiding=hiding).write(weights)
         assert file.tell() == checkpoint.info.weight_bytes, "BUG: wrong weight file size"
     if model.can_overflow:
-        progress("Note: an extreme input could overflow this model; it would fail with an error")
+        note = "an extreme input could overflow this model; it would fail with an error"
+        progress(Remark("Note", note))
     (directory / TOKENIZER_FILE).write_bytes(checkpoint.tokenizer.tokenizer_json)
     if checkpoint.tokenizer.chat_template is not None:
         (directory / CHAT_TEMPLATE_FILE).write_bytes(checkpoint.tokenizer.chat_template)
@@ -297,9 +311,9 @@ def _compare(
         engine = native.TransformerEngine(text, str(directory / WEIGHTS_FILE))
     reference = FloatModel(checkpoint.config, weights)
     agreement = measure_agreement(engine, reference, architecture, codec)
-    progress(f"Agreement: {agreement.describe()}")
+    progress(Remark("Agreement", agreement.describe()))
     if warning := agreement.warning():
-        progress(f"Warning: {warning}")
+        progress(Remark("Warning", warning))
     return agreement
 
 
