@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final, Literal, TypeAlias
 
 import msgspec
+from msgspec.structs import replace
 
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.model_bill import ModelBill
@@ -58,6 +59,10 @@ class Judging(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def is_accepted(self) -> bool:
         return self.has_verdict and not self.exit_code
+
+    def without_verdict(self) -> Judging:
+        """Discards all that the judge has found."""
+        return replace(self, has_verdict=False, exit_code=None, grade=None, crash="")
 
 
 class Judgement(msgspec.Struct, frozen=True, omit_defaults=True):

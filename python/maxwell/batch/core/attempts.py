@@ -280,6 +280,11 @@ def _concluded(result: TaskResult) -> TaskResult:
     )
 
 
+def as_interrupted(attempt: TaskAttempt) -> TaskAttempt:
+    """Withdraws an attempt's verdict and what depends on it, but keeps its cause."""
+    return _with_judgement(attempt, replace(_judgement_in(attempt), verdict="interrupted"))
+
+
 def _judgement_in(attempt: TaskAttempt) -> Judgement:
     return Judgement(
         attempt.verdict,

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.batch.core.attempts import with_attempt
+from maxwell.batch.core.attempts import as_interrupted, with_attempt
 from maxwell.batch.core.fair_chance import declines_score
 from maxwell.batch.core.judge_limits import needs_second_run, reached_limit_of
 from maxwell.batch.core.template import step_count
@@ -141,9 +141,7 @@ def _after_memory_kill(result: TaskResult) -> TaskResult:
 def _after_node_fault(config: JobRequest, result: TaskResult, exited: Process) -> TaskResult:
     last = result.history[-1]
     if last.verdict == "unsolved":
-        last = replace(
-            last, verdict="interrupted", work=None, grade=None, is_discarded=was_answered(exited)
-        )
+        last = replace(as_interrupted(last), work=None, is_discarded=was_answered(exited))
         result = with_attempt(result, last)
     result = replace(result, node_faults=result.node_faults + 1)
     interruptions = result.node_faults

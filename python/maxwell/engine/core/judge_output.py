@@ -5,12 +5,13 @@ from __future__ import annotations
 import hashlib
 import os
 import re
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Self
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
+    from maxwell.config.schema import AssignedJob
     from maxwell.engine.core.grade_reader import GradeReader
 
 TAIL_LENGTH_MAX: Final = 300
@@ -47,6 +48,11 @@ class JudgeOutput:
             from maxwell.engine.core import grade_reader
 
             self.grade_reader = grade_reader.GradeReader(grade_pattern)
+
+    @classmethod
+    def of(cls, job: AssignedJob) -> Self:
+        """Returns the empty output of a job's judge."""
+        return cls(filter(None, (job.folder, job.guest_folder, job.judge_folder)), job.grade)
 
     def add(self, data: bytes) -> None:
         if self.grade_reader is not None:

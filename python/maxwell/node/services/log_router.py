@@ -276,9 +276,7 @@ class DaemonJournal(Journal):
             copy.seek(0)
             entry.judge.answer_start = os.pread(copy.fileno(), END_BYTES_MAX, 0)
             cleanup.pop_all()
-        config = entry.config
-        directories = (config.folder, config.guest_folder, config.judge_folder)
-        entry.judge.output = JudgeOutput(filter(None, directories), config.grade)
+        entry.judge.output = JudgeOutput.of(entry.config)
         # Otherwise the mark waits for the judge's first output, so that a silent job has no log.
         if self.logs.has_stderr(entry.number):
             self._write_beside_answer(0, entry, JUDGE_START)

@@ -84,7 +84,7 @@ class CodeWatch:
         if not (self._judge_edit and exited.judging and exited.judging.has_verdict):
             return exited
         self._stop(self._judge_edit)
-        judging = replace(exited.judging, has_verdict=False, exit_code=None, grade=None, crash="")
+        judging = exited.judging.without_verdict()
         return replace(
             exited, judging=judging, cause="judge_failed", reason=self._judge_edit, exit_code=1
         )
