@@ -1,6 +1,6 @@
 """The wait after which a client gives up limits the waits of its batch's calls."""
 
-from maxwell.engine.core.batch_patience import BatchPatience
+from maxwell.engine.core.batch_weights import BatchPatience
 from maxwell.units import NS_PER_S
 
 

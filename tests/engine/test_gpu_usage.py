@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from maxwell.energy.gpu.readings import Reading
-from maxwell.engine.subsystems.gpu_usage import UNKNOWN_PID_READINGS, CardUsage
+from maxwell.engine.subsystems.gpu_billing import UNKNOWN_PID_READINGS, CardUsage
 
 J, S = 10**6, 10**9
 START = Reading(uuid="GPU-a", above_idle_uj=70 * J, idle_mw=50_000, power_mw=150_000)

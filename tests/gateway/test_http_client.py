@@ -22,7 +22,7 @@ from maxwell.gateway.worker.http_client.dial import Dialer
 from maxwell.gateway.worker.http_client.errors import MalformedHead, NotSent, ProviderError
 from maxwell.gateway.worker.http_client.pool import IdleLimits, UpstreamPool
 from maxwell.gateway.worker.http_client.tls import TlsSession
-from maxwell.gateway.worker.serving import load_meter
+from maxwell.gateway.worker.serving import server
 from maxwell.gateway.worker.serving.connections import DescriptorPool
 from maxwell.util.fdio import wait_readable
 from maxwell.util.proxy_variables import find_proxy
@@ -103,14 +103,14 @@ def rig(tmp_path_factory):
             yield Rig(stack, server_tls, directory / "own.pem", poller)
 
     def run(scenario):
-        meter = load_meter.LoadMeter()
+        meter = server.LoadMeter()
 
         async def main():
             async with opened(meter.streams) as one, asyncio.timeout(HANG_S):
                 await scenario(one)
 
         with (
-            patch.object(load_meter, "_POLL_INTERVAL_S", 0),  # Reads then follow the script.
+            patch.object(server, "_POLL_INTERVAL_S", 0),  # Reads then follow the script.
             asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(meter)) as runner,
         ):
             runner.run(main())
@@ -461,9 +461,9 @@ def test_many_paced_streams_keep_their_order(rig):
 
 
 def test_load_is_reported_while_only_streams_are_read(monkeypatch):
-    monkeypatch.setattr(load_meter, "WINDOW_S", 0.01)
+    monkeypatch.setattr(server, "WINDOW_S", 0.01)
     near, far = socket.socketpair()
-    with near, far, load_meter.LoadMeter() as meter:
+    with near, far, server.LoadMeter() as meter:
         meter.on_window = (reports := []).append
         meter.streams.add(near.fileno(), SocketReader(near.fileno(), []), print)
         while not reports:

@@ -26,12 +26,12 @@ from maxwell.errors import ConfigError, ProofError
 from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.shared.billing_ipc import ServedTransformer
 from maxwell.gateway.shared.error_responses import Refusal
-from maxwell.gateway.worker.model_servers.transformers import worker_pool, worker_slots
+from maxwell.gateway.worker.model_servers.transformers import worker_pool
 from maxwell.gateway.worker.model_servers.transformers.request_validation import (
     parse_chat,
     parse_embeddings,
 )
-from maxwell.gateway.worker.model_servers.transformers.stop_sequences import StopFilter
+from maxwell.gateway.worker.model_servers.transformers.worker_main import StopFilter
 from maxwell.proofs import ModelStore, TransformerModel, TransformerProof
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.model_bill import total
@@ -431,7 +431,7 @@ def test_gateways_share_the_worker_limit_of_their_node(models, workers, tmp_path
 
 def test_call_that_gets_no_worker_slot_is_refused_unbilled(models, workers, tmp_path, monkeypatch):
     shared = [replace(m, slots_directory=str(tmp_path), slot_count=0) for m in describe(models)]
-    monkeypatch.setattr(worker_slots, "WAIT_TIMEOUT_S", 0)
+    monkeypatch.setattr(worker_pool, "WAIT_TIMEOUT_S", 0)
     purse = Purse(KILOJOULE)
     with serving(shared, purse) as run, pytest.raises(openai.RateLimitError, match="all 0 workers"):
         ask(run.client)

@@ -9,9 +9,9 @@ import pytest
 
 from maxwell.gateway.worker.caching.marker_places import CACHE_CONTROL, CACHE_POINT, MarkerPlace
 from maxwell.gateway.worker.calls.request_changes import Needs, encode_request
-from maxwell.gateway.worker.replay.differences import difference
 from maxwell.gateway.worker.replay.directories import has_broken_seal
 from maxwell.gateway.worker.replay.matching import Shaper
+from maxwell.gateway.worker.replay.recorded_replies import difference
 from maxwell.gateway.worker.replay.volatile_text import PROMPT, TOOL_OUTPUT, Forms
 from maxwell.records.model_bill import RequestChange
 

@@ -8,7 +8,7 @@ import pytest
 from kernel_scheduler.guard import require_outer_guest
 from kernel_scheduler.testbed import Testbed, cpu_stat_ns, second_cpu_offline
 from maxwell.engine.kernel import loader
-from maxwell.engine.kernel.topology import Place
+from maxwell.engine.kernel.loader import Place
 
 require_outer_guest()
 

@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 from maxwell.engine.kernel.ejection import EjectionMonitor
-from maxwell.engine.kernel.topology import ANY_NODE, Place, read_places
+from maxwell.engine.kernel.loader import ANY_NODE, Place, read_places
 from maxwell.errors import NodeError
 
 HOTPLUG = "unregistered from the main kernel: cpu 1 going offline, exiting scheduler"

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from maxwell.race.failures import failure_summary
+from maxwell.race.state import failure_summary
 
 
 @pytest.mark.parametrize(

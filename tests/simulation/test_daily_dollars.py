@@ -8,8 +8,7 @@ import pytest
 from maxwell.client import requests
 from maxwell.engine.drivers.model_calls.runaway_calls import WAITING_AS_RUNAWAY
 from maxwell.market.daily_limits import DAY_S
-from maxwell.node.services.batches.batch_pace import STALL_S_MIN
-from maxwell.node.services.batches.daily_dollars import LEAVING
+from maxwell.node.services.batches.daily_dollars import LEAVING, STALL_S_MIN
 from simulation import faults
 from simulation.daily_rivals import (
     ACCOUNT,

@@ -5,7 +5,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from maxwell.config import AccountConfig, FleetConfig, NodeConfig
-from maxwell.engine.core.batch_patience import BatchPatience
+from maxwell.engine.core.batch_weights import BatchPatience
 from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.economy import Economy
 from maxwell.engine.drivers.model_calls.scheduler import CallScheduler

@@ -1,4 +1,9 @@
-"""HTTP and concurrency for the asyncio client. `transport_sync` has the same interface."""
+"""HTTP and concurrency for the asyncio client. `transport_sync` has the same interface.
+
+The connection of an upload that a node has stopped reading is closed here. aiohttp closes a
+connection only after its buffer has drained, and does not wait for that. If the event loop ends
+first, the socket leaks.
+"""
 
 from __future__ import annotations
 
@@ -6,13 +11,13 @@ import asyncio
 import socket
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import TYPE_CHECKING, Final, TypeVar
+from weakref import WeakSet
 
 import aiohttp
 from yarl import URL
 
 from maxwell.client import requests
 from maxwell.client.keepalive import keep_alive
-from maxwell.client.unsent_data import UnsentData
 from maxwell.errors import NodeError
 from maxwell.records.api.missing_nodes import MISSING_NODES_HEADER
 from maxwell.records.api.node_address import Address, unreachable_error
@@ -28,6 +33,8 @@ if TYPE_CHECKING:
         Iterator,
     )
 
+    from aiohttp.connector import Connection
+
 T = TypeVar("T")
 ANSWER: Final = aiohttp.ClientTimeout(total=30, sock_connect=10)
 """Timeout for requests that the daemon should answer immediately."""
@@ -38,6 +45,28 @@ LINE_BYTES_MAX: Final = 64 << 20
 
 run_blocking = asyncio.to_thread
 sleep = asyncio.sleep
+
+
+class UnsentData:
+    """Tracks the plain connections of a session that uses `response_class`."""
+
+    def __init__(self) -> None:
+        self._transports = transports = WeakSet[asyncio.Transport]()
+
+        class Response(aiohttp.ClientResponse):
+            async def start(self, connection: Connection) -> aiohttp.ClientResponse:
+                # A TLS transport cannot be inspected once it is closed.
+                if (transport := connection.transport) and self.url.scheme == "http":
+                    transports.add(transport)
+                return await super().start(connection)
+
+        self.response_class: Final[type[aiohttp.ClientResponse]] = Response
+
+    def discard(self) -> None:
+        """Aborts each connection that still has data to send."""
+        for transport in self._transports:
+            if transport.get_write_buffer_size():
+                transport.abort()
 
 
 class AsyncTransport:

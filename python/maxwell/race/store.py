@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.race.csv_export import curves_csv, trials_csv
 from maxwell.race.journal import Ended, Journal, Reported, Started
 from maxwell.race.metric import MetricReader, compile_pattern
 from maxwell.race.ranking import ValueSummary
 from maxwell.race.result import RaceResult
+from maxwell.records.run_directory import CURVE_COLUMNS, TRIAL_COLUMNS
 from maxwell.util.user_file_io import put_file, write_file
+from maxwell.views.process_csv import spreadsheet_csv
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
 
     from maxwell.race.journal import Entry
     from maxwell.race.result import TrialResult
@@ -162,3 +164,33 @@ def output_sizes(directory: RunDirectory, name: str) -> tuple[int, int]:
     files = (directory.output_file(name, stream) for stream in STREAMS)
     stdout, stderr = (file.stat().st_size if file.exists() else 0 for file in files)
     return stdout, stderr
+
+
+def trials_csv(result: RaceResult) -> bytes:
+    """Returns one row for each trial, best first, with a `param_NAME` column for each parameter."""
+    names = dict.fromkeys(name for trial in result.trials for name in trial.parameters)
+    fields = [{"trial": "name", "best_value": "value"}.get(name, name) for name in TRIAL_COLUMNS]
+    rows = (
+        [
+            *(getattr(trial, field) for field in fields),
+            *(trial.parameters.get(name, "") for name in names),
+        ]
+        for trial in result.trials
+    )
+    return spreadsheet_csv([*TRIAL_COLUMNS, *(f"param_{name}" for name in names)], rows)
+
+
+def curves_csv(entries: Iterable[Entry]) -> bytes:
+    """Returns one row for each value, in the order in which the race read them."""
+    return spreadsheet_csv(CURVE_COLUMNS, _curve_rows(entries))
+
+
+def _curve_rows(entries: Iterable[Entry]) -> Iterator[tuple[object, ...]]:
+    attempts, reports = Counter[str](), Counter[str]()
+    for entry in entries:
+        if isinstance(entry, Started):
+            attempts[entry.trial.name], reports[entry.trial.name] = entry.trial.attempts, 0
+        elif isinstance(entry, Reported):
+            for report, value in enumerate(entry.values, reports[entry.name] + 1):
+                yield entry.name, attempts[entry.name], report, value, entry.energy_uj
+            reports[entry.name] += len(entry.values)

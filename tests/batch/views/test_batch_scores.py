@@ -24,8 +24,7 @@ from maxwell.batch.status import batch_status
 from maxwell.batch.views.advice import ending_hint
 from maxwell.batch.views.attempt_verdicts import verdict_lines
 from maxwell.batch.views.explanation import progress_line
-from maxwell.batch.views.progress_format import batch_lines, batch_summary
-from maxwell.batch.views.summary import explain_batch
+from maxwell.batch.views.summary import batch_lines, batch_summary, explain_batch
 from maxwell.batch.views.task_table import TaskTable
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.task_results import Task

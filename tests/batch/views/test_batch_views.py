@@ -7,8 +7,7 @@ from maxwell.batch.core.verdicts import BLOCKERS
 from maxwell.batch.runs.exported_tasks import all_tasks
 from maxwell.batch.views.advice import cut_warning, ending_hint
 from maxwell.batch.views.explanation import detail_lines, excess_lines, progress_line
-from maxwell.batch.views.progress_format import batch_lines
-from maxwell.batch.views.summary import explain_batch, short_bill
+from maxwell.batch.views.summary import batch_lines, explain_batch, short_bill
 from maxwell.batch.views.task_table import TaskTable
 from maxwell.errors import NodeError
 from maxwell.records.api.models import BatchProgress

@@ -11,8 +11,7 @@ from maxwell.batch.comparison.counts import Counts, Rows, kept_row
 from maxwell.batch.runs.work import describe_idle
 from maxwell.batch.views.advice import ending_hint, next_step
 from maxwell.batch.views.pick_summary import pick_summary
-from maxwell.batch.views.pilot_text import estimate_text
-from maxwell.batch.views.progress_format import batch_summary
+from maxwell.batch.views.summary import batch_summary, estimate_text
 from maxwell.views.pilot_limit import lifted_limit_notice
 
 

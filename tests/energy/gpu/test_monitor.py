@@ -130,7 +130,7 @@ def test_a_hung_worker_dies_with_its_parent(nvml):
 
     nvml.set(hung=True)
     program = (
-        "from maxwell.energy.gpu.worker_process import WorkerProcess\n"
+        "from maxwell.energy.gpu.monitor import WorkerProcess\n"
         "worker = WorkerProcess(); print(worker._child.pid, flush=True); input()"
     )
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}

@@ -21,7 +21,7 @@ from maxwell.energy import NodeReading
 from maxwell.engine.core.process_reports import process_record
 from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.direct.usage_counters import CommandSlot
-from maxwell.engine.drivers.process.program_digest import admitted_program
+from maxwell.engine.drivers.process.launch_setup import admitted_program
 from maxwell.market.ledger import Ledger
 from maxwell.node.storage.audit_log import AuditLog
 from maxwell.records.exit_status import ExitStatus

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from maxwell.node.e2b.download_conditions import select
+from maxwell.node.e2b.file_transfer import select
 
 FILE = (10, 1_700_000_000_500_000_000)
 TAG, DATE = map(select({}, *FILE).headers.get, ("etag", "last-modified"))

@@ -14,11 +14,11 @@ from maxwell.errors import ConfigError
 from maxwell.node.e2b import file_transfer, watchers
 from maxwell.node.e2b.connect_rpc import Call
 from maxwell.node.e2b.errors import E2bError
+from maxwell.node.e2b.file_transfer import read_upload
 from maxwell.node.e2b.guest_router import GuestRouter
 from maxwell.node.e2b.node_calls import NodeCalls
 from maxwell.node.e2b.sandbox import Record, Sandbox, sandbox_of
 from maxwell.node.e2b.settings import E2bSettings
-from maxwell.node.e2b.upload_bodies import read_upload
 from maxwell.node.http.responses import encode, error_response
 from maxwell.records.api.file_models import FileEvent
 from maxwell.util.clock import SYSTEM_CLOCK

@@ -13,10 +13,10 @@ from starlette.requests import Request
 
 from maxwell.node.e2b.connect_rpc import read_envelopes
 from maxwell.node.e2b.errors import E2bError
+from maxwell.node.e2b.file_transfer import FileStart, read_upload
 from maxwell.node.e2b.guest_router import target_of
 from maxwell.node.e2b.keys import issue_key, open_key
 from maxwell.node.e2b.network import NetworkRules, read_rules
-from maxwell.node.e2b.upload_bodies import FileStart, read_upload
 
 pytestmark = pytest.mark.slow
 

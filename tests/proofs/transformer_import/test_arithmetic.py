@@ -12,8 +12,8 @@ import numpy as np
 import pytest
 
 import maxwell._native as native
+from maxwell.proofs.transformers.checkpoint_config import rope_frequencies
 from maxwell.proofs.transformers.importer import import_checkpoint
-from maxwell.proofs.transformers.rope_frequencies import rope_frequencies
 from proofs.transformer_import.integer_reference import ReferenceModel, layout
 from proofs.transformer_import.variants import FLOAT_OUTPUTS, TOKENS, VARIANTS, write_variant
 from support.program import HANG_S, environment

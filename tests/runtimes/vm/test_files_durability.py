@@ -6,7 +6,7 @@ import tempfile
 
 import pytest
 
-from maxwell.runtimes.vm.files import unflushed
+from maxwell.runtimes.vm.files import change_applier
 from runtimes.vm.test_files_write_back import start, write_failure
 from support.vm_files import change_set, deleted, directory, file, symlink, write_tree
 
@@ -50,9 +50,9 @@ def test_flush_error_fails_the_change_set_unless_unsupported(tmp_path, monkeypat
 
 @pytest.mark.parametrize(("count", "expected"), [(3, []), (4, ["."])])
 def test_only_a_large_change_set_flushes_the_file_system(monkeypatch, count, expected):
-    monkeypatch.setattr(unflushed, "FSYNCS_MAX", 3)
+    monkeypatch.setattr(change_applier, "FSYNCS_MAX", 3)
     with tempfile.TemporaryDirectory(dir="/dev/shm") as work:
-        flushed = record_calls(monkeypatch, unflushed, "syncfs", work)
+        flushed = record_calls(monkeypatch, change_applier, "syncfs", work)
         stream = change_set(*(file(str(number), "job") for number in range(count)))
         assert write_failure(start(work), stream + change_set()) == ""
     assert flushed == expected

@@ -19,5 +19,5 @@ and its judge. A driver calls `batch.Batch`, which takes each task through these
 An attempt's *work* is stored apart from its verdict (`records.judging`). While work awaits a
 verdict, the task's next job runs only the judge. `continuations` chooses the recorded replies that
 a repeat reuses, `versions` notices a changed agent or judge, `task_needs` estimates a task's memory
-and CPU time, and `obstacles` names the limit that stopped an attempt.
+and CPU time, and `verdicts` also names the limit that stopped an attempt.
 """

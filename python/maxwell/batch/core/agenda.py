@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 from heapq import heappop, heappush
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from maxwell.batch.core.escalation import StepQueues
 from maxwell.batch.core.follow_ups import REPEAT_DELAYS_S, runs_alone
@@ -19,10 +19,41 @@ if TYPE_CHECKING:
     from maxwell.batch.core.cursor import BatchCursor
     from maxwell.batch.core.pick_queue import PickQueue
     from maxwell.batch.core.results import TaskResults
-    from maxwell.batch.core.task_queue import TaskQueue
     from maxwell.batch.core.total import Spending
     from maxwell.config import ProcessConfig
     from maxwell.records.task_results import TaskResult
+
+
+class TaskQueue(Protocol):
+    """Chooses a batch's next attempt. It stores nothing that the cursor and the results lack."""
+
+    def has_room(self, config: ProcessConfig, spending: Spending) -> bool:
+        """Returns whether the total is likely to cover another attempt after the running ones."""
+        ...
+
+    def take(self, config: ProcessConfig, spending: Spending) -> int:
+        """Makes the next task active, and returns its index. Requires `has_room`."""
+        ...
+
+    def add_waiting(self, index: int, result: TaskResult) -> None:
+        """Queues a task up to the cursor's `last_index`. The later ones are queued anyway."""
+        ...
+
+    def add_running(self, index: int, result: TaskResult) -> None:
+        """Records an attempt that was active before the queue was built, in index order."""
+        ...
+
+    def finish(self, index: int) -> None:
+        """Records the end of a task's attempt."""
+        ...
+
+    def has_attempt(self, count: int) -> bool:
+        """Returns whether a batch of `count` tasks has an attempt to start now."""
+        ...
+
+    def describe_cost(self, config: ProcessConfig, spending: Spending) -> str:
+        """Says what the next attempt is expected to cost."""
+        ...
 
 
 class Agenda:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from itertools import chain
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -12,12 +12,21 @@ from msgspec.structs import replace
 from maxwell.batch.core.continuations import continuation_of, replayed_attempts
 from maxwell.batch.replay.baseline import BASELINE_FILE, REPLAY_PATH, Baseline, first_verdict
 from maxwell.batch.replay.offline import recorded_limits
-from maxwell.batch.replay.pairing import paired_steps, paired_tasks
 from maxwell.batch.replay.source import open_source, replay_error
 from maxwell.batch.runs.node_results import NodeResults
 from maxwell.batch.runs.saved_logs import SEGMENT_BYTES_MAX, LogCopies, log_name, read_frames
+from maxwell.batch.runs.task_pairing import (
+    PairedList,
+    TaskPairing,
+    list_of_run,
+    row_places,
+    shared_positions,
+)
+from maxwell.config.escalation import parse_escalation
 from maxwell.config.job_rules import is_enabled, runs_command
 from maxwell.config.replay_source import is_offline
+from maxwell.config.tasks import TaskTemplate
+from maxwell.config.variants import rows_per_task, with_repeat
 from maxwell.records.log_files import frame
 from maxwell.records.recordings import REPLAY_STREAM, replay_number
 from maxwell.records.run_files import RunFiles
@@ -31,7 +40,8 @@ if TYPE_CHECKING:
     from maxwell.batch.replay.baseline import FirstVerdict
     from maxwell.batch.replay.source import SourceRun
     from maxwell.batch.runs.observer import RunObserver
-    from maxwell.records.api.models import Submission
+    from maxwell.records.api.models import BatchProgress, Submission
+    from maxwell.records.task_results import Task
 
 
 @dataclass(frozen=True)
@@ -130,3 +140,49 @@ def _check_replies(files: RunFiles, pids: Iterable[int]) -> None:
 def _frames(files: RunFiles, pids: Iterable[int]) -> Iterator[tuple[int, bytes]]:
     for pid in pids:
         yield from read_frames(files, log_name(pid, TRANSCRIPTS_STREAM), SEGMENT_BYTES_MAX)
+
+
+def paired_tasks(source: SourceRun, work: Submission) -> Iterator[tuple[int, Task]]:
+    """Yields the index of each new row that has a counterpart, with that counterpart.
+
+    Raises:
+        ConfigError: as for `TaskPairing`.
+    """
+    saved = source.saved
+    earlier = list_of_run(saved.process(saved.name), source.progress, source.history)
+    new = _list_of(work)
+    tasks = shared_positions(TaskPairing([earlier, new]).positions)
+    places = shared_positions([row_places(earlier.vary), row_places(new.vary)])
+    earlier_size, new_size = rows_per_task(earlier.vary), rows_per_task(new.vary)
+    for at, task in enumerate(saved.tasks()):
+        number, place = divmod(at, earlier_size)
+        if number in tasks and place in places:
+            yield tasks[number][1] * new_size + places[place][1] + 1, task
+
+
+def paired_steps(progress: BatchProgress, work: Submission) -> list[int | None]:
+    """Returns the earlier step for each new one: that of its value, or the first without steps."""
+    escalate = (work.process or {}).get("escalate")
+    values = parse_escalation(escalate).values if escalate else ()
+    if not (values and progress.steps):
+        return [0, *(None for _ in values[1:])]
+    unused = dict(enumerate(step.value for step in progress.steps))
+    steps: list[int | None] = []
+    for value in values:
+        steps.append(step := next((n for n, one in unused.items() if one == value), None))
+        if step is not None:
+            del unused[step]
+    return steps
+
+
+def _list_of(work: Submission) -> PairedList:
+    tasks = work.tasks
+    assert tasks is not None, "BUG: a replay without tasks"
+    vary = with_repeat(tasks.vary, tasks.repeat)
+    return PairedList(
+        columns=tasks.columns,
+        vary=vary,
+        id_column=TaskTemplate(tasks.columns, vary=vary).with_other_id(tasks.rows).id_column,
+        judge_only=cast("list[str]", (work.process or {}).get("judge_only", ())),
+        rows=lambda: (dict(zip(tasks.columns, row, strict=True)) for row in tasks.rows),
+    )

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import json
+import os
 import shlex
-from contextlib import closing
+import shutil
+from contextlib import closing, contextmanager, suppress
+from itertools import dropwhile
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -23,9 +26,10 @@ from maxwell.batch.audit.signed_files import (
 from maxwell.batch.audit.verify_score import LIMIT_NOTE, no_signed_tasks
 from maxwell.batch.runs.export import batch_totals
 from maxwell.batch.runs.node_results import NodeResults
-from maxwell.batch.runs.pending_records import whole_records
 from maxwell.batch.runs.results import RECORD_BYTES_MAX
 from maxwell.batch.runs.signed_results import DATABASE_PATH, check_results, has_signed_results
+from maxwell.batch.runs.temporary_space import temporary_folder, writing_temporary_files
+from maxwell.batch.runs.untrusted_database import UntrustedDatabase
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.market.audit.node import audit_records
 from maxwell.market.audit.result import Check
@@ -37,13 +41,18 @@ from maxwell.records.history import History
 from maxwell.records.list_digest import describe_tasks
 from maxwell.records.run_directory import (
     BATCH_FILE,
+    EVENTS_FILE,
     HISTORY_FILE,
     NODE_DIR,
+    RECEIPTS_FILE,
+    RECORDS_DIR,
     STATUS_FILE,
     RunDirectory,
 )
+from maxwell.records.segments import SEAL_FILE, LogChunk, SegmentFiles, segment_name
 
 if TYPE_CHECKING:
+    from collections.abc import Generator
     from pathlib import Path
 
     from maxwell.batch.runs.signed_results import SignedResults
@@ -173,3 +182,63 @@ def _check_partial_export(files: RunFiles, key: str) -> None:
     for path in sorted(paths):
         if describe_file(files, path) not in signed:
             raise ChangedFile.at(path, "has changed since the score was signed")
+
+
+@contextmanager
+def whole_records(files: RunFiles) -> Generator[Path]:
+    """Yields the directory of a run's records, or a copy if its node had more to write.
+
+    Raises:
+        BadReceipt: they have a link or a special file, or the database is damaged.
+    """
+    paths, records = list(files_below(files.path, [RECORDS_PATH])), files.path / RECORDS_PATH
+    with temporary_folder("maxwell-records-") as folder:
+        copy = folder / RECORDS_DIR
+        try:
+            if chunks := list(dropwhile(lambda one: _is_written(one, records), _chunks(files))):
+                with writing_temporary_files():
+                    _complete([files.path / path for path in paths], chunks, copy)
+        except (ConfigError, OSError, TypeError, OverflowError, msgspec.MsgspecError) as error:
+            raise ChangedFile.at(DATABASE_PATH, f"has unusable records: {error}") from error
+        yield copy if chunks else records
+
+
+def _chunks(files: RunFiles) -> list[LogChunk]:
+    with closing(UntrustedDatabase(files, DATABASE_PATH)) as database:
+        rows = database.rows("SELECT value FROM outbox ORDER BY key")
+        chunks = (msgspec.json.decode(value, type=LogChunk) for (value,) in rows)
+        return [chunk for chunk in chunks if chunk.is_signed]
+
+
+def _is_written(chunk: LogChunk, records: Path) -> bool:
+    sizes = {
+        EVENTS_FILE: chunk.events_at + len("".join(chunk.lines).encode()),
+        RECEIPTS_FILE: chunk.receipts_at + len(chunk.item),
+        SEAL_FILE: len(chunk.seal),
+    }
+    segment = records / segment_name(chunk.segment)
+    return all(_size(segment / name) >= size for name, size in sizes.items())
+
+
+def _size(path: Path) -> int:
+    with suppress(FileNotFoundError):
+        return path.stat().st_size
+    return 0
+
+
+def _complete(paths: list[Path], chunks: list[LogChunk], copy: Path) -> None:
+    """Copies the segments that the chunks change, and links to the files of the others."""
+    changed = {segment_name(chunk.segment) for chunk in chunks}
+    for path in paths:
+        (folder := copy / path.parent.name).mkdir(parents=True, exist_ok=True)
+        if folder.name in changed:
+            shutil.copyfile(path, folder / path.name)
+        else:
+            (folder / path.name).symlink_to(path.absolute())
+    writer = SegmentFiles(copy)
+    try:
+        for chunk in chunks:
+            writer.write(chunk)
+    finally:
+        for descriptor in writer.take_open():
+            os.close(descriptor)

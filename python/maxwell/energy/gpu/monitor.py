@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
+import subprocess
+import sys
 import threading
 import time
 from collections import Counter
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Self
 
+import msgspec
 from msgspec.structs import replace
 
 from maxwell.energy.gpu.card_meter import CardMeter
 from maxwell.energy.gpu.inventory import Card, Inventory, missing_requirement
 from maxwell.energy.gpu.readings import POLL_NS, Reading, Sample
-from maxwell.energy.gpu.worker_process import WorkerProcess
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -26,6 +29,62 @@ _START_NS: Final = 15_000_000_000
 _MAX_BACKOFF_NS: Final = 60_000_000_000
 _MAX_UNREAPED: Final = 2
 _HUNG: Final = Inventory(absence="hung", message="the NVIDIA driver does not respond: a call hung")
+_DECODER: Final[msgspec.json.Decoder[Inventory | Card | Sample]] = msgspec.json.Decoder(
+    Inventory | Card | Sample
+)
+
+
+class WorkerProcess:
+    """One worker. It dies with the thread that creates it."""
+
+    def __init__(self) -> None:
+        self._socket, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        with theirs:
+            try:
+                self._child = subprocess.Popen(  # noqa: S603
+                    [
+                        sys.executable,
+                        "-P",
+                        "-m",
+                        "maxwell.energy.gpu.worker_main",
+                        str(os.getpid()),
+                    ],
+                    stdin=theirs.fileno(),
+                    # A worker stuck in the driver must not keep the caller's pipes open.
+                    stdout=subprocess.DEVNULL,
+                    stderr=subprocess.DEVNULL,
+                    start_new_session=True,
+                )
+            except OSError:
+                self._socket.close()
+                raise
+        self._socket.settimeout(POLL_NS / 2e9)
+        self._watched: frozenset[str] = frozenset()
+
+    @property
+    def reaped(self) -> bool:
+        return self._child.returncode is not None
+
+    def watch(self, uuids: frozenset[str]) -> None:
+        if uuids != self._watched:
+            with suppress(OSError):
+                self._socket.send(msgspec.json.encode(uuids), socket.MSG_NOSIGNAL)
+                self._watched = uuids
+
+    def receive(self) -> Inventory | Card | Sample | None:
+        """Waits briefly for a message. Raises OSError if the worker has exited."""
+        try:
+            return _DECODER.decode(self._socket.recv(1 << 16))
+        except TimeoutError:
+            return None
+        except msgspec.DecodeError:
+            raise OSError("the process that reads it exited") from None
+
+    def kill(self) -> None:
+        """Sends SIGKILL, which has no effect until an uninterruptible driver call returns."""
+        self._socket.close()
+        self._child.kill()
+        threading.Thread(target=self._child.wait, name="gpu-reaper", daemon=True).start()
 
 
 class GpuMonitor:

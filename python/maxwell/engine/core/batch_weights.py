@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple, Protocol, TypeAlia
 
 from maxwell.config.account_names import split_account
 from maxwell.config.schema import URGENCY_MILLIS_DEFAULT
-from maxwell.engine.core.batch_patience import BatchPatience
 from maxwell.engine.core.judged_exits import judging_of
 from maxwell.engine.core.subsystem_interface import Subsystem
+from maxwell.gateway.shared.rate_limit_ipc import PATIENCE_DIVISOR
 from maxwell.market import batch_weights as policy
 from maxwell.market.batch_weights import Evidence
 from maxwell.records.batch_standing import STANDING_S, Standing
-from maxwell.units import NS_PER_S, PPM
+from maxwell.units import NS_PER_MS, NS_PER_S, PPM
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -37,6 +37,38 @@ _NODE_POOL: Final = "*"
 _TALLY_LIFE_NS: Final = 60 * NS_PER_S
 """A cluster batch that has had no job here for this long may have been replaced by a namesake."""
 _TALLIES_MAX: Final = 1_024
+_BATCHES_MAX: Final = 1_024
+
+
+class _Limit(NamedTuple):
+    patience_ms: int
+    learnt_ns: int
+
+
+class BatchPatience:
+    """The limits of the batches in which a client has given up on a call that had yielded."""
+
+    def __init__(self) -> None:
+        self._limits: dict[str, _Limit] = {}
+
+    def limit_ms(self, batch: str) -> int | None:
+        """Returns how long a batch's weight may delay a call; None if no client has given up."""
+        limit = self._limits.get(batch)
+        return None if limit is None else limit.patience_ms
+
+    def on_given_up(self, batch: str, waited_ns: int, now_ns: int) -> None:
+        """Takes the wait for the client's timeout. If even that was too lax, no call may wait."""
+        patience_ms = waited_ns // (PATIENCE_DIVISOR * NS_PER_MS)
+        limit = self._limits.get(batch, _Limit(patience_ms, now_ns))
+        was_limited = now_ns - waited_ns > limit.learnt_ns
+        patience_ms = 0 if was_limited else min(patience_ms, limit.patience_ms)
+        self._limits[batch] = _Limit(patience_ms, limit.learnt_ns)
+        if len(self._limits) > _BATCHES_MAX:
+            del self._limits[next(iter(self._limits))]
+
+    def forget(self, batch: str) -> None:
+        """Lets a later batch of this name start afresh."""
+        self._limits.pop(batch, None)
 
 
 class HeldBatch(Protocol):

@@ -24,13 +24,14 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from maxwell.engine.inference.claim_signer import ClaimSigner
 from maxwell.engine.inference.prover_protocol import Job, JobResult, receive, send
-from maxwell.engine.inference.reply_verifier import verify_reply
+from maxwell.engine.inference.reply_requests import pack_tokens
 from maxwell.errors import MaxwellError, ProofError
 from maxwell.proofs import native_backend, semantics
 from maxwell.proofs.freivalds_check import SecretVectors, sums_of
 from maxwell.proofs.model_store import ModelStore
 from maxwell.proofs.prover import Model
 from maxwell.proofs.signed_claims import SignedClaim, check_order, commit_tensor
+from maxwell.proofs.transformers.proof import TransformerProof
 from maxwell.proofs.verification_tiers import Tier
 
 if TYPE_CHECKING:
@@ -248,3 +249,24 @@ def main(arguments: list[str]) -> int:
 
 if __name__ == "__main__":
     sys.exit(main(sys.argv[1:]))
+
+
+def verify_reply(job: Job) -> None:
+    """Verifies a proof file against the order's model and prompt, and the committed reply.
+
+    Raises:
+        ProofError: MX1712 if the proof states another prompt, token limit or reply; MX1706 if it is
+            invalid, or is for another model or claim.
+    """
+    try:
+        proof = TransformerProof.from_bytes(job.proof)
+        # Compare the statement first, which costs far less than verification.
+        if pack_tokens((proof.max_tokens, *proof.prompt_tokens)) != job.input:
+            raise ProofError("the proof is for another prompt or token limit", code="MX1712")
+        if pack_tokens(proof.reply_tokens) != job.output:
+            raise ProofError("the proof is for another reply than the committed one", code="MX1712")
+        proof.verify(job.digest, context=job.context)
+    except ProofError as error:
+        if error.code == "MX1712":
+            raise
+        raise ProofError(error.message, code="MX1706") from error

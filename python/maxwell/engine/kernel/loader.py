@@ -8,11 +8,11 @@ from __future__ import annotations
 import struct
 from collections import Counter, deque
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Self
+from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from maxwell._native import BPF_JOB_SLOTS, SchedulerMaps
+from maxwell.engine.cells.topology import SYSFS_CPUS, ordered_cores
 from maxwell.engine.kernel.libbpf import BpfError, BpfObject, possible_cpu_count
-from maxwell.engine.kernel.topology import read_places
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -24,6 +24,7 @@ _FIRST_WORKER_SLOT: Final = 1
 _WORKER_ACCOUNT: Final = 2**64 - 1
 """The account under which cells bid. Each CPU has its own draws, so they can share one."""
 _REUSE_DELAY: Final = 64
+ANY_NODE: Final = -1
 
 
 class _IndexPool:
@@ -221,3 +222,30 @@ class BpfScheduler:
     def close(self) -> None:
         """Restores Linux's default scheduler. Idempotent."""
         self._program.close()
+
+
+class Place(NamedTuple):
+    """A CPU's cache domain and NUMA node. Domains are numbered in the order of their first CPUs."""
+
+    domain: int
+    node: int
+    is_online: bool
+
+
+def read_places(cpu_count: int, root: Path = SYSFS_CPUS) -> list[Place]:
+    """Describes each possible CPU. Those with unknown caches form one domain per NUMA node."""
+    domains: dict[tuple[int, int], int] = {}
+    places = [Place(0, ANY_NODE, is_online=False)] * cpu_count
+    online = (cpu for cpu in range(cpu_count) if _is_online(root / f"cpu{cpu}"))
+    for cpu, _, cache in sorted(ordered_cores(online, root)):
+        links = root.glob(f"cpu{cpu}/node[0-9]*")
+        node = next((int(link.name.removeprefix("node")) for link in links), ANY_NODE)
+        places[cpu] = Place(domains.setdefault((node, cache), len(domains)), node, is_online=True)
+    return places
+
+
+def _is_online(cpu: Path) -> bool:
+    try:
+        return (cpu / "online").read_text().strip() == "1"
+    except OSError:
+        return cpu.exists()  # A CPU that cannot be taken offline has no such file.

@@ -4,10 +4,13 @@ This module assigns each job to its rivals, and charges them for its CPU time. A
 
 1. `cpu_scarcity` tells whether credits or cores are scarce.
 2. `cpu_contest` gives each rival an allowance, which limits the tasks that it starts.
-3. `cpu_pace` slows the running jobs of a rival that is far beyond its allowance.
+3. `set_pace` slows the running jobs of a rival that is far beyond its allowance.
 
 If the operator has enabled the bid multiplier, dollar-only payers are also rivals for the income
 of their funding account, because an auction with free cores would ignore their multipliers.
+
+A slowed job that bids by itself for full cores gets the lowest bid multiplier. Any other is
+refilled only for its rent, because a multiplier has no effect on free cores or within an account.
 """
 
 from __future__ import annotations
@@ -16,8 +19,8 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.subsystems.cpu_contest import CpuContest, Prize, Rival
-from maxwell.engine.subsystems.cpu_pace import bids_alone, is_protected, set_pace
 from maxwell.engine.subsystems.cpu_scarcity import CoreDemand, CreditScarcity
+from maxwell.market.bid_multiplier import QUALITY_PPM_MIN
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
@@ -25,6 +28,7 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.engine.core.batch_weights import BatchWeights
+    from maxwell.engine.core.economy import Economy
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
     from maxwell.engine.core.subsystem_interface import EngineContext
@@ -227,3 +231,34 @@ class CpuShares(Subsystem):
             self._batches = {
                 name: rivals for name, rivals in self._batches.items() if gone.isdisjoint(rivals)
             }
+
+
+def is_protected(economy: Economy, entry: ProcessEntry) -> bool:
+    """Returns whether slowing a job could change its verdict, or waste more than it saves."""
+    config = entry.config
+    if config.deadline_ns is not None or entry.job.judged_exit is not None:
+        return True
+    capabilities = entry.capabilities
+    if entry.is_stopping or capabilities.copies_files_back:  # These have time limits too.
+        return True
+    if config.on_broke == "pause" or config.gpus or not entry.funds.can_afford_delay:
+        return True
+    # An empty balance would refuse a module's memory, a fee or a stake.
+    has_fees = config.models or config.requests or economy.takes_stakes(config.rewards)
+    return capabilities.always_taxed or not capabilities.needs_cell or bool(has_fees)
+
+
+def bids_alone(economy: Economy, entry: ProcessEntry) -> bool:
+    """Returns whether a job is a bidder of its own, and not one of an account's."""
+    return economy.bidding_account(entry.config.account) == economy.common_account
+
+
+def set_pace(engine: EngineContext, entry: ProcessEntry, slowed: Rival | None) -> None:
+    """Slows a job on account of one of its rivals, or with None restores its pace."""
+    economy = engine.economy
+    is_outbid = slowed is not None and not slowed.lacks_credits and bids_alone(economy, entry)
+    entry.funds.gets_only_rent = slowed is not None and not is_outbid
+    if is_outbid != entry.bid.has_least_multiplier:
+        entry.bid.has_least_multiplier = is_outbid
+        ppm = QUALITY_PPM_MIN if is_outbid else entry.bid.quality_ppm
+        engine.broadcast({"op": "quality", "account": economy.bidder_number(entry), "ppm": ppm})

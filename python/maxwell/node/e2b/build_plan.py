@@ -1,4 +1,9 @@
-"""Turns the steps of a build request into commands, and into the settings of the template."""
+"""Turns the steps of a build request into commands, and into the settings of the template.
+
+A build's keys and ports must stay out of its files. Harnesses save the initial environment of a RUN
+step, `/proc/$$/environ`, as that of the image, and set it for every later command. By then, the
+variables of the build's sandbox are out of date.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +13,9 @@ from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
 import msgspec
 
-from maxwell.node.e2b.build_shell import shell_command, step_command
+from maxwell.gateway.shared.aws_settings import REGION_VARIABLES
+from maxwell.gateway.shared.environment import GATEWAY_VARIABLE, KEY_PREFIX, TOOL_SEARCH_VARIABLE
+from maxwell.gateway.shared.providers import SERVERS_VARIABLE
 from maxwell.node.e2b.errors import invalid, unsupported
 from maxwell.node.e2b.guest_commands import AGENT
 from maxwell.node.e2b.template_store import DEFAULT_USER
@@ -16,7 +23,7 @@ from maxwell.runtimes.vm.images.process import PATH
 from maxwell.util.file_trees.archive.directory_walk import PATH_BYTES_MAX
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Container, Mapping
 
     from maxwell.runtimes.vm.images.image_file import TemplateInfo
 
@@ -33,6 +40,37 @@ _IDLE_COMMAND: Final = re.compile(
     r"((/usr(/local)?)?/bin/)?(sleep \w+|tail -[fF] /dev/null|bash|sh|python3?|node|true)"
 )
 """Only keeps a container alive, or is a prompt that exits because it has no input."""
+_GATEWAY_SETTINGS: Final = (SERVERS_VARIABLE, TOOL_SEARCH_VARIABLE, *REGION_VARIABLES)
+_PROXY_VARIABLES: Final = (
+    *("http_proxy", "https_proxy", "no_proxy"),
+    *("HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"),
+)
+_ANY_SHELL: Final = (
+    '[ -x /bin/bash ] && exec /bin/bash -l -c "$0" /bin/bash "$@"; '
+    'exec /bin/sh -c "$0" /bin/sh "$@"'
+)
+_SELECT_GATEWAY: Final = f"""\
+set -f
+maxwell_url=${{{GATEWAY_VARIABLE}-}}
+[ -z "$maxwell_url" ] || for maxwell_word in $(export -p); do
+    case ${{maxwell_word%%=*}} in "" | [0-9]* | *[!A-Za-z0-9_]*) continue ;; esac
+    case ${{maxwell_word#*=}} in
+        ?{KEY_PREFIX}* | ?"$maxwell_url"[!0-9]*)
+            maxwell_names="$maxwell_names ${{maxwell_word%%=*}}" ;;
+    esac
+done
+set +f"""
+"""Selects variables by their quoted values, because a job can name further model servers."""
+_MOVE_TO_ARGUMENTS: Final = """\
+for maxwell_name in $maxwell_names; do
+    eval "maxwell_is_set=\\${$maxwell_name+yes} maxwell_value=\\${$maxwell_name-}"
+    [ -z "$maxwell_is_set" ] || set -- "$@" "$maxwell_name" "$maxwell_value"
+    unset "$maxwell_name"
+done"""
+_EXPORT_ARGUMENTS: Final = (
+    r'while [ $# -ge 2 ]; do eval "$1=\${$1-\$2}"; export "$1"; shift 2; done'
+)
+"""A single line, so that the shell's errors have the script's own line numbers."""
 
 
 class Step(msgspec.Struct, frozen=True, rename="camel"):
@@ -185,3 +223,21 @@ def _short(text: str) -> str:
     if len(text) > PATH_BYTES_MAX:
         raise invalid(f"a path or user name has more than {PATH_BYTES_MAX:,} characters")
     return text
+
+
+def shell_command(script: str) -> list[str]:
+    """Returns a command that runs a script with all of the sandbox's variables."""
+    return ["/bin/sh", "-c", _ANY_SHELL, script]
+
+
+def step_command(script: str, own_variables: Container[str]) -> list[str]:
+    """Returns the command of a RUN step, whose files the template keeps.
+
+    The variables of the gateway and the proxy reach its shell as arguments, and apply unless the
+    image's profile sets them. The template's `own_variables` are left unchanged.
+    """
+    names = [name for name in (*_GATEWAY_SETTINGS, *_PROXY_VARIABLES) if name not in own_variables]
+    outer = [f"maxwell_names='{' '.join(names)}'", _SELECT_GATEWAY, _MOVE_TO_ARGUMENTS, _ANY_SHELL]
+    # Without a trap, the last command may replace the shell, and with it the initial environment.
+    inner = [_EXPORT_ARGUMENTS, "trap : EXIT", script]
+    return ["/bin/sh", "-c", "\n".join(outer), "; ".join(inner)]

@@ -7,6 +7,8 @@ silently. `maxwell restore` accepts the rollback explicitly.
 
 from __future__ import annotations
 
+import os
+import sqlite3
 import tempfile
 from contextlib import closing, contextmanager, suppress
 from datetime import UTC, datetime
@@ -16,19 +18,30 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from maxwell.errors import ConfigError, NodeError
+from maxwell.gateway.shared.object_owners import PAGE_RECORDS, OwnerFile, Record
+from maxwell.market.receipts.key import (
+    DATA_VARIABLE,
+    KEY_FILE,
+    format_public_key,
+    install_key,
+    key_path,
+    node_signer,
+    read_private_key,
+)
 from maxwell.market.receipts.node_writer import LogPosition
 from maxwell.node.rpc.ledger_messages import OWN, Holding
 from maxwell.node.storage.database import Store
-from maxwell.node.storage.owner_backups import back_up_owners, restore_owners
 from maxwell.node.storage.redo_log import RedoLog, read_redo_file
-from maxwell.node.storage.restore_key_lookup import check_key
 from maxwell.node.storage.state import BootRecord
-from maxwell.records.api.state_dir import DATABASE_FILE, FENCE_FILE, StateDirectory
+from maxwell.records.api.state_dir import DATABASE_FILE, FENCE_FILE, OWNERS_FILE, StateDirectory
 from maxwell.records.segments import LogChunk
+from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.util.user_file_io import put_file
 
 if TYPE_CHECKING:
     from collections.abc import Generator
+
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 FENCE_INTERVAL_S: Final = 60.0
 """Minimum interval between updates of the version file that detects database rollbacks."""
@@ -287,3 +300,112 @@ def _read(path: Path) -> DatabaseVersion:
         return msgspec.json.decode(path.read_bytes(), type=DatabaseVersion)
     except (OSError, msgspec.DecodeError):
         return DatabaseVersion()
+
+
+def back_up_owners(state: Path, backup: Path) -> None:
+    """Copies a node's records into a backup, or raises `NodeError` (MX2008)."""
+    path = state / OWNERS_FILE
+    if not path.exists():
+        return
+    try:
+        with closing(OwnerFile(path)) as owners, closing(sqlite3.connect(backup)) as copy, copy:
+            copy.execute("CREATE TABLE IF NOT EXISTS object_owners (id, holder, last_day)")
+            records, position = owners.changes(0)
+            while records:
+                copy.executemany("INSERT INTO object_owners VALUES (?, ?, ?)", records)
+                records, position = owners.changes(position)
+    except sqlite3.Error as error:
+        raise _failure(f"failed to back up {path}: {error}") from error
+
+
+def restore_owners(state: Path, backup: Path) -> None:
+    """Moves the records from a copy of a backup to a node, or raises `NodeError` (MX2008).
+
+    The node keeps its later records, because the provider still has those objects.
+    """
+    path = state / OWNERS_FILE
+    try:
+        with closing(OwnerFile(path)) as owners, closing(sqlite3.connect(backup)) as copy:
+            if not copy.execute("PRAGMA table_info(object_owners)").fetchall():
+                return
+            rows = copy.execute("SELECT * FROM object_owners ORDER BY id")
+            while page := rows.fetchmany(PAGE_RECORDS):
+                owners.add([Record(*row) for row in page], SYSTEM_CLOCK.wall_s())
+            copy.executescript("DROP TABLE object_owners; VACUUM")
+    except sqlite3.Error as error:
+        raise _failure(f"failed to restore {path}: {error}") from error
+
+
+def _failure(message: str) -> NodeError:
+    hint = "check the free disk space; if that file is damaged, stop the node and move it aside"
+    return NodeError(message, code="MX2008", hint=hint)
+
+
+class RestoreKey(NamedTuple):
+    """The key that the restored node will sign with."""
+
+    public: bytes
+    """Empty if the node will generate a key when it starts."""
+    to_install: Ed25519PrivateKey | None = None
+
+    def install(self) -> None:
+        """Installs the key if this machine does not have it yet.
+
+        Raises:
+            ConfigError: MX2011 if another key has appeared since the check.
+            OSError: it cannot be written.
+        """
+        if self.to_install is not None:
+            install_key(self.to_install, key_path())
+            if _local_key() != self.public:
+                raise _occupied()
+
+
+def check_key(required: bytes, key_file: Path | None, *, new_key: bool) -> RestoreKey:
+    """Checks that a backup's signing key is available, without changing anything.
+
+    Args:
+        required: the public key recorded in the backup; empty accepts any key.
+        key_file: a private key that the user supplied.
+        new_key: whether this machine's key is acceptable even if it differs.
+
+    Raises:
+        ConfigError: MX2011 if the key is missing or wrong, MX1601 if it is unreadable.
+    """
+    local = _local_key()
+    if key_file is None:
+        if new_key or required in (b"", local):
+            return RestoreKey(local)
+        found = "is a different key" if local else "does not exist"
+        raise ConfigError(
+            f"the backup requires the signing key {format_public_key(required)}, but {key_path()} "
+            f"{found}",
+            code="MX2011",
+            hint=f"pass the original machine's {KEY_FILE} with --key FILE; if it is lost, "
+            "--new-key restores the node but invalidates its grants",
+        )
+    private = read_private_key(key_file)
+    public = private.public_key().public_bytes_raw()
+    if required not in (b"", public):
+        raise ConfigError(
+            f"the backup requires the signing key {format_public_key(required)}, but {key_file} "
+            f"is {format_public_key(public)}",
+            code="MX2011",
+            hint="run `maxwell key --json` on the original machine to find the key's path",
+        )
+    if local not in (b"", public):
+        raise _occupied()
+    return RestoreKey(public, None if local else private)
+
+
+def _local_key() -> bytes:
+    return node_signer().public_key if os.path.lexists(key_path()) else b""
+
+
+def _occupied() -> ConfigError:
+    return ConfigError(
+        f"refusing to replace the different signing key in {key_path()}",
+        code="MX2011",
+        hint=f"move that file away, or set {DATA_VARIABLE} to a new directory for both "
+        "`maxwell restore` and `maxwell up`",
+    )

@@ -10,7 +10,7 @@ import pytest
 from maxwell.errors import VmError
 from maxwell.node.e2b.build_clients import ClientState, claim_while_idle
 from maxwell.node.e2b.sandbox_activity import SandboxActivity
-from maxwell.runtimes.vm.images import cache, cache_survey
+from maxwell.runtimes.vm.images import cache
 from maxwell.runtimes.vm.images.cache import make_room_for_snapshot, room_for_image, trim_cache
 from maxwell.runtimes.vm.images.cache_limit import LIMIT_VARIABLE, limit_bytes
 from maxwell.runtimes.vm.images.importer import import_image
@@ -34,7 +34,7 @@ def hold_at_most(store, monkeypatch):
     def set_count(count):
         monkeypatch.setenv(LIMIT_VARIABLE, f"{int(count * SIZE)}B")
 
-    monkeypatch.setattr(cache_survey, "START_S", 0)
+    monkeypatch.setattr(cache, "START_S", 0)
     monkeypatch.setattr(cache, "POLL_S", 0)
     monkeypatch.setattr(cache, "_logged", set())
     set_count(2)
@@ -106,7 +106,7 @@ def test_clients_image_is_awaited_unless_the_client_is_idle():
     events, awaited = "cccccc...m....c", []
 
     async def observe():
-        awaited.append(cache_survey.Survey().expects_room(is_build=True))
+        awaited.append(cache.Survey().expects_room(is_build=True))
         if len(awaited) > len(events):
             raise EOFError
         past = events[: len(awaited)]

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import os
+import shutil
+from hashlib import file_digest
 from pathlib import Path
 from typing import TYPE_CHECKING, ClassVar, NamedTuple
 
+import msgspec
 from msgspec.structs import replace
 
 from maxwell.config.schema import COMMAND_MEMORY_MAX_BYTES
 from maxwell.energy.gpu.variables import GPUS_VARIABLE, HELD_GPUS_VARIABLE
 from maxwell.engine.core.driver import Driver
+from maxwell.engine.core.prepared_workload import NO_MODULE, PreparedWorkload
 from maxwell.engine.drivers.model_calls.aws_credentials import with_passed_keys
 from maxwell.engine.drivers.model_calls.warnings import start_warnings
-from maxwell.engine.drivers.process.program_digest import admitted_program
 from maxwell.engine.drivers.process.state_machine import CommandMonitor
 from maxwell.errors import ConfigError
 from maxwell.gateway.shared.environment import is_set_up
@@ -24,12 +27,12 @@ from maxwell.runtimes.command.guest_environment import (
     REPORT_VARIABLE,
 )
 from maxwell.runtimes.command.handle import chosen_meter
+from maxwell.util.measurement_cache import load_measurement, store_measurement
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from maxwell.config import JobRequest, ProcessConfig
-    from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.drivers.model_calls.gateway_manager import GatewayManager
     from maxwell.runtimes.command.confine.bubblewrap_sandbox import Confinement, SandboxedCommand
@@ -302,3 +305,27 @@ class CommandDriver(Driver):
 
     def _environment(self, spec: ProcessConfig) -> Mapping[str, str]:
         return command_environment(spec)
+
+
+class _Digest(msgspec.Struct, frozen=True):
+    digest: str
+
+
+def admitted_program(name: str, environ: Mapping[str, str]) -> PreparedWorkload:
+    """Returns workload metadata that identifies an executable by its SHA-256.
+
+    The module size is 0, so no compilation fee is charged.
+    """
+    path = Path(shutil.which(name, path=environ.get("PATH", os.defpath)) or name)
+    try:
+        status = path.stat()
+        key = f"{path.resolve()} {status.st_size} {status.st_mtime_ns} {status.st_ino}"
+        known = load_measurement("program", key, _Digest)
+        if known is None:
+            with path.open("rb") as file:
+                known = _Digest(f"sha256:{file_digest(file, 'sha256').hexdigest()}")
+            store_measurement("program", key, known)
+        digest = known.digest
+    except OSError:
+        digest = f"sha256:{'0' * 64}"  # The file may be executable but not readable.
+    return PreparedWorkload(path=path, digest=digest, artifact=path, info=NO_MODULE)

@@ -8,9 +8,9 @@ from itertools import dropwhile
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.errors import ConfigError
+from maxwell.gateway.engine.bypass.agent_settings import PREFERRED_SETTINGS
 from maxwell.gateway.engine.bypass.bypass_detection import printable, read_regular_file
 from maxwell.gateway.engine.bypass.codex_command import codex_warnings
-from maxwell.gateway.engine.bypass.started_agents import started_agents
 from maxwell.gateway.shared.environment import SKIP_VARIABLE, is_skipped
 from maxwell.gateway.shared.providers import BEDROCK, OPENAI
 
@@ -41,6 +41,24 @@ _CODE_OPTION: Final = re.compile(r"-[a-z]*c[a-z]*")
 # These bound the time that one check takes on the daemon's event loop.
 _SCRIPTS_MAX: Final = 4
 _BYTES_MAX: Final = 64 << 10
+_DIRECTORY: Final = r"(?:[^\s=;&|(]{0,200}/)?"
+_ASSIGNMENT: Final = r"""\w{1,80}+=(?:"[^"]{0,200}+"|'[^']{0,200}+'|[^\s;&|("']){0,200}"""
+_WRAPPER: Final = r"(?:bunx|do|else|env|exec|if|nohup|npx|sudo|then|time|timeout|uv run|uvx)"
+_OPTION: Final = (
+    r"(?:--(?:directory|env-file|extra|from|(?:no-|only-)?group|package|project|python|with[\w-]*+)"
+    r"|-[puw])[ \t]++\S{1,200}+|[-\d]\S{0,200}+"
+)
+"""A wrapper's option with its value, a switch, or a duration."""
+_PREFIX: Final = rf"(?>{_ASSIGNMENT}|{_DIRECTORY}{_WRAPPER}\b(?:[ \t]++(?:{_OPTION})){{0,16}})"
+_AGENT: Final = re.compile(
+    rf"(?:^|[;&|]|\$\()[ \t({{]{{0,200}}+(?>(?:{_PREFIX}[ \t]++){{0,16}}){_DIRECTORY}"
+    rf"({'|'.join(PREFERRED_SETTINGS)})(?:-ai|-chat|-code)?(?![^\s@;)])",
+    re.MULTILINE,
+)
+"""Matches an agent's program or package where a command begins."""
+_COMMENT_OR_CASE_LABEL: Final = re.compile(
+    r"^[ \t]*+#.*+|(?:^|;;|\bin )[ \t]*+[^\s();|]++(?: *+\| *+[^\s();|]++)*\)", re.MULTILINE
+)
 
 
 class Code(NamedTuple):
@@ -120,3 +138,9 @@ def _overriding_names(code: Code) -> set[str]:
     text = f"{code.shell}\n{code.line}"
     is_unguarded = _DROPS_GUARD.search(text) and any(map(_PYTHON_OVERRIDE.search, code.python))
     return names | {".env"} if is_unguarded or _DOTENV_OVERRIDE.search(text) else names
+
+
+def started_agents(line: str, shell_code: str) -> set[str]:
+    """Only the start of `line` is a command, because its arguments may be any text."""
+    commands = _COMMENT_OR_CASE_LABEL.sub(";", shell_code.replace("\\\n", " "))
+    return {match[1] for match in (_AGENT.match(line), *_AGENT.finditer(commands)) if match}

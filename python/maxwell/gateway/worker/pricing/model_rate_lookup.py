@@ -33,11 +33,10 @@ from maxwell.gateway.worker.pricing.published_rates import (
     most_expensive_model,
 )
 from maxwell.gateway.worker.pricing.reply_bounds import find_context, find_reply_bound
-from maxwell.gateway.worker.pricing.tariff_patterns import TariffPatterns
 from maxwell.units import format_power
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterable, Mapping, Sequence
 
     from maxwell.gateway.shared.price_list.contents import PriceList
     from maxwell.gateway.shared.rate_limit_ipc import StatedLimits
@@ -46,6 +45,36 @@ _CACHED_MODELS: Final = 1_000
 _FIRST_RESERVATION_MS: Final = 100
 """CPU time that a call to a metered server reserves at first: two polls of one busy core."""
 _LOCAL: Final = prices_from_tariff("local", TariffEntry(input_microusd=0, source="local model"), {})
+
+
+class TariffPatterns:
+    """The entry names with a wildcard, other than the fallback price."""
+
+    def __init__(self, names: Iterable[str]) -> None:
+        patterns = (name for name in names if "*" in name and name != FALLBACK_NAME)
+        self._patterns = sorted(patterns, key=lambda name: name.count("*") - len(name))
+
+    def matching(self, models: Sequence[str]) -> list[str]:
+        """Returns the patterns that match any of the names, those with the most text first."""
+        return [one for one in self._patterns if any(_matches(one, name) for name in models)]
+
+
+def _matches(pattern: str, name: str) -> bool:
+    """Returns whether a name matches, in any case. `*` stands for any text.
+
+    >>> _matches("gpt-*-mini*", "GPT-4.1-mini"), _matches("a*a", "a")
+    (True, False)
+    """
+    first, *middle, last = pattern.lower().split("*")
+    name = name.lower()
+    if not name.startswith(first):
+        return False
+    rest = name.removeprefix(first)
+    for part in filter(None, middle):
+        _, found, rest = rest.partition(part)
+        if not found:
+            return False
+    return rest.endswith(last)
 
 
 class ModelRates(NamedTuple):

@@ -1,4 +1,8 @@
-"""Looks up prices and reads usage with `genai-prices`, which only the gateway process loads."""
+"""Looks up prices and reads usage with `genai-prices`, which only the gateway process loads.
+
+The list matches many names by their beginning, and Maxwell tries a model's maker if its host has no
+entry. Both give a price to a model that the list does not know.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,16 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from genai_prices.data_snapshot import get_snapshot
 from genai_prices.data_units import unit_data
-from genai_prices.types import ClauseEquals, ModelInfo, ModelPrice
+from genai_prices.types import (
+    ClauseAnd,
+    ClauseContains,
+    ClauseEndsWith,
+    ClauseEquals,
+    ClauseOr,
+    ClauseStartsWith,
+    ModelInfo,
+    ModelPrice,
+)
 
 from maxwell.errors import near_miss
 from maxwell.gateway.shared.price_list.contents import package_list, standard_prices
@@ -20,9 +33,9 @@ from maxwell.gateway.shared.server_selection import loopback_address
 from maxwell.gateway.worker.parsing.json_values import TOKENS_MAX, as_object
 from maxwell.gateway.worker.pricing.energy_estimates import find_energy_rates
 from maxwell.gateway.worker.pricing.list_watcher import WATCHER
+from maxwell.gateway.worker.pricing.model_families import bare_name
 from maxwell.gateway.worker.pricing.price_corrections import corrected, corrected_search_microusd
 from maxwell.gateway.worker.pricing.prices import Prices
-from maxwell.gateway.worker.pricing.similar_names import is_named
 from maxwell.gateway.worker.pricing.surcharges import (
     is_govcloud,
     is_regional_openai,
@@ -34,7 +47,7 @@ from maxwell.records.price_labels import PRICED_AS
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from genai_prices.types import Provider
+    from genai_prices.types import MatchLogic, Provider
 
     from maxwell.gateway.shared.price_list.contents import PriceList
 
@@ -57,6 +70,12 @@ _BEDROCK_EMBEDDING_USD: Final = {
     r"(?:(?:eu|global|us)\.)?cohere\.embed-v4:0": "0.12",
 }
 """That table's prices per million tokens of text, for models that `genai-prices` lacks."""
+_RELEASE: Final = re.compile(
+    r"(?:[-@:](?:20\d\d-?\d\d-?\d\d|\d\d-20\d\d|\d\d-\d\d|\d{4}|00\d|latest|preview|exp|default)"
+    r"|-v\d+:\d+|-v1)+$"
+)
+"""The endings that select a release of a model, such as its date."""
+_FINE_TUNED: Final = re.compile(r"(ft:[^:]+):.*")
 
 
 def load() -> None:
@@ -239,3 +258,39 @@ def _usage_paths(provider: str, flavor: str) -> list[_Counts]:
         if mapping.required:
             counts.required.append(path[-1])
     return list(objects.values())
+
+
+def is_named(model: ModelInfo, name: str) -> bool:
+    """Returns whether an entry that matches a name is about that model, or a release of it."""
+    name = name.lower()
+    return _stem(name) == _stem(model.id) or _spells_out(model.match, name)
+
+
+def _spells_out(clause: MatchLogic, name: str) -> bool:
+    match clause:
+        case ClauseOr(or_=parts):
+            return any(_spells_out(part, name) for part in parts)
+        case ClauseAnd(and_=parts):
+            return clause.is_match(name) and any(_spells_out(part, name) for part in parts)
+        case (
+            ClauseEquals(text)
+            | ClauseStartsWith(text)
+            | ClauseContains(text)
+            | ClauseEndsWith(text)
+        ):
+            return _stem(text) == _stem(name)
+        case _:
+            found = re.search(clause.regex, name)
+            if found is None or not found[0]:
+                return False
+            is_open_ended = clause.is_match(f"{name}-unlisted")
+            return not is_open_ended or _stem(found[0]) == _stem(name)
+
+
+def _stem(name: str) -> str:
+    """Removes what does not distinguish models: a router's prefix, a release and a tuning ID."""
+    name = name.lower()
+    if tuned := _FINE_TUNED.fullmatch(name):
+        name = tuned[1]
+    name = re.sub(r"^(?:us|eu|apac|au|jp|ca|in|global|us-gov|regional)\.", "", bare_name(name))
+    return _RELEASE.sub("", name.rstrip("-:@")).replace(".", "-")

@@ -2,6 +2,6 @@
 
 The program runs again from its start, and its tools rebuild its files and its memory.
 `matching` decides which requests are equal, apart from `volatile_text`, `directories` and some
-`settings`, and `differences` explains the others. `recorded_replies` finds the reply to each,
-`replayer` has the engine count it, and `streams` restores the form in which the provider sent it.
+settings. `recorded_replies` finds the reply to each, or explains the difference. `replayer` has the
+engine count it, and `streams` restores the form in which the provider sent it.
 """

@@ -9,7 +9,9 @@ rates, the engine's proxy and certificate settings and what is in `Shared`; ever
 from __future__ import annotations
 
 import asyncio
+import selectors
 import socket
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import cache, lru_cache, partial
@@ -30,6 +32,7 @@ from maxwell.gateway.shared.billing_ipc import (
 from maxwell.gateway.shared.environment import KEY_PREFIX, job_prefix
 from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.calls.flex_policy import FlexShortages
+from maxwell.gateway.worker.http_client.pacing import StreamPoller
 from maxwell.gateway.worker.http_client.pool import IdleLimits, UpstreamPool
 from maxwell.gateway.worker.parsing.offload import CHILDREN_MAX
 from maxwell.gateway.worker.pricing.published_rates import load
@@ -43,13 +46,14 @@ from maxwell.gateway.worker.serving.control_channel import ControlChannel
 from maxwell.gateway.worker.serving.http_helpers import KEY_HEADERS, refusal_response
 from maxwell.gateway.worker.serving.job_limits import BufferPool
 from maxwell.gateway.worker.serving.job_server import JobServer, Shared, invalid_key
-from maxwell.gateway.worker.serving.load_meter import WINDOW_S, LoadMeter
 from maxwell.gateway.worker.serving.routes import find_route
 from maxwell.gateway.worker.serving.turns import Turns
 from maxwell.util.proxy_variables import find_proxy
 from maxwell.util.tls_context import provider_context
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from maxwell.gateway.shared.billing_ipc import Instruction
     from maxwell.gateway.shared.doorbell import Doorbell
     from maxwell.gateway.worker.serving.client_connection import Connection
@@ -62,6 +66,48 @@ _THREADS_MAX: Final = 64
 _RETIRE_S: Final = 0.5
 _LAST_REPLIES_S_MAX: Final = 3_600
 """How long a worker may outlive its engine. That is the limit for any abandoned reply."""
+WINDOW_S: Final = 1.0
+_POLL_INTERVAL_S: Final = 0.000_2
+"""A loop that has work polls no more often. Most iterations are short."""
+
+
+class LoadMeter(selectors.EpollSelector):
+    """An event loop's selector. Waiting for a core counts as work, because it delays calls too.
+
+    An idle worker reports nothing.
+
+    Attributes:
+        streams: reads streams while the loop waits.
+        on_window: gets the percentage of each window, which lasts at least `WINDOW_S`.
+        idle_count: how often the loop has had nothing left to run.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.streams: Final = StreamPoller()
+        self.on_window: Callable[[int], None] = lambda _: None
+        self._opened_at = self._woken_at = self._polled_at = time.monotonic()
+        self._busy_s = 0.0
+        self.idle_count = 0
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        now = time.monotonic()
+        if timeout == 0 and now - self._polled_at < _POLL_INTERVAL_S:
+            return []
+        self._busy_s += now - self._woken_at
+        if (window_s := now - self._opened_at) >= WINDOW_S:
+            self.on_window(round(100 * self._busy_s / window_s))
+            self._opened_at, self._busy_s = now, 0.0
+        self.idle_count += timeout != 0
+        if self.streams:
+            left_s = self._opened_at + WINDOW_S - now
+            timeout = left_s if timeout is None else min(timeout, left_s)
+            has_events, slept_s = self.streams.run(self.fileno(), max(0, timeout))
+            self._woken_at, self._polled_at = now + slept_s, time.monotonic()
+            return super().select(0) if has_events else []
+        ready = super().select(timeout)
+        self._woken_at = self._polled_at = now if timeout == 0 else time.monotonic()
+        return ready
 
 
 class Server:

@@ -8,7 +8,6 @@ from maxwell.batch.core.batch import Batch
 from maxwell.batch.core.total import Spending
 from maxwell.market.batch_totals import CostMeter
 from maxwell.node.services.batches.active_batch import ActiveBatch
-from maxwell.node.services.batches.change_log import ChangeLog
 from maxwell.node.services.batches.code_watch import CodeWatch
 from maxwell.node.services.batches.directories import TaskDirectories
 from maxwell.node.storage.cursor_store import CursorStore
@@ -22,10 +21,57 @@ if TYPE_CHECKING:
     from maxwell.batch.core.template import BatchTemplate
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.prepared_workload import PreparedWorkload
+    from maxwell.node.rpc.batch_messages import ClusterBatch
     from maxwell.node.services.batches.archive import BatchArchive
     from maxwell.node.services.reward_funding import SponsorManager
     from maxwell.node.storage.state import PersistentState
     from maxwell.records.api import models as api
+
+
+class ChangeLog:
+    """The portable batches by number.
+
+    Attributes:
+        pending: those that have changed since their last report, or that may change with time.
+        known: those that have been reported.
+        reports: the last report of each, unless the next one must be complete.
+    """
+
+    def __init__(self) -> None:
+        self.pending: Final[dict[int, ActiveBatch]] = {}
+        self.known: Final[dict[int, ActiveBatch]] = {}
+        self.reports: Final[dict[int, ClusterBatch]] = {}
+        self._ended: set[int] = set()
+
+    def mark(self, batch: ActiveBatch) -> None:
+        """Has the next sync look at a batch, if it is portable."""
+        if batch.core.template.is_portable:
+            self.pending[batch.number] = batch
+
+    def resend(self, batch: ActiveBatch) -> None:
+        """Has the next sync report all of a batch, including its template."""
+        self.reports.pop(batch.number, None)
+        self.mark(batch)
+
+    def record(self, batch: ActiveBatch, report: ClusterBatch) -> None:
+        """Notes a report. A batch that waits for a delay or its total stays pending."""
+        self.known[batch.number] = batch
+        self.reports[batch.number] = report
+        if report.startable or not (batch.core.has_next or batch.core.has_delayed):
+            del self.pending[batch.number]
+
+    def remove(self, batch: ActiveBatch) -> None:
+        """Notes that a batch has finished or left this node."""
+        self.pending.pop(batch.number, None)
+        self.reports.pop(batch.number, None)
+        if self.known.pop(batch.number, None) is not None:
+            self._ended.add(batch.number)
+
+    def take_ended(self) -> set[int]:
+        """Returns the known batches that were removed since the last call."""
+        ended = self._ended
+        self._ended = set()
+        return ended
 
 
 class BatchRegistry:

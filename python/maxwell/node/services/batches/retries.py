@@ -18,15 +18,17 @@ from maxwell.batch.core.template import step_values
 from maxwell.batch.judged_submission import check_judged_job
 from maxwell.batch.task_matching import chosen_by_other_id, chosen_indexes, chosen_variants
 from maxwell.batch.views.advice import continue_command, total_option
+from maxwell.batch.views.threshold import check_takes_threshold
 from maxwell.batch.withheld_variables import check_withheld
 from maxwell.client.task_lists.task_values import check_values
 from maxwell.config.job_names import unqualified_name
 from maxwell.config.task_rows import EncodedRows
 from maxwell.config.tasks import LIST_BYTES_MAX, OTHER_ID_COLUMNS, check_tasks
 from maxwell.errors import ConfigError, GrantError, NodeError
-from maxwell.node.services.batches.pick_checks import check_next_pick
 from maxwell.node.services.batches.queries import missing_tasks
 from maxwell.node.storage.task_store import StoredResults
+from maxwell.records.function_command import OPTIONAL_GRADE, requires_grade
+from maxwell.records.pick_options import NO_PICK, check_margin_unit, check_pick
 from maxwell.runtimes.command.judge import check_judge
 from maxwell.units import format_count
 
@@ -318,3 +320,32 @@ def code_of(config: ProcessConfig, request: Submit, tasks: TaskTemplate | None) 
     """Returns a submitted batch's code. Another node may have its directory, and have read it."""
     is_elsewhere = bool(request.cluster_job) and config.folder == Path("/")
     return request.found_code if is_elsewhere else found_code(config, tasks)
+
+
+def check_next_pick(config: JobRequest, request: Submit, batch: Process) -> None:
+    """Raises `ConfigError` if a resume or retry conflicts with the pick that it would have."""
+    ended = batch.batch
+    assert ended, "BUG: not a batch"
+    goal, margin = request.pick, request.pick_margin
+    if goal is None and request.solved_min:
+        check_takes_threshold(batch)
+    if goal is None and ended.pick is not None:
+        goal = ended.pick.goal
+    gains_grades = requires_grade(config.grade) and not ended.is_graded
+    is_same_goal = ended.pick is not None and goal == ended.pick.goal
+    if margin is None and ended.pick is not None and is_same_goal and not gains_grades:
+        margin = ended.pick.margin  # With new grades, its points would become another unit.
+    has_threshold = bool(request.solved_min or ended.solved_min)
+    check_pick(goal, margin, ended.vary, escalates=bool(ended.steps), has_threshold=has_threshold)
+    is_new_goal = request.pick is not None and not is_same_goal
+    if requires_grade(config.grade) or (ended.is_graded and is_new_goal):
+        check_margin_unit(goal, margin, has_grades=True)
+    elif config.grade != OPTIONAL_GRADE:
+        check_margin_unit(goal, margin, has_grades=False)
+    if goal not in (None, NO_PICK) and ended.shuffle is None:
+        raise ConfigError(
+            f"pick: batch {batch.name!r} runs its tasks in the order of their list, which may not "
+            "be a fair sample",
+            code="MX1009",
+            hint="submit it again with --pick; a batch with --shuffle can also begin to pick later",
+        )

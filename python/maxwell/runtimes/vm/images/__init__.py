@@ -1,7 +1,7 @@
 """Root images and boot files.
 
 Processes share the image store through files and `flock`, so any of them may be killed. `origins`
-records how to get an image again, `usage` marks those in use, `cache_survey` finds what can go, and
-`cache` evicts it or waits. A job obtains its image from `pulls`, and so does a build. A wait calls
+records how to get an image again, `usage` marks those in use, and `cache` evicts the others or
+waits. A job obtains its image from `pulls`, and so does a build. A wait calls
 its `progress` callback repeatedly, which raises once the job has ended.
 """

@@ -7,23 +7,137 @@ from __future__ import annotations
 
 import logging
 import time
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.runtimes.vm.images.cache_limit import limit_bytes
-from maxwell.runtimes.vm.images.cache_survey import Survey
+from maxwell.runtimes.vm.images.origins import cache_mark
+from maxwell.runtimes.vm.images.removal import evict_image
 from maxwell.runtimes.vm.images.staging import Notice, locked, translate_os_errors
+from maxwell.runtimes.vm.images.store import list_images
+from maxwell.runtimes.vm.images.usage import is_claimed, pinned_checkpoints
+from maxwell.runtimes.vm.storage import vm_directory
 from maxwell.units import format_bytes
+from maxwell.util.file_locks import is_locked
+from maxwell.util.file_trees.archive.directory_walk import remove_tree
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
+    from collections.abc import Callable, Generator, Iterable, Iterator
+    from pathlib import Path
 
+    from maxwell.runtimes.vm.images.store import Image
     from maxwell.runtimes.vm.spec import Progress
 
 POLL_S: Final = 1
 _LOCK: Final = "image-cache"
 _log = logging.getLogger(__name__)
 _logged: set[str] = set()
+START_S: Final = 10
+"""An image counts as in use for this long after a lookup, so that its VM can take hold of it."""
+
+
+class Entry(NamedTuple):
+    """An image, boot snapshot, cached step or downloaded layer that can be evicted."""
+
+    used_s: float
+    size_bytes: int
+    evict: Callable[[], None]
+    is_wanted: bool = False
+    """Whether it is the boot snapshot of an image in use, which goes last."""
+
+
+class Survey:
+    """The state of the store, valid while the caller holds the lock `images`.
+
+    Attributes:
+        entries: in the order of eviction.
+        fixed_bytes: the size of everything else.
+        kept_bytes: the part of that which is never evicted.
+        building_bytes: the size of the cached images on which templates are being built.
+    """
+
+    def __init__(self) -> None:
+        self._images = {image.digest: image for image in list_images()}
+        images = self._images.values()
+        cached = [image for image in images if image.is_cached]
+        used_s = {image.digest: cache_mark(image.path).stat().st_mtime for image in cached}
+        self._in_use = {x.digest for x in images if _is_in_use(x, used_s.get(x.digest, 0))}
+        kept = self._with_bases(x.digest for x in images if not x.is_cached)
+        pinned = {x.digest for x in cached if pinned_checkpoints(x.path)}
+        stalled = {x.digest for x in cached if is_claimed(x.path, "stalled")}
+        self._building = self._with_bases(x.digest for x in cached if is_claimed(x.path, "build"))
+        self._staying = kept | self._with_bases((pinned - self._in_use) | stalled)
+        fixed = self._staying | self._with_bases(self._in_use)
+
+        for image in cached:
+            for digest in self._with_bases([image.digest]):
+                used_s[digest] = max(used_s.get(digest, 0), used_s[image.digest])
+        # The second sort is stable, so an image goes before its base.
+        cached.sort(key=lambda image: -len(self._with_bases([image.digest])))
+        entries = [*_layers(), *self._snapshots(used_s)]
+        entries += (
+            Entry(used_s[image.digest], image.size_bytes, partial(evict_image, image))
+            for image in cached
+            if image.digest not in fixed
+        )
+        self.entries: Final = sorted(entries, key=lambda entry: (entry.is_wanted, entry.used_s))
+        record_bytes = _directory_bytes(vm_directory() / "origins")
+        self.fixed_bytes: Final = self._bytes_of(fixed) + record_bytes
+        self.kept_bytes: Final = self._bytes_of(kept) + record_bytes
+        self.building_bytes: Final = self._bytes_of(self._building - kept)
+
+    def expects_room(self, *, is_build: bool) -> bool:
+        """Returns whether an image will become evictable while the caller waits.
+
+        A build does not wait for the bases of builds, which may be waiting too.
+        """
+        leaving = self._in_use - self._staying
+        return bool(leaving - self._building if is_build else leaving)
+
+    def _with_bases(self, digests: Iterable[str]) -> set[str]:
+        found, pending = set[str](), list(digests)
+        while pending:
+            if (digest := pending.pop()) in self._images and digest not in found:
+                found.add(digest)
+                pending.append(self._images[digest].base)
+        return found
+
+    def _bytes_of(self, digests: Iterable[str]) -> int:
+        return sum(self._images[digest].size_bytes for digest in digests)
+
+    def _snapshots(self, image_used_s: dict[str, float]) -> Iterator[Entry]:
+        """Yields the boot snapshots, none later than its image. Without one, a VM boots."""
+        wanted = self._with_bases(self._in_use)
+        for path in (vm_directory() / "templates").glob("[!.]*/"):
+            digest = f"sha256:{path.name.partition('-')[0]}"
+            with suppress(FileNotFoundError):
+                used_s = path.stat().st_mtime
+                used_s = min(used_s, image_used_s.get(digest, used_s))
+                evict = partial(remove_tree, path)
+                yield Entry(used_s, _directory_bytes(path), evict, digest in wanted)
+
+
+def _is_in_use(image: Image, used_s: float) -> bool:
+    return abs(time.time() - used_s) < START_S or is_locked(image.path)
+
+
+def _layers() -> Iterator[Entry]:
+    """Yields the cached steps and downloaded layers. Their users have links of their own."""
+    for path in (vm_directory() / "layers").glob("*/*"):
+        with suppress(FileNotFoundError):
+            status = path.stat()
+            yield Entry(status.st_mtime, status.st_size, partial(_evict_layer, path))
+
+
+def _evict_layer(path: Path) -> None:
+    with locked("layers"):
+        path.unlink(missing_ok=True)
+
+
+def _directory_bytes(directory: Path) -> int:
+    """Counts blocks, because a snapshot's memory may be sparse."""
+    return sum(path.stat().st_blocks * 512 for path in directory.glob("*"))
 
 
 @contextmanager

@@ -9,7 +9,7 @@ import shutil
 import tarfile
 import zlib
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Annotated, Final, TypeVar
 
 import msgspec
 
@@ -17,10 +17,10 @@ from maxwell.errors import VmError
 from maxwell.runtimes.vm.images.delta import copy_whole
 from maxwell.runtimes.vm.images.download import SKOPEO
 from maxwell.runtimes.vm.images.erofs import pack_image
+from maxwell.runtimes.vm.images.image_file import ImageConfig
 from maxwell.runtimes.vm.images.import_source import Source, parse_source
 from maxwell.runtimes.vm.images.layer_attributes import LayerAttributes
 from maxwell.runtimes.vm.images.names import DEFAULT_NAME, require_name
-from maxwell.runtimes.vm.images.oci_config import RunConfig
 from maxwell.runtimes.vm.images.registry import pull
 from maxwell.runtimes.vm.images.staging import (
     disk_full_error,
@@ -30,10 +30,11 @@ from maxwell.runtimes.vm.images.staging import (
 )
 from maxwell.runtimes.vm.images.store import Image, add_image
 from maxwell.runtimes.vm.images.tools import IMPORT_TOOLS, require_tools, require_x86_64, run_tool
+from maxwell.runtimes.vm.protocol import printable
 from maxwell.util.file_trees.archive.directory_walk import remove_tree
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Sequence
+    from collections.abc import Generator, Iterable, Sequence
     from pathlib import Path
 
     from maxwell.runtimes.vm.images.staging import Turn
@@ -41,6 +42,49 @@ if TYPE_CHECKING:
 
 _GZIP_MAGIC: Final = b"\x1f\x8b"
 _Document = TypeVar("_Document")
+_Text = Annotated[str, msgspec.Meta(pattern=r"^[^\x00]*$")]
+
+
+class _Healthcheck(msgspec.Struct, rename="pascal"):
+    test: list[str] | None = None
+
+
+class RunConfig(msgspec.Struct, rename="pascal"):
+    """The settings that affect a running container. Docker writes null for an empty one."""
+
+    env: list[str] | None = None
+    entrypoint: tuple[_Text, ...] | None = None
+    cmd: tuple[_Text, ...] | None = None
+    user: _Text | None = None
+    working_dir: _Text | None = None
+    exposed_ports: dict[str, object] | None = None
+    volumes: dict[str, object] | None = None
+    stop_signal: str | None = None
+    healthcheck: _Healthcheck | None = None
+
+    def environment(self) -> dict[str, str]:
+        pairs = (entry.partition("=") for entry in self.env or [] if "\0" not in entry)
+        return {name: value for name, separator, value in pairs if name and separator}
+
+    def image_config(self, file_losses: Iterable[str]) -> ImageConfig:
+        unapplied: list[str] = []
+        if self.exposed_ports:
+            unapplied.append(f"EXPOSE {' '.join(sorted(self.exposed_ports))}")
+        if self.volumes:
+            unapplied.append(f"VOLUME {' '.join(sorted(self.volumes))} (discarded on exit)")
+        if (self.stop_signal or "15").upper() not in {"15", "TERM", "SIGTERM"}:
+            unapplied.append(f"STOPSIGNAL {self.stop_signal} (SIGTERM is sent)")
+        if self.healthcheck and self.healthcheck.test not in (None, [], ["NONE"]):
+            unapplied.append("HEALTHCHECK")
+        unapplied += file_losses
+        return ImageConfig(
+            # `ENTRYPOINT [""]` clears the base image's entry point.
+            entrypoint=() if self.entrypoint == ("",) else self.entrypoint or (),
+            cmd=self.cmd or (),
+            user=self.user or "",
+            workdir=self.working_dir or "",
+            unapplied=tuple(printable(text.encode(errors="replace")) for text in unapplied),
+        )
 
 
 class _Descriptor(msgspec.Struct):

@@ -1,4 +1,13 @@
-"""Keeps the shared processes of each batch on this node, and passes on their bills and warnings."""
+"""Keeps the shared processes of each batch on this node, and passes on their bills and warnings.
+
+A shared process has no lease, so the batch's next process to exit carries its charges. The account
+pays them when that process's lease closes (`Economy.close`), after every limit has been applied.
+They travel beside the process's own bill, as `preload_bill`, to the usage report, the paying node
+and the batch's totals.
+
+The CPU time of shared processes belongs in `ProcessDriver.cpu_ns`. Charges that are added after the
+batch's last exit on this node are never collected, so sample the processes before each `collect`.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +18,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.config.schema import ALL_CORES
 from maxwell.engine.core.subsystem_interface import Subsystem
-from maxwell.engine.drivers.process.preload.billing import SharedBill
 from maxwell.engine.drivers.process.preload.launcher import (
     Choice,
     Launcher,
@@ -25,6 +33,7 @@ from maxwell.engine.drivers.process.preload.preloader import (
 from maxwell.engine.drivers.process.preload.profile import Profile, profile_of
 from maxwell.errors import ConfigError
 from maxwell.records.function_command import function_of
+from maxwell.records.preload_bill import PreloadBill, add_preload_bills
 from maxwell.runtimes.command.confine.launcher_sandbox import launcher_obstacle
 from maxwell.runtimes.command.confine.shared_sandbox import shared_sandbox, sharing_obstacle
 from maxwell.runtimes.command.preload.command import (
@@ -60,6 +69,26 @@ _WARNING_LENGTH_MAX: Final = 400
 _TOO_MANY_PROFILES: Final = (
     f"the tasks have more than {PROFILES_MAX} different interpreters or environments"
 )
+
+
+class SharedBill:
+    """The unpaid charges for a batch's shared processes on this node."""
+
+    def __init__(self, engine: EngineContext) -> None:
+        self._energy = engine.energy
+        self._owed: PreloadBill | None = None
+
+    def add(self, energy_uj: int, rent_credits: int) -> None:
+        """Records usage since the last call."""
+        assert min(energy_uj, rent_credits) >= 0, "BUG: a shared process's usage has decreased"
+        if energy_uj or rent_credits:
+            self._owed = add_preload_bills(self._owed, PreloadBill(energy_uj, rent_credits))
+            self._energy.shared_uj += energy_uj
+
+    def collect(self, entry: ProcessEntry) -> None:
+        """Hands the debt to a process of the batch whose lease is about to close."""
+        entry.bill.preload = add_preload_bills(entry.bill.preload, self._owed)
+        self._owed = None
 
 
 class _Batch:

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import MaxwellError
-from maxwell.gateway.worker.model_servers.transformers.stop_sequences import StopFilter
 from maxwell.gateway.worker.model_servers.transformers.worker_protocol import (
     FRAME_BYTES_MAX,
     ChatJob,
@@ -31,7 +30,7 @@ from maxwell.util.framing import FrameSplitter
 from maxwell.util.parent_death import die_with_parent
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
 _READ_BYTES: Final = 1 << 16
 _PROOF_BYTES_MAX: Final = FRAME_BYTES_MAX - (4 << 20)
@@ -43,6 +42,33 @@ _REQUEST_ERRORS: Final = {
     "MX1749": "",
 }
 """The codes of errors that a request causes, with hints that replace the command-line ones."""
+
+
+class StopFilter:
+    """Withholds text that may be the start of a stop sequence.
+
+    >>> stops = StopFilter(["END"])
+    >>> stops.feed("an E"), stops.feed("gg E"), stops.feed("ND."), stops.is_stopped
+    ('an ', 'Egg ', '', True)
+    """
+
+    def __init__(self, sequences: Sequence[str]) -> None:
+        self._sequences = sequences
+        self._pending = ""
+        self.is_stopped = False
+
+    def feed(self, text: str, *, is_last: bool = False) -> str:
+        """Consumes `text` and returns the part that is safe to send."""
+        text = self._pending + text
+        if found := [at for stop in self._sequences if (at := text.find(stop)) >= 0]:
+            self.is_stopped = True
+            return text[: min(found)]
+        prefixes = (
+            at for at in range(len(text)) if any(s.startswith(text[at:]) for s in self._sequences)
+        )
+        end = len(text) if is_last else next(prefixes, len(text))
+        self._pending = text[end:]
+        return text[:end]
 
 
 class _InputTooLong(Exception):
