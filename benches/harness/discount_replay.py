@@ -18,7 +18,7 @@ from harness import REPOSITORY
 from maxwell.config.schema import MODEL_WAIT_MAX_NS_DEFAULT
 from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.engine.handle import Gateway
-from maxwell.gateway.engine.scheduling.scheduler import RateScheduler
+from maxwell.gateway.engine.scheduling.rate_scheduler import RateScheduler
 from maxwell.gateway.engine.supervision.gateway_process import GatewayProcess
 from maxwell.records.model_bill import total
 from maxwell.units import NS_PER_S

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from maxwell.batch.core.batch import Batch
 from maxwell.batch.core.cursor import BatchCursor
-from maxwell.batch.core.next_run import NextRun, RunRequest
+from maxwell.batch.core.rerun_plan import NextRun, RunRequest
 from maxwell.batch.core.template import BatchTemplate, step_values
 from maxwell.batch.core.total import Spending
 from maxwell.config import ProcessConfig

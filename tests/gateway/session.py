@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import contextmanager
 
 from maxwell.gateway.engine.funds.budget import Purse
-from maxwell.gateway.engine.scheduling.scheduler import RateScheduler
+from maxwell.gateway.engine.scheduling.rate_scheduler import RateScheduler
 from maxwell.records.energy_cost_pair import NOTHING
 from support.provider import Behavior, serving
 from support.virtual_crowd import TERMS

@@ -11,7 +11,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from maxwell.engine.drivers.model_calls.scheduler import CallScheduler
+from maxwell.engine.drivers.model_calls.call_scheduler import CallScheduler
 from maxwell.gateway.engine.call_state import Call, CallTable, Phase
 from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.engine.funds.budget_hooks import PurseOwner
@@ -20,7 +20,7 @@ from maxwell.gateway.engine.funds.concurrent_shares import COST
 from maxwell.gateway.engine.funds.held_conversations import HeldConversations
 from maxwell.gateway.engine.funds.shared_limits import LimitMember
 from maxwell.gateway.engine.handle import Gateway
-from maxwell.gateway.engine.scheduling.scheduler import RateScheduler
+from maxwell.gateway.engine.scheduling.rate_scheduler import RateScheduler
 from maxwell.gateway.shared.billing_ipc import Granted, Reserve, Settle, Withdraw
 from maxwell.gateway.shared.rate_limit_ipc import Answer, Demand, StatedLimits
 from maxwell.records.energy_cost_pair import NOTHING, Amount

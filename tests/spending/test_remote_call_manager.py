@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from maxwell.engine.drivers.model_calls.scheduler import CallScheduler
+from maxwell.engine.drivers.model_calls.call_scheduler import CallScheduler
 from maxwell.gateway.engine.funds.concurrent_shares import COST, ENERGY
 from maxwell.market.batch_totals import CostMeter
 from maxwell.market.daily_limits import DAY_S

@@ -8,7 +8,7 @@ from maxwell.config import AccountConfig, FleetConfig, NodeConfig
 from maxwell.engine.core.batch_weights import BatchPatience
 from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.economy import Economy
-from maxwell.engine.drivers.model_calls.scheduler import CallScheduler
+from maxwell.engine.drivers.model_calls.call_scheduler import CallScheduler
 from maxwell.node.services.accounts import AccountManager
 from maxwell.node.services.batches.service import BatchServices
 from maxwell.node.services.grants import GrantManager

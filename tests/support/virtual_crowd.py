@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from maxwell.gateway.engine.call_state import Call
 from maxwell.gateway.engine.scheduling.bidder_tree import AuctionTerms
 from maxwell.gateway.engine.scheduling.job_calls import JobCalls
-from maxwell.gateway.engine.scheduling.scheduler import RateScheduler
+from maxwell.gateway.engine.scheduling.rate_scheduler import RateScheduler
 from maxwell.gateway.shared.billing_ipc import Reserve
 from maxwell.gateway.shared.rate_limit_ipc import Answer, Demand
 from maxwell.gateway.worker.providers.rate_limit_signals import read_counts, read_error

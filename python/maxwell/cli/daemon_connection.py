@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
     from maxwell.batch.runs.batch_run import BatchRun
-    from maxwell.batch.runs.views import NodeView
+    from maxwell.batch.runs.readers import NodeReader
     from maxwell.cli.options.output_flags import Settings
     from maxwell.client.sync import SyncNode, SyncProcess
     from maxwell.records.api.models import Process
@@ -109,7 +109,7 @@ def batch_run(run: Path, node: str | None, settings: Settings | None = None) -> 
     return BatchRun(RunDirectory(run), observer=RunNotices(settings))
 
 
-def reading_run(run: Path, node: str | None) -> AbstractContextManager[NodeView]:
+def reading_run(run: Path, node: str | None) -> AbstractContextManager[NodeReader]:
     """Opens the run that `--run` selects, in order to read it."""
     from maxwell.batch.runs.reading import read_run
     from maxwell.cli.ui.run_notices import RunNotices

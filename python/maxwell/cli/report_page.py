@@ -25,11 +25,11 @@ if TYPE_CHECKING:
     from maxwell.batch.comparison.opening import ComparedRun
     from maxwell.batch.page.document import ReportPage
     from maxwell.batch.publishing.publication import Publication
-    from maxwell.batch.runs.views import ProcessView
+    from maxwell.batch.runs.readers import ProcessReader
 
 
 def write_page(
-    batch: ProcessView, path: Path, *, run: Path | None, by: Sequence[str], with_judge: bool
+    batch: ProcessReader, path: Path, *, run: Path | None, by: Sequence[str], with_judge: bool
 ) -> None:
     """Writes a batch's report, and says what it leaves out."""
     status, progress = batch_status(batch)

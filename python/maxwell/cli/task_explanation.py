@@ -16,12 +16,12 @@ from maxwell.records.judging import AttemptWork
 from maxwell.records.task_results import TaskAttempt
 
 if TYPE_CHECKING:
-    from maxwell.batch.runs.views import ProcessView
+    from maxwell.batch.runs.readers import ProcessReader
     from maxwell.records.api.models import Process
     from maxwell.records.task_results import Task
 
 
-def own_task(job: ProcessView, status: Process) -> Task | None:
+def own_task(job: ProcessReader, status: Process) -> Task | None:
     """Asks the job's batch, if it has one, because another node may have run the job."""
     batch, index = split_member_name(job.name)
     if not batch:
@@ -51,7 +51,7 @@ _NEW_CALLS_MAX: Final = 32
 """Only concurrent calls can end before the first one that differs."""
 
 
-def task_facts(job: ProcessView, status: Process, task: Task) -> TaskFacts | None:
+def task_facts(job: ProcessReader, status: Process, task: Task) -> TaskFacts | None:
     """Returns None for a mere copy of a job, which has neither an input nor a judge."""
     batch = job.node.process(split_member_name(job.name)[0]).info()
     is_judged = has_judge(batch)
@@ -69,7 +69,7 @@ def task_facts(job: ProcessView, status: Process, task: Task) -> TaskFacts | Non
     return TaskFacts(batch, status, task, attempt, outputs, difference)
 
 
-def _first_difference(job: ProcessView) -> str:
+def _first_difference(job: ProcessReader) -> str:
     """Names the first call in a job's transcript that has missed its recorded replies."""
     with suppress(MaxwellError):
         numbered = enumerate(job.transcript(on_gap=lambda _: None), 1)

@@ -16,13 +16,13 @@ from maxwell.errors import NodeError, choices_hint
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from maxwell.batch.runs.views import NodeView, ProcessView
+    from maxwell.batch.runs.readers import NodeReader, ProcessReader
 
 _TASK_NUMBER: Final = re.compile(r"[1-9][0-9]{0,9}")
 _VARIANTS_MAX: Final = 32
 
 
-def job_or_task(client: NodeView, batch: str, name: str) -> ProcessView:
+def job_or_task(client: NodeReader, batch: str, name: str) -> ProcessReader:
     """Returns the job with this name or, if there is none, that of the batch's task with this ID.
 
     Raises:
@@ -53,7 +53,7 @@ def job_or_task(client: NodeView, batch: str, name: str) -> ProcessView:
     return client.process(next(iter(row_ids), name))
 
 
-def _matching_rows(batch: ProcessView, wanted: str) -> dict[str, str]:
+def _matching_rows(batch: ProcessReader, wanted: str) -> dict[str, str]:
     """Maps the job of each row with this ID to the ID with the row's varied values."""
     if not (progress := batch.info().batch):
         return {}
@@ -74,7 +74,7 @@ def _matching_rows(batch: ProcessView, wanted: str) -> dict[str, str]:
     return row_ids
 
 
-def _variants_of_number(batch: ProcessView, wanted: str) -> list[str]:
+def _variants_of_number(batch: ProcessReader, wanted: str) -> list[str]:
     """Names the jobs that `--vary` made of the task with this number, each with its values."""
     progress = batch.info().batch
     if not (progress and progress.vary and _TASK_NUMBER.fullmatch(wanted)):
@@ -91,7 +91,7 @@ def _variants_of_number(batch: ProcessView, wanted: str) -> list[str]:
     return jobs
 
 
-def _rows(batch: ProcessView) -> Iterator[dict[str, str]]:
+def _rows(batch: ProcessReader) -> Iterator[dict[str, str]]:
     if isinstance(batch.node, SavedRun):
         return batch.node.results.rows()
     return (task.values for task in batch.tasks())

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
     from pathlib import Path
 
-    from maxwell.batch.runs.views import ProcessView
+    from maxwell.batch.runs.readers import ProcessReader
     from maxwell.cli.options.output_flags import Settings
     from maxwell.records.transcript import Exchange
 
@@ -54,7 +54,7 @@ def print_transcript(
         sys.stdout.write(f"{line}\n")
 
 
-def _items_of(job: ProcessView) -> Iterator[Exchange | CallGap]:
+def _items_of(job: ProcessReader) -> Iterator[Exchange | CallGap]:
     """Yields each gap in its place, and last those that a full disk kept out of the file."""
     gaps: list[str] = []
     is_marked = False

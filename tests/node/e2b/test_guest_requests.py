@@ -12,7 +12,7 @@ from starlette.responses import Response
 
 from maxwell.errors import ConfigError
 from maxwell.node.e2b import file_transfer, watchers
-from maxwell.node.e2b.connect_rpc import Call
+from maxwell.node.e2b.connect_rpc import GuestRequest
 from maxwell.node.e2b.errors import E2bError
 from maxwell.node.e2b.file_transfer import read_upload
 from maxwell.node.e2b.guest_router import GuestRouter
@@ -50,7 +50,7 @@ def run(work):
 def test_upload_that_the_node_refuses_before_its_end_gets_the_error(count):
     refusal = error_response(ConfigError("no room", code="MX1006"))
     with pytest.raises(E2bError, match="no room"):
-        run(file_transfer.upload(Call(request_of(*[b"x"] * count), sandbox_on(refusal))))
+        run(file_transfer.upload(GuestRequest(request_of(*[b"x"] * count), sandbox_on(refusal))))
 
 
 def test_compressed_upload_lets_other_requests_run():
@@ -67,7 +67,10 @@ def test_compressed_upload_lets_other_requests_run():
 def test_user_of_a_signed_url_cannot_be_replaced():
     headers = {"authorization": f"Basic {b64encode(b'root:').decode()}"}
     requests = [request_of(query=query, headers=headers) for query in ("", "signature=v1_x")]
-    assert [Call(request, sandbox_on(None)).user for request in requests] == ["root", "user"]
+    assert [GuestRequest(request, sandbox_on(None)).user for request in requests] == [
+        "root",
+        "user",
+    ]
 
 
 @pytest.mark.parametrize("label", ["", "[]", '{"a":' + "[" * 16_000])
@@ -98,7 +101,7 @@ def test_watchers_of_a_sandbox_share_one_limit(monkeypatch):
         methods, sandbox = watchers.WatchService().unary, sandbox_on(Response(lines))
 
         def call(method, body):
-            return methods[method](Call(request_of(encode(body)), sandbox))
+            return methods[method](GuestRequest(request_of(encode(body)), sandbox))
 
         async def unread(watcher):
             try:

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator, Mapping
     from pathlib import Path
 
-    from maxwell.batch.runs.views import ProcessView
+    from maxwell.batch.runs.readers import ProcessReader
     from maxwell.records.api.models import Process
     from maxwell.records.comparison import Comparison, PickSummary
     from maxwell.records.task_results import Command
@@ -168,7 +168,7 @@ class BatchResult:
             pass
 
     @contextmanager
-    def _reading(self) -> Generator[ProcessView]:
+    def _reading(self) -> Generator[ProcessReader]:
         """Also updates the status and the score, so that they agree with what is read."""
         display = RunDisplay()
         with showing_hints(display), read_run(self.path, display) as node:
@@ -208,7 +208,7 @@ class BatchResult:
         return self
 
 
-def _score(batch: ProcessView, status: Process) -> BatchScore:
+def _score(batch: ProcessReader, status: Process) -> BatchScore:
     progress = progress_of(status)
     counts = Counter(progress.score_counts)
     if not counts:  # Release 0.4.0 did not count them.

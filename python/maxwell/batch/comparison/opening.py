@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.batch.runs.observer import RunObserver
-    from maxwell.batch.runs.views import ProcessView
+    from maxwell.batch.runs.readers import ProcessReader
     from maxwell.records.api.models import BatchProgress, Process
     from maxwell.records.history import HistoryEntry
 
@@ -32,7 +32,7 @@ class ComparedRun(NamedTuple):
 
     name: str
     path: Path
-    batch: ProcessView
+    batch: ProcessReader
     status: Process
     progress: BatchProgress
     history: list[HistoryEntry]

@@ -13,7 +13,7 @@ and its judge. A driver calls `batch.Batch`, which takes each task through these
 4. `cursor` and `scores` count the result. `stop_rules`, `crash_stops` and `judge_checks` cancel the
    rest if they could not succeed.
 
-`next_run` resumes or retries a batch that has finished. `cluster_exits`, `node_tallies` and
+`rerun_plan` resumes or retries a finished batch. `cluster_exits`, `node_tallies` and
 `charges` apply only to jobs that a cluster runs.
 
 An attempt's *work* is stored apart from its verdict (`records.judging`). While work awaits a

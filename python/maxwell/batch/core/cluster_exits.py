@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.batch.core.fair_chance import ANSWERS
-from maxwell.batch.core.next_run import continued
 from maxwell.batch.core.node_tallies import count_job, may_be_to_blame
+from maxwell.batch.core.rerun_plan import continued
 from maxwell.batch.core.results import NOT_RUN, ProvisionalResult, has_succeeded
 from maxwell.batch.core.verdicts import (
     blocker_of,

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from maxwell.batch.page.contents import ListedTask
     from maxwell.batch.publishing.masking import Masker
     from maxwell.batch.publishing.publication import Publication
-    from maxwell.batch.runs.views import ProcessView
+    from maxwell.batch.runs.readers import ProcessReader
     from maxwell.records.api.models import Process
     from maxwell.records.comparison import Comparison
     from maxwell.records.task_results import Task
@@ -67,7 +67,7 @@ class PageContents(NamedTuple):
 
 
 def report_page(
-    batch: ProcessView,
+    batch: ProcessReader,
     publication: Publication,
     rows: Iterable[Task],
     *,
@@ -111,7 +111,7 @@ def report_page(
     return ReportPage(html, contents.omissions)
 
 
-def page_rows(batch: ProcessView, count: int) -> Iterator[Task]:
+def page_rows(batch: ProcessReader, count: int) -> Iterator[Task]:
     """Yields the rows. The page of a large batch reads the outputs of only those that it lists."""
     return all_tasks(
         exported_tasks(batch) if count <= RUNS_MAX else batch.tasks(), batch.name, count
@@ -129,7 +129,7 @@ def check_published(by: Sequence[str], publication: Publication) -> None:
 
 
 def page_contents(
-    batch: ProcessView,
+    batch: ProcessReader,
     publication: Publication,
     rows: Iterable[Task],
     text_bytes_max: int,
@@ -215,7 +215,7 @@ def _about(status: Process, listed: TaskListBuilder) -> str:
     return f"{' × '.join(sizes)} · submitted {submitted} UTC"
 
 
-def _score_notices(batch: ProcessView, status: Process) -> Iterator[str]:
+def _score_notices(batch: ProcessReader, status: Process) -> Iterator[str]:
     """Yields what a reader must know to interpret the score."""
     progress = progress_of(status)
     if status.outcome is None:

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from maxwell.batch.page.excerpts import Excerpts
     from maxwell.batch.page.settings import BatchSettings
     from maxwell.batch.publishing.publication import Publication
-    from maxwell.batch.runs.views import NodeView
+    from maxwell.batch.runs.readers import NodeReader
     from maxwell.records.task_results import Task, TaskAttempt, TaskResult
 
 RUNS_MAX: Final = 20_000
@@ -58,7 +58,7 @@ class TaskListBuilder:
 
     def __init__(
         self,
-        node: NodeView,
+        node: NodeReader,
         publication: Publication,
         settings: BatchSettings,
         excerpts: Excerpts,

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from maxwell.batch.page.contents import ListedTask, Run
     from maxwell.batch.publishing.publication import Publication
-    from maxwell.batch.runs.views import ProcessView
+    from maxwell.batch.runs.readers import ProcessReader
     from maxwell.records.task_results import TaskAttempt
     from maxwell.records.transcript import Exchange, Turn
 
@@ -36,7 +36,7 @@ class TranscriptBudget:
 
     def __init__(
         self,
-        batch: ProcessView,
+        batch: ProcessReader,
         publication: Publication,
         histories: Mapping[str, Sequence[TaskAttempt]],
         bytes_max: int,

@@ -18,12 +18,12 @@ from maxwell.records.run_files import RunFiles
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.batch.runs.views import NodeView, ProcessView
+    from maxwell.batch.runs.readers import NodeReader, ProcessReader
     from maxwell.records.api.models import Process
 
 
 def publication_of(
-    batch: ProcessView, status: Process, run: Path | None, *, with_judge: bool = False
+    batch: ProcessReader, status: Process, run: Path | None, *, with_judge: bool = False
 ) -> Publication:
     """Prepares a batch or job, whose run directory is `run` if it has one."""
     node, terms, history = batch.node, PrivateTerms(), None
@@ -37,7 +37,7 @@ def publication_of(
     return Publication(status, tasks, terms, history, with_judge=with_judge, earlier=earlier)
 
 
-def has_energy_meter(node: NodeView, batch: Process) -> bool:
+def has_energy_meter(node: NodeReader, batch: Process) -> bool:
     """Returns False if that is unknown, as in a cluster, or to a grant that cannot ask."""
     if isinstance(node, SavedRun):
         return node.status.has_energy_meter

@@ -10,12 +10,12 @@ from maxwell.errors import ConfigError, NodeError
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from maxwell.batch.runs.views import ProcessView
+    from maxwell.batch.runs.readers import ProcessReader
     from maxwell.records.api.models import BatchProgress, Process
     from maxwell.records.task_results import Task
 
 
-def batch_status(batch: ProcessView) -> tuple[Process, BatchProgress]:
+def batch_status(batch: ProcessReader) -> tuple[Process, BatchProgress]:
     """Returns a batch's status and progress, and raises `ConfigError` for a single job."""
     status = batch.info()
     if not status.batch:
@@ -41,7 +41,7 @@ def all_tasks(tasks: Iterator[Task], name: str, count: int) -> Iterator[Task]:
         )
 
 
-def exported_tasks(batch: ProcessView, length_max: int | None = None) -> Iterator[Task]:
+def exported_tasks(batch: ProcessReader, length_max: int | None = None) -> Iterator[Task]:
     """Returns the tasks with their outputs.
 
     A saved run shortens them to `length_max` as it reads them, which saves memory.

@@ -14,7 +14,7 @@ from maxwell.views.status_text import wait_notices
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 
-    from maxwell.batch.runs.views import NodeView
+    from maxwell.batch.runs.readers import NodeReader
     from maxwell.records.api.models import Process
 
 POLL_INTERVAL_S: Final = 1.0
@@ -77,7 +77,7 @@ def warn_while_waiting(
             done.set()
 
 
-def active_jobs(node: NodeView, names: Sequence[str]) -> list[Process]:
+def active_jobs(node: NodeReader, names: Sequence[str]) -> list[Process]:
     """Returns those of the named jobs and batches that are active, with the batches' jobs."""
     from maxwell.config.batches import split_member_name
 

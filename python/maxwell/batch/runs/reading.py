@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
     from pathlib import Path
 
-    from maxwell.batch.runs.views import NodeView
+    from maxwell.batch.runs.readers import NodeReader
     from maxwell.records.batch_run import BatchRunFile
 
 _INCONSISTENCIES: Final = (
@@ -33,7 +33,7 @@ _INCONSISTENCIES: Final = (
 
 
 @contextmanager
-def read_run(path: Path, observer: RunObserver | None = None) -> Generator[NodeView]:
+def read_run(path: Path, observer: RunObserver | None = None) -> Generator[NodeReader]:
     """Yields the node of a running run, or else its `SavedRun`.
 
     Raises:

@@ -30,7 +30,7 @@ _HINT_NAMES_MAX: Final = 200
 
 
 class SavedProcess:
-    """The `ProcessView` of a saved job or batch. Nothing runs, so `follow` has no effect."""
+    """The `ProcessReader` of a saved job or batch. Nothing runs, so `follow` has no effect."""
 
     def __init__(self, run: SavedRun, name: str) -> None:
         self.node: Final = run

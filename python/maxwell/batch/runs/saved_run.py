@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class SavedRun:
-    """The `NodeView` of a run directory. `with` closes its files.
+    """The `NodeReader` of a run directory. `with` closes its files.
 
     Attributes:
         name: that of its batch or single job.

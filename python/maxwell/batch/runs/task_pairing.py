@@ -18,7 +18,7 @@ from maxwell.errors import ConfigError
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 
-    from maxwell.batch.runs.views import ProcessView
+    from maxwell.batch.runs.readers import ProcessReader
     from maxwell.config.variants import Vary
     from maxwell.records.api.models import BatchProgress
     from maxwell.records.history import HistoryEntry
@@ -46,7 +46,7 @@ class PairedList(NamedTuple):
 
 
 def list_of_run(
-    batch: ProcessView, progress: BatchProgress, history: Iterable[HistoryEntry]
+    batch: ProcessReader, progress: BatchProgress, history: Iterable[HistoryEntry]
 ) -> PairedList:
     """Describes the list of a batch that has been submitted."""
     options = (msgspec.convert(entry.options, RecordedOptions) for entry in history)

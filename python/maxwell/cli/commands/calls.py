@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
     from pathlib import Path
 
-    from maxwell.batch.runs.views import ProcessView
+    from maxwell.batch.runs.readers import ProcessReader
 
 
 @click.command(cls=Command)
@@ -130,7 +130,7 @@ def command(
     return 0
 
 
-def _print_calls(calls: Iterable[ModelCall], job: ProcessView | None, *, follow: bool) -> bool:
+def _print_calls(calls: Iterable[ModelCall], job: ProcessReader | None, *, follow: bool) -> bool:
     """Prints the table of calls; returns False if there was nothing to print."""
     has_jobs = job is not None and bool(job.info().batch)
     if follow:

@@ -23,7 +23,7 @@ from maxwell.errors import NodeError
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.batch.runs.views import ProcessView
+    from maxwell.batch.runs.readers import ProcessReader
     from maxwell.records.api.models import Process
 
 
@@ -56,7 +56,7 @@ def command(
     return code
 
 
-def _pause(process: ProcessView) -> Process:
+def _pause(process: ProcessReader) -> Process:
     from maxwell.client.sync import SyncProcess
 
     if isinstance(process, SyncProcess):

@@ -17,7 +17,6 @@ from maxwell.cli.daemon_connection import (
     node_option,
     print_names,
 )
-from maxwell.cli.next_run import RunStarter, new_agent_option, reject_image_cache_max, wait_option
 from maxwell.cli.options.help_layout import Command, Option
 from maxwell.cli.options.image_cache import image_cache_option
 from maxwell.cli.options.job import (
@@ -28,6 +27,12 @@ from maxwell.cli.options.job import (
     tasks_max_option,
 )
 from maxwell.cli.options.output_flags import Settings, common_options
+from maxwell.cli.run_starter import (
+    RunStarter,
+    new_agent_option,
+    reject_image_cache_max,
+    wait_option,
+)
 from maxwell.config.job_options import BATCHES, HEADINGS
 
 if TYPE_CHECKING:

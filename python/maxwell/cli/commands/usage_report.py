@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from datetime import date
 
-    from maxwell.batch.runs.views import ProcessView
+    from maxwell.batch.runs.readers import ProcessReader
     from maxwell.records.api.daily_usage import AccountDay
     from maxwell.records.comparison import Comparison
 
@@ -203,7 +203,7 @@ def _print_comparison(comparison: Comparison, *, csv: bool, json: bool) -> None:
         sys.stdout.writelines(f"{printable(line)}\n" for line in lines)
 
 
-def _print_tasks(batch: ProcessView, *, csv: bool, json: bool) -> None:
+def _print_tasks(batch: ProcessReader, *, csv: bool, json: bool) -> None:
     from itertools import chain
 
     from maxwell.batch.runs.exported_tasks import all_tasks, batch_status, exported_tasks

@@ -31,7 +31,7 @@ from maxwell.util.local_time import format_timestamp
 from maxwell.views.status_text import outcome_label, wait_notices
 
 if TYPE_CHECKING:
-    from maxwell.batch.runs.views import ProcessView
+    from maxwell.batch.runs.readers import ProcessReader
     from maxwell.records.api.models import Process
     from maxwell.views.dollar_breakdown import DollarBreakdown
 
@@ -153,7 +153,7 @@ def command(
     return 0
 
 
-def _explain_job(job: ProcessView, *, json: bool, is_verbose: bool) -> None:
+def _explain_job(job: ProcessReader, *, json: bool, is_verbose: bool) -> None:
     from maxwell.batch.views.scores import judge_error_text
     from maxwell.cli.task_explanation import own_task, task_facts, task_summary, with_verdicts
     from maxwell.cli.ui.process_notices import shown_comparison, summary_lines
@@ -205,7 +205,7 @@ def _explain_job(job: ProcessView, *, json: bool, is_verbose: bool) -> None:
     click.echo(printable("\n".join(map(str.rstrip, lines))))
 
 
-def _dollars_of_job(job: ProcessView, status: Process) -> DollarBreakdown | None:
+def _dollars_of_job(job: ProcessReader, status: Process) -> DollarBreakdown | None:
     from maxwell.views.dollar_breakdown import break_down
 
     try:
@@ -246,7 +246,7 @@ def only_name(run: Path | None) -> str:
 
 def process_of_node(
     name: str, run: Path | None, node: str | None, settings: Settings
-) -> ProcessView | None:
+) -> ProcessReader | None:
     """Looks up a process on the daemon or in the run of a batch; None for any other run."""
     process = _process_of_daemon(name, run, node, settings)
     if process is not None:
@@ -263,7 +263,7 @@ def process_of_node(
 
 def _process_of_daemon(
     name: str, run: Path | None, node: str | None, settings: Settings
-) -> ProcessView | None:
+) -> ProcessReader | None:
     """Looks up process `name` on the daemon; returns None if a saved run should be used instead.
 
     Without `--run` or `--node`, searches both the daemon and the latest run. If both have the

@@ -14,7 +14,7 @@ from maxwell.runtimes.command.job_listeners import published_text
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
 
-    from maxwell.batch.runs.views import ProcessView
+    from maxwell.batch.runs.readers import ProcessReader
     from maxwell.cli.options.output_flags import Settings
     from maxwell.client.sync import SyncNode
     from maxwell.records.api.models import Process, Submission
@@ -65,7 +65,7 @@ def ending_lines(node: SyncNode, process: Process, settings: Settings) -> list[s
     return lines + summary_lines(shown_comparison(node.process(process.name), process))
 
 
-def shown_comparison(batch: ProcessView, status: Process) -> Comparison | None:
+def shown_comparison(batch: ProcessReader, status: Process) -> Comparison | None:
     """Compares a batch that has variants, repetitions or grades. Warns if the node cannot."""
     if not (status.batch and (status.batch.vary or status.batch.is_graded)):
         return None

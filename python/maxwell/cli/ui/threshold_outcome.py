@@ -8,7 +8,7 @@ from maxwell.cli.ui.console import print_note
 from maxwell.client.requests import returncode
 
 if TYPE_CHECKING:
-    from maxwell.batch.runs.views import NodeView
+    from maxwell.batch.runs.readers import NodeReader
     from maxwell.cli.options.output_flags import Settings
     from maxwell.records.api.models import Process
 
@@ -18,7 +18,7 @@ def has_threshold(process: Process, solved_min: str | None = None) -> bool:
 
 
 def report_exit_code(
-    node: NodeView, ended: Process, settings: Settings, solved_min: str | None = None
+    node: NodeReader, ended: Process, settings: Settings, solved_min: str | None = None
 ) -> int:
     """Returns the exit code of a job or batch. If a threshold decides it, prints the outcome."""
     if not (ended.batch and has_threshold(ended, solved_min)):

@@ -74,7 +74,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.engine.funds.budget import Purse
     from maxwell.gateway.engine.funds.call_approvals import Approvals
     from maxwell.gateway.engine.scheduling.queued_call import CallBidder
-    from maxwell.gateway.engine.scheduling.scheduler import RateScheduler
+    from maxwell.gateway.engine.scheduling.rate_scheduler import RateScheduler
     from maxwell.gateway.engine.supervision.gateway_process import GatewayProcess
     from maxwell.gateway.shared.billing_ipc import ObjectOwner
     from maxwell.gateway.shared.rate_limit_ipc import Answer

@@ -33,7 +33,7 @@ _END: Final = 2
 T = TypeVar("T")
 
 
-class Call(NamedTuple):
+class GuestRequest(NamedTuple):
     """A request to a sandbox's guest."""
 
     request: Request
@@ -64,8 +64,8 @@ class Call(NamedTuple):
         return decode_json(found or b"{}", kind)
 
 
-UnaryMethod: TypeAlias = "Callable[[Call], Awaitable[object]]"
-StreamMethod: TypeAlias = "Callable[[Call], Awaitable[AsyncGenerator[object]]]"
+UnaryMethod: TypeAlias = "Callable[[GuestRequest], Awaitable[object]]"
+StreamMethod: TypeAlias = "Callable[[GuestRequest], Awaitable[AsyncGenerator[object]]]"
 """Reads the request, and returns the messages of the response."""
 
 

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
     from starlette.requests import Request
 
-    from maxwell.node.e2b.connect_rpc import Call
+    from maxwell.node.e2b.connect_rpc import GuestRequest
     from maxwell.node.e2b.sandbox import Sandbox
     from maxwell.node.http.internal_request import InternalRequest
 
@@ -208,7 +208,7 @@ def check_expiry(request: Request, now_s: float) -> None:
         raise E2bError(HTTPStatus.UNAUTHORIZED, "signature is already expired")
 
 
-async def download(call: Call) -> Response:
+async def download(call: GuestRequest) -> Response:
     sandbox = call.sandbox
     query = {
         "path": guest_path(sandbox, call.request.query_params.get("path", "")),
@@ -232,7 +232,7 @@ async def download(call: Call) -> Response:
     return response
 
 
-async def _selection(call: Call, query: dict[str, str]) -> Selection:
+async def _selection(call: GuestRequest, query: dict[str, str]) -> Selection:
     look_up = partial(call.sandbox.node.ask, list[FileEntry], "GET", f"{call.sandbox.path}/files")
     with suppress(E2bError):  # Reading the file reports the error.
         (entry,) = await look_up(query=query)
@@ -243,7 +243,7 @@ async def _selection(call: Call, query: dict[str, str]) -> Selection:
     return Selection(HTTPStatus.OK, {})
 
 
-async def upload(call: Call) -> Response:
+async def upload(call: GuestRequest) -> Response:
     """Writes each file of the body in turn. A file that does not arrive whole is not stored."""
     path = call.request.query_params.get("path", "")
     written: list[dict[str, object]] = []
@@ -264,7 +264,7 @@ async def upload(call: Call) -> Response:
     return json_response(written)
 
 
-def _begin(call: Call, path: str) -> InternalRequest:
+def _begin(call: GuestRequest, path: str) -> InternalRequest:
     if not path:
         raise invalid("path: must not be empty")
     attributes = {

@@ -17,7 +17,7 @@ from maxwell.node.e2b.guest_commands import guest_path
 from maxwell.records.api.file_models import FileAction, FileEntry
 
 if TYPE_CHECKING:
-    from maxwell.node.e2b.connect_rpc import Call, UnaryMethod
+    from maxwell.node.e2b.connect_rpc import GuestRequest, UnaryMethod
 
 METADATA_PREFIX: Final = "user.e2b."
 """A file's metadata is in its extended attributes with this prefix."""
@@ -62,7 +62,7 @@ def metadata_of(entry: FileEntry) -> dict[str, str]:
     }
 
 
-async def _entries(call: Call, path: str, depth: int) -> list[dict[str, object]]:
+async def _entries(call: GuestRequest, path: str, depth: int) -> list[dict[str, object]]:
     sandbox = call.sandbox
     query = {"path": guest_path(sandbox, path), "depth": depth, "owner": call.user}
     found = await sandbox.node.ask(list[FileEntry], "GET", f"{sandbox.path}/files", query=query)
@@ -70,7 +70,7 @@ async def _entries(call: Call, path: str, depth: int) -> list[dict[str, object]]
 
 
 async def _apply(
-    call: Call, action: Literal["mkdir", "move", "remove"], path: str, destination: str = ""
+    call: GuestRequest, action: Literal["mkdir", "move", "remove"], path: str, destination: str = ""
 ) -> object:
     sandbox = call.sandbox
     body = FileAction(
@@ -83,27 +83,27 @@ async def _apply(
     return {"entry": entry_info(found[0])} if found else {}
 
 
-async def _stat(call: Call) -> object:
+async def _stat(call: GuestRequest) -> object:
     (entry,) = await _entries(call, (await call.message(_Path)).path, 0)
     return {"entry": entry}
 
 
-async def _list_directory(call: Call) -> object:
+async def _list_directory(call: GuestRequest) -> object:
     body = await call.message(_Path)
     return {"entries": await _entries(call, body.path, body.depth or 1)}
 
 
-async def _make_directory(call: Call) -> object:
+async def _make_directory(call: GuestRequest) -> object:
     return await _apply(call, "mkdir", (await call.message(_Path)).path)
 
 
-async def _remove(call: Call) -> object:
+async def _remove(call: GuestRequest) -> object:
     if not (path := (await call.message(_Path)).path):
         raise invalid("path: must not be empty")
     return await _apply(call, "remove", path)
 
 
-async def _move(call: Call) -> object:
+async def _move(call: GuestRequest) -> object:
     body = await call.message(_Move)
     return await _apply(call, "move", body.source, body.destination)
 

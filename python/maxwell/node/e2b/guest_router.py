@@ -16,7 +16,7 @@ from starlette.responses import Response
 
 from maxwell.node.e2b import file_transfer, filesystem
 from maxwell.node.e2b.bodies import read_integer
-from maxwell.node.e2b.connect_rpc import STREAM_TYPE, Call, MessageStream, end_of_stream
+from maxwell.node.e2b.connect_rpc import STREAM_TYPE, GuestRequest, MessageStream, end_of_stream
 from maxwell.node.e2b.errors import E2bError, as_e2b_error, invalid, unsupported
 from maxwell.node.e2b.interpreter import INTERPRETER_PORT, Interpreters
 from maxwell.node.e2b.pauses import TimeoutWatch, require_running
@@ -158,7 +158,7 @@ class GuestRouter:
             # A stream without a time limit, such as a server's output, would prevent every pause.
             is_finite = target[1] not in self._streaming or "connect-timeout-ms" in request.headers
             sandbox = self._timeouts.guard(sandbox, may_resume=is_finite)
-        call = Call(request, sandbox)
+        call = GuestRequest(request, sandbox)
         if port == INTERPRETER_PORT:
             connection = await self._interpreters.connect(sandbox)
             return PortProxy(sandbox, port, connection, runs_code=target[1] == "/execute")

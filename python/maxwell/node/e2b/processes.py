@@ -20,7 +20,7 @@ from maxwell.records.api.exec_models import ExecCommand, ExecInput, ExecRequest,
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator
 
-    from maxwell.node.e2b.connect_rpc import Call, StreamMethod, UnaryMethod
+    from maxwell.node.e2b.connect_rpc import GuestRequest, StreamMethod, UnaryMethod
     from maxwell.node.e2b.sandbox import Sandbox
     from maxwell.records.api.exec_models import ExecEvent
 
@@ -106,7 +106,7 @@ class ProcessService:
             "StreamInput": _stream_input,
         }
 
-    async def _start(self, call: Call) -> AsyncGenerator[object]:
+    async def _start(self, call: GuestRequest) -> AsyncGenerator[object]:
         body = await call.message(_Start)
         request = ExecRequest(
             command=[body.process.cmd, *body.process.args],
@@ -122,7 +122,7 @@ class ProcessService:
         timeout_ms = read_integer(call.request.headers.get("connect-timeout-ms"), "timeout")
         return self._follow(call.sandbox, request, timeout_ms / 1_000)
 
-    async def _connect(self, call: Call) -> AsyncGenerator[object]:
+    async def _connect(self, call: GuestRequest) -> AsyncGenerator[object]:
         pid = await _pid_of(call.sandbox, (await call.message(_Control)).process)
         return self._follow(call.sandbox, ExecRequest(attach=pid), 0)
 
@@ -198,7 +198,7 @@ async def _write(sandbox: Sandbox, pid: int, given: _Input) -> None:
         await _deliver(sandbox, pid, ExecInput(input=text))
 
 
-async def _list(call: Call) -> object:
+async def _list(call: GuestRequest) -> object:
     def describe(command: ExecCommand) -> object:
         program, *arguments = command.command or [""]
         config = {"cmd": program, "args": arguments, "envs": command.env}
@@ -212,24 +212,24 @@ async def _list(call: Call) -> object:
     return {"processes": [describe(one) for one in commands if one.tag != INTERPRETER_TAG]}
 
 
-async def _control(call: Call) -> tuple[int, _Control]:
+async def _control(call: GuestRequest) -> tuple[int, _Control]:
     body = await call.message(_Control)
     return await _pid_of(call.sandbox, body.process), body
 
 
-async def _send_input(call: Call) -> object:
+async def _send_input(call: GuestRequest) -> object:
     pid, body = await _control(call)
     await _write(call.sandbox, pid, body.input)
     return {}
 
 
-async def _close_stdin(call: Call) -> object:
+async def _close_stdin(call: GuestRequest) -> object:
     pid, _ = await _control(call)
     await _deliver(call.sandbox, pid, ExecInput(close_stdin=True))
     return {}
 
 
-async def _send_signal(call: Call) -> object:
+async def _send_signal(call: GuestRequest) -> object:
     pid, body = await _control(call)
     if body.signal is None:
         raise invalid("signal: expected SIGNAL_SIGTERM or SIGNAL_SIGKILL")
@@ -238,13 +238,13 @@ async def _send_signal(call: Call) -> object:
     return {}
 
 
-async def _resize(call: Call) -> object:
+async def _resize(call: GuestRequest) -> object:
     pid, body = await _control(call)
     await _deliver(call.sandbox, pid, ExecInput(size=body.pty and body.pty.size.cells))
     return {}
 
 
-async def _stream_input(call: Call) -> AsyncGenerator[object]:
+async def _stream_input(call: GuestRequest) -> AsyncGenerator[object]:
     pid = 0
     async for data in read_envelopes(call.request.stream()):
         event = decode_json(data, _InputEvent)

@@ -26,7 +26,7 @@ from maxwell.records.api.file_models import FileEvent
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator
 
-    from maxwell.node.e2b.connect_rpc import Call, StreamMethod, UnaryMethod
+    from maxwell.node.e2b.connect_rpc import GuestRequest, StreamMethod, UnaryMethod
 
 UNREAD_BYTES_MAX: Final = 4 << 20
 """The events that may wait in all polled watchers of a sandbox."""
@@ -114,7 +114,7 @@ class WatchService:
         }
         self.streaming: Final[dict[str, StreamMethod]] = {"WatchDir": _stream}
 
-    async def _create(self, call: Call) -> object:
+    async def _create(self, call: GuestRequest) -> object:
         lines = await _open(call, await call.message(_Watch))
         watcher = _Watcher(lines, self._backlogs.setdefault(call.sandbox.id, _Backlog()))
         key = call.sandbox.id, secrets.token_hex(16)
@@ -122,21 +122,21 @@ class WatchService:
         watcher.task.add_done_callback(lambda _: self._watchers.pop(key))
         return {"watcherId": key[1]}
 
-    async def _poll(self, call: Call) -> object:
+    async def _poll(self, call: GuestRequest) -> object:
         return {"events": (await self._find(call)).take()}
 
-    async def _remove(self, call: Call) -> object:
+    async def _remove(self, call: GuestRequest) -> object:
         (await self._find(call)).task.cancel()
         return {}
 
-    async def _find(self, call: Call) -> _Watcher:
+    async def _find(self, call: GuestRequest) -> _Watcher:
         watcher_id = (await call.message(_WatcherId)).watcher_id
         if (watcher := self._watchers.get((call.sandbox.id, watcher_id))) is None:
             raise E2bError(HTTPStatus.NOT_FOUND, f"no watcher has the ID {watcher_id[:40]!r}")
         return watcher
 
 
-async def _open(call: Call, body: _Watch) -> JsonLines[FileEvent]:
+async def _open(call: GuestRequest, body: _Watch) -> JsonLines[FileEvent]:
     """Returns a directory's events, once the guest is watching it."""
     sandbox = call.sandbox
     query = {
@@ -170,7 +170,7 @@ async def _next_event(lines: JsonLines[FileEvent]) -> dict[str, object]:
     return converted | ({} if event.entry is None else {"entry": entry_info(event.entry)})
 
 
-async def _stream(call: Call) -> AsyncGenerator[object]:
+async def _stream(call: GuestRequest) -> AsyncGenerator[object]:
     body = await call.message(_Watch)
 
     async def messages() -> AsyncGenerator[object]:

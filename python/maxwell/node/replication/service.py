@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.process_state import ProcessEntry
-    from maxwell.engine.drivers.model_calls.scheduler import CallScheduler
+    from maxwell.engine.drivers.model_calls.call_scheduler import CallScheduler
     from maxwell.node.rpc.messages import Lease
     from maxwell.node.services.batches.service import BatchServices
     from maxwell.node.services.remote_calls import RemoteCallManager

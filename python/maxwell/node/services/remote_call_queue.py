@@ -23,7 +23,7 @@ from maxwell.units import NS_PER_MS
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from maxwell.engine.drivers.model_calls.scheduler import CallScheduler
+    from maxwell.engine.drivers.model_calls.call_scheduler import CallScheduler
     from maxwell.gateway.engine.call_state import Call
     from maxwell.market.ledger import Ledger
     from maxwell.node.storage.state import RemoteCallsRow

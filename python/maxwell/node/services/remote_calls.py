@@ -28,7 +28,7 @@ from maxwell.records.energy_cost_pair import NOTHING, Amount
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
-    from maxwell.engine.drivers.model_calls.scheduler import CallScheduler
+    from maxwell.engine.drivers.model_calls.call_scheduler import CallScheduler
     from maxwell.market.ledger import Ledger
     from maxwell.node.storage.state import PersistentState
     from maxwell.node.storage.usage import UsageTracker

@@ -51,7 +51,7 @@ from maxwell.records.recordings import REPLAY_STREAM
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 
-    from maxwell.batch.core.next_run import NextRun
+    from maxwell.batch.core.rerun_plan import NextRun
     from maxwell.config import ProcessConfig
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.prepared_workload import PreparedWorkload

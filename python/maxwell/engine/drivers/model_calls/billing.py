@@ -12,7 +12,7 @@ from maxwell.engine.core.spending_limits import has_daily_limit, may_soften
 from maxwell.engine.drivers.model_calls.bids import CallBids
 from maxwell.engine.drivers.model_calls.conversation_bills import ConversationBills
 from maxwell.engine.drivers.model_calls.exhaustion import Exhaustion
-from maxwell.engine.drivers.model_calls.funds import CallDollars, CallEnergy, PurseAccess
+from maxwell.engine.drivers.model_calls.funds import BalanceAccess, CallDollars, CallEnergy
 from maxwell.engine.drivers.model_calls.hindered_calls import HinderedCalls
 from maxwell.engine.drivers.model_calls.hold import CallHold
 from maxwell.engine.drivers.model_calls.monitor import CallMonitor, WaitMonitor, success_warning
@@ -45,10 +45,10 @@ if TYPE_CHECKING:
     from maxwell.engine.core.journal import Journal
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import UsageStore
+    from maxwell.engine.drivers.model_calls.call_scheduler import CallScheduler
     from maxwell.engine.drivers.model_calls.held_time import HeldTime
     from maxwell.engine.drivers.model_calls.refusals import Mode, RefusedCall
     from maxwell.engine.drivers.model_calls.refused_loop import RefusedLoop
-    from maxwell.engine.drivers.model_calls.scheduler import CallScheduler
     from maxwell.engine.drivers.model_calls.tracing import CallTracing
     from maxwell.gateway.engine.call_state import Call
     from maxwell.gateway.engine.funds.concurrent_shares import Funds
@@ -74,7 +74,7 @@ _FINISHING: Final = (
 )
 
 
-class CallContext(PurseAccess, Protocol):
+class CallContext(BalanceAccess, Protocol):
     """The services that `ModelCalls` needs from the engine."""
 
     ledger: Ledger

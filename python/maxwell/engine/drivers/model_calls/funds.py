@@ -19,13 +19,13 @@ from maxwell.records.model_bill import total
 
 if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
-    from maxwell.engine.drivers.model_calls.scheduler import CallScheduler
+    from maxwell.engine.drivers.model_calls.call_scheduler import CallScheduler
     from maxwell.market.ledger import Ledger
     from maxwell.market.payer_limits import PayerLimits
 
 
-class PurseAccess(Protocol):
-    """Debits and credits the balance (purse) that pays for a process's CPU time."""
+class BalanceAccess(Protocol):
+    """Debits and credits the balance that pays for a process's CPU time."""
 
     def settle(self, entry: ProcessEntry) -> object:
         """Records the process's spending so far in the ledger."""
@@ -282,7 +282,7 @@ class CallEnergy(_CallFunds):
     Args:
         ledger: the ledger in which the process is funded.
         entry: the process.
-        purse: access to the process's balance.
+        balance: access to the process's balance.
         is_paid: whether the energy is paid for; otherwise it is only counted.
         uses_account: whether the account may pay.
 
@@ -296,13 +296,13 @@ class CallEnergy(_CallFunds):
         self,
         ledger: Ledger,
         entry: ProcessEntry,
-        purse: PurseAccess,
+        balance: BalanceAccess,
         *,
         is_paid: bool,
         uses_account: bool,
     ) -> None:
         super().__init__(ledger, entry)
-        self._purse = purse
+        self._balance = balance
         self._uses_account = uses_account
         self._is_remote = bool(
             entry.config.home_share or (entry.config.sandbox and entry.config.home_node)
@@ -345,7 +345,7 @@ class CallEnergy(_CallFunds):
 
     def settle_cpu_time(self) -> None:
         """Records in the ledger what the process has spent from its balance so far."""
-        self._purse.settle(self._entry)
+        self._balance.settle(self._entry)
 
     def set_ceiling(self, credits: int | None) -> None:
         """Sets what an account on another node can pay in all; None if it only counts energy."""
@@ -457,7 +457,7 @@ class CallEnergy(_CallFunds):
         self.reserved += units
         if units > outside:
             self.pending += units - outside
-            self._purse.withdraw(self._entry, units - outside)
+            self._balance.withdraw(self._entry, units - outside)
 
     def _outside_part(self, units: int) -> int:
         """Returns the part of a new reservation that need not come from the process's balance."""
@@ -479,7 +479,7 @@ class CallEnergy(_CallFunds):
         """Charges the process's balance for a turn. Like a premium on CPU time, it is a fee."""
         self._premium_due += credits
         self.pending += credits
-        self._purse.withdraw(self._entry, credits)
+        self._balance.withdraw(self._entry, credits)
 
     def withdrawn(self, requested: int, credits: int) -> None:
         """Records that the scheduler debited `credits` in response to a request for `requested`."""
@@ -539,4 +539,4 @@ class CallEnergy(_CallFunds):
             self._purse_paid += purse_price
         entry.bill.request_credits = self.account_paid + self._purse_paid
         if purse_ended > purse_price or entry.funds.parked_credits:
-            self._purse.fund(entry, purse_ended - purse_price)
+            self._balance.fund(entry, purse_ended - purse_price)

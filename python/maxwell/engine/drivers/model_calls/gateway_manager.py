@@ -14,17 +14,17 @@ from maxwell.engine.drivers.model_calls.aws_credentials import (
     UNROUTED_TOKEN_WARNING,
     unrouted_credentials,
 )
+from maxwell.engine.drivers.model_calls.call_scheduler import CallScheduler
 from maxwell.engine.drivers.model_calls.held_time import HeldTime
 from maxwell.engine.drivers.model_calls.last_replies import LastReplies
 from maxwell.engine.drivers.model_calls.limited_environment import withholding_of
 from maxwell.engine.drivers.model_calls.monitor import WaitMonitor
-from maxwell.engine.drivers.model_calls.scheduler import CallScheduler
 from maxwell.engine.drivers.model_calls.tracing import CallTracing
 from maxwell.engine.drivers.process.launch_setup import needs_gateway
 from maxwell.errors import InternalError
 from maxwell.gateway.engine.bypass.bypass_detection import join_names
 from maxwell.gateway.engine.scheduling.bidder_tree import AuctionTerms
-from maxwell.gateway.engine.scheduling.scheduler import RateScheduler
+from maxwell.gateway.engine.scheduling.rate_scheduler import RateScheduler
 from maxwell.gateway.shared.aws_settings import TOKEN_VARIABLE
 from maxwell.gateway.shared.environment import GATEWAY_VARIABLE, KEY_PREFIX, gateway_key, job_prefix
 from maxwell.records.energy_cost_pair import NOTHING

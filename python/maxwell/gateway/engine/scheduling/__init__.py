@@ -1,1 +1,1 @@
-"""Decides, in the engine, when model calls go to their providers; see `scheduler`."""
+"""Decides, in the engine, when model calls go to their providers; see `rate_scheduler`."""

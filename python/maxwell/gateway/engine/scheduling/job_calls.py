@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.engine.scheduling.model_limit import ModelLimit
     from maxwell.gateway.engine.scheduling.provider_limit import Shortage
     from maxwell.gateway.engine.scheduling.queued_call import CallBidder
-    from maxwell.gateway.engine.scheduling.scheduler import RateScheduler
+    from maxwell.gateway.engine.scheduling.rate_scheduler import RateScheduler
     from maxwell.gateway.shared.rate_limit_ipc import Answer, Demand, StatedLimits, Verdict
     from maxwell.records.model_bill import CallRecord
 

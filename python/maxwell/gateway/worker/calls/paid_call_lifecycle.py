@@ -84,7 +84,7 @@ _STALLED_S: Final = 120
 """A stream that is cancelled after this much silence has failed, and was not merely unwanted."""
 
 
-class Call:
+class PaidCall:
     """One billed model API call. `run` settles each reservation exactly once, even on failure.
 
     Args:

@@ -13,7 +13,7 @@ from maxwell.util.ticks import until_tick_s
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
-    from maxwell.gateway.worker.calls.paid_call_lifecycle import Call
+    from maxwell.gateway.worker.calls.paid_call_lifecycle import PaidCall
 
 STALLED_S: Final = 120.0
 _CHECKS_PER_STALL: Final = 12
@@ -24,12 +24,12 @@ class StalledStreams:
 
     def __init__(self, report: Callable[[Silent], None]) -> None:
         self._report = report
-        self._models: dict[Call, str] = {}
+        self._models: dict[PaidCall, str] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._is_reported = False
 
     @contextmanager
-    def watch(self, call: Call, model: str) -> Generator[None]:
+    def watch(self, call: PaidCall, model: str) -> Generator[None]:
         """Watches a streamed call while it runs."""
         self._models[call] = model
         if self._timer is None:

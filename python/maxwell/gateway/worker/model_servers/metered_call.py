@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from maxwell.errors import ConfigError
 from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.shared.server_processes import ServerProcesses, find_server
-from maxwell.gateway.worker.calls.paid_call_lifecycle import Call
+from maxwell.gateway.worker.calls.paid_call_lifecycle import PaidCall
 from maxwell.gateway.worker.model_servers.call_share import CallShare
 from maxwell.gateway.worker.model_servers.server_gpus import ServerGpus, server_gpus
 from maxwell.gateway.worker.serving.job_limits import is_disconnected
@@ -53,7 +53,7 @@ class CpuMeter(Protocol):
         ...
 
 
-class MeteredCall(Call):
+class MeteredCall(PaidCall):
     """A call that pays for the CPU time that `_meter` measures. Subclasses set the meter."""
 
     _meter: CpuMeter | None = None

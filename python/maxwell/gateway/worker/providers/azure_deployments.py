@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
 from maxwell.gateway.shared.billing_ipc import TariffEntry
-from maxwell.gateway.worker.calls.paid_call_lifecycle import Call
+from maxwell.gateway.worker.calls.paid_call_lifecycle import PaidCall
 from maxwell.gateway.worker.parsing.model_request import ModelRequest
 from maxwell.gateway.worker.pricing.energy_estimates import EnergyRates
 from maxwell.gateway.worker.pricing.model_rate_lookup import ModelRates
@@ -68,7 +68,7 @@ async def identify_deployment(
         parsed = ModelRequest(
             body=body, model=name, input_tokens=_INPUT_TOKENS, output_tokens=_OUTPUT_TOKENS
         )
-        response = await Call(
+        response = await PaidCall(
             request, route, parsed, upstream, budget_client, probe_terms=_PROBE_RATES
         ).run(purse)
         if response.status > 400:

@@ -22,7 +22,7 @@ from maxwell.gateway.worker.calls.free_calls import forward_free
 from maxwell.gateway.worker.calls.hosted_features import admit_features, remedy
 from maxwell.gateway.worker.calls.kept_searches import keep_searches
 from maxwell.gateway.worker.calls.long_answers import add_earlier_output
-from maxwell.gateway.worker.calls.paid_call_lifecycle import Call
+from maxwell.gateway.worker.calls.paid_call_lifecycle import PaidCall
 from maxwell.gateway.worker.calls.stalled_streams import StalledStreams
 from maxwell.gateway.worker.calls.sub_budgets import PATH, SubBudgets
 from maxwell.gateway.worker.calls.uncounted_requests import DETACHED, UncountedRequests
@@ -319,7 +319,7 @@ class JobServer:
         await add_earlier_output(route.api, parsed, upstream)
         if may_have_slots(upstream, parsed.model):
             await probe_slots(request, upstream)
-        call_type = Call if upstream.core_power_mw is None else ModelServerCall
+        call_type = PaidCall if upstream.core_power_mw is None else ModelServerCall
         operation = route.api.operation
         step = await with_history(
             parsed, lambda whole: latest_step(operation, whole.body, whole.history)

@@ -26,7 +26,7 @@ from maxwell.records.private_terms import PrivateTerms
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from maxwell.batch.core.next_run import NextRun
+    from maxwell.batch.core.rerun_plan import NextRun
     from maxwell.config import ProcessConfig
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.prepared_workload import PreparedWorkload

@@ -21,7 +21,7 @@ from maxwell.records.directory_use import DirectoryUse
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from maxwell.batch.core.next_run import NextRun
+    from maxwell.batch.core.rerun_plan import NextRun
     from maxwell.config import JobRequest, ProcessConfig
     from maxwell.node.rpc.messages import Submit
     from maxwell.node.storage.task_store import TaskStore

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from maxwell.batch.code_checks import CodeChange
 from maxwell.batch.code_digests import found_code
-from maxwell.batch.core.next_run import NextRun, RunRequest
+from maxwell.batch.core.rerun_plan import NextRun, RunRequest
 from maxwell.batch.core.results import has_succeeded
 from maxwell.batch.core.template import step_values
 from maxwell.batch.judged_submission import check_judged_job

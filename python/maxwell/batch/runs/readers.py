@@ -15,22 +15,22 @@ if TYPE_CHECKING:
     from maxwell.records.transcript import Exchange
 
 
-class NodeView(Protocol):
+class NodeReader(Protocol):
     """A `SyncNode` or a `SavedRun`."""
 
-    def process(self, name: str) -> ProcessView: ...
+    def process(self, name: str) -> ProcessReader: ...
 
     def processes(self, *, ended: bool = False) -> list[Process]: ...
 
 
-class ProcessView(Protocol):
+class ProcessReader(Protocol):
     """A job or a batch. `SyncProcess` documents the methods."""
 
     @property
     def name(self) -> str: ...
 
     @property
-    def node(self) -> NodeView: ...
+    def node(self) -> NodeReader: ...
 
     def info(self) -> Process: ...
 

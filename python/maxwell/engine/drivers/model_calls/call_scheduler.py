@@ -13,7 +13,7 @@ from maxwell.gateway.engine.funds.shared_limits import SharedLimit
 if TYPE_CHECKING:
     from maxwell.engine.drivers.model_calls.takeover_gate import TakeoverGate
     from maxwell.gateway.engine.funds.call_admission import CallAdmission
-    from maxwell.gateway.engine.scheduling.scheduler import RateScheduler
+    from maxwell.gateway.engine.scheduling.rate_scheduler import RateScheduler
     from maxwell.util.clock import Clock
 
 RETRY_NS: Final = 80_000_000

@@ -15,7 +15,7 @@ from maxwell.config.job_rules import check_values, process_table
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.batch.runs.views import NodeView
+    from maxwell.batch.runs.readers import NodeReader
     from maxwell.cli.options.output_flags import Settings
     from maxwell.client.sync import SyncNode
     from maxwell.records.api.models import Process
@@ -123,7 +123,7 @@ class RunStarter:
             print_bill(client, status, self._settings, (), live.printed)
         return self._exit_code(client, status)
 
-    def _exit_code(self, node: NodeView, status: Process) -> int:
+    def _exit_code(self, node: NodeReader, status: Process) -> int:
         from maxwell.cli.ui.threshold_outcome import has_threshold, report_exit_code
 
         solved_min: str | None = self._terms.get("solved_min")
