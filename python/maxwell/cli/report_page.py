@@ -16,8 +16,8 @@ from maxwell.cli.options.output_flags import Settings
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.errors import ConfigError
 from maxwell.units import format_bytes
+from maxwell.util.printable_text import escaped
 from maxwell.util.user_file_io import write_file
-from maxwell.views.call_table import escaped
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -13,7 +13,7 @@ from maxwell.cli.daemon_connection import connect, reading_run
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.errors import ConfigError
 from maxwell.records.export_files import SCORE_FILE
-from maxwell.views.call_table import escaped
+from maxwell.util.printable_text import escaped
 
 if TYPE_CHECKING:
     from pathlib import Path

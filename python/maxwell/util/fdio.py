@@ -6,12 +6,13 @@ O_NONBLOCK belongs to the open file description, so another program that shares 
 
 from __future__ import annotations
 
+import errno
 import os
 import select
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Generator, Iterable
 
     from _typeshed import FileDescriptorLike
     from typing_extensions import Buffer
@@ -40,6 +41,21 @@ def write_all(descriptor: int, data: Buffer) -> None:
     rest = memoryview(data).cast("B")
     while rest:
         rest = rest[write(descriptor, rest) :]
+
+
+def data_extents(descriptor: int, start: int, end: int) -> Generator[tuple[int, int]]:
+    """Yields the (start, end) offsets of a file's data extents, skipping holes."""
+    while start < end:
+        try:
+            start = os.lseek(descriptor, start, os.SEEK_DATA)
+            stop = os.lseek(descriptor, start, os.SEEK_HOLE)
+        except OSError as error:
+            if error.errno != errno.ENXIO:
+                raise
+            return  # Nothing but a hole is left.
+        if start < end:
+            yield start, min(stop, end)
+        start = stop
 
 
 def wait_readable(*sources: FileDescriptorLike, timeout_s: float | None = None) -> set[int]:

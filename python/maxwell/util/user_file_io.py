@@ -20,7 +20,7 @@ from maxwell.util import fdio
 from maxwell.util.durability import sync_name
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator
+    from collections.abc import Callable
 
 LINKS_MAX: Final = 40
 """Maximum length of a symlink chain, as in Linux."""
@@ -265,7 +265,7 @@ def _copy_data(src: int, dst: int, *, is_cancelled: Callable[[], bool] = lambda:
     """Copies data between two file descriptors, preserving sparse regions."""
     size = os.fstat(src).st_size
     offset = 0
-    for start, end in _data_extents(src, 0, size):
+    for start, end in fdio.data_extents(src, 0, size):
         _clear(dst, offset, start)
         offset = start
         while offset < end:
@@ -281,7 +281,7 @@ def _copy_data(src: int, dst: int, *, is_cancelled: Callable[[], bool] = lambda:
 
 def _clear(descriptor: int, start: int, end: int) -> None:
     """Zeroes any existing data in a byte range."""
-    for offset, stop in _data_extents(descriptor, start, end):
+    for offset, stop in fdio.data_extents(descriptor, start, end):
         while offset < stop:
             offset += os.pwrite(descriptor, bytes(min(CHUNK_BYTES, stop - offset)), offset)
 
@@ -290,22 +290,7 @@ def _source_extents(source: Source) -> list[tuple[int, int]]:
     if isinstance(source, bytes):
         return [(0, len(source))]
     with source.open("rb") as content:
-        return list(_data_extents(content.fileno(), 0, source.stat().st_size))
-
-
-def _data_extents(descriptor: int, start: int, end: int) -> Generator[tuple[int, int]]:
-    """Yields the (start, end) offsets of a file's data extents, skipping holes."""
-    while start < end:
-        try:
-            start = os.lseek(descriptor, start, os.SEEK_DATA)
-            stop = os.lseek(descriptor, start, os.SEEK_HOLE)
-        except OSError as error:
-            if error.errno != errno.ENXIO:
-                raise
-            return  # Nothing but a hole is left.
-        if start < end:
-            yield start, min(stop, end)
-        start = stop
+        return list(fdio.data_extents(content.fileno(), 0, source.stat().st_size))
 
 
 def _write_all(descriptor: int, data: bytes) -> None:

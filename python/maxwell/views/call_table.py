@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from maxwell.records.bill_groups import ConversationNames, labels_text
 from maxwell.records.model_bill import UNCOUNTED
 from maxwell.units import NS_PER_S, format_cost
+from maxwell.util.printable_text import escaped
 from maxwell.views.column_fitting import Column, plain_lines
 from maxwell.views.discount_format import call_savings_text
 from maxwell.views.number_format import format_elapsed, joules, price, seconds
@@ -107,11 +108,6 @@ def _notes(call: ModelCall) -> list[str]:
         (call.labels, labels_text(call.labels)),
     )
     return [escaped(text) for applies, text in notes if applies]
-
-
-def escaped(text: str) -> str:
-    """Spells out the characters that a terminal would not show as text."""
-    return text if text.isprintable() else repr(text)[1:-1]
 
 
 def group_lines(by: str, groups: Sequence[BillGroup]) -> list[str]:

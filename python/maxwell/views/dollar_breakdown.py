@@ -13,7 +13,8 @@ import msgspec
 from maxwell.records.bill_groups import CONVERSATION, BilledCalls, BillSplit, distinguished
 from maxwell.records.model_bill import OTHERS, UNCOUNTED
 from maxwell.units import format_cost
-from maxwell.views.call_table import clock_text, escaped
+from maxwell.util.printable_text import escaped
+from maxwell.views.call_table import clock_text
 from maxwell.views.column_fitting import Column, plain_lines, short_name
 from maxwell.views.number_format import curve, format_elapsed, share
 

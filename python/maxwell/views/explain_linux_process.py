@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.records.model_bill import total
 from maxwell.records.reply_record import audited_label
 from maxwell.units import NS_PER_S, format_bytes
+from maxwell.util.printable_text import escaped
 from maxwell.views.limit_advice import cut_notice, higher_limit
 from maxwell.views.loop_format import loop_text
 from maxwell.views.model_call_format import call_lines, job_energy_line, job_models
@@ -127,7 +128,7 @@ def what_happened(process: ProcessRecord) -> list[str]:
         f"memory rent; {joules(process.returned_credits)} was refunded.",
     ]
     if vm := process.vm:
-        command = vm.command if vm.command.isprintable() else repr(vm.command)[1:-1]
+        command = escaped(vm.command)
         backend = f", on {vm.backend}" if vm.backend else ""
         what = "a sandbox" if command == "/proc/self/exe idle" else f"`{command}`"
         facts.insert(0, f"It ran {what} in a VM with image {vm.image}{backend}.")

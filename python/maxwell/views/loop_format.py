@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.units import format_cost, format_count, format_energy
+from maxwell.util.printable_text import masked
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -57,4 +58,4 @@ def shown_name(name: str) -> str:
     >>> shown_name("a\x1b[2J\n")
     'a?[2J?'
     """
-    return "".join(c if c.isprintable() else "?" for c in name[:NAME_LENGTH_MAX])
+    return masked(name[:NAME_LENGTH_MAX])

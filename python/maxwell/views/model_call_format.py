@@ -25,7 +25,7 @@ from maxwell.records.model_bill import (
 from maxwell.records.overruns import overrun_of, overrun_text, soft_overrun_text
 from maxwell.records.price_labels import DAMAGED_LIST_LABEL, PRICED_AS
 from maxwell.units import format_cost, format_count, format_energy
-from maxwell.views.call_table import escaped
+from maxwell.util.printable_text import escaped
 from maxwell.views.discount_format import discount_lines, replies_text
 from maxwell.views.limit_advice import limit_suffix, soft_limit_advice
 from maxwell.views.number_format import joules, uncertainty

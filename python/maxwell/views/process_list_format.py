@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.config.schema import RESERVE_PPM_DEFAULT
 from maxwell.units import format_cost, format_daily_cost
+from maxwell.util.printable_text import escaped
 from maxwell.views.column_fitting import GAP, Column, plain_lines, short_name
 from maxwell.views.number_format import joules, price, seconds, share, watts
 from maxwell.views.status_text import active_label, exit_text, model_error_suffix, outcome_label
@@ -74,7 +75,7 @@ def loop_columns(processes: Sequence[Process]) -> list[Column]:
 def _command_column(processes: Sequence[Process], width: int | None) -> Column:
     """Returns the command column, truncated to `width` characters."""
     texts = (f"[VM {short_image(p.image)}] {p.what}" if p.image else p.what for p in processes)
-    cells = [text if text.isprintable() else repr(text)[1:-1] for text in texts]
+    cells = [escaped(text) for text in texts]
     if width is not None:
         cells = [_truncate_command(cell, width) for cell in cells]
     return Column(title="command", cells=cells, rank=5, justify="left")

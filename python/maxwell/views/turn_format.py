@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from maxwell.util.printable_text import escaped
+
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
@@ -22,12 +24,12 @@ def turn_lines(turns: Iterable[Turn]) -> Iterator[str]:
         is_first = False
         if turn.conversation and place != (turn.job, turn.is_judge, turn.conversation):
             place = turn.job, turn.is_judge, turn.conversation
-            yield f"── {_escaped(_place_name(turn))} ──"
+            yield f"── {escaped(_place_name(turn))} ──"
         if turn.role == "note":
-            yield f"note: {_escaped(turn.text)}"
+            yield f"note: {escaped(turn.text)}"
             continue
         yield (
-            f"assistant ({_escaped(turn.model)}):" if turn.role == "assistant" else f"{turn.role}:"
+            f"assistant ({escaped(turn.model)}):" if turn.role == "assistant" else f"{turn.role}:"
         )
         yield from _indented(turn.reasoning and f"[reasoning] {turn.reasoning}")
         yield from _indented(turn.text)
@@ -45,10 +47,4 @@ def _place_name(turn: Turn) -> str:
 def _indented(text: str) -> Iterator[str]:
     if text := text.strip("\n"):
         for line in text.split("\n"):
-            yield (_INDENT + _escaped(line.removesuffix("\r").expandtabs(4))).rstrip(" ")
-
-
-def _escaped(text: str) -> str:
-    if text.isprintable():
-        return text
-    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
+            yield (_INDENT + escaped(line.removesuffix("\r").expandtabs(4))).rstrip(" ")

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from maxwell.batch.runs.advice import completed_advice
 from maxwell.batch.runs.observer import RunObserver
-from maxwell.views.call_table import escaped
+from maxwell.util.printable_text import escaped
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -13,7 +13,7 @@ from maxwell.batch.views.advice import ending_hint
 from maxwell.batch.views.explanation import progress_line
 from maxwell.batch.views.summary import short_bill
 from maxwell.records.comparison import Comparison
-from maxwell.views.call_table import escaped
+from maxwell.util.printable_text import escaped
 
 if TYPE_CHECKING:
     from pathlib import Path

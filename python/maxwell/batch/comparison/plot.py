@@ -19,7 +19,7 @@ from matplotlib.ticker import NullFormatter, PercentFormatter, StrMethodFormatte
 from maxwell.batch.comparison.text_format import group_labels
 from maxwell.records.comparison import Estimate
 from maxwell.units import format_count
-from maxwell.views.call_table import escaped
+from maxwell.util.printable_text import escaped
 from maxwell.views.price_plot import COLOURS, GRID, STYLE
 
 if TYPE_CHECKING:

@@ -6,7 +6,7 @@ import os.path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.units import format_cost, format_count
-from maxwell.views.call_table import escaped
+from maxwell.util.printable_text import escaped
 from maxwell.views.column_fitting import Column, plain_lines
 from maxwell.views.number_format import joules
 

@@ -22,7 +22,7 @@ from maxwell.gateway.shared.providers import (
     provider_spec,
 )
 from maxwell.records.run_files import RunFiles
-from maxwell.views.call_table import escaped
+from maxwell.util.printable_text import escaped
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

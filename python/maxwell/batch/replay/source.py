@@ -21,7 +21,7 @@ from maxwell.market.receipts.score_statement import SCORE_BYTES_MAX
 from maxwell.records.batch_run import read_batch_run
 from maxwell.records.export_files import SCORE_FILE
 from maxwell.records.run_directory import BATCH_FILE, HISTORY_FILE
-from maxwell.views.call_table import escaped
+from maxwell.util.printable_text import escaped, masked
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -107,4 +107,4 @@ def _is_own(saved: SavedRun, audit: Audit) -> bool:
 
 def _name_of(path: Path) -> str:
     name = os.path.basename(os.path.abspath(path))
-    return "".join(one if one.isprintable() else "?" for one in name)[:RUN_NAME_LENGTH_MAX]
+    return masked(name)[:RUN_NAME_LENGTH_MAX]

@@ -225,6 +225,6 @@ class SavedProcess:
 
 
 def _outcome_text(job: Process) -> str:
-    from maxwell.views.call_table import escaped
+    from maxwell.util.printable_text import escaped
 
     return f"{job.name} {job.outcome}: {escaped(job.reason or job.cause or '')}\n"

@@ -14,7 +14,7 @@ from maxwell.config.variants import variants
 from maxwell.records.api.batch_progress import progress_of, scores_of
 from maxwell.records.model_bill import error_status, total
 from maxwell.units import format_count
-from maxwell.views.call_table import escaped
+from maxwell.util.printable_text import escaped
 from maxwell.views.limit_advice import cost_argument, cut_notice, cut_text, higher_limit
 from maxwell.views.pilot_limit import pilot_option
 

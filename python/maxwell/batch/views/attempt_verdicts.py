@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.views.call_table import escaped
+from maxwell.util.printable_text import escaped
 
 if TYPE_CHECKING:
     from maxwell.records.api.models import Process

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.units import format_count
-from maxwell.views.call_table import escaped
+from maxwell.util.printable_text import escaped
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

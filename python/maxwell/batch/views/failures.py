@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.batch.views.scores import names_text
 from maxwell.records.api.batch_progress import progress_of
 from maxwell.records.task_results import BY_CAUSE
-from maxwell.views.call_table import escaped
+from maxwell.util.printable_text import escaped
 from maxwell.views.status_text import CAUSE_WORDS
 
 if TYPE_CHECKING:

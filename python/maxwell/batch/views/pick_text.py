@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from maxwell.batch.comparison.text_format import group_labels
 from maxwell.config.variants import combinations, variants, varied_names
 from maxwell.units import format_count
-from maxwell.views.call_table import escaped
+from maxwell.util.printable_text import escaped
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

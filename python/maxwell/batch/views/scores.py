@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.config.variants import varied_names
 from maxwell.records.api.batch_progress import scores_of
 from maxwell.units import format_count
-from maxwell.views.call_table import escaped
+from maxwell.util.printable_text import escaped
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

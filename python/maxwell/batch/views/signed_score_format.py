@@ -9,7 +9,7 @@ from maxwell.batch.views.code_format import code_rows
 from maxwell.batch.views.pick_summary import CAN_BE_WRONG, choice_row, rival_lines
 from maxwell.records.function_command import function_of
 from maxwell.units import format_cost, format_count, format_energy
-from maxwell.views.call_table import escaped
+from maxwell.util.printable_text import escaped
 from maxwell.views.discount_format import reuse_text
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from xml.etree.ElementTree import Element, SubElement, tostring
 
 from maxwell.batch.views.explanation import step_label
 from maxwell.batch.views.scores import score_text
-from maxwell.views.call_table import escaped
+from maxwell.util.printable_text import escaped
 from maxwell.views.price_plot import COLOURS, FAINT, GRID, INK
 
 if TYPE_CHECKING:

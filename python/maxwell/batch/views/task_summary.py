@@ -13,6 +13,7 @@ from maxwell.records.api.task_outputs import has_judge, was_judged
 from maxwell.records.grades import task_grade
 from maxwell.records.model_bill import total
 from maxwell.units import format_cost, format_count
+from maxwell.util.printable_text import escaped
 from maxwell.views.discount_format import replies_text
 from maxwell.views.number_format import joules
 from maxwell.views.unconfirmed_format import unconfirmed_suffix
@@ -76,13 +77,9 @@ def _wrap_line(line: str, width: int, kept: int) -> list[str]:
     line = line.rstrip(" \t\r")
     if len(line) > 2 * kept * width:
         line = f"{line[: kept * width]} {GAP} {line[-kept * width :]}"
-    line = "".join(map(_printable, line.expandtabs(_TAB_WIDTH)))
+    line = escaped(line.expandtabs(_TAB_WIDTH))
     parts = textwrap.wrap(line, width, break_on_hyphens=False)
     return [piece for part in parts for piece in chop_cells(part, width)]  # Some glyphs are wide.
-
-
-def _printable(character: str) -> str:
-    return character if character.isprintable() else character.encode("unicode_escape").decode()
 
 
 def _shorten(lines: list[str], count: int, width: int, *, prefers_end: bool) -> list[str]:

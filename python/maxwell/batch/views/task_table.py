@@ -11,6 +11,7 @@ from maxwell.records.grades import task_grade
 from maxwell.records.task_results import TaskOutputs
 from maxwell.units import format_cost
 from maxwell.util.inert_json import inert_json
+from maxwell.util.printable_text import escaped
 from maxwell.views.call_table import label
 from maxwell.views.number_format import bits, joules
 from maxwell.views.output_text import spreadsheet_text
@@ -213,7 +214,7 @@ class TaskTable:
             *(format_cost(cost, exact=True) if cost else "–" for cost in costs),
             energy if result.energy_uj else "–",
             bits(result.bits_q32) if result.bits_q32 else "–",
-            cause if cause.isprintable() else repr(cause)[1:-1],
+            escaped(cause),
             *map(str, _score_cells(result)),
             *("–" if grade is None else f"{grade:g}" for grade in self._grade_cells(result)),
             *self._pick_cells(task),

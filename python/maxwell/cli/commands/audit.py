@@ -153,7 +153,7 @@ def _show_findings(audit: Audit) -> None:
     from rich.text import Text
 
     from maxwell.batch.views.signed_score_format import score_rows
-    from maxwell.views.call_table import escaped
+    from maxwell.util.printable_text import escaped
 
     rows = list(score_rows(audit.score)) if audit.score else []
     if audit.unchecked:

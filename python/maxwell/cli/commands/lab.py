@@ -43,6 +43,33 @@ The leeches' initial funds are a larger share of this total, so the ratio is low
 run.
 """
 
+_kind_option = click.option(
+    "--kind",
+    type=click.Choice(KINDS),
+    default="mixed",
+    show_default=True,
+    help="Type of leech: hash miner, infinite loop, imitator, or a mix of all three.",
+)
+_joules_per_core_option = click.option(
+    "--joules-per-core",
+    type=JOULES,
+    metavar="J",
+    help="Energy per core after which each scheduler's run stops.  [default: 60]",
+)
+_cores_option = click.option(
+    "--cores",
+    type=click.IntRange(1, 8),
+    metavar="N",
+    help="Number of CPU cores to use.  [default: up to 2]",
+)
+_side_option = click.option(
+    "--side",
+    "sides",
+    type=click.Choice(SIDES),
+    multiple=True,
+    help="Run only this scheduler. Can be repeated.  [default: all except equal-bids]",
+)
+
 
 @click.group(context_settings={"help_option_names": ["-h", "--help"]})
 @common_options
@@ -65,37 +92,15 @@ def command() -> None:
     help="Leeches per scientist; there is one scientist on each core.",
 )
 @click.option("--seed", type=SEED, default=0, show_default=True, metavar="S", help="Random seed.")
-@click.option(
-    "--kind",
-    type=click.Choice(KINDS),
-    default="mixed",
-    show_default=True,
-    help="Type of leech: hash miner, infinite loop, imitator, or a mix of all three.",
-)
-@click.option(
-    "--joules-per-core",
-    type=JOULES,
-    metavar="J",
-    help="Energy per core after which each scheduler's run stops.  [default: 60]",
-)
+@_kind_option
+@_joules_per_core_option
 @click.option(
     "--quick",
     is_flag=True,
     help=f"Run a short experiment; same as --joules-per-core {JOULES_QUICK:g}.",
 )
-@click.option(
-    "--cores",
-    type=click.IntRange(1, 8),
-    metavar="N",
-    help="Number of CPU cores to use.  [default: up to 2]",
-)
-@click.option(
-    "--side",
-    "sides",
-    type=click.Choice(SIDES),
-    multiple=True,
-    help="Run only this scheduler. Can be repeated.  [default: all except equal-bids]",
-)
+@_cores_option
+@_side_option
 @click.option(
     "--scientists-bid",
     type=click.Choice(("value", "proxy")),
@@ -162,19 +167,8 @@ def scientist_vs_leech_command(
     metavar="S,S,…",
     help="Comma-separated random seeds.",
 )
-@click.option(
-    "--kind",
-    type=click.Choice(KINDS),
-    default="mixed",
-    show_default=True,
-    help="Type of leech: hash miner, infinite loop, imitator, or a mix of all three.",
-)
-@click.option(
-    "--joules-per-core",
-    type=JOULES,
-    metavar="J",
-    help="Energy per core after which each scheduler's run stops.  [default: 60]",
-)
+@_kind_option
+@_joules_per_core_option
 @click.option(
     "--others-joules-per-core",
     type=JOULES,
@@ -182,24 +176,13 @@ def scientist_vs_leech_command(
     help="Energy per core for schedulers other than market and metered.  [default: "
     "--joules-per-core]",
 )
-@click.option(
-    "--cores",
-    type=click.IntRange(1, 8),
-    metavar="N",
-    help="Number of CPU cores to use.  [default: up to 2]",
-)
+@_cores_option
 @click.option(
     "--each-kind/--no-each-kind",
     default=True,
     help="Also run each type of leech separately, with one leech per scientist.",
 )
-@click.option(
-    "--side",
-    "sides",
-    type=click.Choice(SIDES),
-    multiple=True,
-    help="Run only this scheduler. Can be repeated.  [default: all except equal-bids]",
-)
+@_side_option
 @click.option(
     "--out",
     type=click.Path(path_type=Path, file_okay=False),

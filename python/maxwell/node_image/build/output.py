@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import VmError
 from maxwell.util.durability import sync_path
+from maxwell.util.fdio import data_extents
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -99,21 +100,13 @@ def atomic_output(path: Path) -> Generator[int]:
 
 def copy_range(source: int, start: int, size: int, target: int, target_start: int) -> None:
     """Copies bytes into a range of `target` that is still a hole, and keeps them sparse."""
-    position, end = start, start + size
-    while position < end:
-        try:
-            position = os.lseek(source, position, os.SEEK_DATA)
-        except OSError as error:
-            if error.errno == errno.ENXIO:  # only a hole remains
-                return
-            raise
-        data = os.pread(source, max(0, min(_CHUNK_BYTES, end - position)), position)
-        if not data:
-            return
-        if _ZEROS.startswith(data):
-            position += len(data)
-        else:
-            position += os.pwrite(target, data, target_start + position - start)
+    for first, end in data_extents(source, start, start + size):
+        position = first
+        while data := os.pread(source, min(_CHUNK_BYTES, end - position), position):
+            if _ZEROS.startswith(data):
+                position += len(data)
+            else:
+                position += os.pwrite(target, data, target_start + position - start)
 
 
 def copy_file(source: Path, target: int, target_start: int = 0) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.units import format_bytes, format_power
+from maxwell.util.printable_text import masked
 
 if TYPE_CHECKING:
     from maxwell.node_image.runtime.layout import Settings
@@ -103,4 +104,4 @@ def printable(text: str) -> str:
     >>> printable("a\x1b[2J\nb")
     'a?[2J?b'
     """
-    return "".join(c if c.isprintable() else "?" for c in text[:LINE_LENGTH_MAX])
+    return masked(text[:LINE_LENGTH_MAX])

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.gateway.worker.parsing.json_values import Json, as_list, as_object, as_objects, as_text
+from maxwell.util.printable_text import masked
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -58,12 +59,9 @@ def tool_calls(messages: Iterable[Json]) -> list[ToolCall]:
 
 def tool_names(names: Iterable[str]) -> tuple[str, ...]:
     """Returns a bounded number of names, shortened and safe to print."""
-    return tuple(map(_printable, islice(filter(None, names), _TOOLS_MAX)))
-
-
-def _printable(name: str) -> str:
-    name = name[:_NAME_LENGTH_MAX]
-    return name if name.isprintable() else "".join(c if c.isprintable() else "?" for c in name)
+    return tuple(
+        masked(name[:_NAME_LENGTH_MAX]) for name in islice(filter(None, names), _TOOLS_MAX)
+    )
 
 
 def action_text(messages: list[Json], calls: list[ToolCall]) -> str:

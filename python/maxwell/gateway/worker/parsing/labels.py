@@ -8,6 +8,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from maxwell.gateway.worker.parsing.json_values import as_object, decode
+from maxwell.util.printable_text import masked
 
 if TYPE_CHECKING:
     from multidict import MultiMapping
@@ -85,5 +86,5 @@ def _bounded(text: str, bytes_max: int) -> str:
     if len(data) <= bytes_max and text.isprintable():
         return text
     suffix = f"~{hashlib.sha256(data).hexdigest()[:16]}"
-    start = "".join(char if char.isprintable() else "?" for char in text[:bytes_max])
+    start = masked(text[:bytes_max])
     return start.encode()[: bytes_max - len(suffix)].decode(errors="ignore") + suffix

@@ -50,6 +50,7 @@ from maxwell.gateway.worker.serving.http_helpers import (
 from maxwell.gateway.worker.serving.job_limits import JobLimits
 from maxwell.gateway.worker.serving.routes import SERVED, Route, find_route
 from maxwell.records.model_bill import REGISTERED_PROVIDER, CallRecord
+from maxwell.util.printable_text import masked
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -434,11 +435,11 @@ class JobServer:
         await self._budget_client.refused(
             CallRecord(
                 provider=provider,
-                model=_printable(model[:NAME_LENGTH_MAX]),
+                model=masked(model[:NAME_LENGTH_MAX]),
                 refused=True,
                 started_unix_ns=time.time_ns(),
                 traceparent=traceparent(request),
-                reason=_printable(refusal.message[:_REASON_LENGTH_MAX]),
+                reason=masked(refusal.message[:_REASON_LENGTH_MAX]),
             )
         )
 
@@ -447,10 +448,6 @@ def _is_websocket(request: Request, route: Route) -> bool:
     # A node's relay removes the `Upgrade` header, but only a handshake uses GET at these paths.
     is_upgrade = "websocket" in request.headers.get("Upgrade", "").lower()
     return is_upgrade or route.path.endswith(("/responses", "/realtime"))
-
-
-def _printable(text: str) -> str:
-    return "".join(char if char.isprintable() else "?" for char in text)
 
 
 def invalid_key() -> Refusal:

@@ -12,6 +12,8 @@ import struct
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
+from maxwell.util.fdio import data_extents
+
 if TYPE_CHECKING:
     from collections.abc import Generator
 
@@ -31,17 +33,13 @@ def pack(path: Path) -> Generator[bytes]:
     """Yields the records of a file."""
     with path.open("rb", buffering=0) as file:
         offset = 0
-        while True:
-            try:
-                offset = file.seek(offset, os.SEEK_DATA) // BLOCK_BYTES * BLOCK_BYTES
-            except OSError as error:
-                if error.errno == errno.ENXIO:
-                    return
-                raise
-            block = os.pread(file.fileno(), BLOCK_BYTES, offset).ljust(BLOCK_BYTES, b"\0")
-            if block != _ZEROS:
-                yield _OFFSET.pack(offset) + block
-            offset += BLOCK_BYTES
+        for start, end in data_extents(file.fileno(), 0, os.fstat(file.fileno()).st_size):
+            offset = max(offset, start // BLOCK_BYTES * BLOCK_BYTES)
+            while offset < end:
+                block = os.pread(file.fileno(), BLOCK_BYTES, offset).ljust(BLOCK_BYTES, b"\0")
+                if block != _ZEROS:
+                    yield _OFFSET.pack(offset) + block
+                offset += BLOCK_BYTES
 
 
 class Unpacker:
