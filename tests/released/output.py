@@ -1,6 +1,12 @@
 """Compares JSON output with that of a release."""
 
 ROW_KEYS = ("name", "pid", "id", "digest", "account", "day")
+RENAMED_COMMANDS = {"mint": "account supply", "model list": "model ls"}
+
+
+def current_words(command):
+    """Splits a release's command line, with today's name for its subcommand."""
+    return RENAMED_COMMANDS.get(command, command).split()
 
 
 def subset_assertion(any_value):

@@ -16,7 +16,7 @@ from maxwell.node_image.runtime.layout import Layout
 from maxwell.runtimes.vm import protocol
 from maxwell.runtimes.vm.checkpoint import read_manifest
 from released.installation import HERE
-from released.output import subset_assertion
+from released.output import current_words, subset_assertion
 from support.program import await_true, report_of
 
 pytestmark = pytest.mark.tier("ci")
@@ -50,7 +50,7 @@ def as_json(record):
 
 def assert_same_output(user, outputs, **env):
     for command, old in outputs.items():
-        assert_subset(old, user.json(*command.split(), **env), command)
+        assert_subset(old, user.json(*current_words(command), **env), command)
 
 
 @pytest.mark.parametrize("command", OFFLINE, ids=lambda line: "-".join(line.split()[:2]))
