@@ -299,7 +299,7 @@ test-vm-setup: build test-system ## Installs QEMU and the image tools, and build
 .PHONY: test-scheduler-setup
 test-scheduler-setup: test-vm-setup ## Downloads a sched_ext kernel and libbpf for the guest that tests the kernel scheduler.
 	@.ci/system-packages busybox mkfs.ext4 libelf
-	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' $(PY) tests/runtimes/vm/nested/prepare.py sched_ext
+	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' $(PY) tests/support/runtimes/vm/nested/prepare.py sched_ext
 
 # Published models go to the standard Hugging Face cache. `make test` does not need them.
 .PHONY: test-model-setup
@@ -319,14 +319,14 @@ test-language-model-setup: $(EXTRAS_STAMP) build
 	@PYTHONPATH=python:tests $(PY) -m support.published_models
 
 test-mirror-setup: test-setup
-	@PYTHONPATH=tests $(PY) -m runtimes.vm.images.prepare_mirror
+	@PYTHONPATH=tests $(PY) -m support.runtimes.vm.images.prepare_mirror
 
 test-nested-setup: test-setup
 	@.ci/system-packages busybox
-	@$(PY) tests/runtimes/vm/nested/prepare.py kvm
+	@$(PY) tests/support/runtimes/vm/nested/prepare.py kvm
 
 test-upgrade-setup: $(DEV_STAMP) build
-	@PYTHONPATH=tests $(PY) -m cluster.old_release
+	@PYTHONPATH=tests $(PY) -m support.cluster.old_release
 
 # tests/proofs proves and verifies in `make test`, through the native module.
 .PHONY: test-proofs test-proofs-exhaustive test-proofs-scalar
@@ -385,7 +385,7 @@ list-shards: ## Lists the shards of `make test-full`.
 SEEDS ?= 1-100
 .PHONY: simulate
 simulate: $(DEV_STAMP) build ## Runs the cluster simulation: SEEDS=7 or SEEDS=1-1000.
-	@PYTHONPATH=python:tests $(PY) -m simulation $(SEEDS)
+	@PYTHONPATH=python:tests $(PY) -m support.simulation $(SEEDS)
 
 ONLY ?=
 .PHONY: mutate
@@ -437,7 +437,7 @@ $(HARBOR_STAMP): | $(BASE_STAMP) $(HARBOR_PYTHON)
 	@$(INSTALL) $(FRAMEWORKS)/harbor --requirement requirements/harbor.txt
 	@mkdir -p $(@D) && touch $@
 
-$(FRAMEWORKS)/model.gguf: tests/frameworks/prepare_model.py | $(FRAMEWORKS_STAMP)
+$(FRAMEWORKS)/model.gguf: tests/support/frameworks/prepare_model.py | $(FRAMEWORKS_STAMP)
 	HF_HUB_DISABLE_TELEMETRY=1 $(FRAMEWORKS)/venv/bin/python $< $@
 
 LLAMA_SERVER := $(or $(shell command -v llama-server),$(FRAMEWORKS)/llama/bin/llama-server)
@@ -497,7 +497,7 @@ test-newest-python: build test-system $(NEWEST_STAMP) ## Tests functions and pre
 .PHONY: test-arm64-setup test-arm64
 test-arm64-setup: $(DEV_STAMP) build guests dist
 	@.ci/system-packages qemu-system-aarch64 mkfs.ext4 zstd
-	@PYTHONPATH=tests $(PY) -m arm64.prepare
+	@PYTHONPATH=tests $(PY) -m support.arm64.prepare
 
 test-arm64: test-arm64-setup ## Tests the Arm64 wheel in an emulated system. PYTEST_ARGS='-k 16k' selects tests.
 	$(PY) -m pytest -m slow --timeout 1800 -o faulthandler_timeout=1800 --numprocesses 2 --dist loadgroup \
@@ -506,7 +506,7 @@ test-arm64: test-arm64-setup ## Tests the Arm64 wheel in an emulated system. PYT
 .PHONY: test-node-image-setup test-node-image
 test-node-image-setup: $(DEV_STAMP) build test-vm-setup node-image-tools
 	@.ci/system-packages faketime busybox mkfs.ext4
-	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' PYTHONPATH=tests $(PY) -m node_image.conformance_disk
+	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' PYTHONPATH=tests $(PY) -m support.node_image.conformance_disk
 
 test-node-image: test-node-image-setup ## Boots the node image in QEMU and tests it. PYTEST_ARGS='-k boot' selects tests.
 	$(PY) -m pytest -m slow -o faulthandler_timeout=0 tests/node_image $(PYTEST_ARGS)

@@ -1,6 +1,6 @@
 """Replays recorded outcomes of four models as batches that share one account's daily dollars.
 
-The batches run on a simulated node with default options; see `tests/simulation`. Each draw takes
+The batches run on a simulated node with default options; see `support.simulation`. Each draw takes
 four models at random, shuffles the tasks, and sets the limit to a quarter of their cost. The
 baselines are computed from the records, one task at a time, so they waste nothing on reservations.
 The records are those of `escalation.py`.
@@ -22,7 +22,7 @@ from typing import Final, TypeAlias
 from harness import REPOSITORY, emit, emit_machine, note
 
 sys.path.append(str(REPOSITORY / "tests"))
-from simulation.daily_rivals import (
+from support.simulation.daily_rivals import (
     Outcome,
     cost_microusd,
     invoice_microusd,
@@ -32,7 +32,7 @@ from simulation.daily_rivals import (
     solved_in_order,
     submit_rivals,
 )
-from simulation.world import World
+from support.simulation.world import World
 
 DATA: Final = ("oh-swe", "oh-swt", "oh-gaia")
 OUTCOMES: Final = REPOSITORY / ".cache" / "replays" / "outcomes"

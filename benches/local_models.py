@@ -5,7 +5,7 @@ from CPU time, and the bill is compared with the kernel's account of the servers
 
 QUESTIONS is a file of WebQuestions (Berant et al., 2013, CC BY 4.0), such as `main/test.json` in
 brmson/dataset-factoid-webquestions. List the models from the smallest to the largest.
-`tests/frameworks/prepare_model.py` makes their files.
+`tests/support/frameworks/prepare_model.py` makes their files.
 
 `python benches/local_models.py QUESTIONS MODEL.gguf MODEL.gguf… [OPTION…]`
 """

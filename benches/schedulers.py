@@ -51,7 +51,7 @@ from wakeup import SLEEP_NS, latencies, native_waker
 
 sys.path.append(str(REPOSITORY / "tests"))
 
-from runtimes.vm.nested.identity import in_outer_guest
+from support.runtimes.vm.nested.identity import in_outer_guest
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -287,8 +287,8 @@ def measure(directory: Path, *, is_short: bool) -> None:
 
 def measure_in_guests(*, is_short: bool) -> None:
     """Runs this benchmark in the emulated guests, and prints its results."""
-    from runtimes.vm.nested.outer_guest import SCHED_EXT_HOST, SCHED_EXT_ICOUNT_HOST, boot
-    from runtimes.vm.nested.prepare import use_checkout_cache
+    from support.runtimes.vm.nested.outer_guest import SCHED_EXT_HOST, SCHED_EXT_ICOUNT_HOST, boot
+    from support.runtimes.vm.nested.prepare import use_checkout_cache
 
     use_checkout_cache()
     native_waker(GUEST_WAKER.parent)

@@ -57,7 +57,7 @@ def time_native(path: Path) -> tuple[float, float]:
 
 def time_page(path: Path) -> tuple[float, float]:
     """Returns the milliseconds of verification, and from choosing the file to the result."""
-    from verifier.driver import ACCEPTED, open_verifier
+    from support.verifier.driver import ACCEPTED, open_verifier
 
     with (
         tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory,

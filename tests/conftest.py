@@ -13,8 +13,10 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, Phase, settings
 
-from support.fork_server import ForkServer
-from support.vm import vm_environment
+pytest.register_assert_rewrite("support")
+
+from support.fork_server import ForkServer  # noqa: E402
+from support.vm import vm_environment  # noqa: E402
 
 __all__ = ["vm_environment"]
 

@@ -8,10 +8,10 @@ import zipfile
 
 import pytest
 
-from arm64.guest import CHECKOUT, HOME, boot, build_disk
-from arm64.prepare import KERNELS
-from cli.shell import README, README_SETUP, parse_steps, saved_files
-from conformance.deployment import output_of
+from support.arm64.guest import CHECKOUT, HOME, boot, build_disk
+from support.arm64.prepare import KERNELS
+from support.cli.shell import README, README_SETUP, parse_steps, saved_files
+from support.conformance.deployment import output_of
 from support.guests import REPOSITORY, program, write
 
 pytestmark = pytest.mark.slow

@@ -14,8 +14,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from market.receipts import reference_verifier
-from market.receipts.synthetic_run import signer
 from maxwell.audit.run import Audit, audit_folder
 from maxwell.errors import ConfigError, MaxwellError
 from maxwell.market.receipts.cbor import encode
@@ -25,6 +23,8 @@ from maxwell.market.receipts.statements import Summary, read_summary
 from maxwell.market.receipts.store import read_items
 from maxwell.market.receipts.verify import Verifier
 from support.fleets import process, run
+from support.market.receipts import reference_verifier
+from support.market.receipts.synthetic_run import signer
 
 pytestmark = pytest.mark.native
 

@@ -18,14 +18,14 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from market.receipts.reference_auditor import verify_records
-from market.receipts.reference_verifier import Rejected
-from market.receipts.simulated_node import SimulatedNode
 from maxwell.audit.run import Audit, audit_folder
 from maxwell.cli import main
 from maxwell.market.audit import node as node_audit
 from maxwell.market.receipts.store import read_items
 from maxwell.records.segments import DAY_NS, LogChunk, RetentionPolicy, SegmentFiles, list_segments
+from support.market.receipts.reference_auditor import verify_records
+from support.market.receipts.reference_verifier import Rejected
+from support.market.receipts.simulated_node import SimulatedNode
 from support.program import HANG_S, environment
 
 pytestmark = pytest.mark.slow

@@ -5,10 +5,10 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from batch.driver import SOLVED, billed, history, new_batch, resumed, retried, run, spending
 from maxwell.batch.core.scores import recounted
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.judging import CLEAN_EXIT, Judging
+from support.batch.driver import SOLVED, billed, history, new_batch, resumed, retried, run, spending
 
 VERDICT = Judging(command=CLEAN_EXIT, has_verdict=True, exit_code=0)
 ACCEPTED = replace(SOLVED, judging=VERDICT)

@@ -5,11 +5,11 @@ from contextlib import suppress
 
 import pytest
 
-from batch.driver import LOST, SOLVED, WRONG, billed, new_batch, outcomes, run
 from maxwell.batch.core.step_totals import CURVE_POINTS_MAX
 from maxwell.batch.core.total import Spending
 from maxwell.config.escalation import parse_escalation
 from maxwell.errors import ConfigError
+from support.batch.driver import LOST, SOLVED, WRONG, billed, new_batch, outcomes, run
 
 
 def simulate(tasks, total=None, parallel=1_024, seed=0):

@@ -2,11 +2,11 @@
 
 import pytest
 
-from conformance.deployment import cli
 from maxwell.client.work_directory import pack_directory
 from maxwell.errors import ConfigError
 from maxwell.records.api.models import Submission
 from maxwell.runtimes.ignored_secrets import check_ignored_secrets
+from support.conformance.deployment import cli
 from support.vm_files import write_tree
 
 PROVIDER_KEY = "OPENAI_API_KEY=sk-0123456789abcdef\nMODEL=gpt-4.1\n"

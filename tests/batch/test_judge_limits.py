@@ -3,12 +3,12 @@
 import pytest
 from msgspec.structs import replace
 
-from batch.driver import SOLVED, billed, history, new_batch, resumed, retried, run
 from maxwell.batch.core.batch import Batch
 from maxwell.batch.core.scores import recounted
 from maxwell.records.exit_status import JOB_TIMEOUT
 from maxwell.records.judge_rules import reached_limit
 from maxwell.records.judging import CLEAN_EXIT, Judging
+from support.batch.driver import SOLVED, billed, history, new_batch, resumed, retried, run
 
 VERDICT = Judging(command=CLEAN_EXIT, has_verdict=True, exit_code=0)
 ACCEPTED = replace(SOLVED, judging=VERDICT)

@@ -3,9 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from batch.driver import SOLVED, WRONG, history, new_batch, resumed, run, spending
 from maxwell.batch.core.batch import Batch
 from maxwell.records.judging import CLEAN_EXIT, Judging
+from support.batch.driver import SOLVED, WRONG, history, new_batch, resumed, run, spending
 
 KILLED = replace(SOLVED, outcome="killed", cause="host_memory", exit_code=137)
 JUDGE_KILLED = replace(KILLED, judging=Judging(command=CLEAN_EXIT, exit_code=137))

@@ -1,73 +1,55 @@
 """A pick runs only what helps to choose a variant, and its rows lead to the same conclusion."""
 
 from collections import Counter
-from heapq import heappop, heappush
 from random import Random
 
 import msgspec
 import pytest
 from msgspec.structs import replace
 
-from batch.driver import CENT, LOST, SOLVED, WRONG, billed, new_batch, planned, resumed, retried
-from batch.driver import spending as spent
 from maxwell.batch.comparison.groups import ComparisonBuilder
 from maxwell.batch.core import pick_queue
 from maxwell.batch.core.batch import Batch
 from maxwell.batch.core.cluster_exits import correct, count_exit
 from maxwell.batch.core.cursor import BatchCursor
-from maxwell.batch.core.pick_report import pick_report
 from maxwell.batch.core.pick_rule import assess
 from maxwell.batch.core.pick_table import PickTable
-from maxwell.batch.status import batch_status
 from maxwell.batch.views.advice import ending_hint
 from maxwell.batch.views.pick_summary import pick_summary
-from maxwell.config.tasks import TaskTemplate
-from maxwell.config.variants import combinations, pilot_rows, rows_per_task, with_repeat
 from maxwell.records.call_approvals import CallUsage
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.judging import CLEAN_EXIT, Judging
 from maxwell.records.model_bill import YIELDED_ERROR, ModelBill
 from maxwell.records.pick import WARM_UP_TASKS, Pick
-from maxwell.records.run_order import Shuffle
 from maxwell.records.task_results import Task, TaskResult
+from support.batch.driver import (
+    CENT,
+    LOST,
+    SOLVED,
+    WRONG,
+    billed,
+    planned,
+    resumed,
+    retried,
+)
+from support.batch.driver import spending as spent
+from support.batch.picks import (
+    MODELS,
+    agent,
+    drive,
+    in_turn,
+    model_of,
+    picking,
+    place_of,
+    report,
+    rows,
+    start_all,
+    status,
+)
 
-MODELS = {"weak": (0.2, CENT), "fair": (0.9, 2 * CENT), "dear": (0.9, 20 * CENT)}
-"""The share that each solves, and its cost."""
 UNSCORED = replace(SOLVED, outcome="trapped", cause="start_failed", exit_code=None)
 KILLED = replace(SOLVED, outcome="killed", cause="kill_requested", exit_code=None)
 OUT_OF_MEMORY = replace(SOLVED, outcome="killed", cause="host_memory", exit_code=137)
-
-
-def picking(models, tasks=200, goal="cheapest", *, margin=None, repeat=None, pilot=None, **options):
-    vary = with_repeat({"model": list(models)}, repeat)
-    size = rows_per_task(vary)
-    plain = new_batch(tasks * size, **options)
-    cursor = plain.cursor
-    cursor.pick, cursor.shuffle = Pick(goal=goal, margin=margin), Shuffle(1, tasks, size)
-    cursor.limit_to_pilot(pilot_rows(vary, pilot), tasks * size)
-    template = replace(plain.template, tasks=TaskTemplate(["id", *vary], vary=vary))
-    return Batch(template, cursor, plain.results)
-
-
-def model_of(batch, index):
-    rows = combinations(batch.template.tasks.vary)
-    return rows[(index - 1) % len(rows)]["model"]
-
-
-def place_of(batch, index):
-    """Returns the position of a row's task in the batch's order, from 0."""
-    return (batch.cursor.turn_of(index) - 1) // batch.cursor.shuffle.rows_per_task
-
-
-def agent(models):
-    """Returns a function from a row to its exit. A task is equally hard for every model."""
-
-    def exit_of(batch, index):
-        share, cost = models[model_of(batch, index)]
-        is_solved = place_of(batch, index) * 7 % 20 < 20 * share
-        return billed(SOLVED if is_solved else WRONG, cost)
-
-    return exit_of
 
 
 def judged(is_accepted, grade=None, code=1):
@@ -77,49 +59,6 @@ def judged(is_accepted, grade=None, code=1):
     if not judging.has_verdict:
         return replace(exited, outcome="trapped", cause="judge_failed")
     return replace(exited, cause="wrong_answer") if code else exited
-
-
-def start_all(batch):
-    started = []
-    while batch.has_next and batch.total_has_room(spent(batch)):
-        started.append(batch.start_attempt(spent(batch)))
-    return started
-
-
-def drive(batch, exit_of, *, ends_max=None, seed=0):
-    """Ends jobs after random times, as a node would. Returns the rows that it has started."""
-    rng, now_s, started = Random(seed), 0, []
-    running = [(rng.random(), index) for index in sorted(batch.cursor.active)]
-    running.sort()
-    while batch.has_work and ends_max != 0:
-        batch.advance(now_s)
-        for index in start_all(batch):
-            started.append(index)
-            heappush(running, (now_s + rng.expovariate(1), index))
-        if running:
-            now_s, index = heappop(running)
-            batch.end_attempt(index, exit_of(batch, index))
-            ends_max = ends_max and ends_max - 1
-        elif batch.has_delayed:
-            now_s += 1
-        elif batch.has_work:
-            batch.stop_at_total(spent(batch))
-    if not batch.has_work:
-        batch.close()
-    return started
-
-
-def status(batch):
-    return batch_status(1, batch.template, batch.cursor, 0)
-
-
-def rows(batch):
-    indexes = range(1, batch.config.count + 1)
-    return {index: batch.cursor.current(index, batch.result(index)) for index in indexes}
-
-
-def report(batch):
-    return pick_report(status(batch).batch, rows(batch).items())
 
 
 def choice(batch):
@@ -315,17 +254,6 @@ def test_variant_gains_nothing_by_leaving_its_failures_unscored(grade, repeat):
 
 
 DECLINED = replace(WRONG, exit_code=75)
-
-
-def in_turn(*exits):
-    """Ends the attempts of each row of variant `a` like this. Other variants solve their tasks."""
-
-    def exit_of(batch, index):
-        if model_of(batch, index) != "a":
-            return billed(SOLVED, 2 * CENT)
-        return exits[len(batch.result(index).history)]
-
-    return exit_of
 
 
 def figures(batch):

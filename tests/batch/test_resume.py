@@ -3,7 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from batch.driver import (
+from maxwell.batch.core.scores import recounted
+from maxwell.errors import ConfigError
+from maxwell.records.task_results import PIDS_MAX, TaskAttempt, TaskResult
+from support.batch.driver import (
     CENT,
     LOST,
     SOLVED,
@@ -18,40 +21,10 @@ from batch.driver import (
     run,
     spending,
 )
-from maxwell.batch.core.scores import recounted
-from maxwell.errors import ConfigError
-from maxwell.records.judging import CLEAN_EXIT, Judging
-from maxwell.records.task_results import PIDS_MAX, TaskAttempt, TaskResult
+from support.batch.judged_attempts import ACCEPTED, DECLINED, REJECTED, judged, pass_delay
 
-DECLINED = replace(SOLVED, exit_code=75)
 PINNED_LOST = replace(LOST, node="")
 STEPS = "m=a,b,c"
-
-
-def judged(code, output="", answer=""):
-    """Returns the status of a job whose command succeeded, and whose judge exited with `code`."""
-    has_verdict = code not in (75, 127)
-    judging = Judging(
-        command=CLEAN_EXIT,
-        has_verdict=has_verdict,
-        exit_code=code,
-        output=output,
-        output_digest=output,
-        answer_digest=answer,
-    )
-    exited = replace(SOLVED, exit_code=code, judging=judging)
-    if not has_verdict:
-        return replace(exited, outcome="trapped", cause="judge_failed")
-    return replace(exited, cause="wrong_answer") if code else exited
-
-
-ACCEPTED, REJECTED = judged(0), judged(1)
-
-
-def pass_delay(batch):
-    batch.advance(0)
-    assert not batch.has_next
-    batch.advance(3_600)
 
 
 def scores(batch):

@@ -6,7 +6,12 @@ from collections import Counter
 import msgspec
 import pytest
 
-from batch.driver import (
+from maxwell.batch.core.batch import Batch
+from maxwell.batch.core.charges import apply_charges
+from maxwell.batch.core.cluster_exits import awaits_correction, correct, count_exit
+from maxwell.batch.core.cursor import BatchCursor
+from maxwell.records.call_approvals import CallUsage
+from support.batch.driver import (
     CENT,
     LOST,
     SOLVED,
@@ -20,11 +25,6 @@ from batch.driver import (
     run,
     spending,
 )
-from maxwell.batch.core.batch import Batch
-from maxwell.batch.core.charges import apply_charges
-from maxwell.batch.core.cluster_exits import awaits_correction, correct, count_exit
-from maxwell.batch.core.cursor import BatchCursor
-from maxwell.records.call_approvals import CallUsage
 
 OUTAGE = billed(WRONG, last_error="503")
 

@@ -5,10 +5,10 @@ import random
 import msgspec
 import pytest
 
-from batch.driver import LOST, SOLVED, WRONG, new_batch, outcomes, resumed, retried, run
 from maxwell.batch.core.batch import Batch
 from maxwell.batch.core.cursor import BatchCursor
 from maxwell.records.run_order import Shuffle
+from support.batch.driver import LOST, SOLVED, WRONG, new_batch, outcomes, resumed, retried, run
 
 ORDER = [3, 5, 2, 1, 4]
 """Seed 4, by `for n in 1 2 3 4 5; do echo $(printf 4:$n | sha256sum) $n; done | sort`."""

@@ -26,8 +26,8 @@ from maxwell.runtimes.vm.images.job_images import obtain_job_image
 from maxwell.runtimes.vm.images.origins import Origin
 from maxwell.runtimes.vm.images.removal import evict_image
 from maxwell.runtimes.vm.images.store import add_image
-from runtimes.vm.images.samples import image_file, stored_image
 from support.program import await_true
+from support.runtimes.vm.images.samples import image_file, stored_image
 
 REMOTE = "registry.invalid/agent:1"
 

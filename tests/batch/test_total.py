@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-from batch.driver import CENT, SOLVED, WRONG, billed, new_batch
 from maxwell.batch.core.total import Spending
+from support.batch.driver import CENT, SOLVED, WRONG, billed, new_batch
 
 
 def simulate(steps, total, *, free_exit=SOLVED, starts_per_round=sys.maxsize, **options):

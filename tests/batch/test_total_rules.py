@@ -5,7 +5,6 @@ from bisect import bisect_left
 import pytest
 from msgspec.structs import replace
 
-from batch.driver import LOST, SOLVED, WRONG, billed, new_batch, spending
 from maxwell.batch.core import total
 from maxwell.batch.core.agenda import Agenda
 from maxwell.batch.core.cost_samples import CostSamples, CostSpread
@@ -13,6 +12,7 @@ from maxwell.batch.core.index_queue import IndexQueue
 from maxwell.batch.core.stop_rules import after_failure
 from maxwell.batch.core.total import Spending
 from maxwell.records.task_results import AttemptWork, TaskAttempt, TaskResult
+from support.batch.driver import LOST, SOLVED, WRONG, billed, new_batch, spending
 
 USD = 1_000_000
 TOTAL = 100_000 * USD

@@ -4,13 +4,23 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from batch.driver import CENT, LOST, SOLVED, WRONG, billed, history, new_batch, outcomes, run
 from maxwell.batch.core.cursor import BatchCursor
 from maxwell.records.exit_causes import Cancellation
 from maxwell.records.exit_status import JOB_TIMEOUT, ExitStatus
 from maxwell.records.judge_rules import judged_status
 from maxwell.records.uncounted_calls import no_calls_warning
 from maxwell.util.file_trees.write_back.report import RENAMED
+from support.batch.driver import (
+    CENT,
+    LOST,
+    SOLVED,
+    WRONG,
+    billed,
+    history,
+    new_batch,
+    outcomes,
+    run,
+)
 
 BROKEN_JUDGE = replace(WRONG, outcome="trapped", cause="judge_failed", exit_code=127)
 CUT = billed(SOLVED, truncated=1)

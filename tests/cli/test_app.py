@@ -12,11 +12,12 @@ from pathlib import Path
 import click
 import pytest
 
-from cli.command_tree import walk_commands
-from cli.conftest import REPOSITORY, Maxwell, subprocess_maxwell
 from maxwell.cli.app import SUBCOMMAND_GROUPS, SUBCOMMANDS, LazyGroup, program
 from maxwell.error_catalog import EXPLANATIONS
 from maxwell.version import __version__
+from support.cli.command_tree import walk_commands
+from support.cli.invocation import Maxwell, subprocess_maxwell
+from support.guests import REPOSITORY
 
 HEAVY = ("click", "rich", "matplotlib", "numpy", "msgspec", "maxwell._native")
 

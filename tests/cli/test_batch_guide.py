@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.conftest import REPOSITORY
-from cli.shell import DOCS, MOCK, TUTORIAL, blocks, commands, saved_files, user_environment
+from support.cli.shell import DOCS, MOCK, TUTORIAL, blocks, commands, saved_files, user_environment
+from support.guests import REPOSITORY
 from support.program import HANG_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.native]

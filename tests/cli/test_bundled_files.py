@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 
 import maxwell as package
-from cli.conftest import REPOSITORY, Maxwell
 from maxwell.cli.commands.docs import find, pages
+from support.cli.invocation import Maxwell
+from support.guests import REPOSITORY
 
 ROOT = Path(package.__file__).parent
 CHECKOUT_ONLY_PATTERN = re.compile(

@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 
-from cli.conftest import REPOSITORY
-from cli.shell import DOCS, blocks, user_environment
 from maxwell import RaceResult, connect_sync
 from maxwell.records.api.state_dir import read_connection_info
+from support.cli.shell import DOCS, blocks, user_environment
+from support.guests import REPOSITORY
 from support.model_server import MODEL, model_server
 from support.program import HANG_S, await_true, children_of, kill
 from support.provider.request import Behavior

@@ -16,17 +16,17 @@ from types import SimpleNamespace
 
 import pytest
 
-from cli.conftest import Maxwell, subprocess_maxwell
 from maxwell.cli.ui.terminal_redraw import BEGIN
 from maxwell.cli.ui.top_view import TopView
 from maxwell.node.rpc import messages
 from maxwell.records.api import models as api
 from maxwell.records.log_files import STDERR
 from maxwell.views.report import Report
-from node.conftest import child, served
-from node.fake_engine import ApiFixture, FakeEngine, process
+from support.cli.invocation import Maxwell, subprocess_maxwell
+from support.node.api_fixtures import child, served
+from support.node.fake_engine import ApiFixture, FakeEngine, process
 from support.program import CODE, HANG_S, await_true, environment
-from views.synthetic_run import write_run
+from support.views.synthetic_run import write_run
 
 __all__ = ["child", "served"]
 

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from cli.conftest import REPOSITORY
-from cli.shell import blocks
 from docgen.sections import regenerate, stale_pages, update_pages
 from maxwell.cli.commands.docs import pages
 from maxwell.config import parse_fleet
 from maxwell.config.table_reader import Source
+from support.cli.shell import blocks
+from support.guests import REPOSITORY
 
 DOCS = REPOSITORY / "docs"
 PAGES = sorted(

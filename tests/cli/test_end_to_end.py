@@ -15,8 +15,9 @@ from typing import Any
 
 import pytest
 
-from cli.conftest import REPOSITORY, subprocess_maxwell
 from maxwell.records.run_directory import RunDirectory
+from support.cli.invocation import subprocess_maxwell
+from support.guests import REPOSITORY
 from support.program import HANG_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.native]

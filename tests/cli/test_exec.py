@@ -23,10 +23,10 @@ from maxwell.client.aio import connect
 from maxwell.client.sync import SyncProcess
 from maxwell.errors import ConfigError, NodeError
 from maxwell.node.http.exec_slots import STREAMS
-from node.daemon_process import DaemonProcess
-from runtimes.command.sandbox import skip_without_sandbox
+from support.node.daemon_process import DaemonProcess
 from support.open_transfers import check_failure, check_survival
 from support.program import CODE, HANG_S, assert_refused, await_true, environment, maxwell
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 pytestmark = pytest.mark.slow
 

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from cli.conftest import Maxwell
 from maxwell.market.grants.token import GrantIssuer, Terms, read_grant
 from maxwell.node.rpc import messages
 from maxwell.records.api.models import Supply
 from maxwell.views.credit_supply_format import supply_lines
-from node.conftest import child, served
-from node.fake_engine import ApiFixture
+from support.cli.invocation import Maxwell
+from support.node.api_fixtures import child, served
+from support.node.fake_engine import ApiFixture
 
 __all__ = ["child", "served"]
 

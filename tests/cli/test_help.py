@@ -9,11 +9,11 @@ import click
 import pytest
 from click.shell_completion import ShellComplete
 
-from cli.command_tree import walk_commands
-from cli.conftest import Maxwell
 from maxwell.cli.app import program
 from maxwell.cli.options.help_layout import Command
 from maxwell.cli.options.short_pages import SHORT_PAGES
+from support.cli.command_tree import walk_commands
+from support.cli.invocation import Maxwell
 
 COMMANDS = dict(walk_commands("maxwell", program))
 BATCH_FLAGS = {"--judge", "--judge-only", "--total-spend-max", "--vary", "--escalate"}

@@ -25,9 +25,9 @@ from pathlib import Path
 
 import pytest
 
-from cli.conftest import REPOSITORY
-from cli.shell import C_PAGE, C_PAGE_FILES, check_readme_example, run_page
 from support import price_lists
+from support.cli.shell import C_PAGE, C_PAGE_FILES, check_readme_example, run_page
+from support.guests import REPOSITORY
 from support.program import HANG_S, await_true
 
 pytestmark = [pytest.mark.slow, pytest.mark.native, pytest.mark.tier("ci")]

@@ -11,14 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from cli.conftest import REPOSITORY
 from maxwell.cli.ui.console import wrap_text
 from maxwell.util.fdio import wait_readable
+from support.guests import REPOSITORY
 from support.program import HANG_S
 
 CODE = """
 import sys
-from cli.fake_hypervisor import FakeHypervisor
+from support.cli.fake_hypervisor import FakeHypervisor
 fake = FakeHypervisor()
 fake.epoch_s = 0.01
 sys.modules["maxwell.engine.runner.fleet"] = fake

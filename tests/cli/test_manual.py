@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.conftest import REPOSITORY
-from cli.shell import (
+from maxwell.records.api.state_dir import read_connection_info
+from support.cli.shell import (
     C_PAGE,
     C_PAGE_FILES,
     DOCS,
@@ -27,10 +27,10 @@ from cli.shell import (
     saved_files,
     user_environment,
 )
-from gateway.provider import serving
-from maxwell.records.api.state_dir import read_connection_info
-from runtimes.command.sandbox import sandbox_error
+from support.gateway.provider import serving
+from support.guests import REPOSITORY
 from support.program import HANG_S, await_true, started
+from support.runtimes.command.sandbox import sandbox_error
 
 pytestmark = pytest.mark.native
 

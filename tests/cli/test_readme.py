@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.conftest import REPOSITORY
-from cli.shell import README, README_SETUP, check_readme_example, commands, user_environment
+from support.cli.shell import README, README_SETUP, check_readme_example, commands, user_environment
+from support.guests import REPOSITORY
 
 pytestmark = pytest.mark.native
 

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from cli.conftest import Maxwell, subprocess_maxwell
-from market.receipts.simulated_node import SimulatedNode
-from market.receipts.synthetic_run import signer, write_run
+from support.cli.invocation import Maxwell, subprocess_maxwell
+from support.market.receipts.simulated_node import SimulatedNode
+from support.market.receipts.synthetic_run import signer, write_run
 
 KEY = f"ed25519:{signer().public_key.hex()}"
 

@@ -12,15 +12,15 @@ from typing import Final
 
 import pytest
 
-from cli.conftest import Maxwell
 from maxwell.node.http.bind_address import BindAddress
 from maxwell.node.http.listeners import Listeners
 from maxwell.node.rpc import messages
 from maxwell.node.storage.uploads import UploadStore
 from maxwell.records.api.state_dir import read_connection_info
-from node.fake_engine import TOKEN, ApiFixture, serving
+from support.cli.invocation import Maxwell
 from support.guests import SLEEP_FOREVER, wasm, write
 from support.guests import program as guest
+from support.node.fake_engine import TOKEN, ApiFixture, serving
 from support.program import HANG_S, assert_refused, await_true, started
 from support.program import maxwell as program
 

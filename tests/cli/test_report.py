@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from cli.conftest import Maxwell
 from maxwell.node.storage.database import Store
 from maxwell.records.api.daily_usage import TABLE, Used, usage_key
 from maxwell.records.api.state_dir import DATABASE_FILE
-from node.conftest import child, served
-from node.fake_engine import ApiFixture
+from support.cli.invocation import Maxwell
+from support.node.api_fixtures import child, served
+from support.node.fake_engine import ApiFixture
 
 __all__ = ["child", "served"]
 

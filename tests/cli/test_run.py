@@ -8,10 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from cli.conftest import REPOSITORY, Maxwell
-from cli.fake_hypervisor import FakeHypervisor
 from maxwell.cli.commands.demo import demo_text
 from maxwell.engine.core.prepared_workload import Compiling
+from support.cli.fake_hypervisor import FakeHypervisor
+from support.cli.invocation import Maxwell
+from support.guests import REPOSITORY
 
 FLEET = """
 [node]

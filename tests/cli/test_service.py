@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.conftest import Maxwell
 from maxwell.gateway.engine.bypass.bypass_detection import provider_variables
+from support.cli.invocation import Maxwell
 
 
 @pytest.fixture(autouse=True)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.conftest import REPOSITORY
+from support.guests import REPOSITORY
 
 CONFLICT = "Remv qemu-utils [1:10.0.2+ds-2+deb13u1~bpo12+1]"
 

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from cli.conftest import Maxwell, subprocess_maxwell
 from maxwell.cli.doctor_checks import (
     check_cgroup,
     check_confine,
@@ -20,6 +19,7 @@ from maxwell.cli.doctor_checks import (
     check_shared_memory,
 )
 from maxwell.energy import HostPaths
+from support.cli.invocation import Maxwell, subprocess_maxwell
 
 
 def test_why(maxwell: Maxwell, run_dir: Path) -> None:

@@ -1,5 +1,5 @@
 """Client tests use the daemon's fixtures: a real API process with a fake engine."""
 
-from node.conftest import child, served
+from support.node.api_fixtures import child, served
 
 __all__ = ["child", "served"]

@@ -21,7 +21,7 @@ from maxwell.node.rpc import messages
 from maxwell.records.api import models as api
 from maxwell.records.api.node_address import find_node
 from maxwell.records.log_files import STDERR
-from node.fake_engine import TOKEN, ApiFixture
+from support.node.fake_engine import TOKEN, ApiFixture
 
 
 def in_background(do: Callable[[], object]) -> threading.Thread:
@@ -358,7 +358,7 @@ def test_version_mismatch_is_reported(tmp_path: Path) -> None:
 
 def test_signal_exit_code_follows_shell_convention() -> None:
     from maxwell.client.requests import returncode
-    from node.fake_engine import process
+    from support.node.fake_engine import process
 
     ended = process("c", 1, kind="command", outcome="finished", exit_code=-signal.SIGTERM)
     assert returncode(ended) == 143

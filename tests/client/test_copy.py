@@ -20,8 +20,8 @@ from maxwell.client.file_transfer import Upload
 from maxwell.client.job_files import archive_url
 from maxwell.errors import MaxwellError
 from maxwell.records.api.node_address import Address
-from runtimes.command.sandbox import skip_without_sandbox
 from support.git import shell
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 
 @pytest.fixture(scope="module")

@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from cluster.nodes import Member, cluster, set_draining, tree
 from maxwell.batch.core.cursor import BatchCursor
 from maxwell.batch.core.template import BatchTemplate
 from maxwell.batch.quotas import BATCHES_MAX
@@ -26,6 +25,7 @@ from maxwell.node.rpc.batch_messages import (
     Room,
     SyncBatches,
 )
+from support.cluster.nodes import Member, cluster, set_draining, tree
 from support.money_services import MoneyServices
 from support.program import await_true
 

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import secrets
 import shutil
 import signal
-import socket
 import subprocess
 from contextlib import ExitStack, closing, suppress
 from functools import partial
@@ -16,8 +14,6 @@ from random import Random
 import pytest
 from nats.errors import Error as NatsError
 
-from cluster.nodes import Member
-from cluster.test_nats_limits import until
 from maxwell.cluster.core.actions import Enqueue
 from maxwell.cluster.transport import jetstream, work_queue
 from maxwell.cluster.transport.authority import Authority
@@ -28,24 +24,10 @@ from maxwell.cluster.transport.connection import connect
 from maxwell.cluster.transport.join_option_validation import check_name, is_join_url
 from maxwell.cluster.transport.nats_warnings import NatsWarnings
 from maxwell.errors import ConfigError, NodeError
+from support.cluster.bundle_hosts import local_hosts
+from support.cluster.nodes import Member
+from support.cluster.polling import until
 from support.program import assert_refused, await_true, children_of, is_running, kill, maxwell
-
-
-def local_hosts(*names: str, host: str = "127.0.0.1") -> list[str]:
-    """Returns a `NAME=HOST:PORT` for each name, whose two ports are free.
-
-    They are not ephemeral, because any connection could take such a port while a server is down.
-    """
-    first_ephemeral = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
-    hosts: list[str] = []
-    with ExitStack() as stack:
-        while len(hosts) < len(names):
-            port = secrets.choice(range(first_ephemeral // 2, first_ephemeral - 1, 2))
-            with suppress(OSError):
-                stack.enter_context(socket.create_server((host, port)))
-                stack.enter_context(socket.create_server((host, port + 1)))
-                hosts.append(f"{names[len(hosts)]}={host}:{port}")
-    return hosts
 
 
 def serve(stack: ExitStack, path: Path, state: Path) -> BundleServer:

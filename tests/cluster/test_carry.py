@@ -8,10 +8,10 @@ from contextlib import suppress
 
 import pytest
 
-from cluster.nodes import cluster
 from maxwell.cluster.node_api_models import drain
 from maxwell.errors import MaxwellError
-from node.test_backups import call, running_daemon
+from support.cluster.nodes import cluster
+from support.node.backed_up_daemon import call, running_daemon
 from support.program import await_true
 
 pytestmark = pytest.mark.slow

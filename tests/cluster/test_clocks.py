@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from cluster.accounting import check_accounting
-from cluster.nodes import Member, cluster
-from cluster.probe_job import ProbeJob
+from support.cluster.accounting import check_accounting
+from support.cluster.nodes import Member, cluster
+from support.cluster.probe_job import ProbeJob
 from support.program import await_true
 
 pytestmark = pytest.mark.slow

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from cluster.nodes import Member, cluster
 from maxwell.cluster.node_api_models import drain
 from maxwell.errors import MaxwellError
+from support.cluster.nodes import Member, cluster
 from support.program import await_true
 
 pytestmark = pytest.mark.slow

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from cluster.test_nats_limits import until
 from maxwell.cluster.transport.authority import Authority
 from maxwell.cluster.transport.bundle import Machine
 from maxwell.cluster.transport.connection import connect
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import NodeError
+from support.cluster.polling import until
 from support.program import HANG_S
 
 INFO = b'INFO {"server_id":"x","version":"2.15.1","max_payload":1048576,"auth_required":true}\r\n'

@@ -10,14 +10,14 @@ from urllib.parse import urlsplit
 import msgspec
 import pytest
 
-from cluster.nodes import cluster, placing_on
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.core.state_schema import SCHEMA_VERSION, JobRow, NodeRow
 from maxwell.cluster.jobs.env_encryption import EnvEncryption
 from maxwell.cluster.transport.env_keys import ENV_KEY_VARIABLE, take_key_file
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import MaxwellError
-from runtimes.command.sandbox import sandbox_error
+from support.cluster.nodes import cluster, placing_on
+from support.runtimes.command.sandbox import sandbox_error
 
 OLD, NEW = "1a" * 32, "2b" * 32
 SECRET = "correct-horse-battery-staple"

@@ -19,8 +19,8 @@ from pathlib import Path
 
 import pytest
 
-from cluster.hosts import Hosts
-from cluster.test_node_loss import freeze, send
+from support.cluster.hosts import Hosts
+from support.cluster.node_signals import freeze, send
 from support.guests import REPOSITORY
 from support.program import HANG_S, await_true
 from support.provider import ANSWER, serving

@@ -2,7 +2,8 @@
 
 import pytest
 
-from cluster.test_vm_moves import Counter, cluster, set_drained
+from support.cluster.moving_vm import Counter, set_drained
+from support.cluster.nodes import cluster
 from support.open_transfers import check_failure, check_survival
 from support.program import await_true
 

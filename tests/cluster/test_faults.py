@@ -13,14 +13,14 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from cluster.accounting import check_accounting
-from cluster.nodes import URGENT, Member, cluster, placing_on
 from maxwell.client.requests import process_path
 from maxwell.client.sync import SyncProcess
 from maxwell.cluster.node_api_models import membership
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import MaxwellError
 from maxwell.records.api.models import Process
+from support.cluster.accounting import check_accounting
+from support.cluster.nodes import URGENT, Member, cluster, placing_on
 from support.program import await_true, children_of
 
 pytestmark = pytest.mark.slow

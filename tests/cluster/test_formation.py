@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from cluster.nodes import Member, set_draining
-from cluster.test_bundles import local_hosts
 from maxwell.cluster.node_api_models import membership
 from maxwell.cluster.transport.bundle_writer import write_bundles
+from support.cluster.bundle_hosts import local_hosts
+from support.cluster.nodes import Member, set_draining
 from support.program import await_true
 from support.sizes import sized
 

@@ -3,11 +3,11 @@
 import pytest
 from msgspec.structs import replace
 
-from cluster.simulation import Node, Simulation
-from cluster.test_queue_decisions import GIB, Quiet
 from maxwell.cluster.core.capacity import ProcessLoad
 from maxwell.cluster.core.job_queue import STALL_MS
 from maxwell.cluster.core.state_schema import LEASE_MS
+from support.cluster.quiet_model import GIB, Quiet
+from support.cluster.simulation import Node, Simulation
 
 
 def with_cards(*counts):

@@ -4,56 +4,20 @@ import errno
 import os
 import random
 import stat
-import subprocess
 import tarfile
 import tempfile
-from contextlib import contextmanager
 from pathlib import Path
 from unittest import mock
 
 import pytest
 
-from maxwell.cluster.jobs.workdir_transfer import JobDirectories
 from maxwell.cluster.transport.bundle_writer import write_bundles
 from maxwell.errors import MaxwellError
-from maxwell.node.storage.uploads import UploadStore
 from maxwell.util.file_trees.write_back.writer import WriteBack
-from node.test_disk_failures import fill, small
+from support.cluster.carried_job import Job, sh, unprivileged
+from support.node.small_disk import fill, small
 
 __all__ = ["small"]
-NOBODY = 65_534
-
-
-def sh(directory, script):
-    subprocess.run(["sh", "-ec", script], cwd=directory, check=True)
-
-
-class Job:
-    def __init__(self, root, state=None, home=None):
-        self.home, self.state = home or root / "home", state or root / "state"
-        self.outside = root / "outside"
-        for path in (self.home, self.state, self.outside):
-            path.mkdir(exist_ok=True)
-        self.uploads = UploadStore(self.state / "uploads")
-        self.directories = JobDirectories(self.state / "jobs", self.uploads)
-
-    def start(self, setup=":"):
-        sh(self.home, setup)
-        self.sent = self.directories.pack(self.home).digest
-        self.work = self.directories.unpack(self.sent, "j.1")
-
-    def finish(self, script=None):
-        if script:
-            sh(self.work, script)
-        digest, warnings, self.error = self.directories.save("j.1", self.sent)
-        self.directories.remove("j.1")
-        assert not os.path.lexists(self.work)
-        if digest:
-            delivery = self.directories.write_back(digest, self.sent, self.home, "j")
-            warnings += delivery.warnings
-            self.error += delivery.error
-        assert not list(self.outside.iterdir())
-        return "\n".join(warnings)
 
 
 @pytest.fixture
@@ -162,20 +126,6 @@ def test_destination_replaced_by_a_symlink_is_not_followed(job):
 def test_job_that_removes_its_directory_gets_a_warning(job, then):
     job.start()
     assert "results not saved" in job.finish(f"cd ..; rmdir j.1; {then}")
-
-
-@contextmanager
-def unprivileged(root):
-    """Drops root's permission override, which would hide permission errors."""
-    if os.geteuid():
-        yield
-        return
-    sh(root, f"chown -R {NOBODY} .")
-    os.seteuid(NOBODY)
-    try:
-        yield
-    finally:
-        os.seteuid(0)
 
 
 def test_unreadable_results_and_read_only_destinations_are_named():

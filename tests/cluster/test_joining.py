@@ -2,39 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
-from cluster.nodes import Member, cluster
 from maxwell.cluster.node_api_models import drain
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import MaxwellError
+from support.cluster.node_logs import assert_logged_once, running
+from support.cluster.nodes import Member, cluster
 from support.program import await_true
 
 USERS = """
 authorization { users: [ { user: "box-1", password: "secret", permissions: {
   publish: ">", subscribe: ["maxwell.to.box-1", "_INBOX.box-1.>"] } } ] }
 """
-
-
-@contextmanager
-def running(member: Member) -> Iterator[Member]:
-    member.state.parent.mkdir(exist_ok=True)
-    member.start()
-    try:
-        yield member
-    finally:
-        member.stop()
-
-
-def assert_logged_once(member: Member, message: str) -> None:
-    log = member.state.with_suffix(".log")
-    await_true(f"it says {message!r}", lambda: message in log.read_text())
-    assert log.read_text().count(message) == 1
-    assert "secret" not in log.read_text()
 
 
 @pytest.mark.slow

@@ -2,8 +2,9 @@
 
 import pytest
 
-from cluster.nodes import cluster, placing_on, set_draining
-from support.program import await_true, maxwell
+from support.cluster.commands import run
+from support.cluster.nodes import cluster, placing_on, set_draining
+from support.program import await_true
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 AGENT = 'seq 5000; echo "$MAXWELL_TASK_ID" | tee answer'
@@ -18,12 +19,6 @@ def project(tmp_path):
     (path / "check.sh").write_text(CHECK)
     (path / "large").write_bytes(bytes(4 << 20))  # The nodes then reuse their copies.
     return path
-
-
-def run(node, project, command, *arguments):
-    result = maxwell(command, "--node", str(node.state), *arguments, cwd=project)
-    assert result.code == 0, result.err
-    return result.out.decode()
 
 
 def submit(node, project, *options, agent=AGENT):

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from cluster.accounting import check_accounting
-from cluster.nodes import URGENT, Member, placing_on, set_draining
-from cluster.probe_job import ProbeJob
-from cluster.replicated_cluster import ReplicatedCluster, replicated_cluster
-from cluster.sensors import DISCOUNT_PPM, Sensors
 from maxwell.cluster.node_api_models import drain
 from maxwell.errors import MaxwellError
+from support.cluster.accounting import check_accounting
+from support.cluster.nodes import URGENT, Member, placing_on, set_draining
+from support.cluster.probe_job import ProbeJob
+from support.cluster.replicated_cluster import ReplicatedCluster, replicated_cluster
+from support.cluster.sensors import DISCOUNT_PPM, Sensors
 from support.program import await_true
 
 pytestmark = pytest.mark.slow

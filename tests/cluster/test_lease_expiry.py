@@ -5,22 +5,12 @@ The test writes lease deadlines directly to its node's shared-memory slots.
 
 from __future__ import annotations
 
-import re
 import time
 from pathlib import Path
 
-from maxwell._native import Slots
-from node.daemon_process import DaemonProcess
+from support.cluster.lease_slots import FAR_FUTURE_MS, open_slots
+from support.node.daemon_process import DaemonProcess
 from support.program import await_true
-
-FAR_FUTURE_MS = 1 << 40
-
-
-def open_slots(node: DaemonProcess) -> Slots:
-    """Opens the shared-memory slots that the engine has mapped."""
-    maps = Path(f"/proc/{node.pid}/maps").read_text()
-    (path,) = {found for found in re.findall(r"\S+$", maps, re.MULTILINE) if "slots" in found}
-    return Slots.open(path)
 
 
 def test_jobs_pause_without_lease(tmp_path: Path) -> None:

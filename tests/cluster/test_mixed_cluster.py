@@ -6,12 +6,12 @@ import json
 import nats
 import pytest
 
-from cluster.mixed_nodes import DEFAULT_OPTIONS, Agents, account, needs, prefix, reported
-from cluster.nodes import cluster, placing_on, set_draining
-from cluster.old_release import PREVIOUS
 from maxwell.cluster.core.row_versions import decode_job
 from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS
 from maxwell.cluster.transport.local_nats_server import LocalServer
+from support.cluster.mixed_nodes import DEFAULT_OPTIONS, Agents, account, needs, prefix, reported
+from support.cluster.nodes import cluster, placing_on, set_draining
+from support.cluster.old_release import PREVIOUS
 from support.program import await_true, maxwell
 from support.provider import serving
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import signal
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 from random import Random
@@ -16,8 +16,6 @@ from msgspec.structs import replace
 from nats.errors import Error as NatsError
 from starlette.responses import Response
 
-from cluster.nodes import cluster
-from cluster.replicated_cluster import ReplicatedCluster
 from maxwell.cluster.core.actions import WriteJob, WriteNode
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.core.state_schema import SCHEMA_VERSION, JobRow, NodeRow
@@ -27,15 +25,12 @@ from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS, ClusterStore
 from maxwell.cluster.transport.local_nats_server import LocalServer, local_servers
 from maxwell.cluster.transport.relay import Relay
 from maxwell.errors import ConfigError
+from support.cluster.nodes import cluster
+from support.cluster.polling import until
+from support.cluster.replicated_cluster import ReplicatedCluster
 from support.program import HANG_S
 
 JOB = JobRow(name="j", id="one", home="a", work="{}", state="ended")
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(HANG_S):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.02)
 
 
 @asynccontextmanager

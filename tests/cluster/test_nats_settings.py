@@ -12,7 +12,6 @@ from nats.js.errors import APIError
 from starlette.requests import Request
 from starlette.responses import Response
 
-from cluster.test_nats_limits import until
 from maxwell.cluster.transport import jetstream
 from maxwell.cluster.transport.authority import Authority
 from maxwell.cluster.transport.bundle import Machine
@@ -22,6 +21,7 @@ from maxwell.cluster.transport.nats_warnings import NatsWarnings
 from maxwell.cluster.transport.relay import Relay
 from maxwell.cluster.transport.work_queue import WorkQueue
 from maxwell.errors import NodeError
+from support.cluster.polling import until
 
 pytestmark = pytest.mark.slow
 

@@ -14,19 +14,20 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from random import Random
 
 import msgspec
 import pytest
 
-from cluster.accounting import _final_receipts, _paid
-from cluster.nodes import Member, cluster
-from cluster.replicated_cluster import ReplicatedCluster
 from maxwell.client.sync import connect_sync
 from maxwell.cluster.node_api_models import remove
 from maxwell.errors import MaxwellError
-from support.program import HANG_S, await_true, children_of, maxwell, read_cmdline
+from support.cluster.accounting import _final_receipts, _paid
+from support.cluster.node_signals import freeze, send
+from support.cluster.nodes import Member, cluster
+from support.cluster.replicated_cluster import ReplicatedCluster
+from support.program import HANG_S, await_true, maxwell, read_cmdline
 from support.sizes import sized
 
 pytestmark = pytest.mark.tier("15")
@@ -55,18 +56,6 @@ def members(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Memb
         with cluster(directory, *"abcde", url=servers.url, options=options) as started:
             servers.leader()
             yield {member.name: member for member in started}
-
-
-def freeze(pid: int) -> list[int]:
-    """Stops a process and its descendants, parents first, and returns their IDs."""
-    send([pid], signal.SIGSTOP)
-    return [pid, *(found for child in children_of(pid) for found in freeze(child))]
-
-
-def send(pids: list[int], number: int) -> None:
-    for pid in pids:
-        with suppress(ProcessLookupError):
-            os.kill(pid, number)
 
 
 class Scenario:

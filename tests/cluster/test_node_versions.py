@@ -15,7 +15,7 @@ from maxwell.cluster.core.row_versions import decode_node, encode_row
 from maxwell.cluster.http.nodes import NodeHandlers
 from maxwell.cluster.node_list_format import node_lines
 from maxwell.version import __version__
-from node.daemon_process import DaemonProcess
+from support.node.daemon_process import DaemonProcess
 from support.program import assert_refused, maxwell
 
 OLD_HEARTBEATS = [

@@ -7,13 +7,13 @@ from contextlib import ExitStack
 
 import pytest
 
-from cluster.nodes import Member, cluster, set_draining
 from maxwell.cluster.node_api_models import membership
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import NodeError
 from maxwell.records.api.missing_nodes import join_names
 from maxwell.records.api.state_dir import read_connection_info
-from node.test_monitoring import read_metrics
+from support.cluster.nodes import Member, cluster, set_draining
+from support.node.metrics import read_metrics
 from support.program import await_true, maxwell
 
 pytestmark = [pytest.mark.native, pytest.mark.slow]

@@ -11,13 +11,13 @@ from pathlib import Path
 
 import pytest
 
-from cluster.accounting import check_accounting
-from cluster.hosts import Link, NamespacedCluster, namespaced_cluster
-from cluster.nodes import Member, placing_on
-from cluster.probe_job import ProbeJob
-from cluster.sensors import DISCOUNT_PPM, Sensors
 from maxwell.cluster.core.state_schema import LEASE_MS
 from maxwell.records.api.models import Process
+from support.cluster.accounting import check_accounting
+from support.cluster.hosts import Link, NamespacedCluster, namespaced_cluster
+from support.cluster.nodes import Member, placing_on
+from support.cluster.probe_job import ProbeJob
+from support.cluster.sensors import DISCOUNT_PPM, Sensors
 from support.program import await_true
 
 pytestmark = pytest.mark.slow

@@ -5,12 +5,12 @@ from contextlib import ExitStack
 
 import pytest
 
-from cluster.nodes import Member, cluster
-from cluster.test_joining import assert_logged_once, running
-from cluster.test_security import documented_config
 from maxwell.cluster.core.membership import GROUP_SIZE
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import MaxwellError
+from support.cluster.documented_nats import documented_config
+from support.cluster.node_logs import assert_logged_once, running
+from support.cluster.nodes import Member, cluster
 from support.program import await_true
 
 

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from cluster.accounting import check_accounting
-from cluster.probe_job import ProbeJob
-from cluster.replicated_cluster import accepts_job, replicated_cluster
 from maxwell.cluster.core.state_schema import HEARTBEAT_MS
 from maxwell.errors import MaxwellError
+from support.cluster.accounting import check_accounting
+from support.cluster.probe_job import ProbeJob
+from support.cluster.replicated_cluster import accepts_job, replicated_cluster
 from support.program import await_true
 
 pytestmark = pytest.mark.slow

@@ -5,12 +5,12 @@ from contextlib import closing
 
 import pytest
 
-from cluster.nodes import cluster, set_draining
 from maxwell.cluster.jobs.attempt_journal import AttemptJournal
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.node.storage.uploads import BYTES_MAX
-from node.test_backups import call
-from node.test_disk_failures import fill, small
+from support.cluster.nodes import cluster, set_draining
+from support.node.backed_up_daemon import call
+from support.node.small_disk import fill, small
 from support.program import await_true
 
 __all__ = ["small"]

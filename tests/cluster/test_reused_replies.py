@@ -7,9 +7,9 @@ from contextlib import closing
 
 import pytest
 
-from cluster.nodes import cluster, placing_on
-from cluster.test_judging_again import run
 from maxwell.records.model_bill import total
+from support.cluster.commands import run
+from support.cluster.nodes import cluster, placing_on
 from support.program import await_true
 from support.provider import serving
 

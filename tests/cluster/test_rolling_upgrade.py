@@ -1,7 +1,7 @@
 """A running cluster of the previous release is upgraded one node at a time, and then loses a node.
 
-`cluster.old_release` builds that release. Each job appends to a journal outside its directory,
-which shows how often it ran.
+`support.cluster.old_release` builds that release. Each job appends to a journal outside its
+directory, which shows how often it ran.
 """
 
 import json
@@ -11,15 +11,15 @@ from contextlib import ExitStack
 
 import pytest
 
-from cluster.mixed_nodes import DEFAULT_OPTIONS, Agents, account, needs, numbers, prefix
-from cluster.nodes import Member, placing_on, set_draining
-from cluster.old_release import PREVIOUS
 from maxwell.client.sync import connect_sync
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import GrantError
 from maxwell.records.api.models import NewGrant
 from maxwell.records.model_bill import total
 from maxwell.version import __version__
+from support.cluster.mixed_nodes import DEFAULT_OPTIONS, Agents, account, needs, numbers, prefix
+from support.cluster.nodes import Member, placing_on, set_draining
+from support.cluster.old_release import PREVIOUS
 from support.program import await_true, maxwell
 from support.provider import serving
 

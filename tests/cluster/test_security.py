@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,20 +13,11 @@ from maxwell.cluster.core.state_schema import NodeRow
 from maxwell.cluster.transport.connection import connect
 from maxwell.cluster.transport.jetstream import STREAM, ClusterStore
 from maxwell.cluster.transport.local_nats_server import LocalServer, verify_checksum
-from maxwell.cluster.transport.permissions import node_permissions
 from maxwell.cluster.transport.relay import Relay
 from maxwell.errors import ConfigError, NodeError
 from maxwell.node.http.certificate import self_signed_certificate
 from maxwell.node.http.responses import json_response
-
-
-def documented_config() -> str:
-    """Returns NATS users with the output of `maxwell cluster permissions`."""
-    users = [
-        {"user": name, "password": "secret", "permissions": node_permissions(name)}
-        for name in ("box-1", "box-2", "box-3")
-    ]
-    return f"authorization {{ users: {json.dumps(users, indent=2)} }}"
+from support.cluster.documented_nats import documented_config
 
 
 @pytest.fixture

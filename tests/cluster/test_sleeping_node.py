@@ -8,12 +8,12 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from heat.controller_cluster import make_controller
 from maxwell.cluster.core.config import ClusterConfig
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.jobs.thermal_migration import ThermalMigration
 from maxwell.heat.settings_scaling import UNIT_MW
+from support.heat.controller_cluster import make_controller
 
 
 def hot_node(*frozen: str) -> Any:

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 from maxwell.cluster.node_api_models import nodes
-from node.daemon_process import DaemonProcess
+from support.node.daemon_process import DaemonProcess
 from support.program import assert_refused, await_true, maxwell
 
 

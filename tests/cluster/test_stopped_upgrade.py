@@ -5,13 +5,13 @@ from contextlib import ExitStack
 
 import pytest
 
-from cluster.mixed_nodes import Agents, account, needs, prefix
-from cluster.nodes import Member, placing_on
-from cluster.old_release import R4B6985D, R8F54533
 from maxwell.cluster.node_api_models import drain, membership
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import NodeError
 from maxwell.records.api.models import NewGrant
+from support.cluster.mixed_nodes import Agents, account, needs, prefix
+from support.cluster.nodes import Member, placing_on
+from support.cluster.old_release import R4B6985D, R8F54533
 from support.program import await_true, maxwell
 from support.provider import serving
 

@@ -4,11 +4,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from cluster.nodes import cluster, placing_on
 from maxwell import connect_sync
 from maxwell.errors import NodeError
 from maxwell.records.api.models import NewGrant
-from node.test_start_durability import let_jobs_run, unwritable
+from support.cluster.nodes import cluster, placing_on
+from support.node.unwritable_database import let_jobs_run, unwritable
 from support.program import await_true
 
 pytestmark = pytest.mark.slow

@@ -17,13 +17,13 @@ import nats
 import pytest
 
 import maxwell
-from cluster.nodes import cluster
 from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import ConfigError, GrantError, NodeError
 from maxwell.market.grants.token import Terms, narrow
 from maxwell.records.api.models import NewGrant
 from maxwell.records.api.state_dir import DATABASE_FILE, read_connection_info
+from support.cluster.nodes import cluster
 from support.program import await_true
 from support.program import maxwell as cli
 

@@ -12,14 +12,14 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from cluster.nodes import cluster
 from maxwell.cluster.node_api_models import drain
 from maxwell.errors import ConfigError, GrantError, InsufficientEnergy, NodeError
 from maxwell.market.grants.token import GrantIssuer, Terms, narrow
 from maxwell.records.api.models import NewGrant
 from maxwell.records.api.state_dir import read_connection_info
-from node.fake_engine import Client
+from support.cluster.nodes import cluster
 from support.guests import wasm, write
+from support.node.fake_engine import Client
 from support.program import await_true
 from support.program import maxwell as cli
 

@@ -6,12 +6,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from cluster.test_job_directories import Job, sh
 from maxwell.cluster.jobs import tree_pool
 from maxwell.cluster.jobs.workdir_transfer import JobDirectories
 from maxwell.node.storage.power_failures import PowerFailureDetector
 from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.util.file_trees.archive.changes import deleted_paths
+from support.cluster.carried_job import Job, sh
 
 SETUP = "mkdir -p d/e; echo 1 > d/e/f; echo 2 > d.txt; ln -s d link; head -c 300000 /dev/zero > big"
 

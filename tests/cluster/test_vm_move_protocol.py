@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from cluster.vm_simulation import STAGES, VmNode, VmSimulation
 from maxwell.cluster.core.discounts import evacuation_price_ppm
 from maxwell.cluster.core.move_explanation import describe_history
 from maxwell.records.job_usage import JobUsage
 from maxwell.records.model_bill import ModelBill
+from support.cluster.vm_simulation import STAGES, VmNode, VmSimulation
 
 pytestmark = pytest.mark.tier("15")
 

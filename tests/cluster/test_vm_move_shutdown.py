@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from cluster.nodes import Member, cluster
-from cluster.test_vm_moves import STAGES, Counter, crash, set_drained
 from maxwell.errors import NodeError
+from support.cluster.moving_vm import STAGES, Counter, crash, set_drained
+from support.cluster.nodes import Member, cluster
 from support.program import await_true
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("vm_environment"), pytest.mark.tier("15")]

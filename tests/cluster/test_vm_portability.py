@@ -12,7 +12,6 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from cluster.test_job_directories import Job, sh
 from maxwell.client.submission import submission
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.core.state_schema import JobRow, NodeRow, VmJob
@@ -24,6 +23,7 @@ from maxwell.cluster.jobs.vms.portability import PINNED_WARNING
 from maxwell.errors import ConfigError
 from maxwell.runtimes.command.confine.env_secret_masking import mask
 from maxwell.util.clock import SYSTEM_CLOCK
+from support.cluster.carried_job import Job, sh
 
 KEY = "sk-0123456789abcdefghij"
 

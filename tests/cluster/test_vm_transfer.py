@@ -29,7 +29,7 @@ from maxwell.config import ProcessConfig
 from maxwell.errors import MaxwellError
 from maxwell.runtimes.vm.checkpoint import MANIFEST, write_manifest
 from maxwell.runtimes.vm.storage import file_digest
-from runtimes.vm.test_checkpoint import COMMAND, MACHINE
+from support.runtimes.vm.sample_snapshot import COMMAND, MACHINE
 
 CHUNKS = [b"memory", bytes(1 << 20), b"state", bytes(4_096)]
 CONTENT = b"".join(CHUNKS)

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from cluster.nodes import cluster
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.records.api.state_dir import read_connection_info
-from node.browser import open_page
+from support.cluster.nodes import cluster
+from support.node.browser import open_page
 
 
 @pytest.mark.slow

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 import msgspec
 import pytest
@@ -11,7 +10,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from maxwell.config import (
-    FleetConfig,
     NodeConfig,
     fleet_warnings,
     load_fleet,
@@ -21,6 +19,9 @@ from maxwell.config import (
 from maxwell.config.schema import DirConfig
 from maxwell.engine.runner.fleet_api import Hypervisor
 from maxwell.errors import ConfigError
+from support.config.fleet_text import base, parse, process
+
+__all__ = ["base"]
 
 FULL = """
 [node]
@@ -88,21 +89,6 @@ funds = "12 J"
 bid_ppm = 3_000_000
 count = 3
 """
-
-
-@pytest.fixture
-def base(tmp_path: Path) -> Path:
-    (tmp_path / "data").mkdir()
-    return tmp_path
-
-
-def process(**keys: object) -> dict[str, object]:
-    return {"name": "p", "module": "x.wasm", **keys}
-
-
-def parse(base: Path, **tables: Any) -> FleetConfig:
-    data: dict[str, Any] = {"process": [process()], **tables}
-    return parse_fleet(data, base, cpus=2)
 
 
 def test_full_fleet_file(base: Path) -> None:

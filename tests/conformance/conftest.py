@@ -3,9 +3,9 @@ from functools import cache
 
 import pytest
 
-from conformance.deployment import AMPLE_SUPPLY, deploy
-from conformance.modes import MODES, ClusterMode, CommandMode, FleetMode, NodeMode
-from conformance.vm_journal import JournalServer
+from support.conformance.deployment import AMPLE_SUPPLY, deploy
+from support.conformance.modes import MODES, ClusterMode, CommandMode, FleetMode, NodeMode
+from support.conformance.vm_journal import JournalServer
 from support.provider import serving
 
 LOCAL = {"command": CommandMode, "fleet": FleetMode}

@@ -2,10 +2,10 @@
 
 import json
 
-from conformance import also_in_vm, only
-from conformance.job import Job, millionths
-from conformance.modes import DAEMON_MODES
-from conformance.steps import TARIFF_MODEL, call_drawing, chat, prompt
+from support.conformance.job import Job, millionths
+from support.conformance.marks import also_in_vm, only
+from support.conformance.modes import DAEMON_MODES
+from support.conformance.steps import TARIFF_MODEL, call_drawing, chat, prompt
 
 
 def balance(mode, account):

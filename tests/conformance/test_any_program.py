@@ -9,25 +9,23 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
-from urllib.error import HTTPError
-from urllib.request import Request, urlopen
 
 import pytest
 
 import maxwell
-from conformance.deployment import AMPLE_SUPPLY, clean_environment, cli, deploy, output_of
 from maxwell.client.grant_env import fetch_env
 from maxwell.client.sync import SyncNode
 from maxwell.gateway.engine.bypass.bypass_detection import is_provider_key
 from maxwell.gateway.shared.environment import is_provider_variable
 from maxwell.records.api.models import GrantEnv, NewGrant
+from support.conformance.deployment import AMPLE_SUPPLY, clean_environment, cli, deploy, output_of
+from support.conformance.key_calls import BODY, ask, remote_url
 from support.program import HANG_S, await_true, children_of, is_running
 from support.provider import KEYS, Invoice, serving
 
 pytestmark = [
     pytest.mark.filterwarnings("ignore:calls of an existing"),  # Other tests' clients.
 ]
-BODY = {"model": "gpt-4o", "max_tokens": 50, "messages": [{"role": "user", "content": "hello"}]}
 CURL = (
     'curl -fsS "$OPENAI_BASE_URL/chat/completions" -H "Authorization: Bearer $OPENAI_API_KEY" '
     f"-H 'Content-Type: application/json' -d '{json.dumps(BODY)}'"
@@ -70,26 +68,6 @@ def invoice(site):
 def new_grant() -> str:
     with maxwell.connect_sync() as node:
         return node.make_grant(NewGrant(spend_max="1 USD")).token
-
-
-def remote_url(daemon) -> str:
-    return "".join(re.findall(r"(https://\S+/)\S*(#sha256=\w+)", daemon.log.read_text())[-1])
-
-
-def ask(conversation: str = "", environ=os.environ) -> int:
-    headers = {
-        "Authorization": f"Bearer {environ['OPENAI_API_KEY']}",
-        "Content-Type": "application/json",
-        "X-Maxwell-Conversation": conversation,
-    }
-    url = environ["OPENAI_BASE_URL"] + "/chat/completions"
-    try:
-        response = urlopen(Request(url, json.dumps(BODY).encode(), headers))
-    except HTTPError as error:
-        response = error
-    with response:
-        response.read()
-        return response.status
 
 
 def test_shell_spends_a_grant_locally_and_on_a_laptop(daemon, invoice, tmp_path):

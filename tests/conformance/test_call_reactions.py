@@ -8,11 +8,13 @@ from itertools import groupby
 
 import pytest
 
-from conformance import also_in_vm, only, only_in_vm
-from conformance.deployment import cli, spawn
-from conformance.job import Job
-from conformance.modes import DAEMON_MODES
-from conformance.steps import (
+from support.conformance.deployment import cli, spawn
+from support.conformance.job import Job
+from support.conformance.looping_calls import LOOP_STEPS, looping_calls
+from support.conformance.marks import also_in_vm, only, only_in_vm
+from support.conformance.modes import DAEMON_MODES
+from support.conformance.pausing import await_paused, status
+from support.conformance.steps import (
     PAUSE,
     call_drawing,
     chat,
@@ -21,25 +23,7 @@ from conformance.steps import (
     parallel,
     prompt,
 )
-from conformance.test_pause import await_paused, status
 from support.program import await_true
-
-LOOP_STEPS = 25
-
-
-def looping_calls():
-    """Returns the calls of a conversation that alternates between two tools, to no avail."""
-    messages, calls = [{"role": "user", "content": prompt(output_tokens=900)}], []
-    for step in range(LOOP_STEPS):
-        function = {"name": ("status", "logs")[step % 2], "arguments": '{"job": "secret"}'}
-        call = {"id": f"call_{step}", "type": "function", "function": function}
-        messages = [
-            *messages,
-            {"role": "assistant", "content": None, "tool_calls": [call]},
-            {"role": "tool", "tool_call_id": call["id"], "content": "No change."},
-        ]
-        calls.append(chat(messages=messages, max_tokens=900))
-    return calls
 
 
 @only(*DAEMON_MODES)

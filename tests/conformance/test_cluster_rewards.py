@@ -10,13 +10,13 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from cluster.nodes import Member
 from maxwell.client.requests import ApiRequest
 from maxwell.client.sync import SyncProcess
 from maxwell.cluster.node_api_models import drain
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import ConfigError
 from maxwell.records.api.daily_usage import AccountDay
+from support.cluster.nodes import Member
 from support.program import await_true, maxwell
 
 CONFIG = """

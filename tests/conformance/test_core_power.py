@@ -9,15 +9,15 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from conformance import only
-from conformance.deployment import AMPLE_SUPPLY, Daemon, cli, deploy, output_of
-from conformance.job import toml_table
-from energy.fakes import FakeMachine
 from maxwell.energy import EnergyModel, HostPaths
 from maxwell.energy.calibrate import Calibration
 from maxwell.energy.core_power import processor_core_power
 from maxwell.units import format_power
 from maxwell.util.measurement_cache import store_measurement
+from support.conformance.deployment import AMPLE_SUPPLY, Daemon, cli, deploy, output_of
+from support.conformance.job import toml_table
+from support.conformance.marks import only
+from support.energy.fakes import FakeMachine
 from support.guests import REPOSITORY
 
 SPIN = (sys.executable, "-IS", "-c", "import time\nwhile time.process_time() < 3: pass")

@@ -12,17 +12,15 @@ from types import SimpleNamespace
 import pytest
 
 import maxwell
-from cluster.test_lease_expiry import FAR_FUTURE_MS, open_slots
-from conformance.deployment import AMPLE_SUPPLY, CORE_POWER_MW, Daemon, cli, output_of
-from conformance.job import toml_table
-from conformance.modes import DAEMON_MODES
-from conformance.result import METERING_TOLERANCE, PREEMPTION_CPU_NS, UNJOURNALED_CPU_NS
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import ConfigError
+from support.cluster.lease_slots import FAR_FUTURE_MS, open_slots
+from support.conformance.cores import CPUS, needs_two_cores
+from support.conformance.deployment import AMPLE_SUPPLY, CORE_POWER_MW, Daemon, cli, output_of
+from support.conformance.job import toml_table
+from support.conformance.modes import DAEMON_MODES
+from support.conformance.result import METERING_TOLERANCE, PREEMPTION_CPU_NS, UNJOURNALED_CPU_NS
 from support.program import await_true, cells_of, command_cell_of, report_of
-
-CPUS = len(os.sched_getaffinity(0))
-needs_two_cores = pytest.mark.skipif(CPUS < 2, reason="requires two CPU cores")
 
 TWO_WORKERS = """
 import os, resource, time

@@ -5,11 +5,11 @@ from contextlib import ExitStack
 import httpx
 import pytest
 
-from conformance.deployment import AMPLE_SUPPLY, Daemon
-from conformance.steps import one_cent_call
 from maxwell import connect_sync
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.records.api.models import NewGrant
+from support.conformance.deployment import AMPLE_SUPPLY, Daemon
+from support.conformance.steps import one_cent_call
 from support.program import HANG_S, await_true
 
 CENT = 10_000

@@ -7,12 +7,12 @@ import time
 
 import pytest
 
-from conformance import only
-from conformance.deployment import Deployment, cli, output_of
-from conformance.isolation.test_guest_api import ScriptJob
-from conformance.job import Job
-from conformance.modes import NodeMode
-from conformance.steps import PAUSE, chat, one_cent_call, parallel, prompt
+from support.conformance.deployment import Deployment, cli, output_of
+from support.conformance.job import Job
+from support.conformance.marks import only
+from support.conformance.modes import NodeMode
+from support.conformance.script_job import ScriptJob
+from support.conformance.steps import PAUSE, chat, one_cent_call, parallel, prompt
 from support.program import await_true
 from support.reasoning_provider import serving
 

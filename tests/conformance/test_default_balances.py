@@ -4,9 +4,9 @@ import subprocess
 
 import pytest
 
-from conformance import only
-from conformance.deployment import cli, spawn, terminate
-from conformance.job import Job
+from support.conformance.deployment import cli, spawn, terminate
+from support.conformance.job import Job
+from support.conformance.marks import only
 from support.program import await_true
 
 BURST = """

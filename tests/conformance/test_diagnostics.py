@@ -2,9 +2,9 @@
 
 import pytest
 
-from conformance import only
-from conformance.deployment import cli, output_of, spawn, terminate
-from conformance.job import Job
+from support.conformance.deployment import cli, output_of, spawn, terminate
+from support.conformance.job import Job
+from support.conformance.marks import only
 from support.program import await_true
 
 

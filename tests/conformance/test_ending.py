@@ -2,13 +2,13 @@
 
 import re
 
-from conformance import only
-from conformance.batches.test_advice import agent
-from conformance.deployment import cli
-from conformance.job import Job
-from conformance.modes import DAEMON_MODES
-from conformance.steps import one_cent_call
 from maxwell.client.sync import connect_sync
+from support.conformance.advised_agent import agent
+from support.conformance.deployment import cli
+from support.conformance.job import Job
+from support.conformance.marks import only
+from support.conformance.modes import DAEMON_MODES
+from support.conformance.steps import one_cent_call
 
 ENERGY = r"maxwell: used [\d.]+ k?J in total \(.*estimated, within a factor of \d+.*\)"
 

@@ -5,12 +5,12 @@ from contextlib import contextmanager
 
 import pytest
 
-from conformance import also_in_vm, only
-from conformance.deployment import cli
-from conformance.job import Job, millionths, toml_table
-from conformance.modes import DAEMON_MODES
-from conformance.steps import PAUSE, call_drawing, on_sigterm, parallel, sleep, spin
 from support import guests
+from support.conformance.deployment import cli
+from support.conformance.job import Job, millionths, toml_table
+from support.conformance.marks import also_in_vm, only
+from support.conformance.modes import DAEMON_MODES
+from support.conformance.steps import PAUSE, call_drawing, on_sigterm, parallel, sleep, spin
 
 LONG_SPIN = spin(60)
 """Far beyond every limit here, but finite, so that a broken limit does not hang the test."""

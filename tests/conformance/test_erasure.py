@@ -7,9 +7,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from conformance import only
-from conformance.deployment import cli, deploy, output_of
-from conformance.job import toml_table
+from support.conformance.deployment import cli, deploy, output_of
+from support.conformance.job import toml_table
+from support.conformance.marks import only
 from support.program import await_true, report_of
 
 MIB = 1 << 20

@@ -5,7 +5,7 @@ import sys
 import pytest
 
 import maxwell
-from conformance.deployment import deploy
+from support.conformance.deployment import deploy
 
 SECRET = "abcd1234efgh5678"
 

@@ -2,10 +2,10 @@
 
 import json
 
-from conformance.deployment import output_of
-from conformance.job import Job
-from conformance.modes import DAEMON_MODES
-from conformance.steps import spin
+from support.conformance.deployment import output_of
+from support.conformance.job import Job
+from support.conformance.modes import DAEMON_MODES
+from support.conformance.steps import spin
 
 REASONS = (
     "used 4.5 J of its 5 J budget (the rest is reserved for shutdown)",

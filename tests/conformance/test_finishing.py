@@ -3,9 +3,9 @@
 import subprocess
 import sys
 
-from conformance import only
-from conformance.deployment import AMPLE_SUPPLY, cli, deploy
-from conformance.isolation.test_guest_api import ScriptJob
+from support.conformance.deployment import AMPLE_SUPPLY, cli, deploy
+from support.conformance.marks import only
+from support.conformance.script_job import ScriptJob
 from support.program import await_true
 from support.provider import serving
 

@@ -12,16 +12,16 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from conformance.deployment import cli, deploy, output_of, spawn, terminate
-from conformance.job import toml_table
 from maxwell.client.sync import connect_sync
 from maxwell.config import parse_fleet
 from maxwell.engine.core.gpu_locks import CardLocks, is_locked
 from maxwell.errors import ConfigError, MaxwellError
 from maxwell.runtimes.command.process_tree import parent_pid
-from runtimes.command.sandbox import skip_without_sandbox
+from support.conformance.deployment import cli, deploy, output_of, spawn, terminate
+from support.conformance.job import toml_table
 from support.nvml import nvml
 from support.program import await_true
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 __all__ = ["nvml"]
 

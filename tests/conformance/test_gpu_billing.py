@@ -13,10 +13,10 @@ from itertools import count, pairwise
 import pytest
 
 import maxwell
-from conformance import only
-from conformance.deployment import AMPLE_SUPPLY, cli, deploy, output_of
-from conformance.job import toml_table
 from maxwell.energy.gpu.inventory import PROBLEMS
+from support.conformance.deployment import AMPLE_SUPPLY, cli, deploy, output_of
+from support.conformance.job import toml_table
+from support.conformance.marks import only
 from support.model_server import MODEL, model_server
 from support.nvml import nvml
 from support.program import await_true

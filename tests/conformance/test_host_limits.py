@@ -7,10 +7,10 @@ import sys
 
 import pytest
 
-from conformance.deployment import clean_environment, cli, deploy
-from conformance.job import toml_table
-from conformance.modes import DAEMON_MODES
 from maxwell import connect_sync
+from support.conformance.deployment import clean_environment, cli, deploy
+from support.conformance.job import toml_table
+from support.conformance.modes import DAEMON_MODES
 from support.program import HANG_S, await_true, report_of
 
 FILES_MAX = 128

@@ -5,12 +5,12 @@ import subprocess
 
 import pytest
 
-from conformance import only
-from conformance.deployment import spawn
-from conformance.job import Job, toml_table
-from conformance.modes import DAEMON_MODES
-from conformance.steps import chat, prompt
 from maxwell.views.status_text import AWAITING_REPLIES
+from support.conformance.deployment import spawn
+from support.conformance.job import Job, toml_table
+from support.conformance.marks import only
+from support.conformance.modes import DAEMON_MODES
+from support.conformance.steps import chat, prompt
 from support.program import HANG_S, await_true, report_of
 
 JOB = Job([chat(prompt(output_tokens=10, hold=True))] * 2, spend_max="1USD")

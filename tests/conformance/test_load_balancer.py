@@ -14,10 +14,10 @@ import openai
 import pytest
 
 import maxwell
-from conformance.deployment import AMPLE_SUPPLY, Daemon
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.records.api.models import NewGrant
 from support.certificates import server_tls_context
+from support.conformance.deployment import AMPLE_SUPPLY, Daemon
 from support.guests import REPOSITORY
 from support.program import HANG_S, await_true
 from support.provider import ANSWER, serving

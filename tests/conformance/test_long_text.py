@@ -2,10 +2,10 @@
 
 import pytest
 
-from conformance.job import toml_table
-from conformance.modes import DAEMON_MODES
 from maxwell import connect_sync
 from maxwell.errors import MaxwellError
+from support.conformance.job import toml_table
+from support.conformance.modes import DAEMON_MODES
 
 pytestmark = pytest.mark.parametrize("kind", DAEMON_MODES)
 

@@ -1,7 +1,7 @@
 """A reused name refers to its latest process, on every node of a cluster."""
 
-from conformance.job import toml_table
 from maxwell import connect_sync
+from support.conformance.job import toml_table
 from support.program import await_true
 
 

@@ -14,35 +14,20 @@ from pathlib import Path
 import click
 import pytest
 
-from conformance.deployment import Daemon, cli
-from conformance.job import toml_table
 from maxwell.cli.commands import run, submit
 from maxwell.config.node import NODE_KEYS
-from runtimes.command.sandbox import skip_without_sandbox
 from support import guests
+from support.conformance.deployment import Daemon, cli
+from support.conformance.job import toml_table
+from support.conformance.probe_module import PROBE_MODULE
 from support.program import CliResult, report_of
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 PROBE_SCRIPT = (
     "env; ls; cat; nproc; readlink /proc/self/ns/net; echo data=$(ulimit -d); "
     "for g in $(cut -d: -f3 /proc/self/cgroup); do sed s/^/memory=/ /sys/fs/cgroup$g/memory.max "
     "/sys/fs/cgroup/memory$g/memory.limit_in_bytes 2>/dev/null; done; exec sleep $0"
 )
-PROBE_MODULE = """(module
-  (import "wasi_snapshot_preview1" "environ_get" (func $env (param i32 i32) (result i32)))
-  (import "wasi_snapshot_preview1" "fd_prestat_dir_name"
-    (func $dir (param i32 i32 i32) (result i32)))
-  (import "wasi_snapshot_preview1" "fd_read" (func $read (param i32 i32 i32 i32) (result i32)))
-  (import "wasi_snapshot_preview1" "fd_write" (func $write (param i32 i32 i32 i32) (result i32)))
-  (memory (export "memory") 1)
-  (func (export "_start")
-    (drop (call $dir (i32.const 3) (i32.const 1024) (i32.const 64)))
-    (i64.store (i32.const 0) (i64.const 0x40_0000_0440))
-    (drop (call $read (i32.const 0) (i32.const 0) (i32.const 1) (i32.const 8)))
-    (drop (call $env (i32.const 16) (i32.const 1152)))
-    (i64.store (i32.const 0) (i64.const 0x200_0000_0400))
-    (drop (call $write (i32.const 1) (i32.const 0) (i32.const 1) (i32.const 8)))
-    (if (i32.lt_s (memory.grow (i32.const 2048)) (i32.const 0)) (then unreachable))))"""
-"""Prints its first directory, its input and its environment, then asks for 128 MiB."""
 
 TARGETS = {
     "run": ("command", "module", "fleet"),

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from conformance.deployment import cli
+from support.conformance.deployment import cli
 
 needs_sandbox = pytest.mark.skipif(not shutil.which("bwrap"), reason="needs bubblewrap")
 UV = Path(sys.executable).with_name("uv")

@@ -1,16 +1,16 @@
 """`--on-exhausted pause` freezes a job until it is funded, and `--top-up` runs it to completion."""
 
-import json
 import signal
 
 import pytest
 
-from conformance import also_in_vm, only
-from conformance.deployment import cli
-from conformance.job import Job, toml_table
-from conformance.modes import DAEMON_MODES
-from conformance.steps import call_drawing, on_sigterm, sleep, spin
 from support import guests
+from support.conformance.deployment import cli
+from support.conformance.job import Job, toml_table
+from support.conformance.marks import also_in_vm, only
+from support.conformance.modes import DAEMON_MODES
+from support.conformance.pausing import await_paused, pausable, status
+from support.conformance.steps import call_drawing, on_sigterm, sleep, spin
 from support.program import await_true
 
 COUNTDOWN = guests.program(
@@ -18,25 +18,6 @@ COUNTDOWN = guests.program(
     "(loop $next (br_if $next (local.tee $n (i32.sub (local.get $n) (i32.const 1)))))",
     locals_="(local $n i32)",
 )
-
-
-def pausable(*steps, **options):
-    return Job(list(steps), **{"funds": "2J", "on_broke": "pause", "services": (), **options})
-
-
-def status(mode, run):
-    listed = json.loads(mode.home.request("ps", "--all", "--json"))
-    return max((job for job in listed if job["name"] == run.name), key=lambda job: job["pid"])
-
-
-def await_paused(mode, run):
-    def is_paused():
-        job = status(mode, run)
-        assert job["outcome"] is None, job["reason"]
-        return job["paused"]
-
-    await_true("the job is paused", is_paused)
-    return status(mode, run)
 
 
 def run_until_next_pause(mode, run):

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from conformance.deployment import cli
-from runtimes.command.preload.project import NOT_SHARED, SHARED, TASKS, Project
-from runtimes.command.users import NOBODY
+from support.conformance.deployment import cli
+from support.runtimes.command.preload.project import NOT_SHARED, SHARED, TASKS, Project
+from support.runtimes.command.users import NOBODY
 
 SDK = """
     import json, os, urllib.request

@@ -6,13 +6,13 @@ import signal
 import pytest
 
 import maxwell
-from conformance import only
-from conformance.costly_library import IMPORT_S, install_costly_library
-from conformance.deployment import CORE_POWER_MW, cli, deploy
-from conformance.modes import DAEMON_MODES
 from maxwell.errors import ConfigError
 from maxwell.records.api.daily_usage import read_daily_usage
 from maxwell.records.api.models import NewGrant
+from support.conformance.costly_library import IMPORT_S, install_costly_library
+from support.conformance.deployment import CORE_POWER_MW, cli, deploy
+from support.conformance.marks import only
+from support.conformance.modes import DAEMON_MODES
 from support.program import await_true
 
 IMPORT_UJ = int(IMPORT_S * CORE_POWER_MW * 1_000)

@@ -15,14 +15,14 @@ from genai_prices import update_prices
 from genai_prices.update_prices import DEFAULT_UPDATE_URL
 
 import maxwell
-from conformance.deployment import AMPLE_SUPPLY, Daemon, cli
-from conformance.test_cluster_keys import running_site
 from maxwell.cli.commands.prices import update
 from maxwell.client.requests import ApiRequest
 from maxwell.errors import ConfigError
 from maxwell.gateway.shared.price_list.status import PriceListStatus
 from maxwell.gateway.shared.price_list.storage import LIST_BYTES_MAX
 from maxwell.records.api.models import NewGrant
+from support.conformance.deployment import AMPLE_SUPPLY, Daemon, cli
+from support.conformance.key_site import running_site
 from support.price_lists import PublishedList
 from support.provider import gemini_api, openai_api
 

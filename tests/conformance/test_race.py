@@ -4,42 +4,13 @@ import json
 
 import pytest
 
-from conformance import only
-from conformance.deployment import cli, output_of
-from conformance.job import Job
-from conformance.steps import call_drawing, echo, spin
+from support.conformance.deployment import output_of
+from support.conformance.job import Job
+from support.conformance.marks import only
+from support.conformance.races import RACE_MODES, race
+from support.conformance.steps import call_drawing, echo, spin
 
-TRIAL = """
-n=40
-while :; do
-    i=0; while [ $i -lt 20000 ]; do i=$((i+1)); done
-    case $1 in
-        learner) n=$((n-1)); echo "loss=$n"; [ $n = 0 ] && echo done > model && exit 0;;
-        looper) echo loss=50;;
-        crasher) exit 7;;
-    esac
-done
-"""
-RACE_MODES = ("command", "node", "cluster")
-
-
-@pytest.fixture
-def race(mode, mode_name, tmp_path):
-    """Runs a race on a temporary node, on the shared node, or on the cluster's other node."""
-    directory = tmp_path / "project"
-    directory.mkdir()
-    (directory / "trial.sh").write_text(TRIAL)
-
-    def run(*arguments, cwd=directory, environ=None):
-        where = () if mode_name in ("command", "fleet") else ("--node", mode.home.state)
-        if mode_name == "cluster":
-            where += ("--carry", *(f"--env={name}" for name in environ or {}))
-        options = ("--minimize", r"loss=(\S+)", "--json", "--out", tmp_path / "out", *where)
-        environ = {"MAXWELL_NODE": "", **(environ or {})}
-        done = cli("race", *options, *arguments, cwd=cwd, environ=environ)
-        return done, json.loads(done.out or "{}")
-
-    return run
+__all__ = ["race"]
 
 
 @only(*RACE_MODES)

@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from conformance.deployment import cli, spawn, terminate
 from maxwell.race.cleanup import KILL_REASON
 from maxwell.race.job import PAUSE_BID
 from maxwell.records.api.state_dir import read_connection_info
+from support.conformance.deployment import cli, spawn, terminate
 from support.program import await_true
 
 TRIAL = """

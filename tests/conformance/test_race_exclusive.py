@@ -5,8 +5,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from conformance.deployment import cli, deploy
-from conformance.test_race import RACE_MODES, race
+from support.conformance.deployment import cli, deploy
+from support.conformance.races import RACE_MODES, race
 from support.nvml import nvml
 
 __all__ = ["nvml", "race"]

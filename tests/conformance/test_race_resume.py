@@ -4,8 +4,8 @@ import csv
 
 import pytest
 
-from conformance.deployment import output_of
-from conformance.test_race import RACE_MODES, race
+from support.conformance.deployment import output_of
+from support.conformance.races import RACE_MODES, race
 
 __all__ = ["race"]
 

@@ -15,9 +15,6 @@ from pathlib import Path
 
 import pytest
 
-from cluster.nodes import Member
-from conformance.job import Job
-from conformance.steps import call_drawing, echo
 from maxwell.client.sync import SyncNode, SyncProcess
 from maxwell.cluster.node_api_models import drain
 from maxwell.cluster.transport.local_nats_server import LocalServer
@@ -25,7 +22,10 @@ from maxwell.market import recompute_bits
 from maxwell.records.api.state_dir import read_connection_info
 from maxwell.records.events import read_events
 from maxwell.util.fixed_point import ONE
-from node.test_node_config import running_daemon
+from support.cluster.nodes import Member
+from support.conformance.job import Job
+from support.conformance.steps import call_drawing, echo
+from support.node.configured_daemon import running_daemon
 from support.program import await_true, maxwell, report_of
 
 REWARDS = """

@@ -3,11 +3,11 @@
 import json
 import sys
 
-from conformance import only
-from conformance.batches.test_cluster_tasks import AGENT
-from conformance.steps import one_cent_call
 from maxwell import connect_sync
 from maxwell.records.task_results import TaskList
+from support.conformance.cluster_agent import AGENT
+from support.conformance.marks import only
+from support.conformance.steps import one_cent_call
 from support.program import await_true
 
 

@@ -5,11 +5,11 @@ import json
 
 import pytest
 
-from conformance import also_in_vm, only
-from conformance.deployment import cli
-from conformance.job import Job, millionths, toml_table
-from conformance.modes import NodeMode
-from conformance.steps import chat
+from support.conformance.deployment import cli
+from support.conformance.job import Job, millionths, toml_table
+from support.conformance.marks import also_in_vm, only
+from support.conformance.modes import NodeMode
+from support.conformance.steps import chat
 from support.tiny_transformers import write_checkpoint
 
 PROVED_CALL = chat(model="tiny", max_tokens=4, maxwell_proof={"context": "01ab"})

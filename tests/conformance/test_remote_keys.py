@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from conformance.deployment import Daemon, clean_environment
-from conformance.test_any_program import remote_url
+from support.conformance.deployment import Daemon, clean_environment
+from support.conformance.key_calls import remote_url
 from support.program import await_true
 from support.provider import Limiter, serving
 

@@ -12,12 +12,19 @@ from pathlib import Path
 
 import pytest
 
-from conformance.deployment import AMPLE_SUPPLY, Daemon, cli, output_of
-from conformance.job import toml_table
-from engine.inference.reply_helpers import AGENTS, MODEL, SPONSOR, agent, reply_reward, tiny_models
 from maxwell.cluster.transport.local_nats_server import LocalServer
-from runtimes.command.sandbox import skip_without_sandbox
+from support.conformance.deployment import AMPLE_SUPPLY, Daemon, cli, output_of
+from support.conformance.job import toml_table
+from support.engine.inference.reply_helpers import (
+    AGENTS,
+    MODEL,
+    SPONSOR,
+    agent,
+    reply_reward,
+    tiny_models,
+)
 from support.program import await_true
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 pytestmark = pytest.mark.native
 GUESS = """

@@ -8,8 +8,8 @@ from random import Random
 
 import pytest
 
-from conformance.deployment import cli
-from conformance.isolation.test_guest_api import ScriptJob
+from support.conformance.deployment import cli
+from support.conformance.script_job import ScriptJob
 from support.provider import directive, faults, serving
 from support.sizes import sized
 

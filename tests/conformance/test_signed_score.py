@@ -12,7 +12,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from market.receipts import reference_verifier
 from maxwell.audit.run import audit_folder
 from maxwell.batch.audit.signed_files import describe_file
 from maxwell.batch.runs.reading import read_run
@@ -21,6 +20,7 @@ from maxwell.market.receipts.key import node_signer, read_public_key
 from maxwell.market.receipts.score_statement import read_score, sign_score
 from maxwell.records.run_directory import STATUS_FILE, TASKS_FILE
 from maxwell.records.run_files import RunFiles
+from support.market.receipts import reference_verifier
 from support.program import assert_no_traceback, assert_refused, await_true, maxwell, started
 from support.provider import KEYS, serving
 

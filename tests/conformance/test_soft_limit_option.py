@@ -6,15 +6,16 @@ import sys
 import pytest
 
 import maxwell
-from conformance import only, steps
-from conformance.deployment import cli
-from conformance.job import Job
-from conformance.modes import DAEMON_MODES
 from maxwell.config import parse_fleet
 from maxwell.engine.drivers.model_calls.monitor import LONG_WAIT_S
 from maxwell.errors import ConfigError
 from maxwell.race.config import race_config
 from maxwell.records.api.models import NewGrant
+from support.conformance import steps
+from support.conformance.deployment import cli
+from support.conformance.job import Job
+from support.conformance.marks import only
+from support.conformance.modes import DAEMON_MODES
 from support.provider import Behavior
 
 FLAG = "--soft-limit"

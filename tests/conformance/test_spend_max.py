@@ -5,10 +5,11 @@ from dataclasses import replace
 
 import pytest
 
-from conformance import also_in_vm, only, steps
-from conformance.job import Job, millionths
-from conformance.modes import DAEMON_MODES
-from conformance.steps import chat, message, one_cent_call, parallel, prompt, response
+from support.conformance import steps
+from support.conformance.job import Job, millionths
+from support.conformance.marks import also_in_vm, only
+from support.conformance.modes import DAEMON_MODES
+from support.conformance.steps import chat, message, one_cent_call, parallel, prompt, response
 
 
 @pytest.mark.tier("test", cases=["node"])

@@ -11,14 +11,14 @@ from prometheus_client.parser import text_string_to_metric_families
 from rich.console import Console
 
 import maxwell
-from cluster.nodes import cluster
-from conformance.deployment import Daemon
-from conformance.modes import DAEMON_MODES
 from maxwell.cli.ui.top_view import TopView
 from maxwell.cluster.node_api_models import drain
 from maxwell.records.api.models import NewGrant, Sample
 from maxwell.records.api.state_dir import read_connection_info
-from node.browser import open_page
+from support.cluster.nodes import cluster
+from support.conformance.deployment import Daemon
+from support.conformance.modes import DAEMON_MODES
+from support.node.browser import open_page
 
 HOSTILE = '<img src=x onerror="document.title=1">\\\n'
 SLEEP = ["sh", "-c", "exec sleep 600", HOSTILE]

@@ -15,9 +15,9 @@ import openai
 import pytest
 
 import maxwell
-from conformance.deployment import AMPLE_SUPPLY, deploy
-from conformance.test_any_program import remote_url
 from maxwell.records.api.models import NewGrant
+from support.conformance.deployment import AMPLE_SUPPLY, deploy
+from support.conformance.key_calls import remote_url
 from support.program import HANG_S, await_true
 from support.provider import ANSWER, openai_api, serving
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from conformance import also_in_vm, only
-from conformance.job import Job, toml_table
-from conformance.steps import spin
+from support.conformance.job import Job, toml_table
+from support.conformance.marks import also_in_vm, only
+from support.conformance.steps import spin
 
 SAVE_ON_SIGTERM = """
 import os, signal

@@ -5,13 +5,13 @@ import json
 import pytest
 
 import maxwell
-from conformance import only
-from conformance.batches.test_tasks import AGENT
-from conformance.deployment import cli
-from conformance.job import Job
-from conformance.modes import DAEMON_MODES
-from conformance.steps import chat, ignore_refusal, parallel, prompt, response
 from maxwell.records.api.models import NewGrant
+from support.conformance.deployment import cli
+from support.conformance.job import Job
+from support.conformance.marks import only
+from support.conformance.modes import DAEMON_MODES
+from support.conformance.steps import chat, ignore_refusal, parallel, prompt, response
+from support.conformance.task_lists import AGENT
 
 REASONING = prompt(output_tokens=30_000, ignore_maximum=True, latency_ms=200)
 GROK = chat(REASONING, model="grok-4.3", max_tokens=300)

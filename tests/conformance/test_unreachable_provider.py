@@ -7,10 +7,10 @@ from contextlib import ExitStack
 
 import pytest
 
-from conformance.deployment import AMPLE_SUPPLY, Daemon, cli
-from conformance.steps import one_cent_call
 from maxwell import connect_sync
 from maxwell.cluster.transport.local_nats_server import LocalServer
+from support.conformance.deployment import AMPLE_SUPPLY, Daemon, cli
+from support.conformance.steps import one_cent_call
 from support.program import await_true
 from support.provider import serving
 

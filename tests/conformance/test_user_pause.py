@@ -4,12 +4,12 @@ import json
 
 import pytest
 
-from conformance import also_in_vm, only
-from conformance.deployment import cli
-from conformance.job import Job
-from conformance.modes import DAEMON_MODES
-from conformance.steps import PAUSE, one_cent_call
-from conformance.test_pause import await_paused, pausable, status
+from support.conformance.deployment import cli
+from support.conformance.job import Job
+from support.conformance.marks import also_in_vm, only
+from support.conformance.modes import DAEMON_MODES
+from support.conformance.pausing import await_paused, pausable, status
+from support.conformance.steps import PAUSE, one_cent_call
 from support.program import await_true
 
 

@@ -1,6 +1,6 @@
 """A stream that waits for funds is kept open in every mode, and gets its whole reply."""
 
-from conformance.isolation.test_guest_api import ScriptJob
+from support.conformance.script_job import ScriptJob
 from support.provider import directive
 
 SCRIPT = """

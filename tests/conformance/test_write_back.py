@@ -2,8 +2,8 @@
 
 import pytest
 
-from conformance import only
-from conformance.isolation.test_vms import ShellJob
+from support.conformance.marks import only
+from support.conformance.shell_job import ShellJob
 
 
 @pytest.mark.tier("ci")

@@ -6,13 +6,13 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from energy.fakes import FakeClock, FakeMachine
-from energy.test_calibrate import SimulatedCpu
 from maxwell.config import NodeConfig
 from maxwell.energy import CpuTimes, HostPaths, NodeMeter
 from maxwell.energy.calibrate import Calibration, measure_idle_mw
 from maxwell.energy.model import EnergyModel
 from maxwell.engine.drivers.wasm import calibration
+from support.energy.fakes import FakeClock, FakeMachine
+from support.energy.simulated_cpu import SimulatedCpu
 
 S = 10**9
 HOUR, DAY = 3_600, 86_400

@@ -5,9 +5,9 @@ import os
 import msgspec
 import pytest
 
-from energy.fakes import FakeClock, FakeMachine
 from maxwell.energy import CpuTimes, EnergyModel, NodeMeter
 from maxwell.energy.command_tariff import CommandTariff
+from support.energy.fakes import FakeClock, FakeMachine
 
 S = 10**9
 ZONE = "intel-rapl:0"

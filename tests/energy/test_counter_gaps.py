@@ -7,12 +7,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from energy.fakes import RANGE_UJ, FakeClock, FakeMachine
-from energy.test_meter import MODEL, NO_SENSORS, FakeCpuTimes
 from maxwell.energy import NodeMeter
 from maxwell.energy.counter_gaps import HOUR_NS, HourlyGapTracker
 from maxwell.energy.sources import rapl
 from maxwell.engine.subsystems.stats import StatsSampler
+from support.energy.fakes import RANGE_UJ, FakeClock, FakeMachine
+from support.energy.meter_inputs import MODEL, NO_SENSORS, FakeCpuTimes
 
 J = 10**6
 S = 10**9

@@ -8,30 +8,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from energy.fakes import FakeClock, FakeMachine
-from maxwell.energy import CpuTimes, EnergyModel, HostPaths, NodeMeter
+from maxwell.energy import EnergyModel, NodeMeter
 from maxwell.errors import InternalError
+from support.energy.fakes import FakeClock, FakeMachine
 
 if TYPE_CHECKING:
     from pathlib import Path
+from support.energy.meter_inputs import MODEL, NO_SENSORS, FakeCpuTimes
 
-MODEL = EnergyModel.modelled(5_000, 2_000)
 J = 10**6
 S = 10**9
-NO_SENSORS = HostPaths(sysfs=HostPaths().sysfs / "nowhere")
-
-
-class FakeCpuTimes:
-    """A CPU time source that returns values set by the test."""
-
-    def __init__(self) -> None:
-        self.times = CpuTimes(cells_ns=0)
-
-    def set(self, cells_ns: int, parent_ns: int = 0, helpers_ns: int = 0) -> None:
-        self.times = CpuTimes(cells_ns=cells_ns, parent_ns=parent_ns, helpers_ns=helpers_ns)
-
-    def __call__(self) -> CpuTimes:
-        return self.times
 
 
 def test_modelled() -> None:

@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from energy.fakes import RANGE_UJ, FakeClock, FakeMachine
 from maxwell.energy.sources import RaplSource, Sample, delta, find_zones
 from maxwell.energy.sources.rapl import TICK_NS
 from maxwell.errors import EnergyError
+from support.energy.fakes import RANGE_UJ, FakeClock, FakeMachine
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -5,9 +5,9 @@ import shutil
 
 import pytest
 
-from energy.fakes import FakeClock, FakeMachine
 from maxwell.energy import CpuTimes, EnergyModel, NodeMeter
 from maxwell.energy.counter_gaps import HOUR_NS
+from support.energy.fakes import FakeClock, FakeMachine
 
 S, J = 10**9, 10**6
 FIRST, SECOND, THIRD = (f"intel-rapl:{number}" for number in range(3))

@@ -7,12 +7,10 @@ user are made from the `on_view` callback.
 from __future__ import annotations
 
 import os
-import resource
 import shutil
 import socket
 import tempfile
-from collections.abc import Callable, Generator
-from contextlib import contextmanager
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -20,6 +18,7 @@ import pytest
 from maxwell.engine.drivers.wasm.dir_copies import DirectoryCopies
 from maxwell.records.status_snapshot import NodeView
 from maxwell.util.file_trees.write_back.report import RENAMED
+from support.engine.file_size_limit import file_size_limit
 from support.file_guest import file_guest
 from support.fleets import Run, process, run
 from support.guests import write
@@ -242,17 +241,6 @@ def test_special_files_are_skipped_with_warning(tmp_path: Path, shared: Path) ->
     assert (shared / "f").read_text() == "text"
     assert (shared / "pipe").is_fifo()
     assert (shared / "socket").is_socket()
-
-
-@contextmanager
-def file_size_limit(size: int) -> Generator[None]:
-    """Limits the size of files that this process writes, to simulate a full disk."""
-    before = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (size, before[1]))
-    try:
-        yield
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, before)
 
 
 def test_a_full_disk_leaves_both_versions(tmp_path: Path, shared: Path) -> None:

@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 
 import maxwell.engine
-from engine.driver_harness import Harness
 from maxwell.engine.core.driver import CAPABILITIES
 from maxwell.engine.core.process_reports import process_record, process_view
 from maxwell.engine.drivers.vm.driver import HOLD_TIMEOUTS_NS
 from maxwell.errors import MaxwellError
+from support.engine.driver_harness import Harness
 from support.exit_causes import KILLED
 from support.program import HANG_S
 

@@ -16,13 +16,13 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from gateway.provider import Provider, serving
-from gateway.test_registered_models import child_running
 from maxwell.records.status_snapshot import NodeView
 from maxwell.views.status_text import AWAITING_REPLIES
-from runtimes.command.sandbox import sandbox_error
 from support.fleets import run
+from support.gateway.model_workers import child_running
+from support.gateway.provider import Provider, serving
 from support.program import await_true
+from support.runtimes.command.sandbox import sandbox_error
 
 pytestmark = [pytest.mark.slow, pytest.mark.native]
 

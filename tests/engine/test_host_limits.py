@@ -7,7 +7,6 @@ from contextlib import ExitStack
 
 import pytest
 
-from engine.driver_harness import Harness
 from maxwell.config.schema import DirConfig
 from maxwell.engine.core import host_usage
 from maxwell.engine.core.process_reports import process_view
@@ -15,8 +14,9 @@ from maxwell.engine.subsystems import host_limits
 from maxwell.runtimes.command.fork_client import ForkClient, ForkedSupervisor
 from maxwell.runtimes.command.handle import channel_pair
 from maxwell.runtimes.command.supervisor_protocol import send
-from runtimes.command.users import as_nobody
+from support.engine.driver_harness import Harness
 from support.exit_causes import KILLED
+from support.runtimes.command.users import as_nobody
 
 pytestmark = pytest.mark.native
 

@@ -16,8 +16,8 @@ from statistics import median
 import pytest
 
 from maxwell.audit.run import audit_folder
-from node.daemon_process import DaemonProcess
 from support.guests import hostile, hostile_expected, hostile_names, write
+from support.node.daemon_process import DaemonProcess
 from support.program import cells_of
 from support.sizes import sized
 

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from engine.driver_harness import Harness
 from maxwell.engine import engine as engine_module
 from maxwell.engine.core import idle_jobs, job_funds, working_balance
 from maxwell.engine.core.clock import LARGE_FLEET_SETTLE_EPOCHS, LARGE_FLEET_SIZE
@@ -21,6 +20,7 @@ from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.subsystems.receipts import ReceiptSubsystem
 from maxwell.engine.subsystems.top_up import TopUps
 from maxwell.records.exit_status import ExitStatus
+from support.engine.driver_harness import Harness
 
 pytestmark = pytest.mark.native
 

@@ -11,7 +11,6 @@ import pytest
 import maxwell
 from maxwell.records.api.state_dir import read_connection_info
 from maxwell.runtimes.command.handle import SupervisorHandle
-from runtimes.command.meters import AVAILABLE_METERS
 from support.guests import wasm, write
 from support.program import (
     CODE,
@@ -22,6 +21,7 @@ from support.program import (
     is_running,
     report_of,
 )
+from support.runtimes.command.meters import AVAILABLE_METERS
 
 pytestmark = [pytest.mark.native, pytest.mark.slow]
 

@@ -6,7 +6,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from engine.driver_harness import Harness
+from support.engine.driver_harness import Harness
 from support.exit_causes import KILLED
 from support.program import await_true
 

@@ -15,7 +15,6 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from engine.inference.fleet_helpers import MLP, guest, inputs
 from maxwell.config.parse import parse_fleet
 from maxwell.config.schema import AccountConfig, FleetConfig, ProcessConfig
 from maxwell.engine.auction_engine import AuctionEngine
@@ -25,10 +24,11 @@ from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.engine.drivers.wasm.module_compiler import ModuleCompiler
 from maxwell.util.cache_dir import cache_dir
 from maxwell.util.clock import SYSTEM_CLOCK
-from runtimes.outbound.conftest import Server, server
+from support.engine.inference.fleet_helpers import MLP, guest, inputs
 from support.exit_causes import KILLED
 from support.guests import write
 from support.program import await_true
+from support.runtimes.outbound.recording_server import Server, server
 
 __all__ = ["server"]
 pytestmark = pytest.mark.native

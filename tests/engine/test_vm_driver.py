@@ -8,7 +8,6 @@ from contextlib import ExitStack
 import pytest
 from msgspec.structs import replace
 
-from engine.driver_harness import Harness
 from maxwell.engine.core import job_funds
 from maxwell.engine.core.exit_facts import decision_for
 from maxwell.engine.core.process_reports import process_record, process_view
@@ -19,6 +18,7 @@ from maxwell.engine.drivers.vm.suspension import PAUSE_DELAY_NS
 from maxwell.records.exit_status import ExitStatus
 from maxwell.runtimes.vm.disk.recovery import recover
 from maxwell.runtimes.vm.kept_disks import kept_disks
+from support.engine.driver_harness import Harness
 from support.exit_causes import KILLED
 from support.fleets import run
 from support.program import HANG_S

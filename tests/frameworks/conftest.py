@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from frameworks.project import Project
+from support.frameworks.project import Project
 from support.provider import MODELS, serving
 from support.provider.billing import Model
 

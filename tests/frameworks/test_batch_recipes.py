@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.shell import TUTORIAL, saved_files
-from frameworks.project import PROGRAMS
+from support.frameworks.project import PROGRAMS
+from support.frameworks.recipe_files import FILES
 from support.guests import REPOSITORY
 from support.node_process import NodeProcess
 from support.provider import Behavior, serving
@@ -19,7 +19,6 @@ pytestmark = pytest.mark.slow
 GUIDE = "".join(
     (REPOSITORY / f"docs/guides/{page}.md").read_text() for page in ("batches", "recipes")
 )
-FILES = saved_files(TUTORIAL) | saved_files("guides/recipes.md")
 SCRIPTED = (sys.executable, REPOSITORY / "examples/agents/scripted_provider.py")
 
 

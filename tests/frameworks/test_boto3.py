@@ -2,8 +2,8 @@
 
 import pytest
 
-from runtimes.command.sandbox import skip_without_sandbox
 from support.bedrock_provider import ANSWER, SECRET, SONNET, serving_bedrock
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 pytestmark = pytest.mark.slow
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from frameworks.project import Project
-from frameworks.test_readme_command import assert_served_and_billed, settings
+from support.frameworks.billed_agent import assert_served_and_billed, settings
+from support.frameworks.project import Project
 from support.provider import Behavior, MarkedCache, serving
 
 pytestmark = pytest.mark.slow

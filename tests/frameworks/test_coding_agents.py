@@ -6,12 +6,12 @@ import sys
 
 import pytest
 
-from conformance.deployment import AMPLE_SUPPLY, deploy
-from conformance.test_any_program import remote_url
-from frameworks.project import Run
-from frameworks.test_readme_command import assert_served_and_billed
 from maxwell.gateway.engine.bypass.codex_command import RECIPE
 from maxwell.gateway.shared.environment import TOOL_SEARCH_VARIABLE, variables
+from support.conformance.deployment import AMPLE_SUPPLY, deploy
+from support.conformance.key_calls import remote_url
+from support.frameworks.billed_agent import assert_served_and_billed
+from support.frameworks.project import Run
 from support.guests import REPOSITORY
 from support.program import HANG_S
 from support.provider import ANSWER, MODELS, Behavior, openai_api

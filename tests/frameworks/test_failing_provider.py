@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from frameworks.project import PROGRAMS, Run
+from support.frameworks.project import PROGRAMS, Run
 from support.provider import Behavior, Invoice
 
 pytestmark = pytest.mark.slow

@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from frameworks.project import PROGRAMS, Run
+from support.frameworks.project import PROGRAMS, Run
 from support.provider import directive
 
 pytestmark = pytest.mark.slow

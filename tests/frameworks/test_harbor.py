@@ -9,14 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from frameworks.project import PROGRAMS, Project
-from frameworks.small_image import serving_image
+from support.frameworks.harbor_tasks import SMALL, WORKDIR, write_task
+from support.frameworks.project import PROGRAMS, Project
+from support.frameworks.small_image import serving_image
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_800), pytest.mark.tier("22")]
 
 RECIPE = ("python", "my examples/harbor/run.py", "my tasks", "--out", "run")
-WORKDIR = "/srv/work"
-SMALL = "[environment]\nmemory_mb = 256\n"
 PREBUILT_WITH_SEPARATE_VERIFIER = """
 artifacts = ["/srv/work/answer"]
 [environment]
@@ -24,9 +23,6 @@ docker_image = "{image}"
 memory_mb = 256
 [verifier.environment]
 memory_mb = 256
-"""
-TEST = f"""#!/bin/bash
-if [ "$PWD" = {WORKDIR} ] && [ -s answer ]; then echo 1; else echo 0; fi > /logs/verifier/reward.txt
 """
 
 
@@ -55,23 +51,6 @@ def project(installation, tmp_path, store):
     }
     project.execute("maxwell", "examples", "my examples").check_returncode()
     return project
-
-
-def write_task(project, name, dockerfile=None, config=SMALL):
-    task = project.directory / "my tasks" / name
-    files = {
-        "task.toml": config,
-        "instruction.md": f"Answer the question. It is {name}.",
-        "environment/question": "42",
-        "solution/solve.sh": "#!/bin/bash\ncp question answer\n",
-        "tests/test.sh": TEST,
-    }
-    if dockerfile:
-        files["environment/Dockerfile"] = dockerfile
-    for path, text in files.items():
-        (task / path).parent.mkdir(parents=True, exist_ok=True)
-        (task / path).write_text(text)
-    return task
 
 
 def results(project):

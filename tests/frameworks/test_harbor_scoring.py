@@ -10,8 +10,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from frameworks.project import PROGRAMS, Project
-from frameworks.test_harbor import write_task
+from support.frameworks.harbor_tasks import write_task
+from support.frameworks.project import PROGRAMS, Project
 from support.guests import REPOSITORY
 
 pytestmark = [pytest.mark.slow, pytest.mark.tier("22")]

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from frameworks.project import NO_TELEMETRY
-from frameworks.test_readme_command import assert_served_and_billed, settings, write_dotenv
-from runtimes.command.sandbox import skip_without_sandbox
+from support.frameworks.billed_agent import assert_served_and_billed, settings, write_dotenv
+from support.frameworks.project import NO_TELEMETRY
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 pytestmark = [pytest.mark.slow, pytest.mark.tier("22")]
 

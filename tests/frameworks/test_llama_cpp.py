@@ -11,7 +11,7 @@ import pytest
 import urllib3
 from prometheus_client.parser import text_string_to_metric_families
 
-from frameworks.project import PROGRAMS
+from support.frameworks.project import PROGRAMS
 from support.model_server import tree_cpu_ns
 from support.program import await_true, report_of
 

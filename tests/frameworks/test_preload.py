@@ -8,9 +8,9 @@ from functools import partial
 import pytest
 
 import maxwell
-from conformance.deployment import deploy
-from frameworks.project import NO_TELEMETRY, Project
-from frameworks.test_batch_recipes import FILES
+from support.conformance.deployment import deploy
+from support.frameworks.project import NO_TELEMETRY, Project
+from support.frameworks.recipe_files import FILES
 from support.provider import serving
 from support.sizes import sized
 

@@ -5,7 +5,7 @@ import json
 import pytest
 import urllib3
 
-from frameworks.project import PROGRAMS
+from support.frameworks.project import PROGRAMS
 from support.provider import KEYS
 
 pytestmark = pytest.mark.slow

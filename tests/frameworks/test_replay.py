@@ -12,13 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from conformance.deployment import terminate
-from frameworks.project import NO_TELEMETRY, PROGRAMS, Project
-from runtimes.command.sandbox import skip_without_sandbox
+from support.conformance.deployment import terminate
+from support.frameworks.project import NO_TELEMETRY, PROGRAMS, Project
 from support.program import await_true
 from support.provider import MODELS
 from support.provider.billing import Model
 from support.provider.request import Request
+from support.runtimes.command.sandbox import skip_without_sandbox
 from support.sizes import sized
 
 TASKS, STEPS, HELD_STEP = sized(small=(2, 5, 3), large=(20, 30, 24))

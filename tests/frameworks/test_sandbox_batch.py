@@ -8,9 +8,9 @@ import sys
 import pytest
 
 import maxwell
-from conformance.deployment import deploy
-from frameworks.project import PROGRAMS
 from maxwell.records.api.daily_usage import read_daily_usage
+from support.conformance.deployment import deploy
+from support.frameworks.project import PROGRAMS
 from support.program import await_true
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("vm_environment"), pytest.mark.tier("22")]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from gateway.surface_check import disagreements, read_surface
+from support.gateway.surface_check import disagreements, read_surface
 
 pytestmark = pytest.mark.slow
 

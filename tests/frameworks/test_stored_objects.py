@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from conformance.deployment import deploy
+from support.conformance.deployment import deploy
 from support.provider import ANSWER
 
 pytestmark = pytest.mark.slow

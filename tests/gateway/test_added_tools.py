@@ -3,9 +3,9 @@
 import anthropic
 import pytest
 
-from .scripted_provider import scripted
-from .session import session
-from .test_hosted_features import QUESTION, assert_exact
+from support.gateway.hosted_calls import QUESTION, assert_exact
+from support.gateway.scripted_provider import scripted
+from support.gateway.session import session
 
 SEARCH = {"type": "web_search_20250305", "name": "web_search"}
 FETCH = {"type": "web_fetch_20250910", "name": "web_fetch"}

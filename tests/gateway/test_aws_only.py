@@ -3,8 +3,7 @@
 import pytest
 
 from maxwell.gateway.engine.funds.budget import Purse
-
-from .conftest import SoleGateway
+from support.gateway.harness import SoleGateway
 
 KEYS = {"AWS_ACCESS_KEY_ID": "AKIAFAKE", "AWS_SECRET_ACCESS_KEY": "fake"}
 

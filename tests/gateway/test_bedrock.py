@@ -5,10 +5,9 @@ from __future__ import annotations
 import json
 import os
 import random
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 
 import anthropic
-import boto3
 import pytest
 from botocore.exceptions import EventStreamError
 
@@ -20,45 +19,14 @@ from maxwell.gateway.worker.parsing.model_request import parse_request
 from maxwell.gateway.worker.parsing.stream_parser import MessageSplitter, TooLong, UsageTracker
 from maxwell.gateway.worker.protocols.bedrock import Converse, Invoke
 from maxwell.gateway.worker.providers.aws_signing import destination
-from support.bedrock_provider import ANSWER, SECRET, SONNET, TOKEN, chunk, message, serving_bedrock
+from support.bedrock_provider import ANSWER, SECRET, SONNET, TOKEN, chunk, message
+from support.gateway.bedrock import KEYS, bedrock, settled, start
+from support.gateway.program_environment import program_environment
 
-from .conftest import GatewayHarness, ThreadGateway
-from .test_routing import program_environment
+__all__ = ["bedrock", "start"]
 
 MESSAGES = [{"role": "user", "content": [{"text": "Name a river."}]}]
 NOVA, LLAMA = "us.amazon.nova-lite-v1:0", "meta.llama3-3-70b-instruct-v1:0"
-KEYS = {"AWS_ACCESS_KEY_ID": "AKIANODE", "AWS_SECRET_ACCESS_KEY": "node-secret"}
-
-
-@pytest.fixture
-def bedrock():
-    with serving_bedrock() as server:
-        yield server
-
-
-@pytest.fixture
-def start(bedrock, monkeypatch):
-    """Starts a gateway, and yields a client that has only the program's environment."""
-
-    @contextmanager
-    def start(purse, *, has_token=False, is_confined=False, **options):
-        environ = bedrock.environ(has_token=has_token) | {"MAXWELL_TARIFF": "/nonexistent"}
-        steps = []
-        gateway = ThreadGateway(purse, on_step=steps.append, has_socket=is_confined)
-        with closing(GatewayHarness(gateway, environ)) as run:
-            for name in [name for name in os.environ if name.startswith("AWS_")]:
-                monkeypatch.delenv(name)
-            files = dict.fromkeys(("AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE"), os.devnull)
-            for name, value in (without_keys(environ) | run.variables | files).items():
-                monkeypatch.setenv(name, value)
-            with closing(boto3.Session().client("bedrock-runtime", **options)) as client:
-                yield client, steps
-
-    return start
-
-
-def settled(steps):
-    return [step.call for step in steps if step.step == "settled"]
 
 
 def invoke(client, model, body, *, stream=False):

@@ -10,8 +10,7 @@ from openai.lib.bedrock import BedrockOpenAI
 from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.shared.environment import providers
 from maxwell.gateway.worker.providers.aws_signing import endpoint
-
-from .test_bedrock import KEYS, bedrock, settled, start
+from support.gateway.bedrock import KEYS, bedrock, settled, start
 
 __all__ = ["bedrock", "start"]
 

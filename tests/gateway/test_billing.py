@@ -11,10 +11,9 @@ import pytest
 from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.worker.serving import client_stream
 from maxwell.records.energy_cost_pair import NOTHING, Amount
-
-from .conftest import KILOJOULE, StartRun, wait_until
-from .provider import Provider
-from .test_clients import CHAT_MICROUSD, MINI, SONNET, user_messages
+from support.gateway.constant_calls import CHAT_MICROUSD, MINI, SONNET, user_messages
+from support.gateway.harness import KILOJOULE, StartRun, wait_until
+from support.gateway.provider import Provider
 
 SPEND_LIMIT_MICROUSD = 10 * CHAT_MICROUSD
 """A spend limit that covers ten calls."""

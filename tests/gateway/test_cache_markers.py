@@ -15,10 +15,9 @@ from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.worker.caching import cache_discount, marker_places
 from maxwell.views.discount_format import discount_lines
 from support.bedrock_provider import SONNET, serving_bedrock
+from support.gateway.harness import GatewayHarness, ThreadGateway, wait_until
+from support.gateway.session import session
 from support.provider import ANSWER, MarkedCache, billing, directive
-
-from .conftest import GatewayHarness, ThreadGateway, wait_until
-from .session import session
 
 MODELS = {"messages": "claude-sonnet-4-5", "openrouter": "anthropic/claude-sonnet-4-5"}
 MARKER = {"cache_control": {"type": "ephemeral"}}

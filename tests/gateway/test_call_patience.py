@@ -3,8 +3,7 @@
 import pytest
 
 from maxwell.gateway.engine.scheduling.queued_call import QueuedCall
-
-from .session import session
+from support.gateway.session import session
 
 
 @pytest.mark.parametrize(

@@ -8,19 +8,9 @@ import pytest
 
 from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.records.energy_cost_pair import NOTHING
-
-from .conftest import KILOJOULE, StartRun
-from .provider import ANTHROPIC_KEY, OPENAI_KEY, WORDS, Provider
-
-SENTENCE = "".join(WORDS)
-MINI = "gpt-4o-mini"
-SONNET = "claude-sonnet-4-5"
-CHAT_MICROUSD = 450
-"""Cost of one call: 1,000 input tokens at 0.15 and 500 output at 0.60 USD per million."""
-
-
-def user_messages(text: str) -> list[dict[str, str]]:
-    return [{"role": "user", "content": text}]
+from support.gateway.constant_calls import CHAT_MICROUSD, MINI, SENTENCE, SONNET, user_messages
+from support.gateway.harness import KILOJOULE, StartRun
+from support.gateway.provider import ANTHROPIC_KEY, OPENAI_KEY, Provider
 
 
 def test_non_streaming_responses(provider: Provider, start: StartRun) -> None:

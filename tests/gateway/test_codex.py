@@ -11,9 +11,8 @@ from maxwell.gateway.engine.bypass.codex_command import RECIPE, codex_warnings
 from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.worker.loops.fingerprints import of_result
 from maxwell.gateway.worker.loops.messages import content_text
+from support.gateway.harness import GatewayHarness, ThreadGateway
 from support.provider import serving
-
-from .conftest import GatewayHarness, ThreadGateway
 
 
 @pytest.mark.parametrize(

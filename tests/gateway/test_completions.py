@@ -3,9 +3,8 @@
 import openai
 import pytest
 
+from support.gateway.session import session
 from support.provider import openai_api, server
-
-from .session import session
 
 MODEL = "gpt-3.5-turbo-instruct"
 

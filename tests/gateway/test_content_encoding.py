@@ -9,8 +9,7 @@ from contextlib import suppress
 from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.parsing.content_encoding import PIECE_BYTES, BodyDecoder
 from maxwell.util.zstd import zstd
-
-from .session import session
+from support.gateway.session import session
 
 BODY = json.dumps({"model": "gpt-4.1", "messages": [{"role": "user", "content": "Hi"}]}).encode()
 CODECS = [

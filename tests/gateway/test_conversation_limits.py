@@ -21,13 +21,8 @@ from maxwell.gateway.worker.loops.replies import Reply
 from maxwell.gateway.worker.loops.steps import latest_step
 from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.model_bill import CallRecord
-from support.program import await_true
-from support.provider import anthropic_api, gemini_api, ollama_api, openai_api
-
-from . import session as sessions
-from .conftest import SoleGateway
-from .session import session
-from .test_loops import (
+from support.gateway import session as sessions
+from support.gateway.conversations import (
     FORMATS,
     OPENING,
     Job,
@@ -41,6 +36,10 @@ from .test_loops import (
     responses,
     text_only,
 )
+from support.gateway.harness import SoleGateway
+from support.gateway.session import session
+from support.program import await_true
+from support.provider import anthropic_api, gemini_api, ollama_api, openai_api
 
 HEADER = "X-Maxwell-Conversation"
 LIMIT_MICROUSD = 30_000

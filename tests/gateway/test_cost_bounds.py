@@ -7,11 +7,10 @@ from decimal import Decimal
 import pytest
 
 from maxwell.gateway.worker.pricing.published_rates import find_prices
+from support.gateway.harness import wait_until
+from support.gateway.session import session
 from support.provider import Limiter, anthropic_api
 from support.virtual_crowd import Agent, Crowd
-
-from .conftest import wait_until
-from .session import session
 
 
 @pytest.mark.parametrize(

@@ -8,10 +8,9 @@ import pytest
 from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.engine.funds.budget_hooks import PurseOwner
 from maxwell.gateway.worker.calls import stalled_streams
-
-from .conftest import ThreadProcess, wait_until
-from .engine import BODY, CHAT, costs, running
-from .test_clients import CHAT_MICROUSD, user_messages
+from support.gateway.constant_calls import CHAT_MICROUSD, user_messages
+from support.gateway.engine import BODY, CHAT, costs, running
+from support.gateway.harness import ThreadProcess, wait_until
 
 
 def test_sent_call_is_read_to_its_end_and_a_waiting_one_is_dropped(provider):

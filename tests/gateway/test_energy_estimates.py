@@ -7,9 +7,8 @@ import pytest
 from maxwell.gateway.worker.pricing.model_rate_lookup import Tariff
 from maxwell.records.model_bill import ModelBill
 from maxwell.views.model_call_format import omissions
-
-from .conftest import KILOJOULE
-from .session import session
+from support.gateway.harness import KILOJOULE
+from support.gateway.session import session
 
 INPUT, CACHED, OUTPUT = 17_000, 16_150, 280
 

@@ -9,9 +9,8 @@ import pytest
 
 from maxwell.gateway.worker.parsing.reply_json import decode_reply
 from maxwell.gateway.worker.parsing.stream_parser import event_data
-
-from .scripted_provider import scripted
-from .session import session
+from support.gateway.scripted_provider import scripted
+from support.gateway.session import session
 
 pytestmark = pytest.mark.slow
 

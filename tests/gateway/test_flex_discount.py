@@ -1,10 +1,7 @@
 """`--discount flex` buys the cheaper tier, falls back, and is billed as invoiced."""
 
 import json
-import socket
 import urllib.request
-from contextlib import contextmanager
-from urllib.parse import urlsplit
 
 import openai
 import pytest
@@ -15,12 +12,11 @@ from maxwell.gateway.worker.calls.request_changes import Needs, encode_request
 from maxwell.gateway.worker.parsing.model_request import parse_request
 from maxwell.gateway.worker.protocols.bedrock import Converse
 from maxwell.gateway.worker.providers.rate_limit_signals import read_error
-from support.program import HANG_S
+from support.gateway.flex_calls import flex_session, raw_call, saved
+from support.gateway.harness import wait_until
+from support.gateway.session import session
 from support.provider import ANSWER, PromptCache, directive, faults, gemini_api, openai_api
 from support.provider.request import ApiError
-
-from .conftest import wait_until
-from .session import session
 
 MODELS = {"chat": "gpt-5", "responses": "gpt-5", "gemini": "gemini-2.5-flash"}
 
@@ -30,20 +26,8 @@ def short_pauses(monkeypatch):
     monkeypatch.setattr(flex_policy, "_FIRST_PAUSE_S", 0.001)
 
 
-@contextmanager
-def flex_session(microusd=5_000_000, urgency_millis=500, **behavior):
-    gateway = {"discounts": ("flex",), "urgency_millis": urgency_millis}
-    with session(microusd, wait_max_s=600, gateway=gateway, **behavior) as s:
-        yield s
-    assert s.billed_microusd == s.invoice.total_microusd
-
-
 def sent_tiers(s):
     return [request.body.get("service_tier") for request in s.provider.requests]
-
-
-def saved(s):
-    return sum(record.flex_saved_microusd for record in s.records())
 
 
 def fail_flex(monkeypatch, fail):
@@ -170,24 +154,6 @@ def test_bedrock_gets_the_tier_as_an_object():
 )
 def test_rate_limits_are_told_from_refusals_of_the_tier(status, text, expected):
     assert lacks_capacity(status, read_error(status, {}, text, 10, 0), text) == expected
-
-
-@contextmanager
-def raw_call(s, timeout_header, *, stream, agent="test"):
-    """Yields the lines that a client with a short timeout receives."""
-    url = urlsplit(s.run.variables["OPENAI_BASE_URL"])
-    messages = [{"role": "user", "content": "hi"}]
-    body = json.dumps({"model": "gpt-5", "stream": stream, "messages": messages})
-    request = (
-        f"POST {url.path}/chat/completions HTTP/1.1\r\nHost: {url.netloc}\r\n"
-        f"Authorization: Bearer {s.run.variables['OPENAI_API_KEY']}\r\n{timeout_header}: 0.1\r\n"
-        f"User-Agent: {agent}\r\n"
-        f"Connection: close\r\nContent-Length: {len(body)}\r\n\r\n{body}"
-    )
-    with socket.create_connection((url.hostname, url.port), HANG_S) as client:
-        client.sendall(request.encode())
-        with client.makefile("rb") as lines:
-            yield lines
 
 
 @pytest.mark.parametrize("is_refused", [False, True])

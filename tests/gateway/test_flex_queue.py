@@ -13,14 +13,13 @@ from maxwell.gateway.worker.calls import flex_discount, paid_call_lifecycle, wai
 from maxwell.gateway.worker.calls.waiting_client import WaitingClient
 from maxwell.gateway.worker.pricing import call_estimate
 from maxwell.gateway.worker.pricing.output_estimate import OutputEstimate
+from support.gateway.flex_calls import flex_session, raw_call, saved
+from support.gateway.harness import NO_AUTHORITIES, wait_until
+from support.gateway.session import session
 from support.provider import ANSWER, gemini_api, interactions_api, openai_api
 from support.provider.request import ApiError, Stream, data_event
 from support.provider.server import Handler
 from support.provider.traffic import RefusedError, Verdict
-
-from .conftest import NO_AUTHORITIES, wait_until
-from .session import session
-from .test_flex_discount import flex_session, raw_call, saved
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:Inheritance class Aiohttp")]
 

@@ -15,11 +15,10 @@ from maxwell.gateway.worker.calls import call_demand
 from maxwell.gateway.worker.model_servers.call_share import CallShare
 from maxwell.records.judge_rules import provider_error
 from maxwell.records.model_bill import total
+from support.gateway.harness import wait_until
+from support.gateway.session import session
 from support.program import HANG_S
 from support.provider import Limiter, PromptCache, directive
-
-from .conftest import wait_until
-from .session import session
 
 LONG_S = HANG_S
 APIS = ["chat", "responses", "messages", "gemini"]

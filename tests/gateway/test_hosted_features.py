@@ -11,21 +11,11 @@ import pytest
 from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.parsing.model_request import parse_form_request
 from maxwell.gateway.worker.protocols.openai_media import Images, Transcription
+from support.gateway.hosted_calls import CLAUDE_SEARCH, QUESTION, assert_exact
+from support.gateway.session import session
 from support.provider.media_api import AUDIO, IMAGE_TOKENS
 
-from .session import session
-
-CLAUDE_SEARCH = {"type": "web_search_20250305", "name": "web_search", "max_uses": 8}
-QUESTION = [{"role": "user", "content": "Tide times?"}]
 MEGAJOULE = 10**12
-
-
-def assert_exact(s):
-    """Each call is billed as invoiced, and reserved at least that."""
-    invoiced = [line.cost_microusd for line in s.invoice.lines]
-    assert [record.used.cost_microusd for record in s.records()] == invoiced
-    reserved = [step.amount.cost_microusd for step in s.steps if step.step == "reserved"]
-    assert all(most >= cost > 0 for most, cost in zip(reserved, invoiced, strict=True))
 
 
 def test_searches_are_billed():

@@ -5,29 +5,16 @@ import json
 
 import pytest
 
-from maxwell.gateway.shared.billing_ipc import Account, Granted, ObjectOwner, Setup
+from maxwell.gateway.shared.billing_ipc import Account, Granted, ObjectOwner
 from maxwell.gateway.shared.error_responses import Refusal
 from maxwell.gateway.worker.calls.hosted_features import admit_features
 from maxwell.gateway.worker.calls.sub_budgets import SubBudgets
 from maxwell.gateway.worker.parsing.model_request import parse_request
 from maxwell.gateway.worker.serving.routes import RESPONSES
 from maxwell.records.energy_cost_pair import NOTHING
+from support.gateway.hosted_limits import job_setup
 
 DOLLARS, ENERGY = {"spend_max": "1 USD"}, {"budget": "1 MJ"}
-
-
-def job_setup(requires=(False, True), **more):
-    return Setup(
-        key="root",
-        variables={"KEY": "root"},
-        is_confined=False,
-        requires=requires,
-        providers={},
-        own={},
-        tariff_file="",
-        read_timeout_s=1,
-        **more,
-    )
 
 
 class AmpleBudget:

@@ -13,11 +13,10 @@ from maxwell.gateway.worker.parsing.model_request import parse_request
 from maxwell.gateway.worker.protocols.base import StreamState
 from maxwell.gateway.worker.serving.routes import INTERACTIONS
 from maxwell.records.model_bill import total
+from support.gateway.hosted_calls import QUESTION, assert_exact
+from support.gateway.scripted_provider import scripted
+from support.gateway.session import session
 from support.provider import ANSWER, directive
-
-from .scripted_provider import scripted
-from .session import session
-from .test_hosted_features import QUESTION, assert_exact
 
 MODEL = "gemini-2.5-flash"
 PATH = "/gemini/v1beta/interactions"

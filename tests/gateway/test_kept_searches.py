@@ -7,10 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 import anthropic
 import pytest
 
+from support.gateway.session import session
 from support.provider import anthropic_api
 from support.provider.request import ApiError
-
-from .session import session
 
 SEARCH = {"type": "web_search_20250305", "name": "web_search"}
 QUESTION = {"role": "user", "content": "Tide times?"}

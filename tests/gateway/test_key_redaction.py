@@ -13,10 +13,9 @@ from hypothesis import strategies as st
 
 from maxwell.gateway.shared.billing_ipc import Provider
 from maxwell.gateway.worker.providers.key_redaction import KeyRedactor
+from support.gateway.session import session
 from support.provider import KEYS, openai_api, server
 from support.provider.request import Stream, data_event
-
-from .session import session
 
 KEY = KEYS["openai"]
 ERROR = {"error": {"message": f"api_key:{KEY} is suspended"}}

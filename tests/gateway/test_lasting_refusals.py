@@ -4,11 +4,10 @@ from math import ceil
 
 import pytest
 
+from support.gateway.crowds import calls, endless, growing, waits
 from support.provider import Limiter
 from support.provider.rate_limits import failure
 from support.virtual_crowd import UNIX_S, Agent, Crowd
-
-from .test_scheduling import calls, endless, growing, waits
 
 
 class Terse(Limiter):

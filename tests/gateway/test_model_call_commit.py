@@ -6,12 +6,12 @@ from http.client import HTTPConnection
 
 import pytest
 
-from gateway.conftest import SoleGateway
-from gateway.provider import serving
 from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.engine.funds.budget_hooks import PurseOwner
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.util.fdio import wait_readable
+from support.gateway.harness import SoleGateway
+from support.gateway.provider import serving
 
 pytestmark = [pytest.mark.slow, pytest.mark.tier("ci")]
 

@@ -31,11 +31,10 @@ from maxwell.records.model_bill import total
 from maxwell.util.loopback_address import parse_loopback_address
 from maxwell.views.explain_linux_process import energy_method
 from maxwell.views.model_call_format import total_energy_line
+from support.gateway.harness import KILOJOULE, GatewayHarness, ThreadGateway
 from support.model_server import MODEL, model_server
 from support.nvml import nvml
 from support.program import await_true
-
-from .conftest import KILOJOULE, GatewayHarness, ThreadGateway
 
 pytestmark = pytest.mark.slow
 

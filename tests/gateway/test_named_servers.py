@@ -17,10 +17,9 @@ from maxwell.gateway.shared.tariff_file import read_tariff_file
 from maxwell.gateway.worker.pricing.model_rate_lookup import Tariff
 from maxwell.runtimes.command.confine.env_secret_masking import mask, mask_settings
 from maxwell.runtimes.command.confine.network import NetworkPolicy
+from support.gateway.harness import GatewayHarness, ThreadGateway
+from support.gateway.program_environment import program_environment
 from support.provider import KEYS, serving
-
-from .conftest import GatewayHarness, ThreadGateway
-from .test_routing import program_environment
 
 SERVERS = "MAXWELL_GATEWAY_SERVERS"
 SECRET = "real-key-of-the-lab-server"

@@ -7,8 +7,7 @@ import anthropic
 import pytest
 
 from support.bedrock_provider import SONNET
-
-from .scripted_provider import scripted
+from support.gateway.scripted_provider import scripted
 
 USD = 1_000_000
 CLAUDE = "claude-sonnet-4-6"

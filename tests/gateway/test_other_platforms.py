@@ -18,8 +18,7 @@ from maxwell.gateway.shared.environment import (
     without_replaced,
 )
 from maxwell.gateway.shared.providers import TABLE_VARIABLES
-
-from .conftest import NO_AUTHORITIES
+from support.gateway.harness import NO_AUTHORITIES
 
 ROUTED = dict.fromkeys(("OPENAI_API_KEY", "ANTHROPIC_API_KEY", "GEMINI_API_KEY"), "routed")
 HEADERS = {"ANTHROPIC_CUSTOM_HEADERS": "X-Team: red"}

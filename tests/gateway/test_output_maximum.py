@@ -5,10 +5,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from maxwell.gateway.worker.providers.token_limit_errors import token_limit_error
+from support.gateway.session import session
 from support.provider import openai_api
 from support.provider.request import ApiError
-
-from .session import session
 
 
 def maxima(s):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from .session import APIS, session
+from support.gateway.session import APIS, session
 
 GENERATING = [api for api, (*_, limit_key) in APIS.items() if limit_key and api != "ollama-v1"]
 """Ollama ignores the `max_completion_tokens` that a session sends to its OpenAI endpoint."""

@@ -4,12 +4,11 @@ import httpx2
 import pytest
 
 from maxwell.gateway.worker.serving.http_helpers import KEY_HEADERS
+from support.gateway.constant_calls import CHAT_MICROUSD
+from support.gateway.engine import BODY, CHAT, costs, running
+from support.gateway.harness import ThreadProcess
+from support.gateway.provider import OPENAI_KEY
 from support.program import HANG_S
-
-from .conftest import ThreadProcess
-from .engine import BODY, CHAT, costs, running
-from .provider import OPENAI_KEY
-from .test_clients import CHAT_MICROUSD
 
 
 @pytest.fixture

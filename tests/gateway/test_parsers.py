@@ -32,8 +32,8 @@ from maxwell.gateway.worker.parsing.stream_parser import (
 )
 from maxwell.gateway.worker.protocols import gemini, ollama, openai
 from maxwell.gateway.worker.serving.routes import CHAT, EMBEDDINGS, MESSAGES, RESPONSES, find_route
-
-from .test_hosted_limits import job_setup
+from support.gateway.hosted_limits import job_setup
+from support.gateway.request_bodies import body
 
 APIS = [CHAT, RESPONSES, EMBEDDINGS, MESSAGES, openai.Compaction()]
 APIS += [gemini.Generate(), gemini.Embed(), ollama.Generate(), ollama.Embed()]
@@ -120,10 +120,6 @@ def test_adapters_accept_or_refuse_arbitrary_json(api) -> None:
 def test_random_bytes_are_rejected(data: bytes) -> None:
     with pytest.raises(Refusal):
         parse_request(CHAT, data)
-
-
-def body(**more: object) -> bytes:
-    return json.dumps({"model": "gpt-4o-mini", "max_tokens": 5} | more).encode()
 
 
 def message(*parts: dict[str, object]) -> list[dict[str, object]]:

@@ -7,8 +7,7 @@ from maxwell.gateway.shared.billing_ipc import Provider
 from maxwell.gateway.worker.providers.aws_signing import endpoint
 from maxwell.gateway.worker.serving.http_helpers import KEY_HEADERS
 from maxwell.gateway.worker.serving.routes import find_route
-
-from .scripted_provider import KEY, scripted
+from support.gateway.scripted_provider import KEY, scripted
 
 CHAT = "/chat/completions"
 CLAUDE = "claude-sonnet-4-5"

@@ -9,11 +9,10 @@ from maxwell.gateway.shared.price_list.storage import list_path
 from maxwell.gateway.worker.pricing import list_watcher
 from maxwell.records.model_bill import cost_labels
 from maxwell.records.price_labels import DAMAGED_LIST_LABEL
+from support.gateway.session import session
 from support.price_lists import PublishedList
 from support.program import await_true
 from support.provider import directive, openai_api
-
-from .session import session
 
 pytestmark = pytest.mark.slow
 

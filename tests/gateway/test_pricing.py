@@ -11,10 +11,9 @@ from genai_prices.data_snapshot import get_snapshot
 
 from maxwell.gateway.worker.pricing import published_rates
 from maxwell.gateway.worker.pricing.prices import Prices
+from support.gateway.session import session
 from support.provider import anthropic_api, gemini_api, ollama_api, openai_api
 from support.provider.request import Stream, data_event
-
-from .session import session
 
 STREAMS = pytest.mark.parametrize("stream", [False, True])
 TARIFF = """

@@ -14,11 +14,10 @@ from maxwell.errors import ConfigError
 from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.shared.environment import without_keys
 from maxwell.util.fdio import wait_readable
+from support.gateway.constant_calls import CHAT_MICROUSD, MINI, user_messages
+from support.gateway.harness import GatewayHarness, SoleGateway
+from support.gateway.provider import OPENAI_KEY, Provider
 from support.program import HANG_S, await_true
-
-from .conftest import GatewayHarness, SoleGateway
-from .provider import OPENAI_KEY, Provider
-from .test_clients import CHAT_MICROUSD, MINI, user_messages
 
 BODY = {"model": MINI, "messages": user_messages("?")}
 

@@ -11,11 +11,10 @@ from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.worker.calls import paid_call_lifecycle
 from maxwell.gateway.worker.pricing import call_estimate
 from maxwell.records.energy_cost_pair import NOTHING
+from support.gateway.harness import wait_until
+from support.gateway.session import session
 from support.provider import directive, faults, openai_api
 from support.provider.request import Stream, data_event
-
-from .conftest import wait_until
-from .session import session
 
 APIS = pytest.mark.parametrize("api", ["chat", "responses", "messages", "gemini"])
 STREAMS = pytest.mark.parametrize("stream", [False, True])

@@ -35,12 +35,12 @@ from maxwell.gateway.worker.model_servers.transformers.worker_main import StopFi
 from maxwell.proofs import ModelStore, TransformerModel, TransformerProof
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.model_bill import total
+from support.gateway.harness import KILOJOULE, GatewayHarness, ThreadGateway
+from support.gateway.model_workers import child_running
+from support.gateway.transcripts import Transcript
 from support.model_server import tree_cpu_ns
 from support.program import await_true
 from support.tiny_transformers import write_checkpoint
-
-from .conftest import KILOJOULE, GatewayHarness, ThreadGateway
-from .transcripts import Transcript
 
 pytestmark = pytest.mark.slow
 
@@ -454,14 +454,6 @@ def is_running(pid):
     with suppress(OSError):
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
     return False
-
-
-def child_running(parent, module):
-    for path in Path(f"/proc/{parent}/task").glob("*/children"):
-        for pid in path.read_text().split():
-            if module in Path(f"/proc/{pid}/cmdline").read_text():
-                return int(pid)
-    raise AssertionError(f"no child runs {module}")
 
 
 AGENT = f"""

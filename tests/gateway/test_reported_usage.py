@@ -11,10 +11,9 @@ from maxwell.gateway.worker.pricing.model_rate_lookup import Tariff
 from maxwell.gateway.worker.pricing.stated_cost import StatedCost, read_stated_cost
 from maxwell.gateway.worker.protocols.openai import Chat
 from maxwell.gateway.worker.providers.upstream import Upstream
+from support.gateway.session import session
 from support.provider import anthropic_api, media_api, openai_api
 from support.provider.request import ApiError, Stream
-
-from .session import session
 
 COUNTS = {"prompt_tokens": 1_000, "completion_tokens": 100}
 LIST_MICROUSD = 3_500

@@ -6,12 +6,11 @@ from dataclasses import replace
 import pytest
 from msgspec.structs import astuple
 
+from support.gateway.harness import wait_until
+from support.gateway.session import session
+from support.gateway.trials import LONG, contended
 from support.provider import directive, openai_api
 from support.provider.request import ApiError
-
-from .conftest import wait_until
-from .session import session
-from .test_trials import LONG, contended
 
 LONG_CONTEXT = "qwen/qwen-plus-2025-07-28"
 """Its context of a million tokens costs 0.78 USD, and it has no other published bound."""

@@ -6,11 +6,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from support.gateway.harness import KILOJOULE, wait_until
+from support.gateway.session import session
 from support.provider import openai_api
 from support.provider.request import ApiError
-
-from .conftest import KILOJOULE, wait_until
-from .session import session
 
 RATES = {
     "chat": (2.5, 10),

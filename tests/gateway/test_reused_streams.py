@@ -15,14 +15,13 @@ from maxwell.gateway.worker.serving.routes import find_route
 from maxwell.gateway.worker.transcripts.streamed_reply import StreamedReply
 from maxwell.records.recordings import Recording
 from support.bedrock_provider import SONNET, chunk, message, serving_bedrock
+from support.gateway.harness import GatewayHarness, ThreadGateway
+from support.gateway.reasoning_blocks import QUESTION, text, thinking
+from support.gateway.sample_replies import CLAUDE, CONVERSE, EVENTS, TOOLS, sse
+from support.gateway.scripted_provider import scripted
+from support.gateway.session import SERVICES
+from support.gateway.transcripts import Transcript
 from support.provider import serving
-
-from .conftest import GatewayHarness, ThreadGateway
-from .scripted_provider import scripted
-from .session import SERVICES
-from .test_transcript_reasoning import QUESTION, text, thinking
-from .test_transcripts import CLAUDE, CONVERSE, EVENTS, TOOLS, sse
-from .transcripts import Transcript
 
 CLAUDE_REQUEST = {"model": "claude-sonnet-4-6", "max_tokens": 500, "messages": QUESTION}
 GEMINI = "gemini-2.5-flash"

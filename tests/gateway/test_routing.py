@@ -6,23 +6,13 @@ import pytest
 
 from maxwell.errors import ConfigError
 from maxwell.gateway.engine.bypass.bypass_detection import bypass_warnings
-from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.shared.environment import is_set_up, providers, with_providers, without_keys
 from maxwell.gateway.shared.providers import PROVIDERS
 from maxwell.gateway.worker.serving.routes import find_route
+from support.gateway.program_environment import program_environment
+from support.gateway.session import APIS, session
 from support.provider import openai_api
 from support.provider.server import Handler
-
-from .conftest import SoleGateway
-from .session import APIS, session
-
-
-def program_environment(environ, *, confined=False):
-    gateway = SoleGateway(Purse(None, 1), has_socket=confined)
-    try:
-        return without_keys(environ) | gateway.start(environ | {"MAXWELL_TARIFF": "/nonexistent"})
-    finally:
-        gateway.close()
 
 
 @pytest.mark.parametrize("stream", [False, True])

@@ -1,33 +1,18 @@
 """The scheduler's policy against the mock provider's rules, in virtual time."""
 
-from random import Random
 from statistics import median
 
 import pytest
 
 from maxwell.gateway.engine.scheduling import bidder_tree
 from maxwell.gateway.shared.rate_limit_ipc import StatedLimits
+from support.gateway.crowds import calls, endless, growing, waits
 from support.provider import Limiter
 from support.virtual_crowd import UNIX_S, Agent, Crowd
 
 pytestmark = pytest.mark.slow
 
 MAXIMUM_BID = 256_000_000
-
-
-def growing(count, steps=8, **options):
-    """Returns agents whose prompts grow, like recorded ones."""
-    rng, agents = Random(1), []
-    for _ in range(count):
-        sizes = [1_500]
-        for _ in range(steps - 1):
-            sizes.append(sizes[-1] + int(rng.expovariate(1 / 1_200)))
-        agents.append(Agent([(n, int(rng.expovariate(1 / 150))) for n in sizes], **options))
-    return agents
-
-
-def endless(count, tokens=2_000, **options):
-    return [Agent([(tokens, 6)] * 5_000, tool_s=0, **options) for _ in range(count)]
 
 
 def run_batch(crowd, agents, parallel=None, until_s=10**6):
@@ -42,14 +27,6 @@ def run_batch(crowd, agents, parallel=None, until_s=10**6):
             crowd.start([queued.pop()])
 
     crowd.run_batch(start_jobs, lambda: queued or crowd.running, until_s)
-
-
-def calls(agents):
-    return sum(agent.step for agent in agents)
-
-
-def waits(agents):
-    return [wait_s for agent in agents for wait_s in agent.waits_s]
 
 
 def share_used(crowd, name, until_s):

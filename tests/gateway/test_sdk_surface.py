@@ -10,8 +10,8 @@ from typing import Literal
 import pytest
 from typing_extensions import TypedDict
 
-from .sdk_surface import Places
-from .surface_check import LISTED, disagreements, read_surface
+from support.gateway.sdk_surface import Places
+from support.gateway.surface_check import LISTED, disagreements, read_surface
 
 pytestmark = [pytest.mark.slow, pytest.mark.tier("ci")]
 

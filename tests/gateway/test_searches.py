@@ -8,11 +8,10 @@ from maxwell.gateway.engine.bypass.bypass_detection import gateway_variables
 from maxwell.gateway.shared.environment import variables
 from maxwell.gateway.worker.parsing.model_request import parse_request
 from maxwell.gateway.worker.protocols.bedrock import Invoke
+from support.gateway.hosted_calls import CLAUDE_SEARCH, assert_exact
+from support.gateway.session import session
 from support.provider import anthropic_api, openai_api
 from support.provider.request import ApiError
-
-from .session import session
-from .test_hosted_features import CLAUDE_SEARCH, assert_exact
 
 LIMIT_MICROUSD = 5_000_000
 CLAUDE_TOOL_SEARCH = {"type": "tool_search_tool_bm25_20251119", "name": "tool_search_tool_bm25"}

@@ -29,12 +29,11 @@ from maxwell.gateway.worker.serving.request_parser import Request
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.util.fdio import wait_readable
 from support.certificates import server_tls_context
+from support.gateway.constant_calls import CHAT_MICROUSD, MINI, SENTENCE, SONNET, user_messages
+from support.gateway.engine import BODY, CHAT, HELD, costs, running
+from support.gateway.harness import ThreadProcess
+from support.gateway.provider import ANSWERS, EVENTS, serving
 from support.program import HANG_S
-
-from .conftest import ThreadProcess
-from .engine import BODY, CHAT, HELD, costs, running
-from .provider import ANSWERS, EVENTS, serving
-from .test_clients import CHAT_MICROUSD, MINI, SENTENCE, SONNET, user_messages
 
 
 @pytest.fixture

@@ -14,9 +14,8 @@ from maxwell.gateway.shared.billing_ipc import Forecast, Reserve
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import CallRecord, total
 from maxwell.units import NS_PER_S
-
-from .conftest import KILOJOULE, wait_until
-from .test_clients import CHAT_MICROUSD, MINI, user_messages
+from support.gateway.constant_calls import CHAT_MICROUSD, MINI, user_messages
+from support.gateway.harness import KILOJOULE, wait_until
 
 FILE = {"type": "file", "file": {"file_id": "file-1"}}
 

@@ -11,8 +11,7 @@ from maxwell.gateway.shared import object_owners
 from maxwell.gateway.shared.billing_ipc import ObjectOwner
 from maxwell.gateway.shared.object_owners import DAY_S, DELETED, FOREVER, OwnerFile, Record, digest
 from maxwell.gateway.worker.objects.owners import shared_owners
-
-from .scripted_provider import scripted
+from support.gateway.scripted_provider import scripted
 
 RESPONSES = "/openai/v1/responses"
 CHAT = "/openai/v1/chat/completions"

@@ -5,7 +5,7 @@ import json
 import openai
 import pytest
 
-from .scripted_provider import scripted
+from support.gateway.scripted_provider import scripted
 
 PROMPT = {"id": "pmpt_1"}
 REPLY = {"id": "r", "model": "gpt-4o", "usage": {"input_tokens": 1_000, "output_tokens": 100}}

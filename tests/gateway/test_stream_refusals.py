@@ -5,11 +5,10 @@ import pytest
 from maxwell.gateway.engine.scheduling import job_calls, lasting_refusals
 from maxwell.gateway.worker.protocols import bedrock
 from maxwell.records.energy_cost_pair import NOTHING
+from support.gateway.session import session
 from support.program import HANG_S
 from support.provider import anthropic_api, gemini_api, openai_api
 from support.provider.request import Stream, data_event
-
-from .session import session
 
 CREATED = {"type": "response.created", "response": {"id": "refused", "output": []}}
 BUSY = {"type": "too_many_requests", "code": "too_many_requests", "message": "Too Many Requests"}

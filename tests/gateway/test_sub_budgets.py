@@ -6,9 +6,8 @@ import openai
 import pytest
 
 from maxwell.gateway.engine.funds.budget import Purse
-
-from .conftest import KILOJOULE, StartRun, wait_until
-from .test_clients import CHAT_MICROUSD, MINI, user_messages
+from support.gateway.constant_calls import CHAT_MICROUSD, MINI, user_messages
+from support.gateway.harness import KILOJOULE, StartRun, wait_until
 
 
 def test_sub_budget_limits_its_holder(start: StartRun) -> None:

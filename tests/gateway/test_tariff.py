@@ -16,8 +16,7 @@ from maxwell.gateway.worker.pricing.cost_bounds import CostBound
 from maxwell.gateway.worker.pricing.model_rate_lookup import Tariff
 from maxwell.gateway.worker.protocols.base import ApiAdapter
 from maxwell.gateway.worker.serving.routes import CHAT, MESSAGES
-
-from .test_parsers import body
+from support.gateway.request_bodies import body
 
 MODELS = [
     ("gpt-4o-mini", CHAT),

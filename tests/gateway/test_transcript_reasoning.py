@@ -6,20 +6,11 @@ import random
 import pytest
 
 from maxwell.gateway.worker.transcripts.streamed_reply import StreamedReply
-
-from .scripted_provider import scripted
-from .transcripts import Transcript
+from support.gateway.reasoning_blocks import QUESTION, text, thinking
+from support.gateway.scripted_provider import scripted
+from support.gateway.transcripts import Transcript
 
 EVENTS = {"content-type": "text/event-stream"}
-QUESTION = [{"role": "user", "content": "What is the answer?"}]
-
-
-def text(words):
-    return {"type": "text", "text": words}
-
-
-def thinking(words):
-    return {"type": "thinking", "thinking": [text(words)]}
 
 
 def recorded_message(deltas):

@@ -10,34 +10,19 @@ from contextlib import suppress
 import httpx2
 import pytest
 
-from support.bedrock_provider import SONNET, chunk, message
+from support.bedrock_provider import SONNET, chunk
+from support.gateway.sample_replies import CLAUDE, CONVERSE, EVENTS, TOOLS, sse
+from support.gateway.scripted_provider import scripted
+from support.gateway.session import APIS, session
+from support.gateway.transcripts import Transcript
 from support.provider import KEYS, directive
 
-from .scripted_provider import scripted
-from .session import APIS, session
-from .transcripts import Transcript
-
-EVENTS = {"content-type": "text/event-stream"}
 AWS_EVENTS = {"content-type": "application/vnd.amazon.eventstream"}
-SCHEMA = {"type": "object", "properties": {"city": {"type": "string"}}, "required": ["city"]}
-FUNCTION = {"name": "look_up", "parameters": SCHEMA}
-TOOLS = {
-    "chat": [{"type": "function", "function": FUNCTION}],
-    "responses": [{"type": "function", **FUNCTION}],
-    "messages": [{"name": "look_up", "input_schema": SCHEMA}],
-    "gemini": [{"functionDeclarations": [FUNCTION]}],
-    "interactions": [{"type": "function", **FUNCTION}],
-    "ollama": [{"type": "function", "function": FUNCTION}],
-}
 
 
 @pytest.fixture
 def transcript():
     return Transcript()
-
-
-def sse(*events):
-    return [f"data: {json.dumps(event)}\n\n".encode() for event in events]
 
 
 def comparable(value):
@@ -94,27 +79,7 @@ def test_similar_events_keep_any_text(transcript):
     assert exchange.reply["choices"][0]["message"]["content"] == "".join(pieces)
 
 
-CONVERSE = [
-    message("messageStart", {"role": "assistant", "p": "abc"}),
-    message("contentBlockDelta", {"contentBlockIndex": 0, "delta": {"text": "The "}}),
-    message("contentBlockDelta", {"contentBlockIndex": 0, "delta": {"text": "Nile."}}),
-    message("contentBlockStart", {"contentBlockIndex": 1, "start": {"toolUse": {"name": "f"}}}),
-    message("contentBlockDelta", {"contentBlockIndex": 1, "delta": {"toolUse": {"input": '{"a"'}}}),
-    message("contentBlockDelta", {"contentBlockIndex": 1, "delta": {"toolUse": {"input": ":1}"}}}),
-    message("messageStop", {"stopReason": "tool_use"}),
-    message("metadata", {"usage": {"inputTokens": 1, "outputTokens": 2}}),
-]
 CONVERSE_CONTENT = [{"text": "The Nile."}, {"toolUse": {"name": "f", "input": {"a": 1}}}]
-CLAUDE = [
-    {"type": "message_start", "message": {"role": "assistant", "content": []}},
-    {"type": "content_block_start", "index": 0, "content_block": {"type": "thinking"}},
-    {"type": "content_block_delta", "index": 0, "delta": {"thinking": "Long"}},
-    {"type": "content_block_delta", "index": 0, "delta": {"thinking": "est?"}},
-    {"type": "content_block_delta", "index": 0, "delta": {"signature": "c2ln"}},
-    {"type": "ping"},
-    {"type": "message_delta", "delta": {"stop_reason": "end_turn"}},
-    {"type": "message_stop"},
-]
 THINKING = {"type": "thinking", "thinking": "Longest?", "signature": "c2ln"}
 
 

@@ -14,30 +14,14 @@ from maxwell.gateway.shared.billing_ipc import Reserve
 from maxwell.records.call_approvals import CallAsk
 from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.model_bill import CallRecord, total
+from support.gateway.harness import wait_until
+from support.gateway.session import session
+from support.gateway.trials import LONG, MODELS, contended
 from support.program import HANG_S
 from support.provider import directive, gemini_api, openai_api
 from support.provider.request import ApiError, Stream, data_event
 
-from .conftest import wait_until
-from .session import session
-
-MODELS = {"chat": "gpt-5", "responses": "gpt-5", "messages": "claude-sonnet-4-6", "gemini": None}
-LONG = directive(output_tokens=30_000)
 CUT = ('"length"', '"incomplete"', '"max_tokens"', "MAX_TOKENS")
-
-
-@contextmanager
-def contended(microusd=1_400_000, **options):
-    """A call holds 1.28 USD until the provider is released."""
-    with ThreadPoolExecutor(40) as pool, session(microusd, wait_max_s=HANG_S, **options) as s:
-        hold = directive(hold=True, omit_usage=False)
-        pool.submit(s.call, "chat", hold, model="gpt-5", service_tier="default")
-        wait_until(lambda: s.invoice.lines)
-        try:
-            yield s, pool
-        finally:
-            s.provider.release.set()
-            pool.shutdown()
 
 
 @pytest.mark.parametrize("stream", [False, True])

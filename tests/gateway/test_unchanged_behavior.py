@@ -14,9 +14,8 @@ from maxwell.gateway.shared.billing_ipc import Provider
 from maxwell.gateway.shared.providers import PROVIDERS
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.model_bill import total
+from support.gateway.harness import GatewayHarness, ThreadGateway, wait_until
 from support.reasoning_provider import CACHED_TOKENS, serving
-
-from .conftest import GatewayHarness, ThreadGateway, wait_until
 
 CHAT = "/openai/v1/chat/completions"
 

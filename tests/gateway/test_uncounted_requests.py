@@ -11,9 +11,8 @@ from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.judge_rules import provider_error
 from maxwell.records.model_bill import UNCOUNTED, Bill, CallRecord, total
 from maxwell.views.model_call_format import omissions, spending_line
+from support.gateway.scripted_provider import KEY, scripted
 from support.program import HANG_S
-
-from .scripted_provider import KEY, scripted
 
 BATCHES = "/openai/v1/batches"
 BACKGROUND = {"model": "gpt-4o", "input": "hi", "background": True}

@@ -25,8 +25,7 @@ from maxwell.gateway.worker.providers.key_redaction import KeyRedactor
 from maxwell.gateway.worker.serving.job_limits import BufferPool, JobLimits
 from maxwell.gateway.worker.serving.routes import CHAT, INTERACTIONS, MESSAGES, RESPONSES
 from maxwell.gateway.worker.serving.turns import Turns
-
-from .session import session
+from support.gateway.session import session
 
 APIS = [CHAT, MESSAGES, RESPONSES, gemini.Generate(), bedrock.Converse(), bedrock.Invoke()]
 APIS += [INTERACTIONS]

@@ -10,9 +10,8 @@ from maxwell.gateway.worker.parsing.model_request import ModelRequest
 from maxwell.gateway.worker.pricing.model_rate_lookup import Tariff
 from maxwell.gateway.worker.protocols.bedrock import inspect_headers
 from maxwell.records.model_bill import Bill, omitted_costs
+from support.gateway.session import session
 from support.provider import anthropic_api, gemini_api, media_api, openai_api
-
-from .session import session
 
 CHAT_USAGE = {"prompt_tokens": 1_000, "completion_tokens": 100}
 USAGE = {"input_tokens": 1_000, "output_tokens": 100}

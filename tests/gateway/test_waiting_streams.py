@@ -15,15 +15,14 @@ from maxwell.gateway.worker.calls import call_wait, stream_signs, waiting_client
 from maxwell.gateway.worker.serving.client_stream import ClientStream
 from maxwell.gateway.worker.serving.routes import Route
 from maxwell.records.model_bill import YIELDED_ERROR
+from support.gateway.flex_calls import raw_call
+from support.gateway.harness import wait_until
+from support.gateway.session import APIS, session
+from support.gateway.trials import MODELS, contended
 from support.program import HANG_S
 from support.provider import ANSWER, directive, openai_api
 from support.provider.request import Stream, data_event
 from support.provider.server import KEYS, Handler
-
-from .conftest import wait_until
-from .session import APIS, session
-from .test_flex_discount import raw_call
-from .test_trials import MODELS, contended
 
 NO_TRIAL_MICROUSD = 500_000
 """The call in flight holds all of this limit."""

@@ -8,9 +8,9 @@ import sys
 
 import pytest
 
-from runtimes.command.sandbox import skip_without_sandbox
 from support.program import CODE, HANG_S, environment
 from support.provider import KEYS, serving
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 pytestmark = pytest.mark.slow
 

@@ -17,10 +17,9 @@ from maxwell.gateway.engine.supervision.worker_scaling import WorkerLoad, Worker
 from maxwell.gateway.shared.billing_ipc import Load
 from maxwell.gateway.worker.serving import server
 from maxwell.gateway.worker.serving.turns import Share, Turns
-
-from .conftest import ThreadProcess
-from .engine import BODY, CHAT, costs, running
-from .test_clients import CHAT_MICROUSD
+from support.gateway.constant_calls import CHAT_MICROUSD
+from support.gateway.engine import BODY, CHAT, costs, running
+from support.gateway.harness import ThreadProcess
 
 
 class Reports:

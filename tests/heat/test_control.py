@@ -10,7 +10,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from heat.helpers import KEYS, reading, signed, stand_in_node
 from maxwell.cli import main
 from maxwell.errors import EnergyError
 from maxwell.heat.counters import HeatCounters
@@ -29,6 +28,7 @@ from maxwell.heat.throttle import Guard
 from maxwell.heat.wire import HEADER_BYTES, WITNESS, Kind
 from maxwell.lab.heat.thermal_model import Plant, PlantModel
 from maxwell.market.thermal_reserve_price import ThermalReserve
+from support.heat.helpers import KEYS, reading, signed, stand_in_node
 
 pytestmark = pytest.mark.slow
 

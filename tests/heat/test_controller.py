@@ -10,7 +10,11 @@ from random import Random
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from heat.controller_cluster import (
+from maxwell.config import HeatConfig
+from maxwell.errors import HeatError
+from maxwell.heat.live_node_adapter import Decision, Freeze, Move, Thaw, ThermalController
+from maxwell.heat.signing import derive_node_id
+from support.heat.controller_cluster import (
     FULL_MW,
     HEAT,
     IDLE_MW,
@@ -21,10 +25,6 @@ from heat.controller_cluster import (
     simulate_fan_failure,
     temperature,
 )
-from maxwell.config import HeatConfig
-from maxwell.errors import HeatError
-from maxwell.heat.live_node_adapter import Decision, Freeze, Move, Thaw, ThermalController
-from maxwell.heat.signing import derive_node_id
 
 pytestmark = pytest.mark.slow
 

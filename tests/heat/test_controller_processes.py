@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from heat.controller_cluster import HEAT
+from support.heat.controller_cluster import HEAT
 
 NODES, JOBS, JOB_MW = 3, 10, 450
 TESTS = Path(__file__).parents[1]
@@ -69,7 +69,7 @@ def test_real_jobs_migrate_after_fan_failure() -> None:
         nodes: list[Process] = []
         for number in range(1, NODES + 1):
             process = await asyncio.create_subprocess_exec(
-                sys.executable, "-m", "heat.controller_process", str(number), str(NODES),
+                sys.executable, "-m", "support.heat.controller_process", str(number), str(NODES),
                 stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, env=environment,
             )  # fmt: skip
             nodes.append(Process(process))

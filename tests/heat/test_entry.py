@@ -8,7 +8,6 @@ import struct
 from hypothesis import given
 from hypothesis import strategies as st
 
-from heat.helpers import entry_body
 from maxwell.heat.gossip_entry import (
     BODY,
     BODY_BYTES,
@@ -18,6 +17,7 @@ from maxwell.heat.gossip_entry import (
     State,
     plausible,
 )
+from support.heat.helpers import entry_body
 
 
 def test_sizes_match_wire_format() -> None:

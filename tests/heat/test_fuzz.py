@@ -8,11 +8,11 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from heat.helpers import KEYS, reading, signed, stand_in_node
 from maxwell.heat.controller import HeatNode
 from maxwell.heat.events import Hosted
 from maxwell.heat.gossip_entry import State
 from maxwell.heat.wire import DEAL, HEADER, HEADER_BYTES, PROBE, SHARE, WITNESS, Kind
+from support.heat.helpers import KEYS, reading, signed, stand_in_node
 
 pytestmark = pytest.mark.slow
 

@@ -8,7 +8,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from heat.helpers import KEYS, real_nodes, signed, stand_in_node
 from maxwell.heat.counters import HeatCounters
 from maxwell.heat.gossip import trimmed_mean
 from maxwell.heat.gossip_entry import State
@@ -25,6 +24,7 @@ from maxwell.heat.wire import HEADER_BYTES, PACKET_BYTES_MAX, PROBE, Kind
 from maxwell.lab.heat.sim.alarm_propagation import spread_alarm
 from maxwell.lab.heat.sim.metric_targets import rounds_limit
 from maxwell.lab.heat.transport.memory import MemoryNetwork
+from support.heat.helpers import KEYS, real_nodes, signed, stand_in_node
 
 pytestmark = pytest.mark.slow
 

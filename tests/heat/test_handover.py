@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from heat.helpers import stand_in_node
 from maxwell.heat.events import Hosted, Move
 from maxwell.heat.migration_handshake import RETRIES_MAX, HandoverProtocol
 from maxwell.heat.wire import ReservationMessage, parse_header
+from support.heat.helpers import stand_in_node
 
 
 class Peer:

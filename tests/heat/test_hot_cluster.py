@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from cluster.nodes import URGENT, cluster
 from maxwell.cluster.node_api_models import fail_fan
+from support.cluster.nodes import URGENT, cluster
 from support.program import await_true
 
 NODE = """[node]

@@ -6,7 +6,6 @@ from random import Random
 
 import pytest
 
-from heat.helpers import KEYS, entry_body, real_nodes, signed
 from maxwell.heat.counters import HeatCounters
 from maxwell.heat.encryption import SEAL_BYTES, PacketCipher
 from maxwell.heat.gossip import GossipView
@@ -15,6 +14,7 @@ from maxwell.heat.peer_directory import PeerDirectory, pack_address, unpack_addr
 from maxwell.heat.signing import KEYS_MAX, Ed25519Signer, KeyRing, Verdict, derive_node_id
 from maxwell.heat.wire import HEADER_BYTES
 from maxwell.lab.heat.transport.memory import MemoryNetwork
+from support.heat.helpers import KEYS, entry_body, real_nodes, signed
 
 KEY = bytes(range(32))
 

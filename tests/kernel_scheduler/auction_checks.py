@@ -4,9 +4,9 @@ import math
 
 import pytest
 
-from kernel_scheduler.auction_statistics import SIGNIFICANCE, p_values, reference_auction
-from kernel_scheduler.guard import require_outer_guest
-from kernel_scheduler.testbed import PPM, RESERVE_PPM, Testbed, cpu_stat_ns
+from support.kernel_scheduler.auction_statistics import SIGNIFICANCE, p_values, reference_auction
+from support.kernel_scheduler.guard import require_outer_guest
+from support.kernel_scheduler.testbed import PPM, RESERVE_PPM, Testbed, cpu_stat_ns
 
 require_outer_guest()
 

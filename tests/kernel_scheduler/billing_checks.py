@@ -4,8 +4,8 @@ import time
 
 import pytest
 
-from kernel_scheduler.guard import require_outer_guest
-from kernel_scheduler.testbed import PPM, RESERVE_PPM, UNLIMITED, Testbed, cpu_stat_ns
+from support.kernel_scheduler.guard import require_outer_guest
+from support.kernel_scheduler.testbed import PPM, RESERVE_PPM, UNLIMITED, Testbed, cpu_stat_ns
 
 require_outer_guest()
 

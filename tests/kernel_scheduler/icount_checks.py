@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from kernel_scheduler.guard import require_outer_guest
-from kernel_scheduler.probe_programs import loaded_program
-from kernel_scheduler.testbed import RESERVE_PPM, SEED, Testbed, cpu_stat_ns
 from maxwell.engine.kernel import loader
+from support.kernel_scheduler.guard import require_outer_guest
+from support.kernel_scheduler.probe_programs import loaded_program
+from support.kernel_scheduler.testbed import RESERVE_PPM, SEED, Testbed, cpu_stat_ns
 
 require_outer_guest()
 

@@ -5,10 +5,10 @@ import time
 
 import pytest
 
-from kernel_scheduler.guard import require_outer_guest
-from kernel_scheduler.testbed import Testbed, cpu_stat_ns, second_cpu_offline
 from maxwell.engine.kernel import loader
 from maxwell.engine.kernel.loader import Place
+from support.kernel_scheduler.guard import require_outer_guest
+from support.kernel_scheduler.testbed import Testbed, cpu_stat_ns, second_cpu_offline
 
 require_outer_guest()
 

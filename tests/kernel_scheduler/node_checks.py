@@ -19,8 +19,6 @@ from typing import Any
 
 import pytest
 
-from kernel_scheduler.guard import require_outer_guest
-from kernel_scheduler.testbed import second_cpu_offline
 from maxwell._native import Slots
 from maxwell.audit.run import audit_folder
 from maxwell.cli.doctor_checks import check_kernel_scheduler
@@ -29,7 +27,9 @@ from maxwell.engine.kernel.capabilities import CAP_BPF, CAP_PERFMON, PR_CAP_AMBI
 from maxwell.errors import NodeError
 from maxwell.node.storage.shared_memory_counters import MeterFiles
 from maxwell.runtimes.command.process_tree import parent_pid
-from node.daemon_process import DaemonProcess
+from support.kernel_scheduler.guard import require_outer_guest
+from support.kernel_scheduler.testbed import second_cpu_offline
+from support.node.daemon_process import DaemonProcess
 from support.program import await_true, cells_of, children_of, command_cell_of, maxwell
 
 require_outer_guest()

@@ -11,8 +11,8 @@ import subprocess
 import pytest
 
 from build_bpf import OBJECT, SOURCES, compile_bpf
-from kernel_scheduler.replay import INSPECT, SCENARIOS, SOURCE, CAuction, check_scenario
 from maxwell.market.reference import Auction
+from support.kernel_scheduler.replay import INSPECT, SCENARIOS, SOURCE, CAuction, check_scenario
 from support.siphash import cell_key, siphash
 
 STATE_BYTES = 56 + 899 * 8 + 64 + 4096 * (32 + 32 + 8)

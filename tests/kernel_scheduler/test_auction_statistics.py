@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from kernel_scheduler.auction_statistics import (
+from support.kernel_scheduler.auction_statistics import (
     SIGNIFICANCE,
     chi_square_tail,
     p_values,

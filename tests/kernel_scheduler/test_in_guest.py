@@ -6,8 +6,8 @@ that has two CPUs. Pass `-s` to follow the progress inside the guest and to see 
 
 import pytest
 
-from kernel_scheduler.probe_programs import build_program
-from runtimes.vm.nested.outer_guest import SCHED_EXT_HOST, SCHED_EXT_ICOUNT_HOST, boot
+from support.kernel_scheduler.probe_programs import build_program
+from support.runtimes.vm.nested.outer_guest import SCHED_EXT_HOST, SCHED_EXT_ICOUNT_HOST, boot
 
 # The environment is that of tests/conftest.py, whose imports take too long under emulation.
 ENVIRONMENT = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "MAXWELL_CORE_POWER": "5 W"}

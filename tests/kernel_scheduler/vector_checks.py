@@ -2,9 +2,9 @@
 
 import pytest
 
-from kernel_scheduler.guard import require_outer_guest
-from kernel_scheduler.probe_programs import loaded_program
-from kernel_scheduler.replay import SCENARIOS, check_scenario
+from support.kernel_scheduler.guard import require_outer_guest
+from support.kernel_scheduler.probe_programs import loaded_program
+from support.kernel_scheduler.replay import SCENARIOS, check_scenario
 
 require_outer_guest()
 

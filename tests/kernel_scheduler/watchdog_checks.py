@@ -8,9 +8,9 @@ import os
 import time
 from itertools import cycle
 
-from kernel_scheduler.guard import require_outer_guest
-from kernel_scheduler.testbed import RESERVE_PPM, Testbed, cpu_stat_ns
-from kernel_scheduler.workload import THREADS
+from support.kernel_scheduler.guard import require_outer_guest
+from support.kernel_scheduler.testbed import RESERVE_PPM, Testbed, cpu_stat_ns
+from support.kernel_scheduler.workload import THREADS
 
 require_outer_guest()
 

@@ -18,7 +18,6 @@ import jsonschema
 import pytest
 from msgspec.structs import replace
 
-from cli.conftest import Maxwell, here, maxwell
 from maxwell.config.schema import NodeConfig
 from maxwell.energy import EnergyModel
 from maxwell.engine.drivers.wasm.calibration import energy_model
@@ -29,6 +28,7 @@ from maxwell.lab import experiment_workload as plans
 from maxwell.lab.scheduler_comparison import run_side, solo_cost
 from maxwell.lab.scheduler_comparison_result import SideName
 from maxwell.util.primes import is_prime
+from support.cli.invocation import Maxwell, here, maxwell
 from support.program import await_true, cells_of, children_of, is_running, started
 
 pytestmark = [pytest.mark.native, pytest.mark.slow]

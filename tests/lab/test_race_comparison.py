@@ -2,10 +2,10 @@ import json
 
 import pytest
 
-from conformance.deployment import output_of
 from maxwell.lab import race_replay
 from maxwell.lab.race_comparison import SIDES, STRATEGIES, geometric_interval
 from maxwell.lab.race_replay import Curve, Search
+from support.conformance.deployment import output_of
 
 JOULE = 1_000_000
 RENT_PER_S = 2_000 + 400 * 10

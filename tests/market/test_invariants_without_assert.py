@@ -21,7 +21,7 @@ from maxwell.market import ledger as ledgers, mint as mints, rewards
 from maxwell.market.double_entry import COMMONS, TREASURY
 from maxwell.market.ledger import Ledger
 from maxwell.config.schema import RewardConfig
-from market.slots import FakeSlot
+from support.market.slots import FakeSlot
 
 assert False, "assertions are off here"
 

@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from market.slots import FakeSlot
 from maxwell.errors import InsufficientEnergy, InternalError, LedgerError
 from maxwell.market.double_entry import BURNED, COMMONS, TREASURY, BalanceBook, Entry
 from maxwell.market.ledger import Ledger
 from maxwell.records.ledger_types import Credits
+from support.market.slots import FakeSlot
 
 
 @pytest.fixture

@@ -14,9 +14,9 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from market.slots import FakeSlot
 from maxwell.errors import InsufficientEnergy
 from maxwell.market.ledger import Ledger
+from support.market.slots import FakeSlot
 
 pytestmark = pytest.mark.slow
 

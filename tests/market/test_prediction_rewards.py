@@ -8,13 +8,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from market.slots import FakeSlot
 from maxwell.config.schema import RewardConfig
 from maxwell.errors import ConfigError, InsufficientEnergy, LedgerError
 from maxwell.market.fixed_point_math import gain_credits, prime_prior, stake_credits
 from maxwell.market.ledger import Ledger
 from maxwell.market.prediction_rewards import Claim, QuestionBook, RefusedClaim
 from maxwell.util.fixed_point import ONE
+from support.market.slots import FakeSlot
 
 KAPPA = 100
 STAKE = stake_credits(KAPPA)

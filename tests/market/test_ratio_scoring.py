@@ -9,13 +9,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from market.test_rewards import ledger, reward
 from maxwell.errors import ConfigError
 from maxwell.market import recompute_bits
 from maxwell.market.fixed_point_math import ratio_bits_q32
 from maxwell.market.rewards import Payout, RewardBook
 from maxwell.records.events import Event
 from maxwell.util.fixed_point import ONE
+from support.market.rewards import ledger, reward
 
 POSITIVE = st.builds("{}e{}".format, st.integers(1, 10**30), st.integers(-360, 360))
 

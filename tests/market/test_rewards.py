@@ -20,36 +20,8 @@ from maxwell.market.rewards import REFUSALS_MAX, REFUSALS_PER_PROCESS_MAX, Rewar
 from maxwell.util.primes import PRIME_BOUND, is_prime
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
     from pathlib import Path
-
-
-def ledger(escrow: int = 1_000, processes: int = 2) -> Ledger:
-    made = Ledger()
-    made.mint(escrow, line="budget")
-    made.open_sponsor("s")
-    made.fund_sponsor("s", escrow)
-    made.open_account("a")
-    for pid in range(1, processes + 1):
-        made.lease(pid, "a", 0)
-    return made
-
-
-def reward(
-    resolver: str,
-    table: Mapping[str, object] | None = None,
-    *,
-    pays: int = 10,
-    name: str = "r",
-    **options: object,
-) -> RewardConfig:
-    return RewardConfig(
-        sponsor="s",
-        name=name,
-        resolver=resolver,
-        pays_credits=pays,
-        options={**(table or {}), **options},
-    )
+from support.market.rewards import ledger, rejection_reasons, reward
 
 
 def book(
@@ -60,10 +32,6 @@ def book(
     for pid in (1, 2):
         made.subscribe(pid, ["r"])
     return made, books
-
-
-def rejection_reasons(made: RewardBook) -> list[str]:
-    return [refusal.why for refusal in made.take_refusals()]
 
 
 # Primes.

@@ -8,7 +8,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from market.test_rewards import ledger, rejection_reasons, reward
 from maxwell.config.result_verifier_options import Stream
 from maxwell.errors import LedgerError
 from maxwell.market import regex_resolver, verification_queue
@@ -21,6 +20,7 @@ from maxwell.market.verification_queue import (
     PROCESS_BUDGET_NS,
     VerificationQueue,
 )
+from support.market.rewards import ledger, rejection_reasons, reward
 
 MS = 1_000_000
 

@@ -2,23 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 
-from node.fake_engine import ApiFixture, Client, serving
+from support.node.api_fixtures import child, served
+from support.node.fake_engine import ApiFixture, Client
 
-
-@pytest.fixture(scope="module")
-def child(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiFixture]:
-    with serving(tmp_path_factory.mktemp("node")) as child:
-        yield child
-
-
-@pytest.fixture
-def served(child: ApiFixture) -> Iterator[ApiFixture]:
-    yield child
-    child.reset()
+__all__ = ["child", "served"]
 
 
 @pytest.fixture

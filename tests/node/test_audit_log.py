@@ -8,9 +8,9 @@ from __future__ import annotations
 import random
 from pathlib import Path
 
-from market.receipts.simulated_node import SimulatedNode
 from maxwell.audit.run import audit_folder
 from maxwell.node.storage.database import Store
+from support.market.receipts.simulated_node import SimulatedNode
 
 
 def test_audit_log_resumes_from_database_after_crash(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from maxwell.market.receipts.key import key_path, node_key
 from maxwell.node.storage.backups import back_up, restore
 from maxwell.node.storage.database import Store
 from maxwell.records.segments import LogChunk
-from node.test_backups import call, running_daemon
+from support.node.backed_up_daemon import call, running_daemon
 
 
 @pytest.fixture(scope="module")

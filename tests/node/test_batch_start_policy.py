@@ -5,12 +5,13 @@ import sys
 
 import pytest
 
-from conformance.deployment import deploy
-from conformance.steps import chat, prompt
-from gateway.test_scheduling import Crowd, Limiter, endless
 from maxwell import connect_sync
-from node.test_batch_tasks import AGENT, numbers
-from support.provider import serving
+from support.conformance.deployment import deploy
+from support.conformance.steps import chat, prompt
+from support.gateway.crowds import endless
+from support.node.task_agent import AGENT, numbers
+from support.provider import Limiter, serving
+from support.virtual_crowd import Crowd
 
 
 @pytest.mark.slow

@@ -5,10 +5,7 @@ import signal
 import sys
 
 import pytest
-from msgspec.structs import replace
 
-from conformance.deployment import deploy
-from conformance.steps import chat, one_cent_call, prompt
 from maxwell import connect_sync
 from maxwell.batch.submission import retry_submission
 from maxwell.client import requests
@@ -16,19 +13,12 @@ from maxwell.errors import ConfigError, NodeError
 from maxwell.market.grants.token import Terms, narrow
 from maxwell.records.api.models import NewGrant, Submission
 from maxwell.records.task_results import TaskList
+from support.conformance.deployment import deploy
+from support.conformance.steps import chat, one_cent_call, prompt
+from support.node.task_agent import AGENT, agent, numbers, retry
 from support.program import await_true
 from support.provider import serving
 
-AGENT = """
-import os, sys, urllib.request
-
-for _ in range(2):
-    urllib.request.urlopen(urllib.request.Request(
-        os.environ["OPENAI_BASE_URL"] + "/chat/completions", sys.argv[1].encode(),
-        dict(Authorization="Bearer " + os.environ["OPENAI_API_KEY"]),
-    )).read()
-print(os.environ["MAXWELL_TASK_N"], file=open("done", "a"))
-"""
 TOLERANT_AGENT = """
 import contextlib, os, sys, urllib.request
 
@@ -70,20 +60,6 @@ def daemon(tmp_path_factory):
 def provider():
     with serving() as server:
         yield server
-
-
-def numbers(count):
-    return TaskList(["n"], [[str(n)] for n in range(count)])
-
-
-def agent(**behavior):
-    return [sys.executable, "-IS", "-c", AGENT, json.dumps(one_cent_call(**behavior)[-1])]
-
-
-def retry(node, name, env=None, **keys):
-    work = node.ask(requests.retry_submission(name))
-    process = work.process | keys | {"env": work.process.get("env", {}) | (env or {})}
-    return node.send(replace(work, process=process))[0]
 
 
 def outcomes(batch):

@@ -14,7 +14,7 @@ from maxwell.records.api.daily_usage import read_daily_usage
 from maxwell.records.api.models import NewGrant
 from maxwell.records.api.state_dir import UPLOADS_DIR
 from maxwell.util.file_trees.directory_quota import WORK_DIRECTORIES_DIR
-from node.daemon_process import DaemonProcess
+from support.node.daemon_process import DaemonProcess
 from support.program import await_true
 
 DAY_S = 86_400

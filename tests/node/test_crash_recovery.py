@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from gateway.provider import Provider, serving
-from node.crash_harness import CrashHarness
+from support.gateway.provider import Provider, serving
+from support.node.crash_harness import CrashHarness
 from support.sizes import sized
 
 

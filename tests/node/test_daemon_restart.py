@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from node.daemon_process import DaemonProcess
+from support.node.daemon_process import DaemonProcess
 from support.program import await_true
 
 SLEEPER = ("samples:sleeper.wasm", "1000000")

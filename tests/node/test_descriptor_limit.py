@@ -8,8 +8,8 @@ import sys
 import pytest
 
 import maxwell
-from gateway.provider import serving
 from maxwell.records.api.state_dir import read_connection_info
+from support.gateway.provider import serving
 from support.program import CODE, HANG_S, await_true, environment
 
 OCCUPIED = 1_100

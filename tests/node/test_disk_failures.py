@@ -8,9 +8,7 @@ from __future__ import annotations
 import os
 import resource
 import shutil
-import subprocess
-from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -21,26 +19,13 @@ from maxwell.node.storage.database import Store
 from maxwell.node.storage.disk_reserve import DiskReserve
 from maxwell.records.api.state_dir import RESERVE_FILE
 from maxwell.records.log_files import STDOUT, LogWriter
-from node.daemon_process import DaemonProcess
+from support.node.daemon_process import DaemonProcess
+from support.node.small_disk import fill, mounted, small
 from support.program import await_true
 
+__all__ = ["small"]
+
 pytestmark = [pytest.mark.slow, pytest.mark.tier("ci")]
-
-
-@pytest.fixture
-def small(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Path]:
-    """A file system of a few megabytes, or of the size that the test passes."""
-    folder, size = tmp_path / "small", getattr(request, "param", "6m")
-    folder.mkdir()
-    if os.getuid() != 0 or not mounted("-t", "tmpfs", "-o", f"size={size}", "tmpfs", folder):
-        pytest.skip("mounting is not permitted")
-    yield folder
-    subprocess.run(["umount", "--lazy", str(folder)], check=True)
-
-
-def mounted(*words: object) -> bool:
-    done = subprocess.run(["mount", *map(str, words)], capture_output=True, check=False)
-    return done.returncode == 0
 
 
 def test_full_disk_blocks_writes_without_data_loss(small: Path) -> None:
@@ -137,12 +122,6 @@ def test_cluster_member_starts_and_ends_jobs_on_a_full_disk(small: Path) -> None
         journal.record_start("d", "id-d", 4)
     with closing(AttemptJournal(path)) as journal:
         assert journal.active == {"b": ("id-b", 2), "d": ("id-d", 4)}
-
-
-def fill(path: Path) -> None:
-    with suppress(OSError), path.open("wb", buffering=0) as file:
-        while True:
-            file.write(b"x" * 4_096)
 
 
 def open_accounts(node: DaemonProcess) -> None:

@@ -30,7 +30,7 @@ from maxwell.records.log_files import STDOUT, LogWriter, frame, log_path
 from maxwell.records.log_packs import GROUP_SIZE
 from maxwell.records.segments import RetentionPolicy
 from maxwell.records.task_results import TaskAttempt
-from node.daemon_process import DaemonProcess
+from support.node.daemon_process import DaemonProcess
 from support.program import await_true
 
 HELLO = "samples:hello.wasm"

@@ -5,23 +5,13 @@ import pickle
 import pytest
 from msgspec.structs import replace
 
-from batch.driver import SOLVED
 from maxwell.market.daily_limits import DailySpend
 from maxwell.node.replication.floor_tracker import FloorTracker
 from maxwell.node.replication.offline_shares import total_key
 from maxwell.node.replication.replica import encode
 from maxwell.records.energy_cost_pair import Amount
-
-
-class MemoryTable(dict):
-    writes = 0
-
-    def __setitem__(self, key, row):
-        self.writes += 1
-        super().__setitem__(key, row)
-
-    def load(self):
-        return dict(self)
+from support.batch.driver import SOLVED
+from support.node.memory_table import MemoryTable
 
 
 def rows(spent_microusd, day=1):

@@ -18,7 +18,7 @@ import pytest
 from maxwell.audit.run import audit_folder
 from maxwell.runtimes.command.cgroups import PREFIX
 from maxwell.runtimes.command.process_tree import parent_pid
-from node.daemon_process import DaemonProcess
+from support.node.daemon_process import DaemonProcess
 from support.program import await_true, command_cell_of, is_running
 
 pytestmark = pytest.mark.native

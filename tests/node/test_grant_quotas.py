@@ -20,7 +20,7 @@ from maxwell.market.grants.token import Terms, narrow
 from maxwell.node.storage.work_directories import WorkDirectories
 from maxwell.records.api.models import NewGrant
 from maxwell.records.api.state_dir import SOCKET_FILE, read_connection_info
-from node.fake_engine import Client
+from support.node.fake_engine import Client
 from support.program import CODE, HANG_S, await_true, environment
 
 pytestmark = [pytest.mark.slow, pytest.mark.native]

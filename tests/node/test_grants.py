@@ -20,15 +20,15 @@ import pytest
 from biscuit_auth import Biscuit, BlockBuilder, PublicKey
 
 import maxwell
-from gateway.provider import Provider, serving
-from market.grants.test_attenuation import EXPENSIVE
-from market.receipts.reference_auditor import verify_records
 from maxwell.audit.run import audit_folder
 from maxwell.client.sync import SyncNode
 from maxwell.errors import ConfigError, GrantError, InsufficientEnergy, MaxwellError, NodeError
 from maxwell.market.grants.token import Terms, narrow, read_grant
 from maxwell.records.api.models import Grant, NewGrant
 from maxwell.records.api.state_dir import read_connection_info
+from support.gateway.provider import Provider, serving
+from support.market.grants.expensive_blocks import EXPENSIVE
+from support.market.receipts.reference_auditor import verify_records
 from support.program import CODE, HANG_S, await_true, environment
 
 pytestmark = [pytest.mark.slow, pytest.mark.native, pytest.mark.tier("ci")]
@@ -144,7 +144,7 @@ def test_remote_holder_can_run_only_uploaded_modules(
             guest.submit(module, model_servers=[f"127.0.0.1:{guest.address.port}"])
         work = {"process": {"module": "/etc/hostname"}}
         headers = {"Authorization": f"Bearer {issued.token}"}
-        from node.fake_engine import Client
+        from support.node.fake_engine import Client
 
         client = Client(port=guest.address.port)
         status, body = client.ask("POST", "/v1/processes", work, **headers)

@@ -3,8 +3,8 @@
 import asyncio
 
 from maxwell.node.rpc import channel, messages
-from simulation.scenario import simulated
-from simulation.steps import IDLE
+from support.simulation.scenario import simulated
+from support.simulation.steps import IDLE
 
 
 async def fill_disk(world):

@@ -16,7 +16,7 @@ from maxwell.node.rpc import messages
 from maxwell.records.api import models as api
 from maxwell.records.api.log_reader import READ_BYTES
 from maxwell.records.log_files import STDERR, STDOUT, FrameDecoder, frame
-from node.fake_engine import ApiFixture, Client, serving
+from support.node.fake_engine import ApiFixture, Client, serving
 
 
 def until(served: ApiFixture, happens: Callable[[], object]) -> None:

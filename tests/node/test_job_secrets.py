@@ -11,7 +11,7 @@ import pytest
 
 from maxwell.node.storage.database import SCRUB_INTERVAL_S, Store
 from maxwell.records.api.models import Submission
-from node.daemon_process import DaemonProcess
+from support.node.daemon_process import DaemonProcess
 from support.program import await_true
 
 

@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 from msgspec.structs import asdict, replace
 
-from engine.driver_harness import Harness
 from maxwell.config.schema import SandboxConfig
 from maxwell.engine.core.job import NEW_JOB, Job
 from maxwell.engine.core.prepared_workload import AdmittedVm
@@ -28,6 +27,7 @@ from maxwell.records.job_usage import JobUsage
 from maxwell.records.judging import CLEAN_EXIT, KeptAttempt
 from maxwell.records.model_bill import ModelBill
 from maxwell.records.recordings import Recording
+from support.engine.driver_harness import Harness
 
 JOB = Job(
     folder=Path("/submitted"),

@@ -7,21 +7,18 @@ import sys
 
 import pytest
 
-from conformance.steps import one_cent_call
 from maxwell.client.submission import submission
 from maxwell.cluster.jobs.spec import is_portable
 from maxwell.config import ProcessConfig
 from maxwell.errors import ConfigError
 from maxwell.runtimes.command.judge import check_judge
-from node.daemon_process import DaemonProcess
-from node.test_vm_restart import assert_audit_passes
-from runtimes.command.sandbox import skip_without_sandbox
+from support.conformance.steps import one_cent_call
+from support.node.counting_vm import assert_audit_passes
+from support.node.daemon_process import DaemonProcess
+from support.node.judge_call import CALL
 from support.program import await_true, maxwell
 from support.provider import serving
-
-CALL = """import os, sys, urllib.request as u
-u.urlopen(u.Request(os.environ["OPENAI_BASE_URL"] + "/chat/completions", sys.argv[1].encode(),
-    dict(Authorization="Bearer " + os.environ["OPENAI_API_KEY"]))).read()"""
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 
 @pytest.fixture(scope="module")

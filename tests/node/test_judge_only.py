@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from conformance.steps import one_cent_call
-from node.daemon_process import DaemonProcess
-from node.test_judge import CALL
-from node.test_vm_restart import assert_audit_passes
-from runtimes.command.sandbox import skip_without_sandbox
+from support.conformance.steps import one_cent_call
+from support.node.counting_vm import assert_audit_passes
+from support.node.daemon_process import DaemonProcess
+from support.node.judge_call import CALL
 from support.program import await_true
 from support.provider import serving
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 pytestmark = pytest.mark.slow
 

@@ -4,19 +4,19 @@ import signal
 
 import pytest
 
-from node import test_model_keys as keys
+from support.node.key_node import chat, http, node, provider, target
 
 pytestmark = [pytest.mark.native, pytest.mark.slow]
-provider, node, http = keys.provider, keys.node, keys.http
+__all__ = ["http", "node", "provider"]
 
 
 def test_split_spans_a_crash_of_the_node(node, http):
     env = node.owner.grant_env(node.grant())
 
     def call(name):
-        target = keys.target(env)
-        target["headers"] |= {"x-maxwell-conversation": name, "x-litellm-tags": b"caf\xe9"}
-        assert http.post(**target, json=keys.chat()).status_code == 200
+        options = target(env)
+        options["headers"] |= {"x-maxwell-conversation": name, "x-litellm-tags": b"caf\xe9"}
+        assert http.post(**options, json=chat()).status_code == 200
 
     call("a")
     call("b")

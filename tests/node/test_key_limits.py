@@ -8,15 +8,14 @@ import httpx
 import pytest
 
 import maxwell
-from cluster.nodes import LocalServer, cluster
 from maxwell.engine.drivers.model_calls.billing import AWAITING_CLUSTER
 from maxwell.market.grants.token import Terms, narrow
 from maxwell.node.services.model_keys import OPEN_KEYS_MAX
 from maxwell.records.api.models import NewGrant
+from support.cluster.nodes import LocalServer, cluster
+from support.node.key_node import Node, chat, target
 from support.program import HANG_S, await_true, environment
 from support.provider import serving
-
-from .test_model_keys import Node, chat, target
 
 pytestmark = [pytest.mark.native, pytest.mark.slow]
 

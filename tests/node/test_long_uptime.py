@@ -14,7 +14,6 @@ from typing import Any, cast
 
 import pytest
 
-from market.receipts.simulated_node import SimulatedNode
 from maxwell.engine.core.process_reports import process_record
 from maxwell.engine.core.process_table import ProcessTable
 from maxwell.market.rewards import RewardBook
@@ -24,6 +23,7 @@ from maxwell.node.storage.state import BootRecord, PersistentState
 from maxwell.node.storage.usage import UsageTracker
 from maxwell.records.node_clock import NodeClock
 from support.clock import FakeClock
+from support.market.receipts.simulated_node import SimulatedNode
 from support.traced_memory import retained_bytes, tracing
 
 DAY_S = 86_400

@@ -8,7 +8,7 @@ from maxwell.engine.core.process_table import ProcessTable
 from maxwell.engine.drivers.model_calls.key_driver import NO_WORKLOAD
 from maxwell.node.host import DaemonHost
 from maxwell.node.services.batches.machine_room import MachineRoom
-from simulation.machine.cells import BLOCKED, READY, Slot, Slots
+from support.simulation.machine.cells import BLOCKED, READY, Slot, Slots
 
 GIB = 1 << 30
 

@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import http.client
 import signal
 import socket
 from pathlib import Path
 
 import pytest
-from prometheus_client.parser import text_string_to_metric_families
 
 from maxwell.client.sync import connect_sync
 from maxwell.records.api.daily_usage import read_daily_usage
 from maxwell.records.api.state_dir import DATABASE_FILE, read_connection_info
-from node.fake_engine import Client
+from support.node.metrics import read_metrics
 from support.program import HANG_S, await_true, started
 
 pytestmark = pytest.mark.native
@@ -49,19 +47,6 @@ def test_daemon_reports_to_systemd_and_prometheus(tmp_path: Path) -> None:
     (day,) = read_daily_usage(folder / DATABASE_FILE)
     assert (day.account, day.ended) == ("default", 2)
     assert day.energy_uj > done.energy_uj
-
-
-def read_metrics(folder: Path) -> dict[tuple[str, str], float]:
-    """Returns metric values keyed by metric name and first label value."""
-    client: http.client.HTTPConnection = Client(folder / "node.sock")
-    client.request("GET", "/metrics")
-    text = client.getresponse().read().decode()
-    client.close()
-    return {
-        (sample.name, [*sample.labels.values(), ""][0]): sample.value
-        for family in text_string_to_metric_families(text)
-        for sample in family.samples
-    }
 
 
 def test_watchdog_abort_prints_traceback(tmp_path: Path) -> None:

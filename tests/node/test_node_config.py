@@ -8,49 +8,25 @@ from __future__ import annotations
 import os
 import signal
 import sqlite3
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import numpy as np
 import pytest
 
-from engine.inference.fleet_helpers import MLP, guest, inputs
-from maxwell.client.sync import SyncNode, connect_sync
 from maxwell.errors import ConfigError
 from maxwell.records.api.models import Submission
 from maxwell.records.api.state_dir import read_connection_info
-from runtimes.outbound.conftest import Server, server
+from support.engine.inference.fleet_helpers import MLP, guest, inputs
 from support.guests import REPOSITORY, write
-from support.program import assert_refused, await_true, maxwell, started
+from support.node.configured_daemon import running_daemon
+from support.program import assert_refused, await_true, maxwell
+from support.runtimes.outbound.recording_server import Server, server
 
 __all__ = ["server"]
 pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 EACCES = 2
 FETCH = REPOSITORY / "build/guests/fetch.wasm"
-
-
-@contextmanager
-def running_daemon(folder: Path, text: str | Path, *options: str) -> Iterator[SyncNode]:
-    """Runs a daemon with a configuration file, reusing the state directory under `folder`."""
-    file = folder / "node.toml"
-    if isinstance(text, Path):
-        file = text
-    else:
-        file.write_text(text)
-    words = ("up", str(file), "--state", "state", "--no-web-ui", "--cells", "1", *options)
-    state = folder / "state"
-    with started(*words, cwd=folder) as process:
-        await_true(
-            (folder / "stderr").read_text() or "the daemon is ready",
-            lambda: (card := read_connection_info(state)) is not None and card.pid == process.pid,
-            while_runs=process,
-        )
-        with connect_sync(state) as node:
-            yield node
-        process.send_signal(signal.SIGTERM)
-        assert process.wait(60) in {0, -signal.SIGKILL}, "unless the test killed it"
 
 
 def test_power_cap_has_a_default(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ from maxwell.records.api import models as api
 from maxwell.records.api.call_log import encode_step
 from maxwell.records.call_list import ModelCall
 from maxwell.records.log_files import STDOUT
-from node.fake_engine import ApiFixture, Client
+from support.node.fake_engine import ApiFixture, Client
 
 BODIES = {
     "submit": {"process": {"name": "new", "module": "x.wasm"}},

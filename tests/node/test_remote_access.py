@@ -38,7 +38,7 @@ from maxwell.node.http.certificate import (
 from maxwell.node.http.listeners import Listeners
 from maxwell.records.api.auth_token import ReloadingToken, load_or_create_token
 from maxwell.records.api.node_address import Address, find_node
-from node.fake_engine import TOKEN, ApiFixture, Client, serving
+from support.node.fake_engine import TOKEN, ApiFixture, Client, serving
 
 pytestmark = [pytest.mark.slow, pytest.mark.tier("ci")]
 

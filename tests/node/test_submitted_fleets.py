@@ -11,7 +11,6 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from cluster.nodes import tree
 from maxwell.client import requests
 from maxwell.client.submission import fleet_submission
 from maxwell.client.sync import SyncNode
@@ -20,8 +19,9 @@ from maxwell.errors import ConfigError, MaxwellError, NodeError
 from maxwell.node.services.fleet_resources import LOADED_REWARDS_MAX
 from maxwell.records.api.models import NewGrant
 from maxwell.records.api.state_dir import read_connection_info
-from node.test_node_config import running_daemon
+from support.cluster.nodes import tree
 from support.guests import REPOSITORY
+from support.node.configured_daemon import running_daemon
 from support.program import await_true, maxwell
 
 pytestmark = pytest.mark.native

@@ -7,7 +7,6 @@ from contextlib import closing
 import msgspec
 import pytest
 
-from batch import driver
 from maxwell.batch.core.batch import Batch
 from maxwell.batch.core.packed_results import PackedResults
 from maxwell.config.batches import BATCH_COUNT_MAX
@@ -15,6 +14,7 @@ from maxwell.config.task_rows import EncodedRows, rows_as_json
 from maxwell.node.storage.database import Store
 from maxwell.node.storage.task_store import BatchRecord, StoredResults, TaskStore
 from maxwell.records.task_results import TaskAttempt, TaskResult
+from support.batch import driver
 
 SOLVED = TaskResult(outcome="succeeded", history=(TaskAttempt(number=1, verdict="solved"),))
 FAILED = TaskResult(outcome="failed")

@@ -10,7 +10,7 @@ import pytest
 from starlette.responses import Response
 
 from maxwell.node.http.auth import TokenAuthMiddleware
-from node.fake_engine import TOKEN, ApiFixture, Client, serving
+from support.node.fake_engine import TOKEN, ApiFixture, Client, serving
 
 
 @pytest.fixture

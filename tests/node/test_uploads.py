@@ -27,7 +27,7 @@ from maxwell.node.storage.uploads import (
     UploadError,
     UploadStore,
 )
-from node.fake_engine import ApiFixture, Client
+from support.node.fake_engine import ApiFixture, Client
 from support.program import await_true
 
 

@@ -14,9 +14,7 @@ from maxwell.client.sync import connect_sync
 from maxwell.errors import GrantError, MaxwellError
 from maxwell.records.api.models import NewGrant
 from maxwell.runtimes.vm.kept_disks import kept_disks
-from node.daemon_process import DaemonProcess
-from node.test_monitoring import read_metrics
-from node.test_vm_restart import (
+from support.node.counting_vm import (
     TICK,
     assert_audit_passes,
     assert_counts_from_one,
@@ -25,6 +23,8 @@ from node.test_vm_restart import (
     descendants,
     lines,
 )
+from support.node.daemon_process import DaemonProcess
+from support.node.metrics import read_metrics
 from support.program import await_true, read_cmdline, started
 
 WRITES_HOOK = ["sh", "-c", "mkdir -p .git/hooks; echo exit > .git/hooks/pre-commit"]

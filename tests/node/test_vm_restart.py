@@ -10,14 +10,21 @@ from pathlib import Path
 
 import pytest
 
-from gateway.provider import serving
-from maxwell.client.sync import SyncProcess
-from node.daemon_process import DaemonProcess
-from support.program import await_true, children_of, maxwell, read_cmdline, started
+from support.gateway.provider import serving
+from support.node.counting_vm import (
+    TICK,
+    assert_audit_passes,
+    assert_counts_from_one,
+    await_progress,
+    checkpoints,
+    descendants,
+    lines,
+)
+from support.node.daemon_process import DaemonProcess
+from support.program import await_true, read_cmdline, started
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("vm_environment")]
 
-TICK = ["sh", "-c", "i=0; while :; do echo $((i += 1)); sleep 0.2; done"]
 COUNT = "i=0; while :; do j=0; while [ $((j += 1)) -lt 100 ]; do :; done; echo $((i += 1)); done"
 PAUSES_SOON = {"funds": "100 J", "pause_reserve": "85 J", "on_broke": "pause"}
 """The reserve can pay for a start and a snapshot on a slow processor."""
@@ -47,37 +54,6 @@ def state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     (tmp_path / "here").mkdir()
     monkeypatch.chdir(tmp_path / "work")
     return tmp_path / "here/node"
-
-
-def lines(process: SyncProcess) -> list[str]:
-    return list(process.logs(follow=False))
-
-
-def await_progress(process: SyncProcess) -> None:
-    count = len(lines(process))
-    await_true(
-        "the VM writes output", lambda: process.info().outcome or lines(process)[count + 1 :]
-    )
-    assert process.info().outcome is None, process.why()
-
-
-def assert_counts_from_one(process: SyncProcess) -> None:
-    output = lines(process)[:-1]
-    assert output == [str(number) for number in range(1, len(output) + 1)]
-
-
-def checkpoints(state: Path) -> list[Path]:
-    return list(state.glob("checkpoints/*"))
-
-
-def assert_audit_passes(node: DaemonProcess) -> None:
-    audit = maxwell("audit", str(node.state), cwd=node.state.parent)
-    assert audit.code == 0, (audit.out, audit.err)
-    assert node.credits() == node.minted
-
-
-def descendants(pid: int) -> list[int]:
-    return [found for child in children_of(pid) for found in (child, *descendants(child))]
 
 
 @pytest.mark.tier("ci")

@@ -13,8 +13,8 @@ import pytest
 
 from maxwell.errors import NodeError
 from maxwell.runtimes.vm.kept_disks import disks_directory
-from node.daemon_process import DaemonProcess
-from node.test_vm_restart import assert_audit_passes, descendants, lines
+from support.node.counting_vm import assert_audit_passes, descendants, lines
+from support.node.daemon_process import DaemonProcess
 from support.program import HANG_S, await_true, maxwell, read_cmdline
 
 pytestmark = pytest.mark.usefixtures("vm_environment")

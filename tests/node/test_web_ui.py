@@ -18,8 +18,8 @@ from maxwell.node.http.routes import ROUTES
 from maxwell.node.http.web_ui import page_response
 from maxwell.node.rpc.messages import Sampled
 from maxwell.records.api import models as api
-from node.browser import open_page
-from node.fake_engine import TOKEN, ApiFixture
+from support.node.browser import open_page
+from support.node.fake_engine import TOKEN, ApiFixture
 
 PAGE = bytes(page_response().body).decode()
 EVIL = "<img src=x onerror=\"document.title='run'\">"

@@ -14,8 +14,8 @@ from maxwell.client.sync import connect_sync
 from maxwell.node.http.bind_address import BindAddress
 from maxwell.node.http.listeners import Listeners
 from maxwell.records.api.state_dir import read_connection_info
-from node.browser import open_page
-from node.fake_engine import TOKEN, Client, serving
+from support.node.browser import open_page
+from support.node.fake_engine import TOKEN, Client, serving
 from support.program import await_true, started
 
 CHROMIUM = shutil.which("chromium")

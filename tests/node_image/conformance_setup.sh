@@ -1,6 +1,6 @@
 #!/bin/sh
 # Runs as root in the node image, once the conformance disk is mounted at /mnt. Prepares the system
-# for conformance/systemd_plugin.py.
+# for support/conformance/systemd_plugin.py.
 set -eu
 
 # Add the suite's packages. Those of the image, including Maxwell, take precedence.

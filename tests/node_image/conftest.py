@@ -25,7 +25,7 @@ def node_image(vm_environment, tmp_path_factory):
 
 
 def _machine_factory(image, tmp_path_factory):
-    from node_image.machine import Machine, node_config
+    from support.node_image.machine import Machine, node_config
 
     def create(config=None, **options):
         """Returns a stopped `Machine` with this maxwell.toml, by default `node_config()`."""

@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from conformance.deployment import AMPLE_SUPPLY, Daemon, output_of
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.node_image.build.partitions import STATE_LABEL
-from node_image.machine import STATE_DIR, WORK_DIR, node_config
-from runtimes.vm.nested import interrupt_workaround
-from runtimes.vm.nested.root_disk import find_program
+from support.conformance.deployment import AMPLE_SUPPLY, Daemon, output_of
 from support.guests import SAMPLES
+from support.node_image.machine import STATE_DIR, WORK_DIR, node_config
+from support.runtimes.vm.nested import interrupt_workaround
+from support.runtimes.vm.nested.root_disk import find_program
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3_600)]
 

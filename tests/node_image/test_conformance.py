@@ -1,8 +1,9 @@
 """Runs the conformance suite's node scenarios in the image, under systemd and pure cgroup v2.
 
-pytest runs in the guest with conformance/systemd_plugin.py, which also lists the exclusions. The
-large size takes over an hour; pass `-s` to follow it. To continue an interrupted run, set
-MAXWELL_TEST_CONFORMANCE_LOG to a file: scenarios that it records as passed are not repeated.
+pytest runs in the guest with support/conformance/systemd_plugin.py, which also lists the
+exclusions. The large size takes over an hour; pass `-s` to follow it. To continue an interrupted
+run, set MAXWELL_TEST_CONFORMANCE_LOG to a file: scenarios that it records as passed are not
+repeated.
 """
 
 import json
@@ -14,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from conformance.systemd_plugin import RESULT_PREFIX
-from node_image.conformance_disk import MOUNT, PYTEST, build_conformance_disk
+from support.conformance.systemd_plugin import RESULT_PREFIX
+from support.node_image.conformance_disk import MOUNT, PYTEST, build_conformance_disk
 from support.sizes import sized
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(8 * 3_600), pytest.mark.tier("16")]

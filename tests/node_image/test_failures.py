@@ -13,7 +13,7 @@ import pytest
 
 from maxwell.client.sync import connect_sync
 from maxwell.errors import NodeError
-from node_image.machine import STATE_DIR, TOKEN, WORK_DIR, Machine, node_config
+from support.node_image.machine import STATE_DIR, TOKEN, WORK_DIR, Machine, node_config
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3_600), pytest.mark.tier("27")]
 

@@ -9,7 +9,7 @@ import subprocess
 
 import pytest
 
-from node_image.machine import TOKEN, WAIT_S, Machine, node_config
+from support.node_image.machine import TOKEN, WAIT_S, Machine, node_config
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3_600), pytest.mark.tier("28")]
 

@@ -17,8 +17,8 @@ import pytest
 
 from maxwell.errors import NodeError
 from maxwell.node_image.build.partitions import STATE_LABEL
-from node_image.client_ledger import ClientLedger, verify_supply
-from node_image.machine import STATE_DIR, WORK_DIR
+from support.node_image.client_ledger import ClientLedger, verify_supply
+from support.node_image.machine import STATE_DIR, WORK_DIR
 from support.program import maxwell
 from support.sizes import sized
 

@@ -12,9 +12,9 @@ from typing import Any
 import numpy as np
 import pytest
 
-from cli.conftest import Maxwell, here, maxwell
 from maxwell.errors import ProofError
 from maxwell.proofs.npy_reader import ARRAY_BYTES_MAX, load_array, load_npz_array
+from support.cli.invocation import Maxwell, here, maxwell
 
 __all__ = ["here", "maxwell"]
 

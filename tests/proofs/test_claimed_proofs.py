@@ -12,8 +12,8 @@ from maxwell.errors import ProofError
 from maxwell.proofs import Model, Network, Payments, Proof, SignedClaim, Tier
 from maxwell.proofs.quantise import Grid
 from maxwell.proofs.signed_claims import Claim, commit_tensor
-from proofs.random_models import random_input, random_model
-from proofs.test_claims import BUYER_NONCE, ORDER, PROCESS, claim
+from support.proofs.random_models import random_input, random_model
+from support.proofs.sample_claims import BUYER_NONCE, ORDER, PROCESS, claim
 
 
 @pytest.fixture(scope="module")

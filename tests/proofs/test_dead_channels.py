@@ -10,9 +10,9 @@ import numpy as np
 import onnxruntime
 import pytest
 
-from cli.conftest import Maxwell, here, maxwell
 from maxwell.proofs import Model, Network
-from proofs.onnx_models import OnnxModelBuilder
+from support.cli.invocation import Maxwell, here, maxwell
+from support.proofs.onnx_models import OnnxModelBuilder
 
 pytestmark = pytest.mark.slow
 

@@ -17,7 +17,7 @@ from maxwell.proofs.importer import FROM_FILE, load_onnx
 from maxwell.proofs.onnx_file import read_onnx
 from maxwell.proofs.onnx_operators import build
 from maxwell.proofs.quantisation_calibration import run_real
-from proofs.onnx_oracle import evaluate
+from support.proofs.onnx_oracle import evaluate
 
 MODELS = Path(__file__).resolve().parents[2] / "examples/models"
 FLOAT = ("digits_mlp", "digits_cnn")

@@ -17,7 +17,6 @@ import cbor2
 import numpy as np
 import pytest
 
-from cli.conftest import Maxwell, here, maxwell
 from maxwell.config.proof_reward_options import parse_proof
 from maxwell.errors import ConfigError, ProofError
 from maxwell.proofs import (
@@ -34,8 +33,9 @@ from maxwell.proofs import (
 )
 from maxwell.proofs.quantise import Grid
 from maxwell.proofs.signed_claims import commit_tensor
-from proofs.random_models import random_input, random_model
-from proofs.test_claims import BUYER_NONCE, ORDER, PROCESS, claim
+from support.cli.invocation import Maxwell, here, maxwell
+from support.proofs.random_models import random_input, random_model
+from support.proofs.sample_claims import BUYER_NONCE, ORDER, PROCESS, claim
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,6 @@ from typing import Any
 import numpy as np
 import pytest
 
-from cli.conftest import Maxwell, here, maxwell
 from maxwell.errors import ProofError
 from maxwell.proofs import (
     Model,
@@ -37,36 +36,14 @@ from maxwell.proofs.weight_commitment_state import (
     decode_lineage,
     encode_lineage,
 )
-from proofs.random_models import random_input, random_model
-from proofs.test_claims import BUYER_NONCE, ORDER, PROCESS, claim
+from support.cli.invocation import Maxwell, here, maxwell
+from support.proofs.hiding_models import EXAMPLES, INT8, SAMPLES, assert_rejected, inputs, network
+from support.proofs.random_models import random_model
+from support.proofs.sample_claims import BUYER_NONCE, ORDER, PROCESS, claim
 
 pytestmark = pytest.mark.slow
 
-__all__ = ["here", "maxwell"]
-
-
-EXAMPLES = Path(__file__).resolve().parents[2] / "examples/models"
-INT8 = str(EXAMPLES / "digits_mlp_int8.onnx")
-SAMPLES = EXAMPLES / "digits_calibration.npy"
-
-
-@pytest.fixture(scope="module")
-def network() -> Network:
-    model = next(m for m in map(random_model, range(40)) if any(w is not None for w in m.weights))
-    lo, hi = model.input_range
-    grid = Grid(1.0, 0, lo, hi)
-    return Network("m", model, ("a",) * 9, grid, grid, model.output_shape, "", "")
-
-
-def inputs(network: Network, seed: int = 1) -> Any:
-    return random_input(network.proof_model, np.random.default_rng(seed), 2)
-
-
-def assert_rejected(code: str, attempt: Any, *arguments: Any) -> ProofError:
-    with pytest.raises(ProofError) as caught:
-        attempt(*arguments)
-    assert caught.value.code == code
-    return caught.value
+__all__ = ["here", "maxwell", "network"]
 
 
 @pytest.mark.tier("test")

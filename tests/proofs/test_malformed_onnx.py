@@ -16,7 +16,7 @@ from onnx import TensorProto, helper
 from maxwell.errors import ProofError
 from maxwell.proofs.importer import from_graph, load_onnx
 from maxwell.proofs.onnx_file import parse_onnx
-from proofs.onnx_models import OnnxModelBuilder
+from support.proofs.onnx_models import OnnxModelBuilder
 
 pytestmark = pytest.mark.slow
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.conftest import Maxwell, here, maxwell
 from maxwell.proofs import ModelStore, TransformerModel
+from support.cli.invocation import Maxwell, here, maxwell
 from support.tiny_transformers import write_checkpoint
 
 __all__ = ["here", "maxwell"]

@@ -23,7 +23,7 @@ from maxwell.proofs.model import (
     Table,
     op_macs,
 )
-from proofs.random_models import random_model
+from support.proofs.random_models import random_model
 
 ALL_OPS_MODEL = ProofModel(
     (1, 4, 4),

@@ -13,7 +13,7 @@ import pytest
 
 from maxwell.errors import ProofError
 from maxwell.proofs import native_backend, semantics
-from proofs.random_models import random_input, random_model
+from support.proofs.random_models import random_input, random_model
 
 pytestmark = pytest.mark.slow
 

@@ -13,7 +13,7 @@ import pytest
 from onnx import TensorProto
 
 from maxwell.errors import ProofError
-from proofs.onnx_models import OnnxModelBuilder, random_ints
+from support.proofs.onnx_models import OnnxModelBuilder, random_ints
 
 RNG = np.random.default_rng(11)
 STEP = 0.0625

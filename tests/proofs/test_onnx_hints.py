@@ -13,7 +13,7 @@ from maxwell.errors import ProofError
 from maxwell.proofs import load_onnx
 from maxwell.proofs.importer import from_graph
 from maxwell.proofs.onnx_file import parse_onnx
-from proofs.onnx_models import OnnxModelBuilder
+from support.proofs.onnx_models import OnnxModelBuilder
 
 
 def rejection(recipe: OnnxModelBuilder, **options: Any) -> ProofError:

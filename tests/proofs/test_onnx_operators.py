@@ -15,7 +15,7 @@ from onnx import TensorProto
 from maxwell.proofs import semantics
 from maxwell.proofs.importer import FROM_FILE
 from maxwell.proofs.model import Conv2d, Dense
-from proofs.onnx_models import OnnxModelBuilder, random_ints
+from support.proofs.onnx_models import OnnxModelBuilder, random_ints
 
 pytestmark = pytest.mark.slow
 

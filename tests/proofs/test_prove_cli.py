@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from cli.conftest import Maxwell, here, maxwell
+from support.cli.invocation import Maxwell, here, maxwell
 
 __all__ = ["here", "maxwell"]
 

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from cli.conftest import here, maxwell
 from maxwell.cli.ui.proved_text import escape_invisible
 from maxwell.proofs import TransformerModel
+from support.cli.invocation import here, maxwell
 from support.tiny_transformers import write_checkpoint
 
 pytestmark = pytest.mark.slow

@@ -20,7 +20,7 @@ from maxwell.proofs import semantics
 from maxwell.proofs.model import Conv2d, Dense
 from maxwell.proofs.quantise import Clamp, FakeQuantise, Grid, table_values
 from maxwell.proofs.requantisation_multipliers import fit, onnx_round, thresholds
-from proofs.onnx_models import OnnxModelBuilder, random_ints
+from support.proofs.onnx_models import OnnxModelBuilder, random_ints
 
 pytestmark = pytest.mark.slow
 

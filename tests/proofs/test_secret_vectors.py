@@ -17,8 +17,8 @@ from maxwell.proofs import semantics
 from maxwell.proofs.freivalds_check import SecretVectors, sums_of
 from maxwell.proofs.model import ProofModel
 from maxwell.proofs.native_backend import secret_vector, to_bytes
-from proofs.random_models import random_input, random_model
-from proofs.secret_vectors_oracle import PRIMES, Oracle
+from support.proofs.random_models import random_input, random_model
+from support.proofs.secret_vectors_oracle import PRIMES, Oracle
 
 pytestmark = pytest.mark.slow
 

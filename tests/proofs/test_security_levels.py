@@ -13,13 +13,13 @@ from typing import Any
 import numpy as np
 import pytest
 
-from cli.conftest import Maxwell, here, maxwell
-from config.test_parse import base, parse
 from maxwell.engine.inference.model_loader import load_models
 from maxwell.errors import ConfigError, ProofError
 from maxwell.proofs import Model, ModelStore, Proof, native_backend, prove
 from maxwell.proofs.profiles import Profile, hides, profile_of
-from proofs.test_hiding import INT8, SAMPLES, assert_rejected, inputs, network
+from support.cli.invocation import Maxwell, here, maxwell
+from support.config.fleet_text import base, parse
+from support.proofs.hiding_models import INT8, SAMPLES, assert_rejected, inputs, network
 
 pytestmark = pytest.mark.slow
 

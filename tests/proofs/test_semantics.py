@@ -14,8 +14,8 @@ from maxwell.errors import ProofError
 from maxwell.proofs import semantics
 from maxwell.proofs.model import Add, Dense, Lookup, ProofModel, Requant, Table
 from maxwell.proofs.range_analysis import FIELD_BOUND, check
-from proofs.random_models import random_input, random_model
-from proofs.scalar_oracle import run_one
+from support.proofs.random_models import random_input, random_model
+from support.proofs.scalar_oracle import run_one
 
 IDENTITY = Table(-200, tuple(range(-200, 201)))
 

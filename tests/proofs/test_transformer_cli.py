@@ -14,11 +14,11 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from cli.conftest import Maxwell, here, maxwell
 from maxwell.cli.options.prompt_flags import PromptFlags
 from maxwell.cli.ui.transformer_proof_output import embedding_text
 from maxwell.proofs import ModelStore, TransformerModel, TransformerProof
 from maxwell.proofs.transformers import proof_memory
+from support.cli.invocation import Maxwell, here, maxwell
 from support.tiny_transformers import write_checkpoint
 
 __all__ = ["here", "maxwell"]

@@ -3,7 +3,7 @@
 import pytest
 
 import maxwell
-from conformance.deployment import deploy
+from support.conformance.deployment import deploy
 
 
 @pytest.mark.slow

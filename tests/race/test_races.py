@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from conformance.deployment import cli, deploy, output_of, spawn, terminate
 from maxwell.race import stopping
+from support.conformance.deployment import cli, deploy, output_of, spawn, terminate
 from support.program import HANG_S, await_true
 
 pytestmark = pytest.mark.slow

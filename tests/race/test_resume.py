@@ -11,7 +11,6 @@ from random import Random
 import pytest
 
 import maxwell
-from conformance.deployment import cli, deploy, output_of, spawn, terminate
 from maxwell.errors import ConfigError
 from maxwell.race.config import race_config
 from maxwell.race.journal import Journal, Reported
@@ -19,6 +18,7 @@ from maxwell.race.ranking import ValueSummary, outlier_warning
 from maxwell.race.resume import plan_resume
 from maxwell.race.store import SavedRace
 from maxwell.records.run_directory import RunDirectory
+from support.conformance.deployment import cli, deploy, output_of, spawn, terminate
 from support.program import HANG_S, await_true
 
 pytestmark = pytest.mark.slow

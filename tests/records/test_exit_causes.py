@@ -16,8 +16,8 @@ from maxwell.records.exit_causes import Cause
 from maxwell.records.exit_status import NODE_CRASH, NODE_SHUTDOWN, ExitStatus
 from maxwell.runtimes.command.exit_status import classify_exit
 from maxwell.views.report import Report
-from node.fake_engine import process
 from support.exit_causes import DOCUMENTED
+from support.node.fake_engine import process
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 PACKAGE = REPOSITORY / "python/maxwell"

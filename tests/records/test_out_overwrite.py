@@ -16,7 +16,7 @@ from maxwell.errors import ConfigError
 from maxwell.records.generated_file_detection import check_files
 from maxwell.records.run_directory import RunDirectory
 from maxwell.views.report import Report
-from views.synthetic_run import write_run
+from support.views.synthetic_run import write_run
 
 FIRST_EVENT = b'{"event":"run_started","t_ns":"0","schema":"maxwell.events/1","fleet":["a b"]}\n'
 

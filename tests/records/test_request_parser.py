@@ -6,13 +6,13 @@ import tracemalloc
 
 import pytest
 
-from gateway.transcripts import frame_of
 from maxwell.records import transcript_log
 from maxwell.records.transcript_encoder import TranscriptEncoder
 from maxwell.records.transcript_format import Facts
 from maxwell.records.transcript_log import body_value, read_transcript
 from maxwell.views import message_formats
 from maxwell.views.transcript_turns import turns
+from support.gateway.transcripts import frame_of
 
 FACTS = Facts("openai", "gpt-4o", "/chat/completions")
 

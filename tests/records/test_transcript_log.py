@@ -8,7 +8,6 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from gateway.transcripts import frame_of
 from maxwell.engine.core.transcript_writer import TranscriptWriter
 from maxwell.records import transcript_format
 from maxwell.records.call_list import CallGap
@@ -18,6 +17,7 @@ from maxwell.records.transcript_format import Copies, Entry, Facts, Record
 from maxwell.records.transcript_log import DAMAGED, body_value, read_transcript
 from maxwell.util.zstd import zstd
 from maxwell.views.transcript_turns import turns
+from support.gateway.transcripts import frame_of
 
 FACTS = Facts("openai", "gpt-4o", "/chat/completions")
 

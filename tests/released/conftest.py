@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from released.installation import Installation
-from released.provider import Provider
+from support.released.installation import Installation
+from support.released.provider import Provider
 
 
 @pytest.fixture

@@ -15,14 +15,14 @@ from maxwell.node_image.runtime.boot_setup import prepare
 from maxwell.node_image.runtime.layout import Layout
 from maxwell.runtimes.vm import protocol
 from maxwell.runtimes.vm.checkpoint import read_manifest
-from released.installation import HERE
-from released.output import current_words, subset_assertion
 from support.program import await_true, report_of
+from support.released.installation import RELEASED
+from support.released.output import current_words, subset_assertion
 
 pytestmark = pytest.mark.tier("ci")
 
 RELEASE = "aac8372"
-DATA = HERE / RELEASE
+DATA = RELEASED / RELEASE
 EXPECTED, FENCE = (
     json.loads((DATA / name).read_text()) for name in ("expected.json", "state/node.fence")
 )

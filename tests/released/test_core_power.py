@@ -4,12 +4,12 @@ import json
 
 import pytest
 
-from released.installation import HERE
+from support.released.installation import RELEASED
 
 pytestmark = pytest.mark.tier("ci")
 
 RELEASE = "7fbb819"
-NOW_S = json.loads((HERE / RELEASE / "state/node.fence").read_text())["written_s"] + 60
+NOW_S = json.loads((RELEASED / RELEASE / "state/node.fence").read_text())["written_s"] + 60
 
 
 def explain_new_job(user, name):

@@ -13,8 +13,8 @@ from maxwell.node.storage.backups import REPLACED_DATABASE_FILE, back_up, restor
 from maxwell.node.storage.database import MIGRATIONS, Store
 from maxwell.records.api.daily_usage import read_daily_usage
 from maxwell.records.api.database_version import DATABASE_VERSION
-from released.installation import Installation
 from support.program import HANG_S, assert_refused, maxwell
+from support.released.installation import Installation
 
 # Kills the process just before the migration's COMMIT, when every other statement has run.
 CRASH_IN_MIGRATION = """

@@ -7,8 +7,8 @@ from random import Random
 
 import pytest
 
-from conformance.deployment import cli, output_of
-from conformance.interrupted_batch import AGENT, JUDGE, RUN, agent, interrupt, resume, rows
+from support.conformance.deployment import cli, output_of
+from support.conformance.interrupted_batch import AGENT, JUDGE, RUN, agent, interrupt, resume, rows
 from support.provider import serving
 
 pytestmark = pytest.mark.slow

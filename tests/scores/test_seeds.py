@@ -2,15 +2,15 @@
 
 import pytest
 
-from conformance.deployment import deploy
-from scores.program_server import serving_programs
-from scores.programs import Programs
-from scores.real import NodeMachine, StandaloneMachine
-from scores.scenario import draw
-from scores.simulated import simulated_machine
-from scores.transcript import note
-from scores.user import User
+from support.conformance.deployment import deploy
 from support.provider import serving
+from support.scores.program_server import serving_programs
+from support.scores.programs import Programs
+from support.scores.real import NodeMachine, StandaloneMachine
+from support.scores.scenario import draw
+from support.scores.simulated import simulated_machine
+from support.scores.transcript import note
+from support.scores.user import User
 
 pytestmark = pytest.mark.slow
 

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from maxwell.client import requests
-from simulation.machine.programs import Compute, Script
-from simulation.scenario import simulated
-from simulation.steps import (
+from support.simulation.machine.programs import Compute, Script
+from support.simulation.scenario import simulated
+from support.simulation.steps import (
     await_holder,
     balance,
     funded_cluster,
@@ -16,7 +16,7 @@ from simulation.steps import (
     refused,
     retire,
 )
-from simulation.world import J
+from support.simulation.world import J
 
 
 async def shares_ppm(node):

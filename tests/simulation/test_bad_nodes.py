@@ -6,12 +6,12 @@ import pytest
 
 from maxwell.client import cluster_nodes, requests
 from maxwell.records.model_bill import total
-from simulation.jobs import Job
-from simulation.machine.programs import Attempt, Sleep, Write
-from simulation.scenario import simulated
-from simulation.steps import await_holder, drain, funded_cluster, join, running, stored_rows
-from simulation.test_batch_tasks import CALL, FAIL, Script, define, results, retry
-from simulation.test_one_bill import assert_one_bill
+from support.simulation.jobs import Job
+from support.simulation.machine.programs import Attempt, Script, Sleep, Write
+from support.simulation.one_bill import assert_one_bill
+from support.simulation.scenario import simulated
+from support.simulation.steps import await_holder, drain, funded_cluster, join, running, stored_rows
+from support.simulation.task_batches import CALL, FAIL, define, results, retry
 
 SLOW = Script((Sleep(12),))
 WRITING = Script((Sleep(12), Write("out{MAXWELL_INDEX}{MAXWELL_TASK_M}")))

@@ -4,9 +4,9 @@ import pytest
 
 from maxwell.client import requests
 from maxwell.node.http import batch_calls
-from simulation.machine.programs import Call, Script
-from simulation.scenario import simulated
-from simulation.steps import SHORT, funded_cluster
+from support.simulation.machine.programs import Call, Script
+from support.simulation.scenario import simulated
+from support.simulation.steps import SHORT, funded_cluster
 
 pytestmark = pytest.mark.slow
 

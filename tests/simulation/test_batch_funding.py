@@ -4,22 +4,16 @@ import pytest
 
 from maxwell.client import requests
 from maxwell.errors import MaxwellError
-from simulation.machine.programs import Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import funded_cluster, running
-from simulation.test_batch_tasks import CALL, CENT, define
+from support.simulation.funding import fund
+from support.simulation.machine.programs import Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import funded_cluster, running
+from support.simulation.task_batches import CALL, CENT, define
 
 pytestmark = pytest.mark.slow
 
 AGENT = Script((Sleep(10), CALL, CALL, CALL))
 """Costs more than the first total, which is also each job's limit."""
-
-
-async def fund(batch, via, total, grant=""):
-    status = await via.client.ask(requests.fund(batch.name, None, spend_max=total), grant=grant)
-    for job in (batch, *batch.members.values()):
-        job.options["total_spend_max"] = total
-    return status.batch.total_spend_max_microusd
 
 
 @pytest.mark.parametrize(

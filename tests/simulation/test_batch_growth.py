@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from maxwell.client import requests
 from maxwell.records.task_results import TaskList
-from simulation.scenario import simulated
-from simulation.steps import SHORT, await_holder, funded_cluster
-from simulation.test_batch_tasks import define
+from support.simulation.scenario import simulated
+from support.simulation.steps import SHORT, await_holder, funded_cluster
+from support.simulation.task_batches import define
 
 pytestmark = pytest.mark.slow
 

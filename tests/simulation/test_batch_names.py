@@ -4,8 +4,8 @@ import pytest
 
 from maxwell.client import requests
 from maxwell.errors import NodeError
-from simulation.scenario import simulated
-from simulation.steps import SHORT, funded_cluster, submit_as
+from support.simulation.scenario import simulated
+from support.simulation.steps import SHORT, funded_cluster, submit_as
 
 pytestmark = pytest.mark.slow
 

@@ -8,11 +8,11 @@ import pytest
 from maxwell.cluster.http.batches.window import PACED_ROWS_PER_NODE
 from maxwell.node.services.batches.active_batch import HELD_NOTICE_S
 from maxwell.records.batch_holds import HOLD_REASONS
-from simulation.machine.programs import Script, Sleep
-from simulation.nats.broker import Broker
-from simulation.scenario import simulated
-from simulation.steps import SHORT, funded_cluster, running, stored_rows
-from simulation.world import J
+from support.simulation.machine.programs import Script, Sleep
+from support.simulation.nats.broker import Broker
+from support.simulation.scenario import simulated
+from support.simulation.steps import SHORT, funded_cluster, running, stored_rows
+from support.simulation.world import J
 
 pytestmark = pytest.mark.slow
 

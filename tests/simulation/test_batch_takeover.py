@@ -9,9 +9,9 @@ from maxwell.batch import quotas
 from maxwell.batch.core import cursor
 from maxwell.client import requests
 from maxwell.cluster.jobs.kept_results import KeptResults
-from simulation.machine.programs import Script, Sleep, Write
-from simulation.scenario import simulated
-from simulation.steps import (
+from support.simulation.machine.programs import Script, Sleep, Write
+from support.simulation.scenario import simulated
+from support.simulation.steps import (
     IDLE,
     SHORT,
     await_holder,
@@ -24,7 +24,15 @@ from simulation.steps import (
     status_when,
     stored_rows,
 )
-from simulation.test_batch_tasks import CALL, CENT, FAIL, assert_true_costs, define, results, retry
+from support.simulation.task_batches import (
+    CALL,
+    CENT,
+    FAIL,
+    assert_true_costs,
+    define,
+    results,
+    retry,
+)
 
 pytestmark = pytest.mark.slow
 

@@ -8,10 +8,10 @@ from msgspec.structs import replace
 from maxwell.client import requests
 from maxwell.client.task_lists.multiplication import multiplied
 from maxwell.records.task_results import TaskList
-from simulation.machine.programs import Script
-from simulation.scenario import simulated
-from simulation.steps import SHORT, await_holder, funded_cluster
-from simulation.test_batch_tasks import CALL, define, results
+from support.simulation.machine.programs import Script
+from support.simulation.scenario import simulated
+from support.simulation.steps import SHORT, await_holder, funded_cluster
+from support.simulation.task_batches import CALL, define, results
 
 pytestmark = pytest.mark.slow
 

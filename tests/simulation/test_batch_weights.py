@@ -10,12 +10,12 @@ from maxwell.engine.drivers.model_calls.runaway_calls import WAITING_AS_RUNAWAY
 from maxwell.records.batch_holds import HOLD_REASONS
 from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.task_results import TaskList
-from simulation import daily_rivals
-from simulation.machine.programs import Call, Compute, Script, Sleep
-from simulation.rivals import submit_judged
-from simulation.scenario import simulated
-from simulation.steps import drain, funded_cluster
-from simulation.world import J
+from support.simulation import daily_rivals
+from support.simulation.machine.programs import Call, Compute, Script, Sleep
+from support.simulation.rivals import submit_judged
+from support.simulation.scenario import simulated
+from support.simulation.steps import drain, funded_cluster
+from support.simulation.world import J
 
 pytestmark = pytest.mark.slow
 PACED = {"parallel": 64, "has_default_parallel": True, "total_spend_max": "5 USD"}

@@ -8,9 +8,9 @@ import pytest
 from maxwell.client import requests
 from maxwell.cluster.http.batches.window import WINDOW_MIN
 from maxwell.errors import ConfigError
-from simulation.machine.programs import Script, Sleep, Write
-from simulation.scenario import simulated
-from simulation.steps import (
+from support.simulation.machine.programs import Script, Sleep, Write
+from support.simulation.scenario import simulated
+from support.simulation.steps import (
     SHORT,
     await_holder,
     drain,
@@ -23,7 +23,7 @@ from simulation.steps import (
     stored_rows,
     total_given,
 )
-from simulation.world import J, attempted
+from support.simulation.world import J, attempted
 
 
 @pytest.mark.slow

@@ -14,9 +14,9 @@ from maxwell.client import requests
 from maxwell.cluster.jobs.bill_delivery import SETTLE_PATH
 from maxwell.cluster.transport.relay import Relay
 from maxwell.node.rpc.batch_messages import Bill, Settle
-from simulation.machine.programs import Compute, Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import (
+from support.simulation.machine.programs import Compute, Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import (
     IDLE,
     PROPAGATION_S,
     SHORT,
@@ -35,7 +35,7 @@ from simulation.steps import (
     submit_as,
     why,
 )
-from simulation.world import J, attempted
+from support.simulation.world import J, attempted
 
 pytestmark = [pytest.mark.slow, pytest.mark.tier("ci")]
 

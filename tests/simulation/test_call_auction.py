@@ -6,10 +6,10 @@ import pytest
 
 from maxwell.client import requests
 from maxwell.records.energy_cost_pair import Amount
-from simulation.machine.programs import Call, Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import drain, funded_cluster, open_unaudited
-from simulation.world import J
+from support.simulation.machine.programs import Call, Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import drain, funded_cluster, open_unaudited
+from support.simulation.world import J
 
 CALL = Call(Amount(1_000, 10), Amount(2_000, 20), 0.1, slots=1)
 CALLING = Script((Sleep(1), *[CALL] * 1_000))

@@ -13,13 +13,13 @@ from maxwell.node.storage.database import Store
 from maxwell.records.api.call_log import CallLogDecoder
 from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.model_bill import total
-from simulation.machine.disk import Crash
-from simulation.machine.gateway import ScriptedGateway
-from simulation.machine.programs import Call, Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import funded_cluster
-from simulation.test_shared_limits import batch_of, granted, payer, stated
-from simulation.world import World
+from support.simulation.machine.disk import Crash
+from support.simulation.machine.gateway import ScriptedGateway
+from support.simulation.machine.programs import Call, Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.shared_limits import batch_of, granted, payer, stated
+from support.simulation.steps import funded_cluster
+from support.simulation.world import World
 
 pytestmark = [pytest.mark.slow, pytest.mark.tier("ci")]
 

@@ -8,12 +8,12 @@ import pytest
 from maxwell.client import requests
 from maxwell.gateway.shared.billing_ipc import Reserve, Split
 from maxwell.records.energy_cost_pair import Amount
-from simulation.machine import gateway
-from simulation.machine.programs import Call, Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import balance, drain, funded_cluster, open_unaudited, settled
-from simulation.test_remote_calls import CENT, SLOW_CENT, reported, set_limit, spent_today
-from simulation.world import MIDDAY_S, J
+from support.simulation.machine import gateway
+from support.simulation.machine.programs import Call, Script, Sleep
+from support.simulation.remote_calls import CENT, SLOW_CENT, reported, set_limit, spent_today
+from support.simulation.scenario import simulated
+from support.simulation.steps import balance, drain, funded_cluster, open_unaudited, settled
+from support.simulation.world import MIDDAY_S, J
 
 pytestmark = pytest.mark.slow
 

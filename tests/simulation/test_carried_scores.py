@@ -13,36 +13,22 @@ from maxwell.cluster.jobs.file_transfer import JobFiles
 from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS
 from maxwell.config.job_options import SCHEMA_MIN, SCORES_SCHEMA
 from maxwell.records.task_results import TaskList
-from simulation.jobs import PROVIDER_KEY
-from simulation.machine.programs import Call, Script, Sleep, Write
-from simulation.scenario import simulated
-from simulation.steps import IDLE, await_holder, drain, funded_cluster, join, retire, stored_rows
-from simulation.tasks import STEPS, TaskBatch, send_resume
+from support.simulation.jobs import PROVIDER_KEY
+from support.simulation.machine.programs import Script, Sleep, Write
+from support.simulation.portable_batches import agent_runs, define, finish, resume, start_long_judge
+from support.simulation.scenario import simulated
+from support.simulation.steps import (
+    await_holder,
+    drain,
+    funded_cluster,
+    join,
+    retire,
+    stored_rows,
+)
+from support.simulation.tasks import STEPS
 
-AGENT = Script((Call(), Write("{MAXWELL_TASK_ID}")))
 BROKEN = Script(exit_codes=(127,))
 NOT_SCORED = Script(exit_codes=(75,))
-
-
-def define(world, home, count=1, judges=(), **options):
-    options = {"parallel": count, "judge": "simulated-judge", "funds": "10 J"} | options
-    scripts = dict.fromkeys(range(1, count + 1), AGENT)
-    batch = world.jobs["eval"] = TaskBatch(scripts, home, home, "carried", options)
-    batch.next_judges = list(judges)
-    return batch
-
-
-async def finish(batch, via=None):
-    return (await batch.home.world.wait(batch, via)).batch
-
-
-async def resume(batch, via, **fields):
-    await send_resume(batch, via, **fields)
-    return await finish(batch, via)
-
-
-def agent_runs(batch):
-    return [attempt for job in batch.members.values() for attempt in job.attempts]
 
 
 def assert_judged_on(batch, node):
@@ -51,15 +37,6 @@ def assert_judged_on(batch, node):
     judge = attempt.job.judges[-1]
     assert judge.has_accepted(attempt)
     assert judge.attempts[0].node is node
-
-
-async def start_long_judge(world, batch, worker):
-    others = [node for node in world.nodes.values() if node is not worker]
-    batch.next_judges = [IDLE]
-    await drain(*others)
-    await world.send(batch)
-    await world.until(lambda: not batch.next_judges)
-    await drain(*others, on=False)
 
 
 @pytest.mark.parametrize("restart", ["on-failure", pytest.param("never", marks=pytest.mark.slow)])

@@ -4,8 +4,8 @@ import pytest
 
 from maxwell.client import requests
 from maxwell.errors import MaxwellError
-from simulation.scenario import simulated
-from simulation.steps import SHORT, funded_cluster
+from support.simulation.scenario import simulated
+from support.simulation.steps import SHORT, funded_cluster
 from support.vm_files import write_tree
 
 pytestmark = pytest.mark.slow

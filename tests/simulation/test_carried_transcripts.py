@@ -19,10 +19,10 @@ from maxwell.cluster.jobs.peer_files import Result
 from maxwell.cluster.jobs.result_store import ResultStore
 from maxwell.records.log_files import STDOUT, frame
 from maxwell.records.transcript_log import TRANSCRIPTS_STREAM
-from simulation.machine.programs import Call, Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import drain, drained, funded_cluster, stored_rows
-from simulation.tasks import TaskBatch, send_resume
+from support.simulation.machine.programs import Call, Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import drain, drained, funded_cluster, stored_rows
+from support.simulation.tasks import TaskBatch, send_resume
 
 pytestmark = pytest.mark.slow
 LONG = Script((Call(), Sleep(10**5)))

@@ -13,13 +13,13 @@ from maxwell.node.http.key_cipher import new_key, secret_of
 from maxwell.node.rpc.messages import KeyTerms
 from maxwell.records.api.models import UnreachedNode
 from maxwell.records.model_bill import total
-from simulation.jobs import PROVIDER_KEY
-from simulation.keys import Key, in_api
-from simulation.limited_grants import CALL, LIMITS, invoiced_calls, limited_token
-from simulation.machine.programs import Script
-from simulation.money import come_back, lab_cluster, leave, limit_lab
-from simulation.steps import await_holder, refused
-from simulation.world import J, World
+from support.simulation.jobs import PROVIDER_KEY
+from support.simulation.keys import Key, in_api
+from support.simulation.limited_grants import CALL, LIMITS, invoiced_calls, limited_token
+from support.simulation.machine.programs import Script
+from support.simulation.money import come_back, lab_cluster, leave, limit_lab
+from support.simulation.steps import await_holder, refused
+from support.simulation.world import J, World
 
 pytestmark = pytest.mark.slow
 

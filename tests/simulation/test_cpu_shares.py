@@ -6,11 +6,11 @@ from functools import partial
 import pytest
 
 from maxwell.records.batch_holds import HOLD_REASONS
-from simulation.machine.programs import Allocate, Compute, Script, Sleep
-from simulation.rivals import define_judged, submit_judged
-from simulation.scenario import simulated
-from simulation.steps import IDLE, SPIN, drain, open_unaudited, submit_as
-from simulation.world import World
+from support.simulation.machine.programs import Allocate, Compute, Script, Sleep
+from support.simulation.rivals import define_judged, submit_judged
+from support.simulation.scenario import simulated
+from support.simulation.steps import IDLE, SPIN, drain, open_unaudited, submit_as
+from support.simulation.world import World
 
 pytestmark = pytest.mark.slow
 

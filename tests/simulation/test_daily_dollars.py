@@ -9,8 +9,8 @@ from maxwell.client import requests
 from maxwell.engine.drivers.model_calls.runaway_calls import WAITING_AS_RUNAWAY
 from maxwell.market.daily_limits import DAY_S
 from maxwell.node.services.batches.daily_dollars import LEAVING, STALL_S_MIN
-from simulation import faults
-from simulation.daily_rivals import (
+from support.simulation import faults
+from support.simulation.daily_rivals import (
     ACCOUNT,
     Outcome,
     call,
@@ -23,11 +23,11 @@ from simulation.daily_rivals import (
     submit_rival,
     submit_rivals,
 )
-from simulation.machine.programs import Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import drain, why
-from simulation.tasks import send_resume
-from simulation.world import MIDDAY_S, World
+from support.simulation.machine.programs import Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import drain, why
+from support.simulation.tasks import send_resume
+from support.simulation.world import MIDDAY_S, World
 
 pytestmark = pytest.mark.slow
 

@@ -7,11 +7,19 @@ import pytest
 from maxwell.client import requests
 from maxwell.engine import engine
 from maxwell.views.status_text import wait_notices
-from simulation.machine.host import MEMORY_BYTES
-from simulation.machine.programs import Allocate, Compute, Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import IDLE, drain, funded_cluster, open_unaudited, running, status_when, why
-from simulation.world import J
+from support.simulation.machine.host import MEMORY_BYTES
+from support.simulation.machine.programs import Allocate, Compute, Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import (
+    IDLE,
+    drain,
+    funded_cluster,
+    open_unaudited,
+    running,
+    status_when,
+    why,
+)
+from support.simulation.world import J
 
 pytestmark = pytest.mark.slow
 

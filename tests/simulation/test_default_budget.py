@@ -11,10 +11,10 @@ from maxwell.engine.subsystems.guest_api.status import usage_fields
 from maxwell.node import event_loop
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.model_bill import Loop
-from simulation.machine import cells, gateway
-from simulation.machine.programs import Allocate, Call, Compute, Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import (
+from support.simulation.machine import cells, gateway
+from support.simulation.machine.programs import Allocate, Call, Compute, Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import (
     IDLE,
     SHORT,
     SPIN,
@@ -26,7 +26,7 @@ from simulation.steps import (
     status_when,
     why,
 )
-from simulation.world import J
+from support.simulation.world import J
 
 pytestmark = pytest.mark.slow
 

@@ -8,9 +8,9 @@ from maxwell.client import requests
 from maxwell.market.grants.token import Terms, narrow
 from maxwell.records.api.models import GrantLimit, NewGrant
 from maxwell.records.limit_pairs import UNLIMITED_UJ
-from simulation.machine.programs import Call, Compute, Script
-from simulation.scenario import simulated
-from simulation.steps import (
+from support.simulation.machine.programs import Call, Compute, Script
+from support.simulation.scenario import simulated
+from support.simulation.steps import (
     SHORT,
     SPIN,
     await_holder,
@@ -21,7 +21,7 @@ from simulation.steps import (
     open_unaudited,
     refused,
 )
-from simulation.world import J
+from support.simulation.world import J
 
 pytestmark = pytest.mark.slow
 

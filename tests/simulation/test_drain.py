@@ -6,9 +6,9 @@ import pytest
 
 from maxwell.cluster import node_api_models
 from maxwell.cluster.jobs.drain_mark import DRAIN_FILE
-from simulation.machine.programs import Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import IDLE, SHORT, funded_cluster, join, refused, running
+from support.simulation.machine.programs import Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import IDLE, SHORT, funded_cluster, join, refused, running
 
 
 async def state_of(node, *, via):

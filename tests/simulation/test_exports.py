@@ -4,8 +4,8 @@ import pytest
 
 from maxwell.client import requests
 from maxwell.records.task_results import Task
-from simulation.machine.programs import Compute, Script
-from simulation.scenario import simulated
+from support.simulation.machine.programs import Compute, Script
+from support.simulation.scenario import simulated
 
 pytestmark = pytest.mark.slow
 

@@ -3,10 +3,10 @@
 import pytest
 
 from maxwell.records.model_bill import total
-from simulation.machine.programs import Call, Compute, Script, Sleep
-from simulation.money import check_all, dollars
-from simulation.scenario import simulated
-from simulation.steps import funded_cluster
+from support.simulation.machine.programs import Call, Compute, Script, Sleep
+from support.simulation.money import check_all, dollars
+from support.simulation.scenario import simulated
+from support.simulation.steps import funded_cluster
 
 pytestmark = pytest.mark.slow
 

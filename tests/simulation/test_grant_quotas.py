@@ -7,8 +7,8 @@ import pytest
 from maxwell.client import requests
 from maxwell.node.storage import uploads
 from maxwell.records.api.models import Upload
-from simulation.scenario import simulated
-from simulation.steps import SHORT, await_holder, funded_cluster, join, refused
+from support.simulation.scenario import simulated
+from support.simulation.steps import SHORT, await_holder, funded_cluster, join, refused
 
 
 @pytest.fixture(autouse=True)

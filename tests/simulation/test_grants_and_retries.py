@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from maxwell.client import requests
-from simulation.machine.programs import Compute, Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import IDLE, SHORT, funded_cluster, running, status_when
-from simulation.world import J, attempted
+from support.simulation.machine.programs import Compute, Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import IDLE, SHORT, funded_cluster, running, status_when
+from support.simulation.world import J, attempted
 
 FAILS_ONCE = Script((Compute(0.01),), exit_codes=(1, 0))
 RETRY = {"kind": "command", "restart": "on-failure"}

@@ -6,9 +6,9 @@ import pytest
 
 from maxwell.records.model_bill import total
 from maxwell.views.status_text import AWAITING_REPLIES
-from simulation.machine.programs import Call, Compute, Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import drain, funded_cluster, running
+from support.simulation.machine.programs import Call, Compute, Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import drain, funded_cluster, running
 
 pytestmark = pytest.mark.slow
 

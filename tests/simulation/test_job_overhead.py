@@ -4,8 +4,8 @@ from collections import Counter
 
 from maxwell.node.services import job_events
 from maxwell.node.storage.database import Store
-from simulation.machine.programs import Script
-from simulation.scenario import simulated
+from support.simulation.machine.programs import Script
+from support.simulation.scenario import simulated
 
 JOBS = 10
 

@@ -6,10 +6,10 @@ from maxwell.client import requests
 from maxwell.engine.core.process_reports import process_record, process_view
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.model_bill import total
-from simulation.machine.programs import Call, Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import funded_cluster, status_when, why
-from simulation.tasks import TaskBatch
+from support.simulation.machine.programs import Call, Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import funded_cluster, status_when, why
+from support.simulation.tasks import TaskBatch
 
 pytestmark = pytest.mark.slow
 

@@ -11,8 +11,8 @@ from maxwell.cluster.jobs.queue_worker import QueueWorker
 from maxwell.cluster.node_api_models import membership
 from maxwell.errors import MaxwellError
 from maxwell.records.api.models import Submission
-from simulation.scenario import simulated
-from simulation.world import ViolationError, World
+from support.simulation.scenario import simulated
+from support.simulation.world import ViolationError, World
 
 
 @pytest.mark.parametrize("delay_s", [0.3, 0.7, 1.5, 3])

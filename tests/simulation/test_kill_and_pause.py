@@ -7,9 +7,9 @@ import pytest
 from maxwell.client import requests
 from maxwell.cluster.core.actions import WriteJob
 from maxwell.cluster.member import ATTEMPTS_FILE, Member
-from simulation.machine.programs import Script
-from simulation.scenario import simulated
-from simulation.steps import (
+from support.simulation.machine.programs import Script
+from support.simulation.scenario import simulated
+from support.simulation.steps import (
     IDLE,
     SHORT,
     SPIN,

@@ -1,8 +1,8 @@
 """An exit's cause decides whether a cluster restarts its job. Its reason, a text, does not."""
 
 from maxwell.records.exit_status import ExitStatus
-from simulation.scenario import simulated
-from simulation.steps import IDLE, funded_cluster, status_when
+from support.simulation.scenario import simulated
+from support.simulation.steps import IDLE, funded_cluster, status_when
 
 ENGINE_REASONS = [
     "the node was shut down",

@@ -3,9 +3,9 @@
 import pytest
 
 from maxwell.records.energy_cost_pair import Amount
-from simulation.machine.programs import Call, Script, Sleep
-from simulation.rivals import submit_judged
-from simulation.scenario import simulated
+from support.simulation.machine.programs import Call, Script, Sleep
+from support.simulation.rivals import submit_judged
+from support.simulation.scenario import simulated
 
 pytestmark = pytest.mark.slow
 CALL = Call(Amount(1_000_000, 10), Amount(1_000_000, 10), 3, slots=1)

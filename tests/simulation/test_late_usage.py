@@ -16,15 +16,15 @@ from maxwell.records.model_bill import total
 from maxwell.records.segments import find_records
 from maxwell.views.paid_replies import node_event_logs
 from maxwell.views.saved_calls import read_calls
-from simulation.audit import DAY_S
-from simulation.keys import Key
-from simulation.machine.programs import Call, Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import drain, funded_cluster, submit_as
-from simulation.tasks import TaskBatch
-from simulation.test_sandbox_calls import start_overlapping_calls
-from simulation.test_shared_limits import granted
-from simulation.world import J, World
+from support.simulation.audit import DAY_S
+from support.simulation.keys import Key
+from support.simulation.machine.programs import Call, Script, Sleep
+from support.simulation.sandbox_calls import start_overlapping_calls
+from support.simulation.scenario import simulated
+from support.simulation.shared_limits import granted
+from support.simulation.steps import drain, funded_cluster, submit_as
+from support.simulation.tasks import TaskBatch
+from support.simulation.world import J, World
 
 pytestmark = pytest.mark.slow
 

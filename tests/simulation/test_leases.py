@@ -6,9 +6,9 @@ import pytest
 
 from maxwell.client import requests
 from maxwell.cluster.core.state_schema import LEASE_MS
-from simulation.machine.programs import Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import (
+from support.simulation.machine.programs import Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import (
     IDLE,
     SHORT,
     SPIN,
@@ -21,7 +21,7 @@ from simulation.steps import (
     running,
     stored_rows,
 )
-from simulation.world import J
+from support.simulation.world import J
 
 pytestmark = pytest.mark.slow
 

@@ -6,10 +6,10 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from maxwell.client import requests
-from simulation.machine.programs import Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import drain, funded_cluster
-from simulation.test_batch_tasks import CALL, define
+from support.simulation.machine.programs import Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import drain, funded_cluster
+from support.simulation.task_batches import CALL, define
 
 pytestmark = pytest.mark.slow
 

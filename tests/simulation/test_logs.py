@@ -7,10 +7,10 @@ import pytest
 from maxwell.client import requests
 from maxwell.records.api.state_dir import LOGS_DIR
 from maxwell.records.log_files import STDOUT, frame, log_path
-from simulation.client import NoReplyError
-from simulation.machine.programs import Call, Script
-from simulation.scenario import simulated
-from simulation.steps import IDLE, drained, funded_cluster
+from support.simulation.client import NoReplyError
+from support.simulation.machine.programs import Call, Script
+from support.simulation.scenario import simulated
+from support.simulation.steps import IDLE, drained, funded_cluster
 
 
 async def read_while_its_node_fails(world, **terms):

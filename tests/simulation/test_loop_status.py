@@ -6,10 +6,10 @@ from msgspec.structs import replace
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.model_bill import Loop
 from maxwell.views.loop_format import loop_notice
-from simulation.machine import gateway
-from simulation.machine.programs import Call, Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import drain, funded_cluster, status_when
+from support.simulation.machine import gateway
+from support.simulation.machine.programs import Call, Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import drain, funded_cluster, status_when
 
 pytestmark = pytest.mark.slow
 

@@ -1,9 +1,9 @@
 """A task whose judge was lost with its node has not succeeded, but keeps its work."""
 
-from simulation.reports import check_tasks
-from simulation.scenario import simulated
-from simulation.steps import funded_cluster, join, stored_rows
-from simulation.test_carried_scores import agent_runs, define, finish, resume, start_long_judge
+from support.simulation.portable_batches import agent_runs, define, finish, resume, start_long_judge
+from support.simulation.reports import check_tasks
+from support.simulation.scenario import simulated
+from support.simulation.steps import funded_cluster, join, stored_rows
 
 
 @simulated

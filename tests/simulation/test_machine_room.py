@@ -5,31 +5,16 @@ import asyncio
 import pytest
 
 from maxwell.records.batch_holds import HOLD_REASONS
-from simulation.machine.host import SimulatedHost
-from simulation.machine.programs import Allocate, Compute, Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import funded_cluster, running, why
-from simulation.tasks import TaskBatch
-from simulation.test_carried_scores import agent_runs, finish
+from support.simulation.large_tasks import EACH_KIND, JUDGED, define, start
+from support.simulation.machine.host import SimulatedHost
+from support.simulation.machine.programs import Allocate, Compute, Script, Sleep
+from support.simulation.portable_batches import agent_runs, finish
+from support.simulation.scenario import simulated
+from support.simulation.steps import running, why
 
 pytestmark = pytest.mark.slow
 
-EACH_KIND = pytest.mark.parametrize("kind", ["command", "carried"])
 TOO_LARGE = Script((Allocate(9_000), Sleep(1)))
-JUDGED = {"judge": "simulated-judge"}
-
-
-async def define(world, kind, count, *steps, **options):
-    (a,) = await funded_cluster(world, "a", is_member=kind == "carried")
-    defaults = {"parallel": count, "has_default_parallel": "parallel" not in options}
-    scripts = dict.fromkeys(range(1, count + 1), Script(steps))
-    batch = TaskBatch(scripts, a, a, kind, defaults | {"funds": "100 J"} | options)
-    world.jobs["eval"] = batch
-    return batch
-
-
-async def start(world, *arguments, **options):
-    return await world.send(await define(world, *arguments, **options))
 
 
 def kills(batch):

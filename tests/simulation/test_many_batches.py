@@ -3,8 +3,8 @@
 import pytest
 
 from maxwell.node.services.batches.active_batch import ActiveBatch
-from simulation.scenario import simulated
-from simulation.steps import SHORT, drained, funded_cluster
+from support.simulation.scenario import simulated
+from support.simulation.steps import SHORT, drained, funded_cluster
 
 pytestmark = pytest.mark.slow
 

@@ -19,8 +19,8 @@ from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS, ClusterStore
 from maxwell.cluster.transport.relay import Relay
 from maxwell.cluster.transport.work_queue import WorkQueue
 from maxwell.errors import MaxwellError, NodeError
-from simulation.nats.backends import Real, Simulated, settle, until
 from support.program import HANG_S
+from support.simulation.nats.backends import Real, Simulated, settle, until
 
 EXPECTED = "Nats-Expected-Last-Subject-Sequence"
 PAYLOAD_BYTES_MAX = 1 << 20

@@ -13,8 +13,8 @@ from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS, ClusterStore
 from maxwell.cluster.transport.work_queue import WorkQueue
 from maxwell.errors import NodeError
-from simulation.nats.backends import Simulated, settle, until
-from simulation.virtual_loop import DeadlockError, VirtualLoop
+from support.simulation.nats.backends import Simulated, settle, until
+from support.simulation.virtual_loop import DeadlockError, VirtualLoop
 
 OWNER = contextvars.ContextVar("owner", default=None)
 SEEDS = range(20)

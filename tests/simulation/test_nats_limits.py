@@ -10,9 +10,9 @@ from maxwell.cluster.ledger.store import LedgerStore
 from maxwell.cluster.node_api_models import membership
 from maxwell.cluster.transport.jetstream import SUBJECTS
 from maxwell.cluster.transport.payload_limit import PAYLOAD_BYTES_MIN
-from simulation.machine.programs import Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import SHORT, drain, funded_cluster, refused, stored_rows
+from support.simulation.machine.programs import Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import SHORT, drain, funded_cluster, refused, stored_rows
 
 pytestmark = pytest.mark.slow
 

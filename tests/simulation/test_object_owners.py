@@ -8,8 +8,8 @@ import pytest
 from maxwell.client import requests
 from maxwell.gateway.shared.object_owners import FOREVER, SHARE_PATH, OwnerFile, Record
 from maxwell.records.api.state_dir import OWNERS_FILE
-from simulation.scenario import simulated
-from simulation.steps import funded_cluster
+from support.simulation.scenario import simulated
+from support.simulation.steps import funded_cluster
 
 RECORDS = [Record(1, 2, FOREVER)]
 

@@ -11,15 +11,15 @@ from maxwell.node.replication.floor_tracker import FloorTracker
 from maxwell.node.replication.service import STALL_S
 from maxwell.node.storage.database import Store
 from maxwell.records.api.models import GrantLimit
-from simulation.keys import Key
-from simulation.limited_grants import (
+from support.simulation.keys import Key
+from support.simulation.limited_grants import (
     CALL,
     LIMITS,
     invoiced_calls,
     limited_token,
 )
-from simulation.machine.programs import Script, Sleep
-from simulation.money import (
+from support.simulation.machine.programs import Script, Sleep
+from support.simulation.money import (
     come_back,
     expect,
     invoice,
@@ -29,8 +29,8 @@ from simulation.money import (
     run_only_on,
     task_list,
 )
-from simulation.steps import await_holder, retire
-from simulation.world import J, World, attempted
+from support.simulation.steps import await_holder, retire
+from support.simulation.world import J, World, attempted
 
 pytestmark = pytest.mark.slow
 

@@ -9,11 +9,11 @@ from maxwell.batch.views.advice import ending_hint
 from maxwell.client import requests
 from maxwell.records.call_approvals import SILENCE_S
 from maxwell.records.model_bill import total
-from simulation.charges import LEASE_FACTOR
-from simulation.machine.gateway import OUTPUT_TOKENS, ScriptedGateway
-from simulation.machine.programs import Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import (
+from support.simulation.machine.gateway import OUTPUT_TOKENS, ScriptedGateway
+from support.simulation.machine.programs import Script, Sleep
+from support.simulation.one_bill import assert_one_bill
+from support.simulation.scenario import simulated
+from support.simulation.steps import (
     IDLE,
     await_holder,
     drain,
@@ -27,7 +27,7 @@ from simulation.steps import (
     status_when,
     stored_rows,
 )
-from simulation.test_batch_tasks import CALL, FAIL, define, results, retry
+from support.simulation.task_batches import CALL, FAIL, define, results, retry
 
 pytestmark = pytest.mark.slow
 TASKS = 2
@@ -38,21 +38,6 @@ LOSSES = [
     for restart in ("never", "lost")
     for writes in range(6)
 ]
-
-
-async def assert_one_bill(batch, via):
-    await asyncio.sleep(6)  # Usage is sampled.
-    bill, tasks = total((await via.world.status(batch, via)).models), await results(batch, via)
-    days = [day for day in await via.client.usage() if day.account.startswith("default")]
-    whole, unconfirmed = bill.cost_microusd, bill.unconfirmed_microusd
-    assert whole == sum(task.cost_microusd for task in tasks)
-    assert whole == sum(day.model_cost_microusd for day in days)
-    assert whole == sum(one.cost_microusd for task in tasks for one in task.history)
-    for rows in (tasks, days):
-        assert unconfirmed == sum(row.unconfirmed_microusd for row in rows)
-    assert whole - unconfirmed <= sum(j.invoice_microusd for j in batch.members.values()) <= whole
-    lease = CALL.bound.cost_microusd + LEASE_FACTOR * 3 * CALL.price.cost_microusd
-    assert all(task.unconfirmed_microusd <= lease for task in tasks)
 
 
 @pytest.mark.parametrize(("victim", "fault", "restart", "writes"), LOSSES)

@@ -5,11 +5,11 @@ import asyncio
 import pytest
 
 from maxwell.records.energy_cost_pair import Amount
-from simulation.machine.programs import Call, Script, Sleep
-from simulation.money import check_all, lab_cluster, limit_lab
-from simulation.scenario import simulated
-from simulation.steps import drain
-from simulation.test_shared_limits import granted
+from support.simulation.machine.programs import Call, Script, Sleep
+from support.simulation.money import check_all, lab_cluster, limit_lab
+from support.simulation.scenario import simulated
+from support.simulation.shared_limits import granted
+from support.simulation.steps import drain
 
 PRICE, BOUND, CONTEXT = Amount(0, 1_000), Amount(0, 30_000), Amount(0, 600_000)
 CALL = Call(PRICE, BOUND, duration_s=2, optional=CONTEXT)

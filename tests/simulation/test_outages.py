@@ -7,9 +7,9 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from maxwell.client import requests
 from maxwell.cluster.node_api_models import membership
-from simulation.scenario import simulated
-from simulation.steps import IDLE, SHORT, await_holder, drain, funded_cluster, refused
-from simulation.world import attempted
+from support.simulation.scenario import simulated
+from support.simulation.steps import IDLE, SHORT, await_holder, drain, funded_cluster, refused
+from support.simulation.world import attempted
 
 pytestmark = pytest.mark.slow
 

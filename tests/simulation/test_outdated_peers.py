@@ -13,9 +13,9 @@ from maxwell.cluster.core import leases, membership, row_versions
 from maxwell.cluster.core.state_schema import HEARTBEAT_MS
 from maxwell.cluster.transport.jetstream import STREAM, SUBJECTS
 from maxwell.config.job_options import JOB_OPTIONS
-from simulation.machine.programs import Compute, Script
-from simulation.scenario import simulated
-from simulation.steps import (
+from support.simulation.machine.programs import Compute, Script
+from support.simulation.scenario import simulated
+from support.simulation.steps import (
     SHORT,
     SPIN,
     await_holder,

@@ -7,11 +7,11 @@ import pytest
 
 from maxwell.client import requests
 from maxwell.cluster.jobs.result_delivery import ResultDelivery
-from simulation.machine.programs import Call, Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import drain, funded_cluster, join, stored_rows
-from simulation.tasks import STEPS, TaskBatch, send_resume
-from simulation.world import attempted
+from support.simulation.machine.programs import Call, Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import drain, funded_cluster, join, stored_rows
+from support.simulation.tasks import STEPS, TaskBatch, send_resume
+from support.simulation.world import attempted
 
 pytestmark = [pytest.mark.slow, pytest.mark.tier("ci")]
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from simulation.recovery import recover, settle
-from simulation.scenario import simulated
-from simulation.steps import IDLE, SHORT, SPIN, funded_cluster
+from support.simulation.recovery import recover, settle
+from support.simulation.scenario import simulated
+from support.simulation.steps import IDLE, SHORT, SPIN, funded_cluster
 
 
 async def paused_batch(world, script, **options):

@@ -5,10 +5,10 @@ from msgspec.structs import replace
 
 from maxwell.config.variants import multiplied_rows
 from maxwell.records.task_results import TaskList
-from simulation.machine.programs import Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import await_holder, funded_cluster, retire
-from simulation.tasks import TaskBatch, send_resume
+from support.simulation.machine.programs import Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import await_holder, funded_cluster, retire
+from support.simulation.tasks import TaskBatch, send_resume
 
 pytestmark = pytest.mark.slow
 

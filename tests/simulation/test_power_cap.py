@@ -6,10 +6,19 @@ import pytest
 
 from maxwell.config.schema import MEMORY_MAX_BYTES_DEFAULT
 from maxwell.market.rent import TAX_PER_KIB
-from simulation.machine.programs import Allocate, Compute, Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import IDLE, SHORT, SPIN, drain, join, open_unaudited, reserved, running
-from simulation.world import J
+from support.simulation.machine.programs import Allocate, Compute, Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import (
+    IDLE,
+    SHORT,
+    SPIN,
+    drain,
+    join,
+    open_unaudited,
+    reserved,
+    running,
+)
+from support.simulation.world import J
 
 pytestmark = pytest.mark.slow
 

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from maxwell.cluster.member import ATTEMPTS_FILE
-from simulation.machine.programs import Script, Sleep, Write
-from simulation.scenario import simulated
-from simulation.steps import stored_rows
+from support.simulation.machine.programs import Script, Sleep, Write
+from support.simulation.scenario import simulated
+from support.simulation.steps import stored_rows
 
 pytestmark = pytest.mark.slow
 

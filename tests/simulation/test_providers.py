@@ -5,11 +5,11 @@ import asyncio
 import pytest
 
 from maxwell.records.energy_cost_pair import Amount
-from simulation.jobs import PROVIDER_KEY
-from simulation.machine.programs import Call, Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import SHORT, drain, join, why
-from simulation.world import J
+from support.simulation.jobs import PROVIDER_KEY
+from support.simulation.machine.programs import Call, Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import SHORT, drain, join, why
+from support.simulation.world import J
 
 pytestmark = pytest.mark.slow
 

@@ -5,9 +5,9 @@ from collections import Counter
 
 import pytest
 
-from simulation.machine.programs import Compute, Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import (
+from support.simulation.machine.programs import Compute, Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import (
     IDLE,
     SPIN,
     funded_cluster,

@@ -5,10 +5,10 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from simulation.machine.programs import Call, Compute, Script
-from simulation.scenario import simulated
-from simulation.steps import IDLE, drain, funded_cluster, on_row, running, stored_rows
-from simulation.world import J, attempted
+from support.simulation.machine.programs import Call, Compute, Script
+from support.simulation.scenario import simulated
+from support.simulation.steps import IDLE, drain, funded_cluster, on_row, running, stored_rows
+from support.simulation.world import J, attempted
 
 pytestmark = [pytest.mark.slow, pytest.mark.tier("ci")]
 

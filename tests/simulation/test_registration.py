@@ -7,9 +7,9 @@ import pytest
 
 from maxwell.client import requests
 from maxwell.errors import NodeError
-from simulation.machine.programs import Compute, Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import (
+from support.simulation.machine.programs import Compute, Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import (
     IDLE,
     SHORT,
     await_holder,
@@ -24,7 +24,7 @@ from simulation.steps import (
     stored_rows,
     submit_as,
 )
-from simulation.world import J, attempted
+from support.simulation.world import J, attempted
 
 pytestmark = pytest.mark.slow
 

@@ -3,9 +3,9 @@
 import pytest
 
 from maxwell.client import requests
-from simulation.machine.programs import Compute, Script
-from simulation.scenario import simulated
-from simulation.steps import (
+from support.simulation.machine.programs import Compute, Script
+from support.simulation.scenario import simulated
+from support.simulation.steps import (
     IDLE,
     balance,
     drain,
@@ -14,7 +14,7 @@ from simulation.steps import (
     settled,
     status_when,
 )
-from simulation.world import J
+from support.simulation.world import J
 
 pytestmark = pytest.mark.slow
 

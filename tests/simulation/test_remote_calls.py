@@ -7,9 +7,10 @@ import pytest
 from maxwell.client import requests
 from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.model_bill import total
-from simulation.machine.programs import Call, Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import (
+from support.simulation.machine.programs import Call, Script, Sleep
+from support.simulation.remote_calls import CENT, SLOW_CENT, reported, set_limit, spent_today
+from support.simulation.scenario import simulated
+from support.simulation.steps import (
     balance,
     drain,
     drained,
@@ -18,30 +19,11 @@ from simulation.steps import (
     open_unaudited,
     settled,
 )
-from simulation.world import J
+from support.simulation.world import J
 
 pytestmark = pytest.mark.slow
 
-CENT = Call(Amount(2 * J, 10_000), Amount(3 * J, 12_000), duration_s=0.1)
-SLOW_CENT = CENT._replace(duration_s=3)
 AGENT = {"kind": "carried", "restart": "lost"}
-
-
-async def set_limit(world, node, microusd, account="default"):
-    await node.client.ask(requests.limit_account(account, f"{microusd / 1e6} USD/day"))
-    world.audit.on_daily_limit(node, account, microusd)
-
-
-async def spent_today(node):
-    accounts = await node.client.ask(requests.accounts())
-    return {one.name: one.spent_today_microusd for one in accounts if one.spent_today_microusd}
-
-
-async def reported(node):
-    """Returns the dollars in the cluster's report, and the part that is unconfirmed."""
-    await asyncio.sleep(2)
-    rows = await node.client.usage()
-    return sum(r.model_cost_microusd for r in rows), sum(r.unconfirmed_microusd for r in rows)
 
 
 def invoice(batch):

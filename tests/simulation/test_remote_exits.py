@@ -8,10 +8,10 @@ from maxwell.cluster.core.state_schema import JobRow, RemoteAttempt
 from maxwell.cluster.jobs.bill_delivery import BillSender, bills_of
 from maxwell.errors import NodeError
 from maxwell.records.api.daily_usage import Used
-from simulation.machine.programs import Call, Script
-from simulation.scenario import simulated
-from simulation.steps import IDLE, drain, funded_cluster, join, settled
-from simulation.tasks import TaskBatch
+from support.simulation.machine.programs import Call, Script
+from support.simulation.scenario import simulated
+from support.simulation.steps import IDLE, drain, funded_cluster, join, settled
+from support.simulation.tasks import TaskBatch
 
 AGENT = Script((Call(duration_s=0.1),))
 OPTIONS = {"judge": "simulated-judge", "funds": "10 J"}

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from simulation.machine.programs import Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import IDLE, why
+from support.simulation.machine.programs import Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import IDLE, why
 
 
 async def lose_for_15_seconds(world, *, is_member):

@@ -3,11 +3,11 @@
 import asyncio
 
 from maxwell.client import requests
-from simulation.machine.programs import Script, Write
-from simulation.scenario import simulated
-from simulation.steps import drained, funded_cluster
-from simulation.test_results import download, log_of
-from simulation.test_takeover import replace_machine
+from support.simulation.carried_results import download, log_of
+from support.simulation.lost_machines import replace_machine
+from support.simulation.machine.programs import Script, Write
+from support.simulation.scenario import simulated
+from support.simulation.steps import drained, funded_cluster
 
 
 @simulated

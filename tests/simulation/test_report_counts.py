@@ -6,11 +6,11 @@ import pytest
 
 from maxwell.client import requests
 from maxwell.records.model_bill import total
-from simulation.machine.programs import Call, Script
-from simulation.scenario import simulated
-from simulation.steps import SPIN, drain, funded_cluster, settled
-from simulation.tasks import STEPS, TaskBatch
-from simulation.test_carried_scores import resume
+from support.simulation.machine.programs import Call, Script
+from support.simulation.portable_batches import resume
+from support.simulation.scenario import simulated
+from support.simulation.steps import SPIN, drain, funded_cluster, settled
+from support.simulation.tasks import STEPS, TaskBatch
 
 pytestmark = pytest.mark.slow
 

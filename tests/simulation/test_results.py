@@ -8,18 +8,18 @@ from unittest.mock import patch
 import pytest
 
 from maxwell.client import requests
-from maxwell.client.aio import AsyncProcess
 from maxwell.cluster.core import job_watch
 from maxwell.cluster.jobs import result_store
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.records.api.state_dir import LOGS_DIR
 from maxwell.records.log_files import STDOUT, LogWriter
-from simulation.machine.programs import Script, Sleep, Write
-from simulation.scenario import simulated
-from simulation.steps import drain, drained, funded_cluster, join, status_when
-from simulation.test_batch_tasks import define, retry
-from simulation.test_takeover import replace_machine
-from simulation.world import J
+from support.simulation.carried_results import download, log_of
+from support.simulation.lost_machines import replace_machine
+from support.simulation.machine.programs import Script, Sleep, Write
+from support.simulation.scenario import simulated
+from support.simulation.steps import drain, drained, funded_cluster, join, status_when
+from support.simulation.task_batches import define, retry
+from support.simulation.world import J
 
 pytestmark = pytest.mark.slow
 
@@ -32,17 +32,6 @@ def stored(*nodes):
 
 def outputs(world):
     return [path.read_text() for path in sorted(world.root.glob("work/out*"))]
-
-
-async def download(world, node, name, on_warning=pytest.fail):
-    """Runs the real client's download, and returns the files in its directory."""
-
-    async def chunks(path):
-        yield await node.client.get(path)
-
-    client = SimpleNamespace(ask=node.client.ask, chunks=chunks, on_warning=on_warning)
-    await AsyncProcess(client, name).download(root := world.root / "got")
-    return sorted(path.name for path in root.glob("*") if path.is_file())
 
 
 @simulated
@@ -109,10 +98,6 @@ async def test_superseded_attempt_has_a_lower_token_and_delivers_nothing(world):
     await asyncio.sleep(5)
     assert list(b.state.glob("jobs/*.1")) == []
     assert [path.name for path in world.root.glob("work/*")] == ["out2"]
-
-
-async def log_of(node, name, query=""):
-    return await node.client.get(f"/v1/processes/{name}/logs?text=1&{query}")
 
 
 async def prints(world, node, name, *parts, bytes_max=1 << 20):

@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from maxwell.node.replication.importer import LedgerImporter
-from simulation.machine.programs import Call, Script
-from simulation.scenario import simulated
-from simulation.steps import await_holder, funded_cluster, join, open_unaudited, total_given
-from simulation.world import J
+from support.simulation.machine.programs import Call, Script
+from support.simulation.scenario import simulated
+from support.simulation.steps import await_holder, funded_cluster, join, open_unaudited, total_given
+from support.simulation.world import J
 
 
 @pytest.mark.parametrize(("name", "step"), [("a", "apply_calls"), ("b", "remove")])

@@ -17,12 +17,12 @@ from maxwell.cluster.transport.jetstream import SUBJECTS
 from maxwell.records.call_approvals import REPORT_INTERVAL_S
 from maxwell.records.energy_cost_pair import Amount
 from maxwell.util.descriptor_limit import raise_descriptor_limit
-from simulation.audit import Audit
-from simulation.machine.programs import Call, Script, Sleep, Write
-from simulation.nats.network import Pipe
-from simulation.nats.protocol import Message
-from simulation.steps import drain, running
-from simulation.world import J, World
+from support.simulation.audit import Audit
+from support.simulation.machine.programs import Call, Script, Sleep, Write
+from support.simulation.nats.network import Pipe
+from support.simulation.nats.protocol import Message
+from support.simulation.steps import drain, running
+from support.simulation.world import J, World
 from support.sizes import sized
 
 CALL = Call(Amount(J, 10_000), Amount(2 * J, 12_000), duration_s=2)
@@ -145,7 +145,7 @@ def cost_per_call(node_count, agent_count):
 
     with (
         patch.object(Pipe, "send", count),
-        patch("simulation.node.STEP_S", STEP_S),
+        patch("support.simulation.node.STEP_S", STEP_S),
         # It would search the real machine for credentials before each start.
         patch("maxwell.engine.drivers.process.driver.start_warnings", lambda *_, **__: []),
     ):

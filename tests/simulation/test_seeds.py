@@ -9,15 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from simulation.__main__ import parse_seeds
-from simulation.machine.programs import Compute, Script
-from simulation.world import ViolationError, World
+from support.simulation.__main__ import parse_seeds
+from support.simulation.fixed_seeds import CI_SEEDS
+from support.simulation.machine.programs import Compute, Script
+from support.simulation.world import ViolationError, World
 
 pytestmark = pytest.mark.tier("8")
 
 TESTS = Path(__file__).resolve().parents[1]
 SOURCE = TESTS.parent / "python"
-CI_SEEDS = ("1", "2-8", "9-12", "13-17")
 PLANTED_FAULTS = {
     "billing": ("remote_calls.py", "-row.in_flight, -cost, -cost", "-row.in_flight, 0, -cost"),
     "recovery": ("recovery.py", "for_restart(prior,", "for_restart(row.prior,"),
@@ -32,7 +32,7 @@ PLANTED_FAULTS = {
 
 def simulate(*arguments, source=SOURCE, **variables):
     environ = os.environ | {"PYTHONPATH": f"{source}:{TESTS}", **variables}
-    command = [sys.executable, "-m", "simulation", *arguments, "--workers=1", "--stories=1"]
+    command = [sys.executable, "-m", "support.simulation", *arguments, "--workers=1", "--stories=1"]
     return subprocess.run(command, env=environ, capture_output=True, text=True, check=False)
 
 

@@ -8,51 +8,23 @@ from maxwell.client import requests
 from maxwell.gateway.engine.handle import Gateway
 from maxwell.market.grants.token import Terms, narrow
 from maxwell.records.energy_cost_pair import Amount
-from simulation.machine.programs import Call, Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import funded_cluster, why
-from simulation.world import J
+from support.simulation.machine.programs import Call, Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.shared_limits import CALL_S, batch_of, granted, payer, stated
+from support.simulation.steps import why
+from support.simulation.world import J
 
 pytestmark = pytest.mark.slow
 
-CALL_S = 5
 SHARE = Amount(J // 2, 42_000)
 """The first trials of gpt-5."""
 OPEN_ENDED = Call(Amount(J // 10, 500), Amount(16 * J, 1_280_000), CALL_S, share=SHARE)
-
-
-def stated(microusd, duration_s=CALL_S):
-    return Call(Amount(0, 500), Amount(0, microusd), duration_s)
 
 
 def stated_above_the_limit(duration_s):
     """Returns a call that takes no share, and is lowered to all that the limit covers."""
     bound = Amount(0, 10**9)
     return Call(Amount(0, 500), bound, duration_s, share=bound)
-
-
-async def payer(world, limit, dollars, *, is_member=False):
-    """Starts a node, and returns it with the options of jobs that share a limit."""
-    (node,) = await funded_cluster(world, "a", is_member=is_member)
-    options = {"kind": "command", "funds": "1 J"}
-    if limit == "grant":
-        grant = await world.make_grant(node, "50 kJ", spend_max=f"{dollars} USD")
-        return node, options | {"grant": grant}
-    if limit == "daily":
-        await world.open_account(node, "lab", 50_000 * J, spend_max=f"{dollars} USD/day")
-    else:  # The same number of shares, in joules.
-        await world.open_account(node, "lab", int(dollars * 16 * J))
-    return node, options | {"account": "lab"}
-
-
-async def batch_of(world, node, count, *steps, **options):
-    script = Script((Sleep(1), *steps))
-    return await world.submit(node, "j", script, count=count, parallel=count, **options)
-
-
-def granted(*jobs):
-    members = [one for job in jobs for one in (job.members.values() if job.is_batch else [job])]
-    return [amount for job in members for attempt in job.attempts for amount in attempt.granted]
 
 
 @pytest.mark.parametrize("is_member", [False, True])

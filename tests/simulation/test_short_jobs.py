@@ -8,9 +8,9 @@ from contextlib import closing
 import pytest
 
 from maxwell.cluster.jobs.kept_results import POLL_INTERVAL_S
-from simulation.machine.programs import Compute, Script
-from simulation.scenario import simulated
-from simulation.steps import SHORT, funded_cluster
+from support.simulation.machine.programs import Compute, Script
+from support.simulation.scenario import simulated
+from support.simulation.steps import SHORT, funded_cluster
 
 pytestmark = pytest.mark.slow
 

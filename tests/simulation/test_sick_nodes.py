@@ -8,11 +8,11 @@ import pytest
 
 from maxwell.client import requests
 from maxwell.cluster.node_list_format import node_lines
-from simulation.machine.programs import Call, Script, Sleep, Write
-from simulation.machine.supervisors import ScriptedForkClient
-from simulation.scenario import simulated
-from simulation.steps import SHORT, await_holder, drained, funded_cluster, join, refused
-from simulation.world import J
+from support.simulation.machine.programs import Call, Script, Sleep, Write
+from support.simulation.machine.supervisors import ScriptedForkClient
+from support.simulation.scenario import simulated
+from support.simulation.steps import SHORT, await_holder, drained, funded_cluster, join, refused
+from support.simulation.world import J
 
 pytestmark = pytest.mark.slow
 

@@ -4,9 +4,9 @@ import pytest
 
 from maxwell.audit.run import audit_folder
 from maxwell.engine.auction_engine import AuctionEngine
-from simulation.audit import OPENING_S
-from simulation.machine.programs import Script, Sleep
-from simulation.scenario import simulated
+from support.simulation.audit import OPENING_S
+from support.simulation.machine.programs import Script, Sleep
+from support.simulation.scenario import simulated
 
 pytestmark = pytest.mark.slow
 
@@ -21,7 +21,7 @@ async def test_node_mints_nothing_before_it_has_logged_its_limits(world, monkeyp
 
     monkeypatch.setattr(AuctionEngine, "announce", announce_late)
     # The simulation knows nothing of the stall, so leave the verdict to `maxwell audit`.
-    monkeypatch.setattr("simulation.audit.OPENING_S", OPENING_S + 5)
+    monkeypatch.setattr("support.simulation.audit.OPENING_S", OPENING_S + 5)
     (node,) = await world.cluster("a", is_member=False, cells=1, power="1000 W")
     # The records have the ledger's totals about once a minute.
     await world.wait(await world.submit(node, "job", Script((Sleep(70),)), kind="command"))

@@ -13,8 +13,8 @@ from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.model_bill import total
 from maxwell.records.overruns import soft_overrun_text
 from maxwell.units import NS_PER_S
-from simulation.machine.programs import Call, Script, Sleep
-from simulation.money import (
+from support.simulation.machine.programs import Call, Script, Sleep
+from support.simulation.money import (
     ESCALATE,
     JUDGE,
     check_all,
@@ -26,8 +26,8 @@ from simulation.money import (
     start_retry,
     task_list,
 )
-from simulation.scenario import simulated
-from simulation.steps import drain, funded_cluster
+from support.simulation.scenario import simulated
+from support.simulation.steps import drain, funded_cluster
 
 pytestmark = pytest.mark.slow
 

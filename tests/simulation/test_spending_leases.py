@@ -11,8 +11,8 @@ from maxwell.node.replication.exporter import INCOME_INTERVAL_S
 from maxwell.node.services.remote_call_queue import RemoteCallQueue
 from maxwell.records.call_approvals import LEASE_AHEAD_S, REPORT_INTERVAL_S, SILENCE_S
 from maxwell.records.energy_cost_pair import Amount
-from simulation.machine.programs import Call, Script, Sleep
-from simulation.money import (
+from support.simulation.machine.programs import Call, Script, Sleep
+from support.simulation.money import (
     check_all,
     come_back,
     dollars,
@@ -24,9 +24,9 @@ from simulation.money import (
     limit_lab,
     task_list,
 )
-from simulation.scenario import simulated
-from simulation.steps import drain
-from simulation.test_batch_tasks import results
+from support.simulation.scenario import simulated
+from support.simulation.steps import drain
+from support.simulation.task_batches import results
 
 pytestmark = pytest.mark.slow
 PRICE, BOUND = 10_000, 30_000

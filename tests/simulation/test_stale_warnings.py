@@ -8,12 +8,12 @@ from maxwell.batch.views.summary import exit_status_text, explain_batch
 from maxwell.client import requests
 from maxwell.records.api.models import GrantLimit
 from maxwell.records.energy_cost_pair import Amount
-from simulation.machine.programs import Call, Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import SPIN, drain, funded_cluster, status_when
-from simulation.tasks import TaskBatch
-from simulation.test_takeover import is_paused
-from simulation.world import J
+from support.simulation.lost_machines import is_paused
+from support.simulation.machine.programs import Call, Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import SPIN, drain, funded_cluster, status_when
+from support.simulation.tasks import TaskBatch
+from support.simulation.world import J
 
 pytestmark = pytest.mark.slow
 

@@ -6,8 +6,8 @@ import pytest
 
 from maxwell.client import requests
 from maxwell.cluster import node_api_models
-from simulation.scenario import simulated
-from simulation.steps import (
+from support.simulation.scenario import simulated
+from support.simulation.steps import (
     PROPAGATION_S,
     await_holder,
     funded_cluster,
@@ -16,7 +16,7 @@ from simulation.steps import (
     refused,
     retire,
 )
-from simulation.world import J
+from support.simulation.world import J
 
 pytestmark = pytest.mark.slow
 

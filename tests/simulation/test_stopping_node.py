@@ -7,10 +7,10 @@ import pytest
 from maxwell.client import cluster_nodes, requests
 from maxwell.node.http.readiness import READY_PATH
 from maxwell.node.services.batches.start_gate import QUIESCE_TIMEOUT_S
-from simulation.client import TIMEOUT_S
-from simulation.machine.programs import Call, Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import drained, funded_cluster, join, running
+from support.simulation.client import TIMEOUT_S
+from support.simulation.machine.programs import Call, Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import drained, funded_cluster, join, running
 
 pytestmark = pytest.mark.slow
 

@@ -6,10 +6,10 @@ from unittest import mock
 import pytest
 
 from maxwell.errors import near_miss
-from simulation.machine.programs import Compute, Script
-from simulation.scenario import simulated
-from simulation.steps import IDLE, SHORT, drain, funded_cluster, on_row
-from simulation.world import attempted
+from support.simulation.machine.programs import Compute, Script
+from support.simulation.scenario import simulated
+from support.simulation.steps import IDLE, SHORT, drain, funded_cluster, on_row
+from support.simulation.world import attempted
 
 pytestmark = pytest.mark.slow
 

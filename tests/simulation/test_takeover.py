@@ -8,11 +8,11 @@ import pytest
 from maxwell.client import requests
 from maxwell.errors import GrantError
 from maxwell.market.grants.token import Terms, narrow
-from maxwell.node.replication.offline_guard import PAUSED_WARNING
 from maxwell.node.storage.backups import back_up, restore
-from simulation.machine.programs import Call, Compute, Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import (
+from support.simulation.lost_machines import is_paused, replace_machine
+from support.simulation.machine.programs import Call, Compute, Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import (
     BUDGET,
     IDLE,
     SHORT,
@@ -33,21 +33,9 @@ from simulation.steps import (
     total_given,
     why,
 )
-from simulation.world import J, attempted
+from support.simulation.world import J, attempted
 
 pytestmark = pytest.mark.slow
-
-
-def is_paused(status):
-    return PAUSED_WARNING in status.warnings
-
-
-async def replace_machine(world, lost):
-    """Starts a node with the name of a destroyed one, and an empty state directory."""
-    shutil.rmtree(world.root / lost.name)
-    world.nodes[f"former {lost.name}"] = lost
-    (node,) = await funded_cluster(world, lost.name)
-    return node
 
 
 @simulated

@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
-from simulation.machine.programs import Call, Compute, Script, Sleep
-from simulation.scenario import simulated
-from simulation.test_carried_scores import agent_runs, finish
-from simulation.test_machine_room import EACH_KIND, JUDGED, define, start
+from support.simulation.large_tasks import EACH_KIND, JUDGED, define, start
+from support.simulation.machine.programs import Call, Compute, Script, Sleep
+from support.simulation.portable_batches import agent_runs, finish
+from support.simulation.scenario import simulated
 
 pytestmark = pytest.mark.slow
 

@@ -7,12 +7,12 @@ import pytest
 from maxwell.client import cluster_nodes
 from maxwell.cluster.jobs.stranded_jobs import PAID_WAIT_MS
 from maxwell.cluster.node_list_format import node_lines
-from simulation.jobs import PROVIDER_KEY
-from simulation.machine.programs import Call, Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import drained, funded_cluster, running, why
-from simulation.tasks import TaskBatch
-from simulation.test_batch_tasks import define, results
+from support.simulation.jobs import PROVIDER_KEY
+from support.simulation.machine.programs import Call, Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import drained, funded_cluster, running, why
+from support.simulation.task_batches import define, results
+from support.simulation.tasks import TaskBatch
 
 pytestmark = pytest.mark.slow
 

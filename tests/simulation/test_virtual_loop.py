@@ -5,7 +5,7 @@ import threading
 
 import pytest
 
-from simulation.virtual_loop import DeadlockError, VirtualLoop
+from support.simulation.virtual_loop import DeadlockError, VirtualLoop
 
 
 def run(coroutine):

@@ -12,11 +12,11 @@ import pytest
 
 from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.task_results import TaskList
-from simulation.machine.programs import Call, Compute, Script
-from simulation.rivals import submit_judged
-from simulation.scenario import simulated
-from simulation.steps import drain, funded_cluster
-from simulation.world import J
+from support.simulation.machine.programs import Call, Compute, Script
+from support.simulation.rivals import submit_judged
+from support.simulation.scenario import simulated
+from support.simulation.steps import drain, funded_cluster
+from support.simulation.world import J
 
 pytestmark = pytest.mark.slow
 

@@ -12,11 +12,11 @@ from maxwell.cluster.jobs.remote_billing import RemoteBilling
 from maxwell.cluster.jobs.remote_top_up import RemoteTopUps
 from maxwell.cluster.jobs.reservation_client import ReservationClient
 from maxwell.config.batches import PARALLEL_MAX
-from simulation.machine.processes import CURRENT
-from simulation.machine.programs import Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import IDLE, await_holder, drain, funded_cluster, running, stored_rows
-from simulation.world import J, World
+from support.simulation.machine.processes import CURRENT
+from support.simulation.machine.programs import Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import IDLE, await_holder, drain, funded_cluster, running, stored_rows
+from support.simulation.world import J, World
 
 pytestmark = pytest.mark.slow
 

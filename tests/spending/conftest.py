@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from maxwell.node.storage.database import Store
-from spending.parts import ManualClock
+from support.spending.parts import ManualClock
 
 
 class UnsyncedConnection(sqlite3.Connection):

@@ -6,7 +6,6 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from batch.driver import SOLVED, billed, new_batch, run
 from maxwell.batch.core.cursor import BatchCursor
 from maxwell.batch.status import batch_status
 from maxwell.market.batch_totals import BatchTotals
@@ -19,13 +18,14 @@ from maxwell.node.storage.state import PersistentState
 from maxwell.node.storage.task_store import BatchRecord, StoredResults
 from maxwell.records.call_approvals import CallUsage
 from maxwell.records.task_results import TaskResult
-from simulation.daily_rivals import open_lab, submit_rivals
-from simulation.machine.programs import Script, Sleep
-from simulation.scenario import simulated
-from simulation.steps import funded_cluster
-from simulation.test_batch_funding import fund
-from simulation.test_batch_tasks import CALL, CENT, define
-from spending.frozen_node import frozen_node, peer
+from support.batch.driver import SOLVED, billed, new_batch, run
+from support.simulation.daily_rivals import open_lab, submit_rivals
+from support.simulation.funding import fund
+from support.simulation.machine.programs import Script, Sleep
+from support.simulation.scenario import simulated
+from support.simulation.steps import funded_cluster
+from support.simulation.task_batches import CALL, CENT, define
+from support.spending.frozen_node import frozen_node, peer
 
 
 @simulated

@@ -7,7 +7,7 @@ import pytest
 from maxwell.market.batch_totals import BatchTotals, CostMeter, TotalSpend
 from maxwell.market.payer_limits import LedgerLimits, RemoteLimits
 from maxwell.records.call_approvals import PayerLimit
-from spending.parts import ManualClock, funded_ledger
+from support.spending.parts import ManualClock, funded_ledger
 
 
 @pytest.fixture

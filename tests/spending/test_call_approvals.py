@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from maxwell.gateway.engine.funds.call_approvals import Approval, Approvals
 from maxwell.records.model_bill import UNCOUNTED
-from spending.parts import CALL, cost, request
+from support.spending.parts import CALL, cost, request
 
 
 class Job:

@@ -10,7 +10,7 @@ from maxwell.gateway.engine.funds.call_admission import CallAdmission
 from maxwell.gateway.engine.funds.concurrent_shares import COST, ENERGY
 from maxwell.gateway.engine.funds.shared_limits import LimitMember, SharedLimit
 from maxwell.records.energy_cost_pair import Amount
-from spending.parts import CALL, ManualClock, cost, request
+from support.spending.parts import CALL, ManualClock, cost, request
 
 ROOT, OWN_DOLLARS, OWN_ENERGY = range(3)
 

@@ -16,7 +16,7 @@ from maxwell.market.payer_limits import RemoteLimits
 from maxwell.records.call_approvals import PayerLimit
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import UNCOUNTED, CallStep, Loop
-from spending.parts import CALL, ManualClock, cost, funded_ledger, job_entry, request
+from support.spending.parts import CALL, ManualClock, cost, funded_ledger, job_entry, request
 
 LIMIT = 100
 DAILY = {"daily": PayerLimit(LIMIT, "the daily limit is reached")}

@@ -20,7 +20,7 @@ from maxwell.gateway.engine.funds.trials import Pool, Trial, Waste
 from maxwell.gateway.engine.scheduling.provider_limit import Shortage
 from maxwell.gateway.shared.billing_ipc import Forecast, Reserve
 from maxwell.records.energy_cost_pair import Amount
-from spending.parts import CALL, cost
+from support.spending.parts import CALL, cost
 
 FINAL = Reserve(1, 0, cost(100), cost(10), CALL, "final")
 TENTATIVE = replace(FINAL, mode="tentative")

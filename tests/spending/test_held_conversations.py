@@ -7,7 +7,7 @@ from maxwell.gateway.engine.call_state import Call
 from maxwell.gateway.engine.funds.held_conversations import HeldConversations
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import Loop
-from spending.parts import CALL, ManualClock, cost, request
+from support.spending.parts import CALL, ManualClock, cost, request
 
 REPLY = cost(100)
 LOOP = Loop(tools=("search",), steps=3, cost=REPLY, is_runaway=True)

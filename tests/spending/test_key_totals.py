@@ -23,8 +23,8 @@ from maxwell.records.api.models import Account, Grant, UnreachedNode
 from maxwell.records.call_list import ModelCall
 from maxwell.records.limit_pairs import UNLIMITED_UJ
 from maxwell.records.log_files import STDOUT, LogWriter
-from spending.frozen_node import frozen_node
-from spending.parts import (
+from support.spending.frozen_node import frozen_node
+from support.spending.parts import (
     CALL,
     ManualClock,
     cost,

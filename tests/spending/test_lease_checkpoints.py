@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from maxwell.node.services.usage_checkpoints import INTERVAL_NS, TOKENS_INTERVAL_NS, Checkpoints
 from maxwell.records.exit_status import ExitStatus
 from maxwell.records.model_bill import ModelBill
-from spending.parts import ManualClock, cost, funded_ledger, job_entry
+from support.spending.parts import ManualClock, cost, funded_ledger, job_entry
 
 TOTAL = 9_000
 

@@ -21,8 +21,8 @@ from maxwell.node.rpc import ledger_messages as rpc
 from maxwell.node.rpc.ledger_messages import OWN
 from maxwell.node.storage.state import AccountRow
 from maxwell.records.api.daily_usage import UsageRow, usage_key
-from spending.frozen_node import CLAIMED, GRANT, LEASE_S, frozen_node, peer
-from spending.parts import CALL, cost, job_config, job_entry, request
+from support.spending.frozen_node import CLAIMED, GRANT, LEASE_S, frozen_node, peer
+from support.spending.parts import CALL, cost, job_config, job_entry, request
 
 JOB = job_config()
 

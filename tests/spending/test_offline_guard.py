@@ -12,8 +12,8 @@ from maxwell.node.rpc.ledger_messages import OWN
 from maxwell.node.storage.state import SINGLETON_KEY
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.exit_status import ExitStatus
-from node.test_floor_tracker import MemoryTable
-from spending.parts import TODAY, ManualClock, cost, funded_ledger, job_config, job_entry
+from support.node.memory_table import MemoryTable
+from support.spending.parts import TODAY, ManualClock, cost, funded_ledger, job_config, job_entry
 
 GRANT = "grant:g"
 SUB_GRANT = "grant:g.sub"

@@ -15,7 +15,7 @@ from maxwell.node.services.reservations import HOLDER
 from maxwell.node.storage.state import AccountRow, GrantRow, RemoteCallsRow
 from maxwell.records.api.daily_usage import UsageRow, usage_key
 from maxwell.records.call_approvals import CallUsage
-from spending.parts import job_config
+from support.spending.parts import job_config
 
 GRANT = "grant:g"
 USAGE = usage_key("1970-01-02", "lab")

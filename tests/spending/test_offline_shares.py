@@ -5,7 +5,6 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from batch.driver import SOLVED
 from maxwell.batch.core.template import BatchTemplate
 from maxwell.market.daily_limits import DailySpend
 from maxwell.market.grant_limits import Allowance
@@ -20,8 +19,9 @@ from maxwell.node.replication.offline_shares import (
 from maxwell.node.replication.replica import OfflineShare, Replica, ReplicatedTotal
 from maxwell.node.storage.state import AccountRow, GrantRow, RemoteCallsRow
 from maxwell.records.energy_cost_pair import Amount
-from node.test_floor_tracker import MemoryTable
-from spending.parts import job_config, rows_of
+from support.batch.driver import SOLVED
+from support.node.memory_table import MemoryTable
+from support.spending.parts import job_config, rows_of
 
 
 @pytest.fixture

@@ -4,8 +4,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from batch.driver import CENT, SOLVED, billed
-from batch.test_pick import drive, in_turn, picking, status
 from maxwell.batch.core.batch import Batch
 from maxwell.market.batch_totals import BatchTotals
 from maxwell.node.services.batches.archive import BatchArchive
@@ -13,6 +11,8 @@ from maxwell.node.services.batches.charges import TaskCharges
 from maxwell.node.storage.state import PersistentState
 from maxwell.node.storage.task_store import BatchRecord, StoredResults
 from maxwell.records.call_approvals import CallUsage
+from support.batch.driver import CENT, SOLVED, billed
+from support.batch.picks import drive, in_turn, picking, status
 
 
 @pytest.mark.parametrize("has_finished", [False, True])

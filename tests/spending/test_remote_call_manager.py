@@ -24,8 +24,8 @@ from maxwell.records.call_approvals import (
     Renewal,
 )
 from maxwell.records.energy_cost_pair import NOTHING, Amount
-from spending.parts import TODAY, cost, funded_ledger
 from support.money_services import J, MoneyServices
+from support.spending.parts import TODAY, cost, funded_ledger
 
 HELD = Amount(30, 40)
 USED = CallUsage(calls=1, cost_microusd=10, credits=5)

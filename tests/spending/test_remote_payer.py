@@ -24,7 +24,7 @@ from maxwell.records.call_approvals import (
 )
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import UNCOUNTED, ModelBill
-from spending.parts import CALL, ManualClock, cost, funded_ledger, job_entry, request
+from support.spending.parts import CALL, ManualClock, cost, funded_ledger, job_entry, request
 
 TICK_S = 0.125
 LEASE = cost(80)

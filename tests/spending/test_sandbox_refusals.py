@@ -14,7 +14,7 @@ from maxwell.records.exit_status import ExitStatus
 from maxwell.records.job_usage import SandboxBill
 from maxwell.records.model_bill import CallStep
 from maxwell.units import NS_PER_S
-from spending.parts import CALL, ManualClock, cost, funded_ledger, job_entry
+from support.spending.parts import CALL, ManualClock, cost, funded_ledger, job_entry
 
 
 @pytest.mark.parametrize(

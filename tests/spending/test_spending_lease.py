@@ -4,7 +4,7 @@ import pytest
 
 from maxwell.engine.drivers.model_calls.spending_lease import SpendingLease
 from maxwell.records.call_approvals import SILENCE_S
-from spending.parts import ManualClock, cost
+from support.spending.parts import ManualClock, cost
 
 
 class Job:

@@ -9,7 +9,7 @@ from maxwell.gateway.engine.funds.budget_hooks import PurseOwner
 from maxwell.gateway.engine.funds.call_admission import CallAdmission
 from maxwell.gateway.engine.funds.call_approvals import Approvals
 from maxwell.market.grant_limits import Allowance, without_withheld
-from spending.parts import ManualClock, cost, funded_ledger, request
+from support.spending.parts import ManualClock, cost, funded_ledger, request
 
 
 @pytest.fixture

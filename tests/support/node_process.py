@@ -41,7 +41,7 @@ class NodeProcess:
     def launch(
         self, arguments: list[str], environ: Mapping[str, str] | None, log: Path
     ) -> subprocess.Popen:
-        """Starts the process. In the node image, `conformance.systemd_plugin` replaces this."""
+        """Starts the process. The node image's `systemd_plugin` replaces this."""
         with log.open("ab") as file:
             return subprocess.Popen(
                 [*self._program, *arguments],

@@ -8,9 +8,9 @@ from itertools import chain
 
 import pytest
 
-from simulation.test_seeds import CI_SEEDS
 from support.guests import REPOSITORY
 from support.program import environment
+from support.simulation.fixed_seeds import CI_SEEDS
 from tiers.plan import CI, QUICK, SLOW_DIRECTORY, Plan, file_of
 
 SLOW_MODULE = "pytestmark = pytest.mark.slow"

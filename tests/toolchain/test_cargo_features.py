@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from cli.conftest import REPOSITORY
+from support.guests import REPOSITORY
 
 pytestmark = pytest.mark.native
 

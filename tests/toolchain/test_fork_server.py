@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from gateway.engine import running
-from gateway.provider import serving
 from maxwell.gateway.engine.supervision.gateway_process import GatewayProcess
 from support.fork_server import ForkServer
+from support.gateway.engine import running
+from support.gateway.provider import serving
 from support.node_process import NodeProcess
 from support.program import children_of, environment, maxwell, read_cmdline
 

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import pytest
 
 from maxwell.proofs import ModelStore, TransformerModel, TransformerProof
 from support.tiny_transformers import write_checkpoint
-from verifier.driver import open_verifier
-
-STORED = Path(__file__).resolve().parents[1] / "released/aac8372/proofs"
+from support.verifier.driver import open_verifier
+from support.verifier.stored_proofs import STORED
 
 
 @pytest.fixture(scope="module")

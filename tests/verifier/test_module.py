@@ -18,7 +18,7 @@ import wasmtime
 
 from maxwell.errors import ProofError
 from maxwell.proofs import ModelStore, TransformerModel, TransformerProof
-from proofs.transformer_import.tokenizer_variants import TEXTS, VARIANTS, write_variant
+from support.proofs.transformer_import.tokenizer_variants import TEXTS, VARIANTS, write_variant
 
 pytestmark = [pytest.mark.slow, pytest.mark.native]
 

@@ -11,7 +11,7 @@ import pytest
 
 from maxwell.errors import ProofError
 from maxwell.proofs import TransformerProof
-from verifier.driver import ACCEPTED
+from support.verifier.driver import ACCEPTED
 
 pytestmark = [pytest.mark.slow, pytest.mark.native]
 

@@ -16,7 +16,7 @@ from maxwell.cli.ui.proved_text import escape_invisible
 from maxwell.proofs import ModelStore, TransformerModel
 from maxwell.proofs.proof_file import FILE_BYTES_MAX
 from support.tiny_transformers import byte_tokenizer, write_checkpoint, write_json
-from verifier.driver import WATCH, open_verifier
+from support.verifier.driver import WATCH, open_verifier
 
 pytestmark = [pytest.mark.slow, pytest.mark.native]
 

@@ -6,7 +6,7 @@ import pytest
 
 from maxwell.cli.ui.proved_text import escape_invisible
 from maxwell.proofs import TransformerProof
-from verifier.conftest import STORED
+from support.verifier.stored_proofs import STORED
 
 pytestmark = [pytest.mark.slow, pytest.mark.native, pytest.mark.tier("ci")]
 

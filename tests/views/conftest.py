@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from maxwell.views.report import Report
-from views.synthetic_run import write_run
+from support.views.synthetic_run import write_run
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -10,7 +10,7 @@ from maxwell.cli.ui.top_view import TopView
 from maxwell.records.api.models import Sample
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.model_bill import Loop
-from node.fake_engine import FakeEngine, process
+from support.node.fake_engine import FakeEngine, process
 
 LOOP = Loop(tools=("search",), steps=9, cost=NOTHING, is_runaway=False)
 

@@ -27,7 +27,7 @@ from maxwell.records.ledger_types import Credits
 from maxwell.records.rate_limits import RateLimit
 from maxwell.views.grafana_dashboard import WIDTH, dashboard_json
 from maxwell.views.node_metrics import metrics_text
-from node.fake_engine import process
+from support.node.fake_engine import process
 
 SPECIAL_CHARS = 'a"b\\c\nd}{=,é'
 UNITS = ("joules", "credits", "seconds", "watts", "bytes", "ratio", "dollars")

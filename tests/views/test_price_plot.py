@@ -10,7 +10,7 @@ import pytest
 from maxwell.views.event_log_replay import History, read_history
 from maxwell.views.price_plot import NAMED_MAX, prices_svg
 from maxwell.views.report import Report
-from views.synthetic_run import SyntheticRun, large_fleet, write_run
+from support.views.synthetic_run import SyntheticRun, large_fleet, write_run
 
 if TYPE_CHECKING:
     from pathlib import Path

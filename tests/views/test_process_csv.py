@@ -11,7 +11,7 @@ import pytest
 from maxwell.views.process_csv import escape_formula, processes_csv, struct_csv
 from maxwell.views.report import Report
 from support.fleets import process, run
-from views.synthetic_run import write_run
+from support.views.synthetic_run import write_run
 
 
 def read(path: Path) -> list[dict[str, str]]:

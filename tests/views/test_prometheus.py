@@ -11,13 +11,13 @@ import pytest
 from prometheus_client import Metric
 from prometheus_client.parser import text_string_to_metric_families
 
-from lab.heat.test_udp import live
 from maxwell.heat.counters import HeatCounters
 from maxwell.heat.counters import prometheus_lines as heat_lines
 from maxwell.records.status_snapshot import HeatView
 from maxwell.util.prometheus import metric_lines
 from maxwell.views.prometheus_textfile import PrometheusFile, prometheus_lines
 from support.fleets import Run, process, run
+from support.lab.heat.live_nodes import live
 
 
 def families(text: str) -> dict[str, Metric]:

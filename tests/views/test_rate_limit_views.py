@@ -10,7 +10,7 @@ from maxwell.batch.views.summary import (
     process_lines,
     short_bill,
 )
-from maxwell.records.api.models import BatchProgress, Process
+from maxwell.records.api.models import BatchProgress
 from maxwell.records.call_list import CallMerger, ModelCall, call_of_event
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.model_bill import (
@@ -25,6 +25,7 @@ from maxwell.views.call_spans import Caller, call_span
 from maxwell.views.call_table import call_cells
 from maxwell.views.node_metrics import _rate_limit_metrics
 from maxwell.views.status_text import wait_notices
+from support.views.sample_job import JOB
 
 LIMIT = RateLimit(
     provider="openai",
@@ -37,24 +38,6 @@ LIMIT = RateLimit(
     price_ppm=2_000_000,
 )
 NAMED = r"openai's limit on tokens for m\x1b[2J\n (30,000 per minute, from its headers)"
-JOB = Process(
-    name="eval-1",
-    pid=1,
-    account="default",
-    state="blocked",
-    kind="command",
-    what="agent",
-    submitted_at="",
-    age_ms=9_000,
-    balance_credits=0,
-    paid_credits=0,
-    earned_credits=0,
-    energy_uj=0,
-    power_mw=0,
-    bid_ppm=0,
-    price_ppm=0,
-    memory_bytes=0,
-)
 PROGRESS = BatchProgress(
     count=3, parallel=3, queued=0, active=2, succeeded=0, failed=1, cancelled=0, failed_indexes=(3,)
 )

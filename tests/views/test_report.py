@@ -19,7 +19,7 @@ from maxwell.records.ledger_types import Credits
 from maxwell.records.report_json import report_from_json, report_text, report_to_json
 from maxwell.records.run_metrics import CellRecord, ProcessRecord, RunRecord
 from maxwell.views.report import Report
-from views.synthetic_run import SyntheticRun
+from support.views.synthetic_run import SyntheticRun
 
 SCHEMA_FILE = Path(__file__).resolve().parents[2] / "docs/reference/report.schema.json"
 

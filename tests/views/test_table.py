@@ -14,7 +14,7 @@ from maxwell.records.status_snapshot import NodeView
 from maxwell.views.number_format import joules
 from maxwell.views.process_tables import energy_line, live_table, report_table, run_line, summary
 from maxwell.views.report import Report
-from views.synthetic_run import SyntheticRun, large_fleet
+from support.views.synthetic_run import SyntheticRun, large_fleet
 
 
 def rendered(renderable: RenderableType, width: int) -> list[str]:

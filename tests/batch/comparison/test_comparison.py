@@ -4,7 +4,6 @@ import csv
 
 import pytest
 
-from batch.comparison.compared_batch import compare, text
 from maxwell.batch.comparison.csv_format import comparison_csv
 from maxwell.batch.comparison.groups import GROUPS_MAX
 from maxwell.batch.comparison.share_intervals import (
@@ -15,6 +14,7 @@ from maxwell.batch.comparison.share_intervals import (
 )
 from maxwell.errors import ConfigError
 from maxwell.records.model_bill import ModelBill
+from support.batch.comparison.compared_batch import compare, text
 
 
 def bounds(estimate):

@@ -3,10 +3,10 @@
 import gc
 import tracemalloc
 
-from batch.comparison.compared_batch import record
 from maxwell.batch.comparison.groups import ComparisonBuilder
 from maxwell.records.api.models import BatchProgress, Process
 from maxwell.records.task_results import Task, TaskAttempt, TaskResult
+from support.batch.comparison.compared_batch import record
 
 COUNT = 4_000
 

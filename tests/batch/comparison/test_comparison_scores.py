@@ -9,11 +9,11 @@ import re
 import msgspec
 import pytest
 
-from batch.comparison.compared_batch import compare, text
 from maxwell.batch.comparison.csv_format import comparison_csv
 from maxwell.batch.comparison.plot import comparison_svg
 from maxwell.records.comparison import Comparison, PossibleRange
 from maxwell.records.task_results import Scores
+from support.batch.comparison.compared_batch import compare, text
 
 
 def repeated(count, **vary):

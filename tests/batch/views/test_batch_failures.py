@@ -6,14 +6,14 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from batch.driver import LOST, SOLVED, new_batch, run
-from batch.views.test_batch_views import batch
 from maxwell.batch.core import failure_groups
 from maxwell.batch.core.scores import changed, scores_of, with_scores
 from maxwell.batch.status import batch_status
 from maxwell.batch.views.failures import failure_label, failure_lines
 from maxwell.batch.views.summary import explain_batch, short_bill
 from maxwell.records.task_results import TaskAttempt, TaskResult
+from support.batch.driver import LOST, SOLVED, new_batch, run
+from support.batch.sample_status import batch
 
 REASONS = {
     "wrong_answer": "its judge rejected it with exit code 1",

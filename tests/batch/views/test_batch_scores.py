@@ -6,7 +6,14 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from batch.driver import (
+from maxwell.batch.views.advice import ending_hint
+from maxwell.batch.views.attempt_verdicts import verdict_lines
+from maxwell.batch.views.explanation import progress_line
+from maxwell.batch.views.summary import batch_lines, batch_summary, explain_batch
+from maxwell.batch.views.task_table import TaskTable
+from maxwell.records.exit_causes import Cancellation
+from maxwell.records.task_results import Task
+from support.batch.driver import (
     CENT,
     LOST,
     SOLVED,
@@ -19,27 +26,12 @@ from batch.driver import (
     run,
     spending,
 )
-from batch.test_resume import ACCEPTED, DECLINED, REJECTED, judged, pass_delay
-from maxwell.batch.status import batch_status
-from maxwell.batch.views.advice import ending_hint
-from maxwell.batch.views.attempt_verdicts import verdict_lines
-from maxwell.batch.views.explanation import progress_line
-from maxwell.batch.views.summary import batch_lines, batch_summary, explain_batch
-from maxwell.batch.views.task_table import TaskTable
-from maxwell.records.exit_causes import Cancellation
-from maxwell.records.task_results import Task
+from support.batch.judged_attempts import ACCEPTED, DECLINED, REJECTED, judged, pass_delay
+from support.batch.scored_status import advised, status
 
 CRASH = Cancellation("killed", "the run was interrupted", "node_lost")
 CTRL_C = Cancellation("killed", "interrupted by the user", "kill_requested")
 KILLED = replace(SOLVED, outcome="killed", cause="kill_requested", exit_code=None)
-
-
-def status(batch):
-    return batch_status(1, batch.template, batch.cursor, 10.0)
-
-
-def advised(batch):
-    return re.findall(r"`maxwell ((?:resume|retry) [^`]*)`", explain_batch(status(batch)))
 
 
 def exported(batch, index, **values):

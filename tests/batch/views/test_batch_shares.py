@@ -2,11 +2,11 @@
 
 from msgspec.structs import replace
 
-from batch.views.test_batch_views import batch
 from maxwell.batch.views.shares import OVERRIDE_HINT, share_lines, share_table
 from maxwell.records.batch_holds import HOLD_REASONS
 from maxwell.records.batch_standing import Standing
-from views.test_rate_limit_views import JOB
+from support.batch.sample_status import batch
+from support.views.sample_job import JOB
 
 KJ = 10**9
 AHEAD = Standing(

@@ -10,20 +10,12 @@ from maxwell.batch.views.explanation import detail_lines, excess_lines, progress
 from maxwell.batch.views.summary import batch_lines, explain_batch, short_bill
 from maxwell.batch.views.task_table import TaskTable
 from maxwell.errors import NodeError
-from maxwell.records.api.models import BatchProgress
 from maxwell.records.model_bill import ModelBill
 from maxwell.records.task_results import Task, TaskResult
-from views.test_rate_limit_views import JOB
+from support.batch.sample_status import batch
+from support.views.sample_job import JOB
 
 TASK = Task(index=1, name="eval-1", result=TaskResult(outcome="queued"))
-
-
-def batch(spent_microusd=0, **progress):
-    """Returns a status without scores, like those of releases up to 0.4.0."""
-    counts = dict.fromkeys(("queued", "active", "succeeded", "failed", "cancelled"), 0)
-    models = (ModelBill(provider="openai", model="m", cost_microusd=spent_microusd),)
-    progress = BatchProgress(count=100, parallel=2, **counts | progress)
-    return replace(JOB, name="eval", age_ms=10_000, models=models, batch=progress)
 
 
 def test_estimate_ignores_successes_before_a_retry():

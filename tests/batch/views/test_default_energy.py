@@ -3,8 +3,6 @@
 import pytest
 from msgspec.structs import replace
 
-from batch.driver import SOLVED, billed, new_batch, run
-from batch.test_pick import drive, model_of, picking, status
 from maxwell.batch.comparison.csv_format import comparison_csv
 from maxwell.batch.comparison.groups import ComparisonBuilder
 from maxwell.batch.comparison.plot import comparison_svg
@@ -12,6 +10,8 @@ from maxwell.batch.comparison.text_format import comparison_lines
 from maxwell.batch.core.batch import Batch
 from maxwell.batch.views.shares import share_lines
 from maxwell.records.task_results import Task
+from support.batch.driver import SOLVED, billed, new_batch, run
+from support.batch.picks import drive, model_of, picking, status
 
 JOULE = 1_000_000
 UNLISTED = "default_estimate"

@@ -2,12 +2,12 @@
 
 import pytest
 
-from batch.comparison.compared_batch import compare, record, text
 from maxwell.batch.views.advice import ending_hint
 from maxwell.batch.views.explanation import progress_line
 from maxwell.records.api.models import BatchProgress, Process
 from maxwell.records.pick import Pick
 from maxwell.records.task_results import Scores, TaskGroup
+from support.batch.comparison.compared_batch import compare, record, text
 
 THREE = {"m": ["a", "b", "c"]}
 TASKS = ["s u s", "u u s", "s x s", "s x u", "s x x"]

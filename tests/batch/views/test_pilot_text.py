@@ -3,16 +3,16 @@
 import pytest
 from msgspec.structs import replace
 
-from batch.driver import CENT, LOST, billed, new_batch, resumed, run
-from batch.test_pick import MODELS, agent, drive, picking, report
-from batch.test_resume import ACCEPTED, REJECTED
-from batch.views.test_batch_scores import advised, status
 from maxwell.batch.comparison.counts import Counts, Rows, kept_row
 from maxwell.batch.runs.work import describe_idle
 from maxwell.batch.views.advice import ending_hint, next_step
 from maxwell.batch.views.pick_summary import pick_summary
 from maxwell.batch.views.summary import batch_summary, estimate_text
 from maxwell.views.pilot_limit import lifted_limit_notice
+from support.batch.driver import CENT, LOST, billed, new_batch, resumed, run
+from support.batch.judged_attempts import ACCEPTED, REJECTED
+from support.batch.picks import MODELS, agent, drive, picking, report
+from support.batch.scored_status import advised, status
 
 
 def pilot(*exits):

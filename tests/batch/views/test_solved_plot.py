@@ -4,10 +4,10 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from batch.comparison.compared_batch import record
 from maxwell.batch.views.solved_plot import solved_svg
 from maxwell.records.api.models import BatchProgress
 from maxwell.records.task_results import CurvePoint, StepResult
+from support.batch.comparison.compared_batch import record
 
 
 def plot(count, costs_microusd, **fields):

@@ -6,12 +6,12 @@ from unicodedata import east_asian_width
 import pytest
 from msgspec.structs import replace
 
-from batch.views.test_batch_views import batch
 from maxwell.batch.views.task_summary import TaskFacts, summary_lines
 from maxwell.records.judging import AttemptWork, Judgement
 from maxwell.records.model_bill import ModelBill
 from maxwell.records.task_results import Task, TaskAttempt, TaskOutputs, TaskResult
-from views.test_rate_limit_views import JOB
+from support.batch.sample_status import batch
+from support.views.sample_job import JOB
 
 WRONG = TaskAttempt(number=1, verdict="unsolved", work=AttemptWork())
 ENDED = replace(JOB, name="eval-1", outcome="finished", models=(), warnings=())

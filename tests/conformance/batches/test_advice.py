@@ -1,6 +1,5 @@
 """The commands and limits that messages advise work as printed."""
 
-import json
 import re
 import shlex
 import signal
@@ -9,37 +8,19 @@ import sys
 
 import pytest
 
-from conformance import only
-from conformance.deployment import cli, deploy
-from conformance.job import Job
-from conformance.steps import chat, one_cent_call, prompt
-from conformance.test_call_reactions import looping_calls
 from maxwell import connect_sync
 from maxwell.cli.ui.advised_commands import select_node, with_node
+from support.conformance.advised_agent import agent
+from support.conformance.deployment import cli, deploy
+from support.conformance.job import Job
+from support.conformance.looping_calls import looping_calls
+from support.conformance.marks import only
+from support.conformance.steps import chat, one_cent_call, prompt
 from support.program import await_true
 
-AGENT = """
-import os, sys, urllib.request
-
-status = 0
-for body in sys.argv[1:]:
-    try:
-        urllib.request.urlopen(urllib.request.Request(
-            os.environ["OPENAI_BASE_URL"] + "/chat/completions", body.encode(),
-            dict(Authorization="Bearer " + os.environ["OPENAI_API_KEY"]),
-        )).read()
-    except OSError as error:
-        status = 1
-        print(error.read().decode())
-sys.exit(status)
-"""
 LONG_REPLY = chat(prompt(output_tokens=9_000))
 LONG_PROMPT = chat(prompt(15_000), max_tokens=10)
 CUT = "a limit cut 1 reply short"
-
-
-def agent(*calls):
-    return ("--", sys.executable, "-IS", "-c", AGENT, *(json.dumps(call[-1]) for call in calls))
 
 
 def advised(text, start="maxwell "):

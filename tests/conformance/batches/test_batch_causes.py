@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from conformance.batch_interfaces import CommandLine
-from conformance.deployment import cli
+from support.conformance.batch_interfaces import CommandLine
+from support.conformance.deployment import cli
 from support.program import await_true
 
 ASK = """import json, os, sys, urllib.request as u

@@ -5,11 +5,11 @@ import sys
 
 import pytest
 
-from conformance.batches.test_batch_shares import AGENT
-from conformance.deployment import deploy
-from conformance.modes import DAEMON_MODES
-from conformance.steps import TARIFF_MODEL, prompt
 from maxwell import connect_sync
+from support.conformance.competing_agent import AGENT
+from support.conformance.deployment import deploy
+from support.conformance.modes import DAEMON_MODES
+from support.conformance.steps import TARIFF_MODEL, prompt
 
 TASKS = 40
 

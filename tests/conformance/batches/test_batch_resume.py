@@ -6,11 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 import maxwell
-from conformance.deployment import cli, output_of, spawn, terminate
 from maxwell.client import requests
 from maxwell.errors import ConfigError, GrantError, NodeError
 from maxwell.records.api.models import NewGrant, Process
 from maxwell.records.task_results import TaskList
+from support.conformance.deployment import cli, output_of, spawn, terminate
 from support.program import HANG_S, await_true
 
 pytestmark = pytest.mark.tier("ci")

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from conformance.batches.test_scores import batch, column  # noqa: F401 - `batch` is a fixture
 from maxwell.records.batch_holds import HOLD_REASONS
+from support.conformance.scored_batch import batch, column  # noqa: F401 - `batch` is a fixture
 from support.program import await_true
 
 # ruff: noqa: F811

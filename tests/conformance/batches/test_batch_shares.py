@@ -10,34 +10,21 @@ from functools import partial
 import pytest
 from rich.console import Console
 
-from conformance.deployment import AMPLE_SUPPLY, clean_environment, deploy
-from conformance.modes import DAEMON_MODES
-from conformance.steps import TARIFF_MODEL, prompt
 from maxwell import connect_sync
 from maxwell.cli.ui.top_view import TopView
 from maxwell.records.api.models import Sample
 from maxwell.records.api.state_dir import read_connection_info
-from node.browser import open_page
+from support.conformance.competing_agent import AGENT
+from support.conformance.deployment import AMPLE_SUPPLY, clean_environment, deploy
+from support.conformance.modes import DAEMON_MODES
+from support.conformance.steps import TARIFF_MODEL, prompt
+from support.node.browser import open_page
 from support.node_process import NodeProcess
 from support.program import await_true
 
 CHROMIUM = shutil.which("chromium")
 MODEL_POWER = "300 W"
 OVERRIDE = 'submit the batch with --bid or --urgency, or set verdict_weights = "off" under [node]'
-AGENT = r"""
-import os, socket, sys
-body, answer = sys.argv[1:]
-address, _, path = os.environ["OPENAI_BASE_URL"].removeprefix("http://").partition("/")
-with socket.create_connection(address.split(":")) as link:
-    link.sendall(
-        f"POST /{path}/chat/completions HTTP/1.0\r\nHost: {address}\r\n"
-        f"Authorization: Bearer {os.environ['OPENAI_API_KEY']}\r\n"
-        f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()
-    )
-    assert b" 200 " in link.makefile("rb").read().partition(b"\r\n")[0]
-print(answer)
-"""
-"""Makes one call and prints its answer. It imports little, so that the CPU is not scarce."""
 
 
 @pytest.fixture

@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from conformance.batches.test_scores import open_interface
-from conformance.deployment import Daemon, cli, output_of
 from maxwell.errors import ConfigError
+from support.conformance.deployment import Daemon, cli, output_of
+from support.conformance.scored_batch import open_interface
 
 needs_sandbox = pytest.mark.skipif(not shutil.which("bwrap"), reason="needs bubblewrap")
 

@@ -5,13 +5,13 @@ import signal
 
 import pytest
 
-from conformance.deployment import cli, deploy
-from conformance.job import toml_table
-from conformance.modes import DAEMON_MODES
-from conformance.test_options import PROBE_MODULE
 from maxwell import connect_sync
 from maxwell.cluster.node_api_models import drain
 from support import guests
+from support.conformance.deployment import cli, deploy
+from support.conformance.job import toml_table
+from support.conformance.modes import DAEMON_MODES
+from support.conformance.probe_module import PROBE_MODULE
 from support.program import await_true
 
 daemons = pytest.mark.parametrize("kind", DAEMON_MODES)

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from conformance.batches.test_cluster_tasks import AGENT
-from conformance.deployment import cli, deploy
-from conformance.steps import one_cent_call
 from maxwell import connect_sync
 from maxwell.errors import ConfigError, NodeError
 from maxwell.util.file_trees.archive.index import LARGE_BYTES
+from support.conformance.cluster_agent import AGENT
+from support.conformance.deployment import cli, deploy
+from support.conformance.steps import one_cent_call
 from support.program import await_true
 from support.provider import serving
 

@@ -7,25 +7,17 @@ import sys
 
 import pytest
 
-from conformance.deployment import deploy
-from conformance.steps import one_cent_call
 from maxwell import connect_sync
 from maxwell.client import requests
 from maxwell.cluster.transport.env_keys import ENV_KEY_VARIABLE
 from maxwell.records.api.models import NewGrant
 from maxwell.records.task_results import TaskList
+from support.conformance.cluster_agent import AGENT
+from support.conformance.deployment import deploy
+from support.conformance.steps import one_cent_call
 from support.program import await_true
 from support.provider import serving
 
-AGENT = """
-import os, sys, time, urllib.request
-
-urllib.request.urlopen(urllib.request.Request(
-    os.environ["OPENAI_BASE_URL"] + "/chat/completions", os.environ["CALL"].encode(),
-    dict(Authorization="Bearer " + os.environ["OPENAI_API_KEY"]),
-)).read()
-print(os.environ["V"], file=open("out" + sys.argv[1], "a"))
-"""
 REWARD = """
 [[sponsor]]
 name = "sponsor"

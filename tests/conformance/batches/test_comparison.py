@@ -8,9 +8,9 @@ from contextlib import ExitStack
 import msgspec
 import pytest
 
-from conformance.deployment import cli, deploy, output_of
 from maxwell import connect_sync
 from maxwell.errors import MaxwellError
+from support.conformance.deployment import cli, deploy, output_of
 
 BATCH = ("--name=sizes", "--tasks=tasks.csv", "--vary=limit=1,2")
 COMMAND = ("--", "test", "{size}", "-le", "{limit}")

@@ -10,7 +10,11 @@ import msgspec
 import pytest
 
 import maxwell as api
-from conformance.batches.test_report_page import (
+from maxwell.batch.comparison.opening import compared_runs
+from maxwell.batch.comparison.page import comparison_page
+from maxwell.batch.publishing.sources import publication_of
+from maxwell.batch.runs.observer import RunObserver
+from support.conformance.report_pages import (
     AGENTS,
     CHROMIUM,
     MARKUP,
@@ -18,10 +22,6 @@ from conformance.batches.test_report_page import (
     open_task,
     with_mock,
 )
-from maxwell.batch.comparison.opening import compared_runs
-from maxwell.batch.comparison.page import comparison_page
-from maxwell.batch.publishing.sources import publication_of
-from maxwell.batch.runs.observer import RunObserver
 from support.program import assert_refused, await_true, maxwell, started
 
 TASKS = [

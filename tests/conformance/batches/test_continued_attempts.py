@@ -4,8 +4,8 @@ import signal
 
 import pytest
 
-from conformance.deployment import cli, deploy, output_of
-from conformance.interrupted_batch import (
+from support.conformance.deployment import cli, deploy, output_of
+from support.conformance.interrupted_batch import (
     AGENT,
     JUDGE,
     RUN,

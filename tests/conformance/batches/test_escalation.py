@@ -6,13 +6,13 @@ import signal
 
 import pytest
 
-from conformance.batches.test_tasks import isolation, on  # noqa: F401
-from conformance.deployment import deploy
-from conformance.steps import one_cent_call
 from maxwell import connect_sync
 from maxwell.errors import MaxwellError
 from maxwell.records.api.models import Submission
 from maxwell.records.task_results import TaskList
+from support.conformance.deployment import deploy
+from support.conformance.steps import one_cent_call
+from support.conformance.task_lists import isolation, on  # noqa: F401
 from support.program import await_true
 
 SOLVES = 'test "$MAXWELL_TASK_M" = "$MAXWELL_TASK_TASK"'

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from conformance.batch_interfaces import CommandLine
-from conformance.batches.test_scores import WAYS, agent, agent_runs, assert_printed, batch, column
-from conformance.deployment import cli
+from support.conformance.batch_interfaces import CommandLine
+from support.conformance.deployment import cli
+from support.conformance.scored_batch import WAYS, agent, agent_runs, assert_printed, batch, column
 from support.program import await_true
 
 __all__ = ["batch"]

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from conformance.deployment import cli, deploy
 from maxwell import connect_sync, run_batch
 from maxwell.client import requests
 from maxwell.errors import ConfigError
 from maxwell.records.api.models import Submission
 from maxwell.records.task_results import TaskList
+from support.conformance.deployment import cli, deploy
 from support.program import await_true
 
 LIST = "id,answer\na,secret-a\nb,secret-b\n"

@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from conformance.deployment import cli
 from maxwell import run_batch
+from support.conformance.deployment import cli
 
 PYTHON = shlex.quote(sys.executable)
 CHEAT = "import os; print(os.environ.get('MAXWELL_TASK_ANSWER'))"

@@ -2,8 +2,8 @@
 
 import pytest
 
-from conformance.deployment import deploy
 from maxwell import connect_sync
+from support.conformance.deployment import deploy
 
 
 @pytest.mark.tier("test")

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from conformance import only
-from conformance.job import Job
-from conformance.modes import DAEMON_MODES
-from conformance.steps import PAUSE, chat, prompt
 from maxwell.gateway.shared.usage_files import reading_workers, usage_files
 from maxwell.records.api.state_dir import LATE_USAGE_DIR
+from support.conformance.job import Job
+from support.conformance.marks import only
+from support.conformance.modes import DAEMON_MODES
+from support.conformance.steps import PAUSE, chat, prompt
 from support.program import await_true, is_running
 
 TCP_ESTABLISHED = "01"

@@ -4,10 +4,10 @@ import signal
 
 import pytest
 
-from conformance import also_in_vm, only
-from conformance.job import Job, millionths
-from conformance.modes import DAEMON_MODES
-from conformance.steps import PAUSE, call_drawing, chat, one_cent_call, prompt, spin
+from support.conformance.job import Job, millionths
+from support.conformance.marks import also_in_vm, only
+from support.conformance.modes import DAEMON_MODES
+from support.conformance.steps import PAUSE, call_drawing, chat, one_cent_call, prompt, spin
 from support.program import await_true
 
 LIMITS = pytest.mark.parametrize(

@@ -15,8 +15,6 @@ import msgspec
 import pytest
 
 import maxwell
-from conformance.batch_interfaces import CommandLine
-from conformance.deployment import cli, output_of, spawn, terminate
 from maxwell.audit.run import audit_folder
 from maxwell.batch.audit.signed_files import SCORE_FILE, describe_file
 from maxwell.errors import ConfigError
@@ -25,7 +23,9 @@ from maxwell.market.receipts.score_statement import read_score, sign_score
 from maxwell.records.api.state_dir import read_connection_info
 from maxwell.records.run_directory import HISTORY_FILE, STATUS_FILE
 from maxwell.records.run_files import RunFiles
-from node.browser import open_page
+from support.conformance.batch_interfaces import CommandLine
+from support.conformance.deployment import cli, output_of, spawn, terminate
+from support.node.browser import open_page
 from support.program import await_true, started
 
 CHROMIUM = shutil.which("chromium")

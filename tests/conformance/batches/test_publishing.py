@@ -9,9 +9,9 @@ from urllib.parse import quote
 import pytest
 
 import maxwell as api
-from cluster.mixed_nodes import prefix
-from cluster.nodes import cluster
 from maxwell.records.api.state_dir import read_connection_info
+from support.cluster.mixed_nodes import prefix
+from support.cluster.nodes import cluster
 from support.program import assert_no_traceback, assert_refused, await_true, maxwell, started
 from support.provider import serving
 

@@ -12,16 +12,16 @@ from contextlib import suppress
 
 import pytest
 
-from conformance.batches.test_batch_functions import column, project  # noqa: F401 - a fixture
-from conformance.deployment import cli, spawn
 from maxwell.client.sync import SyncNode
 from maxwell.errors import ConfigError
 from maxwell.records.api.models import Submission
 from maxwell.records.api.node_address import Address
 from maxwell.records.api.state_dir import SOCKET_FILE
-from runtimes.command.sandbox import skip_without_sandbox
+from support.conformance.deployment import cli, spawn
+from support.conformance.function_project import column, project  # noqa: F401 - a fixture
 from support.program import HANG_S, assert_refused, await_true, descendants, kill
 from support.provider import serving
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 ASK = """
 import json, os, sys, urllib.request

@@ -5,8 +5,8 @@ from __future__ import annotations
 import csv
 from pathlib import Path
 
-from cluster.nodes import Member, cluster
 from maxwell.cluster.node_api_models import drain
+from support.cluster.nodes import Member, cluster
 from support.program import await_true, maxwell
 
 FUNDS = 30_000_000

@@ -9,10 +9,10 @@ from dataclasses import replace
 
 import pytest
 
-from conformance.deployment import AMPLE_SUPPLY, Daemon, clean_environment, cli
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.units import format_cost
-from node.test_monitoring import read_metrics
+from support.conformance.deployment import AMPLE_SUPPLY, Daemon, clean_environment, cli
+from support.node.metrics import read_metrics
 from support.program import await_true
 
 AGENT = r"""

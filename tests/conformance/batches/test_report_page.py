@@ -1,54 +1,30 @@
 """`maxwell report --html` writes a page that shows a batch's answers, in headless Chromium."""
 
-import asyncio
 import base64
 import json
 import shlex
-import shutil
-import subprocess
 import sys
 from xml.etree import ElementTree
 
 import pytest
 from msgspec.structs import replace
 
-from cluster.nodes import cluster
 from maxwell.batch.page.document import report_page
 from maxwell.batch.publishing.sources import publication_of
 from maxwell.batch.runs.saved_run import SavedRun
 from maxwell.client.sync import connect_sync
 from maxwell.records.api.state_dir import read_connection_info
 from maxwell.records.task_results import BY_CAUSE, TaskOutputs
-from node.browser import open_page
+from support.cluster.nodes import cluster
+from support.conformance.report_pages import AGENTS, CHROMIUM, MARKUP, browse, open_task, with_mock
 from support.program import (
-    CODE,
-    HANG_S,
-    REPOSITORY,
     assert_refused,
     await_true,
-    environment,
     maxwell,
     started,
 )
 
-CHROMIUM = shutil.which("chromium")
-AGENTS = REPOSITORY / "examples/agents"
-MARKUP = "</script><!--<script><img src=x onerror=document.title=1>"
 pytestmark = pytest.mark.skipif(not CHROMIUM, reason="no chromium")
-
-
-def browse(folder, check):
-    """Opens `page.html` from its file, and fails if it logs an error or requests anything."""
-
-    async def visit():
-        url = (folder / "page.html").as_uri()
-        async with open_page(CHROMIUM, folder / "profile", url) as page:
-            await page.wait_until("document.querySelector('.task') !== null")
-            await check(page)
-            assert await page.run("performance.getEntriesByType('resource').length") == 0
-            assert page.console_errors == []
-
-    asyncio.run(visit())
 
 
 def run_batch(folder, rows, *arguments, env=None):
@@ -65,22 +41,8 @@ def write_page(folder, *arguments, run="run"):
     return result.err
 
 
-async def open_task(page, position):
-    await page.run(f"document.querySelectorAll('.task button')[{position}].click()")
-
-
 async def listed(page):
     return await page.texts(".task button")
-
-
-def with_mock(folder, *arguments):
-    """Runs the CLI with the guides' scripted provider, and expects every task to be scored."""
-    command = [sys.executable, AGENTS / "scripted_provider.py", sys.executable, "-c", CODE]
-    result = subprocess.run(
-        [*command, *arguments],
-        cwd=folder, env=environment(), capture_output=True, timeout=HANG_S, check=False,
-    )  # fmt: skip
-    assert b" 0 unscored" in result.stderr, result.stderr
 
 
 def run_sums(folder, option):

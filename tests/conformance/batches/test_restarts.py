@@ -8,11 +8,11 @@ import signal
 import pytest
 
 import maxwell
-from conformance.deployment import cli
-from conformance.job import toml_table
-from conformance.modes import DAEMON_MODES
 from maxwell.cluster.node_api_models import drain
 from maxwell.errors import MaxwellError
+from support.conformance.deployment import cli
+from support.conformance.job import toml_table
+from support.conformance.modes import DAEMON_MODES
 from support.program import await_true
 
 on_daemons = pytest.mark.parametrize("mode_name", DAEMON_MODES)

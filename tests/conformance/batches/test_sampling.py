@@ -8,10 +8,10 @@ import httpx
 import pytest
 
 import maxwell
-from conformance.batch_interfaces import CommandLine
-from conformance.deployment import cli
 from maxwell.errors import ConfigError
 from maxwell.records.run_directory import HISTORY_FILE
+from support.conformance.batch_interfaces import CommandLine
+from support.conformance.deployment import cli
 
 ORDER = "cebad"
 """Seed 4, by `for n in 1 2 3 4 5; do echo $(printf 4:$n | sha256sum) $n; done | sort`."""

@@ -8,10 +8,10 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from conformance.deployment import cli, output_of
 from maxwell.batch.runs.saved_run import SavedRun
 from maxwell.client.temporary_node import LocalNode
 from maxwell.errors import MaxwellError
+from support.conformance.deployment import cli, output_of
 
 SECRET = "a-value-that-only-its-name-reveals"
 AGENT = "echo $0 $1; echo thinking >&2; [ $0 != crash ]"

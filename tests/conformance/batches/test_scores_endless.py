@@ -7,8 +7,8 @@ import time
 import pytest
 
 import maxwell
-from conformance.deployment import cli
 from maxwell.batch.views.explanation import progress_line
+from support.conformance.deployment import cli
 from support.program import HANG_S
 
 REASON = "its judge reached the {} limit twice"

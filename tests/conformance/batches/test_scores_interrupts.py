@@ -8,9 +8,9 @@ from contextlib import contextmanager
 import pytest
 
 import maxwell
-from conformance.costly_library import install_costly_library
-from conformance.deployment import cli, deploy, spawn, terminate
 from maxwell.runtimes.command.process_tree import is_alive, parent_pid
+from support.conformance.costly_library import install_costly_library
+from support.conformance.deployment import cli, deploy, spawn, terminate
 from support.program import HANG_S, await_true
 
 AGENT = """

@@ -6,9 +6,9 @@ import hashlib
 import pytest
 
 import maxwell
-from conformance.deployment import cli
-from node.daemon_process import DaemonProcess
-from node.test_disk_failures import fill, small
+from support.conformance.deployment import cli
+from support.node.daemon_process import DaemonProcess
+from support.node.small_disk import fill, small
 from support.program import await_true
 
 __all__ = ["small"]

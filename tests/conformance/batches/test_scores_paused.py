@@ -6,7 +6,7 @@ import time
 import pytest
 
 import maxwell
-from conformance.deployment import deploy
+from support.conformance.deployment import deploy
 from support.program import await_true
 
 PAUSE_S = 2.5

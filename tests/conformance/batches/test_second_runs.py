@@ -9,8 +9,8 @@ from functools import cache
 
 import pytest
 
-from conformance.deployment import cli, deploy
 from maxwell.batch.directories.records import RECORDS_DIR
+from support.conformance.deployment import cli, deploy
 from support.program import await_true
 
 MODES = {

@@ -7,12 +7,12 @@ import subprocess
 
 import pytest
 
-from conformance.deployment import spawn
 from maxwell import connect_sync
 from maxwell.client import requests
 from maxwell.errors import NodeError
 from maxwell.records.task_results import TaskList
-from node.test_batch_tasks import agent, numbers, retry
+from support.conformance.deployment import spawn
+from support.node.task_agent import agent, numbers, retry
 
 
 @pytest.fixture(params=["node", "cluster"])

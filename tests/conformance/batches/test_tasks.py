@@ -12,28 +12,21 @@ import pytest
 from msgspec.structs import replace
 
 import maxwell
-from conformance.deployment import clean_environment, cli, deploy
-from conformance.isolation.test_tenant_vms import ALLOW, HTTPS, Tenant
-from conformance.job import toml_table
-from conformance.steps import one_cent_call
-from conformance.test_options import PROBE_MODULE
 from maxwell.client import requests
 from maxwell.client.retry import retry_submission
 from maxwell.errors import ConfigError, MaxwellError
 from maxwell.records.api.models import NewGrant, Submission
 from support import guests
+from support.conformance.deployment import clean_environment, cli, deploy
+from support.conformance.job import toml_table
+from support.conformance.probe_module import PROBE_MODULE
+from support.conformance.steps import one_cent_call
+from support.conformance.task_lists import AGENT, isolation, on
+from support.conformance.tenant import ALLOW, HTTPS, Tenant
 
-ISOLATIONS = [(), ("--confine",), ("--vm",)]
+__all__ = ["isolation"]
+
 TRAP_MODULE = """(module (memory (export "memory") 1) (func (export "_start") unreachable))"""
-AGENT = """
-import os, sys, urllib.request
-
-urllib.request.urlopen(urllib.request.Request(
-    os.environ["OPENAI_BASE_URL"] + "/chat/completions", sys.argv[1].encode(),
-    dict(Authorization="Bearer " + os.environ["OPENAI_API_KEY"]),
-)).read()
-print(sys.argv[2], os.environ["TAG"], os.environ["MAXWELL_TASK_TEXT"], file=open("done", "a"))
-"""
 
 
 @pytest.fixture(scope="module")
@@ -47,17 +40,6 @@ def work(tmp_path):
     (tmp_path / "work").mkdir()
     (tmp_path / "work/tasks.csv").write_text("id,text\na,$(x) y\nb,{id}\nc,é\n")
     return tmp_path / "work"
-
-
-@pytest.fixture(params=ISOLATIONS, ids=lambda flags: "".join(flags) or "command")
-def isolation(request):
-    if "--vm" in request.param:
-        request.getfixturevalue("vm_environment")
-    return request.param
-
-
-def on(daemon, subcommand, *arguments, **options):
-    return cli(subcommand, "--node", daemon.state, *arguments, **options)
 
 
 def results(daemon, name, field="outcome"):

@@ -6,10 +6,10 @@ from pathlib import Path
 import httpx2
 import pytest
 
-from conformance.batch_interfaces import CommandLine, PlainHttp, PythonClient
-from conformance.deployment import cli
 from maxwell import connect_sync
 from maxwell.records.api.state_dir import SOCKET_FILE
+from support.conformance.batch_interfaces import CommandLine, PlainHttp, PythonClient
+from support.conformance.deployment import cli
 from support.program import HANG_S
 
 AGENT = 'echo "$1" >> "$0"; echo "$1" > answer; echo "$1$MAXWELL_TASK_KEY"'

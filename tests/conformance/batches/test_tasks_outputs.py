@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from conformance.batches.test_scores import batch, column, every_way  # noqa: F401 - a fixture
-from conformance.deployment import cli, deploy, output_of
 from maxwell import connect_sync
 from maxwell.errors import NodeError
 from maxwell.records.task_results import TaskList, TaskOutputs
+from support.conformance.deployment import cli, deploy, output_of
+from support.conformance.scored_batch import batch, column, every_way  # noqa: F401 - a fixture
 
 AGENT = ["sh", "-c", "echo $0; echo thinking >&2", "{id}"]
 JUDGE = "read word; [ $word = a ] || { echo not a; echo sorry >&2; exit 1; }"

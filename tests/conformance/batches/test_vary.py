@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from conformance.batch_interfaces import CommandLine
-from conformance.deployment import cli
 from maxwell.errors import ConfigError, NodeError
 from maxwell.records.run_directory import HISTORY_FILE
+from support.conformance.batch_interfaces import CommandLine
+from support.conformance.deployment import cli
 
 
 @pytest.fixture(autouse=True)

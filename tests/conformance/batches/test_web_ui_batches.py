@@ -7,11 +7,11 @@ from datetime import UTC, datetime
 
 import pytest
 
-from cluster.nodes import cluster
 from maxwell.client.sync import connect_sync
 from maxwell.records.api.state_dir import read_connection_info
 from maxwell.records.task_results import TaskList
-from node.browser import open_page
+from support.cluster.nodes import cluster
+from support.node.browser import open_page
 from support.program import await_true, started
 
 CHROMIUM = shutil.which("chromium")

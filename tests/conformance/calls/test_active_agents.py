@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from conformance import steps
-from conformance.deployment import output_of
-from conformance.job import Job
+from support.conformance import steps
+from support.conformance.deployment import output_of
+from support.conformance.job import Job
 
 
 @pytest.mark.tier("ci", cases=["node"])

@@ -2,10 +2,10 @@
 
 import pytest
 
-from conformance.job import Job
-from conformance.steps import INSPECT
-from runtimes.command.sandbox import skip_without_sandbox
 from support.bedrock_provider import SECRET, serving_bedrock
+from support.conformance.job import Job
+from support.conformance.steps import INSPECT
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 
 def aws_variables(environ):

@@ -4,10 +4,11 @@ import re
 
 import pytest
 
-from conformance import also_in_vm, only, steps
-from conformance.job import Job, toml_table
-from conformance.modes import DAEMON_MODES, CommandMode
-from conformance.steps import chat, ignore_refusal, message, parallel, prompt, response
+from support.conformance import steps
+from support.conformance.job import Job, toml_table
+from support.conformance.marks import also_in_vm, only
+from support.conformance.modes import DAEMON_MODES, CommandMode
+from support.conformance.steps import chat, ignore_refusal, message, parallel, prompt, response
 from support.program import await_true
 from support.provider import ANSWER, KEYS
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from conformance import steps
-from conformance.job import Job
+from support.conformance import steps
+from support.conformance.job import Job
 from support.provider import ANSWER, MarkedCache
 
 

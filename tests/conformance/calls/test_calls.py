@@ -8,30 +8,19 @@ import signal
 
 import pytest
 
-from cluster.nodes import cluster
-from conformance import only, steps
-from conformance.deployment import cli, output_of
-from conformance.job import Job
-from conformance.modes import DAEMON_MODES, Mode
-from conformance.steps import one_cent_call
 from maxwell import MaxwellError, connect_sync
 from maxwell.gateway.worker.parsing.offload import INLINE_BYTES_MAX
 from maxwell.records.api.state_dir import read_connection_info
-from node.browser import open_page
+from support.cluster.nodes import cluster
+from support.conformance import steps
+from support.conformance.call_log import calls, source
+from support.conformance.deployment import cli, output_of
+from support.conformance.job import Job
+from support.conformance.marks import only
+from support.conformance.modes import DAEMON_MODES, Mode
+from support.conformance.steps import one_cent_call
+from support.node.browser import open_page
 from support.program import await_true
-
-
-def source(mode, run):
-    """In a cluster, selects a node that does not run the job."""
-    if hasattr(mode, "home"):
-        return ("--node", mode.home.state)
-    return ("--run", run.directory.with_suffix(".run"))
-
-
-def calls(mode, run, *flags):
-    done = cli("calls", run.name, "--json", *source(mode, run), *flags)
-    assert (done.code, done.err) == (0, "")
-    return [json.loads(line) for line in done.out.splitlines()]
 
 
 @pytest.mark.tier("test", cases=["node"])

@@ -6,14 +6,14 @@ import sys
 import pytest
 
 import maxwell
-from conformance import steps
-from conformance.deployment import cli
-from conformance.job import Job
 from maxwell.config import parse_fleet
 from maxwell.errors import ConfigError
 from maxwell.node.http.key_cipher import new_key, open_key
 from maxwell.node.rpc.messages import KeyTerms
 from maxwell.units import format_cost
+from support.conformance import steps
+from support.conformance.deployment import cli
+from support.conformance.job import Job
 from support.provider import gemini_api
 from support.provider.traffic import RefusedError, Verdict
 

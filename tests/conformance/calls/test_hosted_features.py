@@ -2,8 +2,8 @@
 
 import pytest
 
-from conformance.job import Job
-from conformance.steps import call, chat, message, response, user
+from support.conformance.job import Job
+from support.conformance.steps import call, chat, message, response, user
 
 SEARCH = response(tools=[{"type": "web_search"}], max_tool_calls=1, max_output_tokens=300)
 IMAGE = call("openai", "/images/generations", {"model": "gpt-image-1", "prompt": "A heron"})

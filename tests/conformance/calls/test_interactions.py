@@ -2,8 +2,8 @@
 
 import pytest
 
-from conformance.job import Job
-from conformance.steps import PREVIOUS_ID, interaction, prompt
+from support.conformance.job import Job
+from support.conformance.steps import PREVIOUS_ID, interaction, prompt
 
 LONG = interaction(prompt(125_000), generation_config={"max_output_tokens": 300})
 """It costs almost four cents."""

@@ -9,10 +9,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from conformance import also_in_vm, only
-from conformance.deployment import clean_environment, cli, output_of
-from conformance.job import Job, millionths
-from conformance.steps import PAUSE, chat, parallel
+from support.conformance.deployment import clean_environment, cli, output_of
+from support.conformance.job import Job, millionths
+from support.conformance.marks import also_in_vm, only
+from support.conformance.steps import PAUSE, chat, parallel
 from support.model_server import MODEL, ModelServer, model_server
 from support.nvml import nvml
 from support.program import await_true

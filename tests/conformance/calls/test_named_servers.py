@@ -2,14 +2,14 @@
 
 import pytest
 
-from conformance import also_in_vm, only
-from conformance.deployment import deploy
-from conformance.job import Job
-from conformance.steps import INSPECT, LOAD_DOTENV, chat
-from conformance.test_any_program import ask
-from runtimes.command.sandbox import skip_without_sandbox
+from support.conformance.deployment import deploy
+from support.conformance.job import Job
+from support.conformance.key_calls import ask
+from support.conformance.marks import also_in_vm, only
+from support.conformance.steps import INSPECT, LOAD_DOTENV, chat
 from support.model_server import MODEL, model_server
 from support.provider import KEYS
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 KEY = KEYS["openrouter"]
 NAMED = {"MAXWELL_GATEWAY_SERVERS": "lab"}

@@ -8,14 +8,22 @@ from dataclasses import replace
 import pytest
 from opentelemetry.proto.trace.v1.trace_pb2 import Span, Status
 
-from conformance import only
-from conformance.deployment import cli
-from conformance.job import Job
-from conformance.modes import DAEMON_MODES
-from conformance.steps import INSPECT, PAUSE, chat, exit_with, ignore_refusal, one_cent_call, user
-from runtimes.command.sandbox import skip_without_sandbox
 from support.collector import attributes_of, collecting
+from support.conformance.deployment import cli
+from support.conformance.job import Job
+from support.conformance.marks import only
+from support.conformance.modes import DAEMON_MODES
+from support.conformance.steps import (
+    INSPECT,
+    PAUSE,
+    chat,
+    exit_with,
+    ignore_refusal,
+    one_cent_call,
+    user,
+)
 from support.program import await_true
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 SECRET = "fake-collector-token"
 PRIVATE = "a private prompt"

@@ -2,12 +2,12 @@
 
 import pytest
 
-from conformance import only
-from conformance.calls.test_calls import source
-from conformance.deployment import output_of
-from conformance.job import Job
-from conformance.modes import unwrapped
-from conformance.steps import PAUSE, call, chat, ignore_refusal, one_cent_call
+from support.conformance.call_log import source
+from support.conformance.deployment import output_of
+from support.conformance.job import Job
+from support.conformance.marks import only
+from support.conformance.modes import unwrapped
+from support.conformance.steps import PAUSE, call, chat, ignore_refusal, one_cent_call
 from support.program import await_true
 from support.provider import openai_api
 

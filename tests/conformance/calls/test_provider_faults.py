@@ -4,10 +4,11 @@ from random import Random
 
 import pytest
 
-from conformance import also_in_vm, only, steps
-from conformance.job import Job
-from conformance.steps import chat, ignore_refusal, message, prompt, response
-from conformance.test_properties import SERVICES, random_attempt
+from support.conformance import steps
+from support.conformance.job import Job
+from support.conformance.marks import also_in_vm, only
+from support.conformance.random_calls import SERVICES, random_attempt
+from support.conformance.steps import chat, ignore_refusal, message, prompt, response
 from support.provider import KEYS, Behavior, openai_api
 from support.provider.request import ApiError
 

@@ -5,11 +5,12 @@ import signal
 
 import pytest
 
-from conformance import also_in_vm, only, steps
-from conformance.deployment import output_of
-from conformance.job import Job
-from conformance.modes import DAEMON_MODES
-from conformance.steps import chat, parallel, prompt
+from support.conformance import steps
+from support.conformance.deployment import output_of
+from support.conformance.job import Job
+from support.conformance.marks import also_in_vm, only
+from support.conformance.modes import DAEMON_MODES
+from support.conformance.steps import chat, parallel, prompt
 from support.program import await_true
 from support.provider import Invoice, Limiter, openai_api
 from support.provider.request import ApiError

@@ -2,8 +2,8 @@
 
 import json
 
-from conformance import only
-from conformance.job import Job
+from support.conformance.job import Job
+from support.conformance.marks import only
 
 FILES = {
     ".mcp.json": json.dumps({"mcpServers": {"notes": {"env": {"COHERE_API_KEY": "fake-key"}}}})

@@ -12,13 +12,13 @@ import openai
 import pytest
 
 import maxwell
-from conformance.deployment import AMPLE_SUPPLY, Daemon, output_of
-from gateway.scripted_provider import ScriptedProvider
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.gateway.shared.object_owners import FOREVER, PAGE_RECORDS, OwnerFile, Record, digest
 from maxwell.market.grants.token import Terms, narrow
 from maxwell.records.api.models import NewGrant
 from maxwell.records.api.state_dir import OWNERS_FILE
+from support.conformance.deployment import AMPLE_SUPPLY, Daemon, output_of
+from support.gateway.scripted_provider import ScriptedProvider
 from support.guests import REPOSITORY
 from support.program import HANG_S, assert_no_traceback, await_true
 

@@ -7,12 +7,13 @@ from dataclasses import replace
 import pytest
 
 import maxwell
-from conformance import only, steps
-from conformance.calls.test_calls import calls, source
-from conformance.deployment import cli, output_of
-from conformance.job import Job
 from maxwell.batch.runs.saved_run import SavedRun
 from maxwell.errors import ConfigError
+from support.conformance import steps
+from support.conformance.call_log import calls, source
+from support.conformance.deployment import cli, output_of
+from support.conformance.job import Job
+from support.conformance.marks import only
 from support.provider import ANSWER, KEYS
 
 AGENT = """

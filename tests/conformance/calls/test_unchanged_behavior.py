@@ -1,6 +1,6 @@
 """Under a dollar limit, pools stay concurrent, streams can be cancelled and new models work."""
 
-from conformance.isolation.test_guest_api import ScriptJob
+from support.conformance.script_job import ScriptJob
 from support.reasoning_provider import serving
 
 SCRIPT = """

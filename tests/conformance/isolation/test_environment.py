@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from conformance import also_in_vm, only
-from conformance.job import Job
-from conformance.modes import DAEMON_MODES
-from conformance.steps import INSPECT, LOAD_DOTENV, PAUSE, one_cent_call
-from runtimes.command.meters import MEMORY_METERS, cgroups_of
-from runtimes.command.sandbox import skip_without_sandbox
+from support.conformance.job import Job
+from support.conformance.marks import also_in_vm, only
+from support.conformance.modes import DAEMON_MODES
+from support.conformance.steps import INSPECT, LOAD_DOTENV, PAUSE, one_cent_call
 from support.program import await_true
 from support.provider import KEYS
+from support.runtimes.command.meters import MEMORY_METERS, cgroups_of
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 
 @pytest.fixture

@@ -5,9 +5,9 @@ import re
 
 import pytest
 
-from conformance.deployment import cli, deploy
-from conformance.isolation.test_tenant_vms import ALLOW, HTTPS, Tenant
-from conformance.job import toml_table
+from support.conformance.deployment import cli, deploy
+from support.conformance.job import toml_table
+from support.conformance.tenant import ALLOW, HTTPS, Tenant
 from support.git import COMMIT, ENVIRON, shell
 from support.vm_files import write_tree
 

@@ -6,55 +6,20 @@ import json
 import socket
 import sys
 from contextlib import ExitStack
-from dataclasses import dataclass
 
 import numpy as np
 import pytest
 
-from conformance import also_in_vm, only
-from conformance.deployment import AMPLE_SUPPLY, Daemon, cli, output_of
-from conformance.job import Job, toml_table
-from conformance.modes import DAEMON_MODES
-from conformance.steps import one_cent_call
-from engine.inference.fleet_helpers import MLP, inputs
 from maxwell.cluster.transport.local_nats_server import LocalServer
-from runtimes.command.sandbox import skip_without_sandbox
+from support.conformance.deployment import AMPLE_SUPPLY, Daemon, cli, output_of
+from support.conformance.job import toml_table
+from support.conformance.marks import also_in_vm, only
+from support.conformance.modes import DAEMON_MODES
+from support.conformance.script_job import ScriptJob
+from support.conformance.steps import one_cent_call
+from support.engine.inference.fleet_helpers import MLP, inputs
 from support.program import HANG_S, await_true
-
-SCRIPT = """
-import json, sys
-import maxwell_guest as guest
-from workload import Workload
-
-def outcome(call, *arguments):
-    try:
-        call(*arguments)
-    except guest.GuestError as error:
-        return error.code
-    return "ok"
-
-def query(workload):
-    calls = [(guest.bid, 3), (guest.report, 7), (guest.observe,), (guest.order,)]
-    outcomes = [outcome(*call) for call in calls]
-    while outcomes[0] == "ok" and not 2_900_000 < guest.status()["bid_ppm"] <= 3_000_000:
-        pass
-    workload.log("guest", outcomes=outcomes, status=guest.status())
-
-workload = Workload(sys.argv[1])
-workload.run(json.load(open("plan.json"))[0])
-query(workload)
-workload.exit(0)
-"""
-
-
-@dataclass(frozen=True)
-class ScriptJob(Job):
-    """Runs Python code instead of the workload's main program."""
-
-    script: str = SCRIPT
-
-    def command(self, directory):
-        return [self.python, "-S", "-c", self.script, self.journal_argument(directory)]
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 
 @pytest.mark.tier("test", cases=["command-False"])

@@ -4,11 +4,11 @@ import os
 
 import pytest
 
-from conformance import also_in_vm
-from conformance.job import Job
-from conformance.steps import INSPECT
-from runtimes.command.meters import MEMORY_METERS
-from runtimes.command.sandbox import skip_without_sandbox
+from support.conformance.job import Job
+from support.conformance.marks import also_in_vm
+from support.conformance.steps import INSPECT
+from support.runtimes.command.meters import MEMORY_METERS
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 
 @pytest.mark.parametrize("confine", [False, True])

@@ -6,13 +6,13 @@ import sys
 import pytest
 
 import maxwell
-from frameworks.small_image import serving_image
 from maxwell.runtimes.command.confine import own_names
 from maxwell.runtimes.command.confine.network import NetworkPolicy
 from maxwell.runtimes.vm.images.importer import import_image
 from maxwell.util.host_port import parse_allowlist
-from runtimes.command.sandbox import skip_without_sandbox
+from support.frameworks.small_image import serving_image
 from support.package_index import package_index
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 CLIENT = """
 import http.client, http.server, os, socket, sys, threading

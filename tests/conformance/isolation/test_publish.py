@@ -15,14 +15,14 @@ from urllib.parse import urlsplit
 import pytest
 
 import maxwell
-from conformance import also_in_vm, only
-from conformance.deployment import deploy
-from conformance.isolation.test_tenant_vms import ALLOW, HTTPS, Tenant, rejected
-from conformance.job import Job
 from maxwell.config import NodeConfig
 from maxwell.engine.core.host_ports import CHOSEN_PORTS, listen_on_free_port
-from runtimes.command.sandbox import skip_without_sandbox
+from support.conformance.deployment import deploy
+from support.conformance.job import Job
+from support.conformance.marks import also_in_vm, only
+from support.conformance.tenant import ALLOW, HTTPS, Tenant, rejected
 from support.program import HANG_S, await_true
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 SERVER = """
 import socket

@@ -15,16 +15,17 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from conformance import only, sandbox_checks
-from conformance.deployment import CORE_POWER_MW, clean_environment, cli, deploy, output_of
-from conformance.isolation.test_tenant_vms import ALLOW, HTTPS, Tenant, rejected
-from conformance.modes import DAEMON_MODES
 from maxwell.client.requests import process_path
 from maxwell.cluster.transport.relay import ACK_TIMEOUT_S
 from maxwell.errors import MaxwellError
 from maxwell.records.api.models import NewGrant
-from runtimes.command.sandbox import skip_without_sandbox
+from support.conformance import sandbox_checks
+from support.conformance.deployment import CORE_POWER_MW, clean_environment, cli, deploy, output_of
+from support.conformance.marks import only
+from support.conformance.modes import DAEMON_MODES
+from support.conformance.tenant import ALLOW, HTTPS, Tenant, rejected
 from support.program import HANG_S, await_true
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 IDLE = ["sleep", "3600"]
 EXAMPLE = Path(__file__).parents[3] / "examples" / "sandbox.py"

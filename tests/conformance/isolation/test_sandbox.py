@@ -7,12 +7,12 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from conformance import also_in_vm
-from conformance.deployment import cli
-from conformance.job import Job, toml_table
-from conformance.steps import one_cent_call
-from runtimes.command.sandbox import skip_without_sandbox
+from support.conformance.deployment import cli
+from support.conformance.job import Job, toml_table
+from support.conformance.marks import also_in_vm
+from support.conformance.steps import one_cent_call
 from support.package_index import package_index
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 
 @dataclass(frozen=True)

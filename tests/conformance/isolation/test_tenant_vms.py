@@ -4,51 +4,24 @@ import asyncio
 import json
 import re
 import signal
-from contextlib import contextmanager
 from dataclasses import dataclass
 
 import pytest
 
 import maxwell
-from conformance.deployment import AMPLE_SUPPLY, Daemon, cli, deploy, output_of
-from conformance.job import Job
-from conformance.steps import INSPECT, one_cent_call
 from maxwell.client import requests
-from maxwell.errors import MaxwellError
-from maxwell.records.api.models import NewGrant, Submission
+from maxwell.records.api.models import Submission
+from support.conformance.deployment import Daemon, deploy, output_of
+from support.conformance.job import Job
+from support.conformance.steps import INSPECT, one_cent_call
+from support.conformance.tenant import ALLOW, HTTPS, Tenant, rejected
 from support.package_index import package_index
 from support.program import await_true
 from support.provider import KEYS, Invoice, serving
 
 pytestmark = pytest.mark.usefixtures("vm_environment")
-HTTPS = (*AMPLE_SUPPLY, "--http", "127.0.0.1:0")
-ALLOW = "--allow-emulated-tenants"
 WORK = "tr a-z A-Z < input > output; cat output; echo $GREETING; exit 3"
 KINDS = ["node", "cluster"]
-
-
-@dataclass(frozen=True)
-class Tenant:
-    """A grant, and the URL of the node that its holder connects to."""
-
-    url: str
-    grant: str
-
-    @classmethod
-    def issue(cls, issuer: Daemon, entry: Daemon | None = None, **terms):
-        log = (entry or issuer).log
-        pattern = r"MAXWELL_NODE='(https://[^?]*)\?token=[^#]*(#.*)'"
-        await_true("the node prints its URL", lambda: re.search(pattern, log.read_text()))
-        with maxwell.connect_sync(issuer.state) as node:
-            token = node.make_grant(NewGrant(energy="100kJ", **terms)).token
-        return cls("".join(re.findall(pattern, log.read_text())[-1]), token)
-
-    def cli(self, *arguments, cwd):
-        environ = {"MAXWELL_NODE": self.url, "MAXWELL_GRANT": self.grant}
-        return cli(*arguments, cwd=cwd, environ=environ)
-
-    def connect(self):
-        return maxwell.connect_sync(self.url, grant=self.grant)
 
 
 @dataclass(frozen=True)
@@ -73,13 +46,6 @@ def work(tmp_path):
     (tmp_path / "work").mkdir()
     (tmp_path / "work/input").write_text("text\n")
     return tmp_path / "work"
-
-
-@contextmanager
-def rejected(code, text):
-    with pytest.raises(MaxwellError, match=text) as raised:
-        yield
-    assert raised.value.code == code
 
 
 @pytest.mark.tier("ci", cases=["node"])

@@ -2,9 +2,9 @@
 
 import json
 
-from conformance import only
-from conformance.deployment import output_of
-from conformance.modes import DAEMON_MODES
+from support.conformance.deployment import output_of
+from support.conformance.marks import only
+from support.conformance.modes import DAEMON_MODES
 
 
 @only(*DAEMON_MODES)

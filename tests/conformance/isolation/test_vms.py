@@ -10,14 +10,15 @@ from contextlib import ExitStack
 import pytest
 
 import maxwell
-from conformance import only, only_in_vm
-from conformance.deployment import cli, deploy, output_of
-from conformance.job import Job, toml_table
-from conformance.modes import DAEMON_MODES
-from conformance.steps import INSPECT, PAUSE, echo, exit_with, one_cent_call, spin
-from conformance.test_cores import CPUS, needs_two_cores
-from conformance.test_pause import await_paused
 from maxwell.runtimes.vm.images.store import find_image
+from support.conformance.cores import CPUS, needs_two_cores
+from support.conformance.deployment import cli, deploy, output_of
+from support.conformance.job import Job, toml_table
+from support.conformance.marks import only, only_in_vm
+from support.conformance.modes import DAEMON_MODES
+from support.conformance.pausing import await_paused
+from support.conformance.shell_job import ShellJob
+from support.conformance.steps import INSPECT, PAUSE, echo, exit_with, one_cent_call, spin
 from support.program import await_true, children_of
 from support.vm_directory import copy_images
 
@@ -25,13 +26,6 @@ MONITOR = r"QEMU \S+ with emulation, which is slow and isolates less than KVM"
 REWARD = toml_table("[[sponsor]]", {"name": "s", "escrow": "1 J"}) + toml_table(
     "[[reward]]", {"name": "primes", "sponsor": "s", "resolver": "prime", "pays": "1 mJ"}
 )
-
-
-class ShellJob(Job):
-    """Runs `files["script"]`, which starts much sooner than Python and writes no journal."""
-
-    def command(self, directory):
-        return ["sh", "script"]
 
 
 def shell(script, **options):

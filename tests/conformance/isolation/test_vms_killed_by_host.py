@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from conformance.deployment import cli, terminate
-from conformance.sandboxes.test_run_sandboxes import python
+from support.conformance.deployment import cli, terminate
+from support.conformance.sandbox_scripts import python
 from support.program import CODE, HANG_S, await_true, descendants, environment
 
 SCRIPT = "echo running; [ {attempt} = 2 ] || sleep 600; echo 42"

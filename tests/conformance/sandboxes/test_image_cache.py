@@ -7,10 +7,10 @@ from contextlib import suppress
 
 import pytest
 
-from cli.conftest import here
-from runtimes.vm.images.samples import docker_archive
-from runtimes.vm.images.test_import import registry, skopeo_copy
+from support.cli.invocation import here
 from support.program import HANG_S, await_true, maxwell, started
+from support.runtimes.vm.images.real_registry import registry, skopeo_copy
+from support.runtimes.vm.images.samples import docker_archive
 
 __all__ = ["here", "registry"]
 pytestmark = pytest.mark.timeout(4 * HANG_S)

@@ -5,10 +5,10 @@ import sys
 
 import pytest
 
-from cli.conftest import here
-from conformance.sandboxes.test_task_images import empty_store
-from runtimes.vm.images.test_registry import registry
+from support.cli.invocation import here
+from support.conformance.image_store import empty_store
 from support.program import HANG_S, await_true, started
+from support.runtimes.vm.images.fake_registry import registry
 
 __all__ = ["here", "registry"]
 BUILD = "import sys; from e2b import Template as T; T.build(T().from_image(sys.argv[1]), 'a')"

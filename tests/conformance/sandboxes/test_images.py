@@ -2,13 +2,13 @@
 
 import pytest
 
-from conformance import only_in_vm
-from conformance.deployment import deploy
-from conformance.isolation.test_tenant_vms import ALLOW, HTTPS, Tenant
-from conformance.job import Job
 from maxwell.runtimes.vm.images.importer import import_image
-from runtimes.vm.images.samples import docker_archive, shell_layer
-from runtimes.vm.images.test_settings import ACCOUNT_FILES
+from support.conformance.deployment import deploy
+from support.conformance.job import Job
+from support.conformance.marks import only_in_vm
+from support.conformance.tenant import ALLOW, HTTPS, Tenant
+from support.runtimes.vm.images.accounts import ACCOUNT_FILES
+from support.runtimes.vm.images.samples import docker_archive, shell_layer
 
 ENTRY_SCRIPT = 'test "$HOME $PWD" = "/home/app /srv" && test ! -w /etc/group && exit 3'
 WRITE_SCRIPT = 'test ! -w /etc/group && echo "$HOME" > home'

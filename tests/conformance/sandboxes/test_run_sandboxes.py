@@ -3,27 +3,21 @@
 import json
 import os
 import signal
-import sys
 
 import pytest
 
-from conformance.sandboxes.test_sandbox_api import CALL_MODEL
 from maxwell import local_node
 from maxwell.batch.runs.node_state import RunNodeState
 from maxwell.cli import main
 from maxwell.errors import ConfigError
 from maxwell.records.batch_run import read_batch_run
 from maxwell.runtimes.vm.kept_disks import kept_disks
+from support.conformance.sandbox_calls import CALL_MODEL
+from support.conformance.sandbox_scripts import python
 from support.program import HANG_S, assert_refused, await_true, maxwell, started
 from support.provider import serving
 
 KEY = "sk-fake-0123456789abcdef"
-PRELUDE = f"""
-import os, signal, sys
-from e2b import Sandbox
-def create(**options):
-    return Sandbox.create(timeout=3_600, request_timeout={HANG_S}, **options)
-"""
 
 
 @pytest.fixture
@@ -35,10 +29,6 @@ def env(tmp_path_factory, vm_environment):
         "E2B_API_URL": "unused://e2b",
         "OPENAI_API_KEY": KEY,
     }
-
-
-def python(source):
-    return "--", sys.executable, "-uc", PRELUDE + source
 
 
 def kept(names):

@@ -26,18 +26,14 @@ from e2b import (
 from e2b_code_interpreter import Sandbox as Interpreter
 
 import maxwell
-from conformance.deployment import AMPLE_SUPPLY, deploy, output_of
-from conformance.sandbox_clients import E2B, PATIENT, operator_of, refused, tenant_of
+from support.conformance.deployment import AMPLE_SUPPLY, deploy, output_of
+from support.conformance.sandbox_calls import CALL_MODEL
+from support.conformance.sandbox_clients import E2B, PATIENT, operator_of, refused, tenant_of
 from support.package_index import package_index
 from support.program import HANG_S, await_true
 from support.provider import KEYS, serving
 
 pytestmark = pytest.mark.usefixtures("vm_environment")
-CALL_MODEL = (
-    'curl -sf "$OPENAI_BASE_URL/chat/completions" -H "Authorization: Bearer $OPENAI_API_KEY" '
-    """-d '{"model": "gpt-4o-mini", "max_tokens": 9, """
-    """"messages": [{"role": "user", "content": "Hi"}]}'"""
-)
 
 
 def job_of(node, sandbox):

@@ -15,10 +15,10 @@ from http.server import SimpleHTTPRequestHandler
 import pytest
 from e2b import Sandbox
 
-from conformance.deployment import AMPLE_SUPPLY, deploy
-from conformance.sandbox_clients import E2B, operator_of
-from runtimes.vm.images.prepare_mirror import MIRROR
+from support.conformance.deployment import AMPLE_SUPPLY, deploy
+from support.conformance.sandbox_clients import E2B, operator_of
 from support.package_index import PROXIED_HOST, WHEEL, wheel
+from support.runtimes.vm.images.prepare_mirror import MIRROR
 
 PASSWORD = "mirror-password-1234"
 

@@ -7,13 +7,13 @@ import sys
 import pytest
 from e2b import Sandbox
 
-from cluster.mixed_nodes import needs
-from cluster.old_release import RDB02973
-from conformance.deployment import AMPLE_SUPPLY, deploy
-from conformance.sandbox_clients import E2B, PATIENT, operator_of
-from conformance.sandboxes.test_sandbox_api import CALL_MODEL
-from conformance.sandboxes.test_sandbox_owners import PRELUDE, info, python, remaining, submit
 from maxwell.records.model_bill import total
+from support.cluster.mixed_nodes import needs
+from support.cluster.old_release import RDB02973
+from support.conformance.deployment import AMPLE_SUPPLY, deploy
+from support.conformance.sandbox_calls import CALL_MODEL
+from support.conformance.sandbox_clients import E2B, PATIENT, operator_of
+from support.conformance.sandbox_owners import PRELUDE, info, python, remaining, submit
 from support.program import await_true
 from support.provider import serving
 

@@ -6,8 +6,8 @@ import socket
 import pytest
 from e2b import Sandbox
 
-from conformance.deployment import AMPLE_SUPPLY, deploy
-from conformance.sandbox_clients import E2B, PATIENT, operator_of, refused, tenant_of
+from support.conformance.deployment import AMPLE_SUPPLY, deploy
+from support.conformance.sandbox_clients import E2B, PATIENT, operator_of, refused, tenant_of
 from support.package_index import package_index
 from support.program import HANG_S
 

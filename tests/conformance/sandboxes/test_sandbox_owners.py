@@ -10,29 +10,19 @@ import httpx
 import pytest
 from e2b import Sandbox
 
-import maxwell
-from conformance.deployment import AMPLE_SUPPLY, CORE_POWER_MW, cli, deploy
-from conformance.sandbox_clients import E2B, operator_of, tenant_of
-from conformance.sandboxes.test_sandbox_api import CALL_MODEL
-from conformance.test_any_program import remote_url
 from maxwell.records.api.daily_usage import read_daily_usage
 from maxwell.records.model_bill import total
-from runtimes.vm.images.test_registry import registry
+from support.conformance.deployment import AMPLE_SUPPLY, CORE_POWER_MW, cli, deploy
+from support.conformance.key_calls import remote_url
+from support.conformance.sandbox_calls import CALL_MODEL
+from support.conformance.sandbox_clients import E2B, operator_of, tenant_of
+from support.conformance.sandbox_owners import PRELUDE, info, python, remaining, submit
 from support.program import HANG_S, await_true
 from support.provider import serving
+from support.runtimes.vm.images.fake_registry import registry
 
 __all__ = ["registry"]
 pytestmark = pytest.mark.usefixtures("vm_environment")
-PRELUDE = f"""
-import os, signal, sys
-sys.tracebacklimit = 0
-from e2b import Sandbox, Template
-PATIENT = dict(timeout=3_600, request_timeout={HANG_S})
-CALL = {CALL_MODEL!r} + " -o /dev/null -w '%{{http_code}} '"
-def call(box, count=1, **envs):
-    return box.commands.run(f"{{CALL}} & " * count + "wait", envs=envs, **PATIENT).stdout.split()
-KEY, URL = ({{name: os.environ[name]}} for name in ("OPENAI_API_KEY", "OPENAI_BASE_URL"))
-"""
 WITHOUT_SDK = """
 ask() { curl -s -H "x-api-key: $E2B_API_KEY" "$E2B_API_URL$@"; echo; }
 ask /sandboxes -d '{"timeout": 3600}' >/dev/null
@@ -54,26 +44,6 @@ def node(tmp_path_factory, provider):
     root = tmp_path_factory.mktemp("owners")
     with deploy("node", root, options, environ=provider.environ("openai")) as nodes:
         yield nodes.home
-
-
-def python(source):
-    return "--", sys.executable, "-uc", PRELUDE + source
-
-
-def submit(node, directory, name, *arguments, **environ):
-    """Submits from a shell that has the operator's variables."""
-    own = dict(line.split("=", 1) for line in (node.state / "e2b.env").read_text().splitlines())
-    options = ("--node", node.state, "--name", name)
-    return cli("submit", *options, *arguments, cwd=directory, environ=node.environ | own | environ)
-
-
-def info(node, name):
-    with maxwell.connect_sync(node.state) as client:
-        return client.process(name).info()
-
-
-def remaining(node):
-    return [box.sandbox_id for box in Sandbox.list(**operator_of(node)).next_items()]
 
 
 def test_calls_share_the_jobs_limit_and_the_sandbox_ends_with_it(node, tmp_path, provider):

@@ -13,9 +13,16 @@ from e2b import Sandbox, SandboxException, Template
 from e2b_code_interpreter import Sandbox as Interpreter
 
 import maxwell
-from conformance.deployment import AMPLE_SUPPLY, CORE_POWER_MW, Daemon, deploy, output_of
-from conformance.sandbox_clients import E2B, PATIENT, operator_of, options_from, refused, tenant_of
 from maxwell.records.api.models import NewGrant
+from support.conformance.deployment import AMPLE_SUPPLY, CORE_POWER_MW, Daemon, deploy, output_of
+from support.conformance.sandbox_clients import (
+    E2B,
+    PATIENT,
+    operator_of,
+    options_from,
+    refused,
+    tenant_of,
+)
 from support.package_index import package_index
 from support.program import await_true
 

@@ -11,10 +11,17 @@ import pytest
 from e2b import BuildException, Sandbox, Template, TemplateException, wait_for_file
 
 import maxwell
-from conformance.deployment import AMPLE_SUPPLY, deploy, output_of
-from conformance.isolation.test_tenant_vms import Tenant
-from conformance.sandbox_clients import E2B, PATIENT, operator_of, options_from, refused, tenant_of
 from maxwell.runtimes.vm.images.store import find_image
+from support.conformance.deployment import AMPLE_SUPPLY, deploy, output_of
+from support.conformance.sandbox_clients import (
+    E2B,
+    PATIENT,
+    operator_of,
+    options_from,
+    refused,
+    tenant_of,
+)
+from support.conformance.tenant import Tenant
 from support.program import HANG_S, await_true
 
 NAME = "My App"

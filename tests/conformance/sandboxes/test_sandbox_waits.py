@@ -11,10 +11,10 @@ import pytest
 from e2b import PtySize, Sandbox, SandboxQuery, Template
 from e2b_code_interpreter import Sandbox as Interpreter
 
-from conformance.deployment import AMPLE_SUPPLY, deploy
-from conformance.sandbox_clients import E2B, PATIENT, operator_of, refused
 from maxwell.runtimes.vm.images.store import find_image
 from maxwell.runtimes.vm.storage import vm_directory
+from support.conformance.deployment import AMPLE_SUPPLY, deploy
+from support.conformance.sandbox_clients import E2B, PATIENT, operator_of, refused
 from support.program import HANG_S, await_true
 
 pytestmark = pytest.mark.usefixtures("vm_environment")

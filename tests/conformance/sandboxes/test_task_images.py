@@ -2,7 +2,6 @@
 
 import json
 import os
-import shutil
 import socket
 from contextlib import suppress
 from pathlib import Path
@@ -10,12 +9,13 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from cli.conftest import here
-from conformance.deployment import AMPLE_SUPPLY, cli, deploy, spawn, terminate
-from conformance.isolation.test_tenant_vms import ALLOW, HTTPS, Tenant
-from runtimes.vm.images.samples import docker_archive, shell_layer
-from runtimes.vm.images.test_import import registry, skopeo_copy
+from support.cli.invocation import here
+from support.conformance.deployment import AMPLE_SUPPLY, cli, deploy, spawn, terminate
+from support.conformance.image_store import empty_store
+from support.conformance.tenant import ALLOW, HTTPS, Tenant
 from support.program import await_true
+from support.runtimes.vm.images.real_registry import registry, skopeo_copy
+from support.runtimes.vm.images.samples import docker_archive, shell_layer
 
 __all__ = ["here", "registry"]
 COMMAND = ["/bin/sh", "-c", "read name < /name; echo $name"]
@@ -37,13 +37,6 @@ def daemon(tmp_path_factory, environ):
 @pytest.fixture
 def work(tmp_path_factory):
     return tmp_path_factory.mktemp("work")
-
-
-def empty_store(shared, store):
-    for name in ("kernels", "initramfs"):
-        if (shared / name).exists():
-            shutil.copytree(shared / name, store / name)
-    return {"MAXWELL_VM_DIR": str(store)}
 
 
 def publish(registry, name, padding_bytes=0):

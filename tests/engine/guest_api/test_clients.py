@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from engine.guest_api.programs import PREDICATE, SPONSORS, run_programs
 from maxwell import run
 from maxwell.runtimes.command.confine import guest_access
 from maxwell.runtimes.command.guest_environment import guest_variables
-from runtimes.command.sandbox import skip_without_sandbox
+from support.engine.guest_api.programs import PREDICATE, SPONSORS, run_programs
 from support.program import assert_refused, maxwell
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 STATUS = "import json, maxwell_guest; print(json.dumps(maxwell_guest.status()))"
 

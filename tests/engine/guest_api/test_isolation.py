@@ -7,8 +7,15 @@ import socket
 
 import pytest
 
-from engine.guest_api.programs import PREDICATE, SPONSORS, program, run_programs, shown, source
 from maxwell.engine.subsystems.guest_api.server import CONNECTIONS_PER_PROCESS_MAX
+from support.engine.guest_api.programs import (
+    PREDICATE,
+    SPONSORS,
+    program,
+    run_programs,
+    shown,
+    source,
+)
 
 pytestmark = pytest.mark.native
 

@@ -9,11 +9,11 @@ import sys
 
 import pytest
 
-from engine.guest_api.programs import PREDICATE, SPONSORS, program, run_programs, shown
-from engine.inference.fleet_helpers import inputs, network, run_inference_fleet
 from maxwell.market.recompute_scores import recompute_bits
 from maxwell.proofs import semantics
 from maxwell.proofs.freivalds_check import sums_of
+from support.engine.guest_api.programs import PREDICATE, SPONSORS, program, run_programs, shown
+from support.engine.inference.fleet_helpers import inputs, network, run_inference_fleet
 from support.fleets import process
 from support.guests import wasm, write
 

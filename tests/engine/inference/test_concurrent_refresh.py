@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from engine.inference.fleet_helpers import inputs, network
 from maxwell.engine.inference.prover_main import RECENT_HEADERS_MAX, _LoadedModel  # pyright: ignore[reportPrivateUsage]
 from maxwell.errors import ProofError
 from maxwell.proofs import Model, ModelStore, Proof
+from support.engine.inference.fleet_helpers import inputs, network
 
 pytestmark = pytest.mark.native
 

@@ -17,13 +17,6 @@ import msgspec
 import numpy as np
 import pytest
 
-from engine.inference.fleet_helpers import (
-    MLP,
-    inference_process,
-    inputs,
-    network,
-    run_inference_fleet,
-)
 from maxwell.config import ModelConfig
 from maxwell.engine.inference.cpu_estimates import ModelDimensions
 from maxwell.engine.inference.memory_estimates import BASE_BYTES, job_bytes, registered_bytes
@@ -35,6 +28,13 @@ from maxwell.errors import ConfigError
 from maxwell.proofs import Model, ModelStore, ProofModel
 from maxwell.proofs.model import Dense, Requant, Table
 from maxwell.proofs.native_backend import to_bytes
+from support.engine.inference.fleet_helpers import (
+    MLP,
+    inference_process,
+    inputs,
+    network,
+    run_inference_fleet,
+)
 from support.program import HANG_S
 
 pytestmark = pytest.mark.native

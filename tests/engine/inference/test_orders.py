@@ -18,7 +18,6 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from engine.inference.fleet_helpers import MACS, MLP, inputs, network
 from maxwell.config import ModelConfig, RewardConfig
 from maxwell.config.proof_reward_options import parse_proof
 from maxwell.engine.inference.claim_signer import ClaimSigner
@@ -45,6 +44,7 @@ from maxwell.proofs.native_backend import to_bytes
 from maxwell.proofs.prover import Model
 from maxwell.proofs.signed_claims import SignedClaim, commit_tensor
 from maxwell.proofs.verification_tiers import Tier
+from support.engine.inference.fleet_helpers import MACS, MLP, inputs, network
 
 pytestmark = [pytest.mark.slow, pytest.mark.native]
 

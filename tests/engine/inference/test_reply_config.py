@@ -8,13 +8,13 @@ from contextlib import suppress
 
 import pytest
 
-from engine.inference.reply_helpers import MODEL, SPONSOR, agent, reply_reward
 from maxwell.client.upload_selection import pack
 from maxwell.config import parse_fleet
 from maxwell.config.reply_reward_options import parse_replies
 from maxwell.engine.inference.prompt_file import LINE_LENGTH_MAX, PROMPTS_MAX, read_prompts
 from maxwell.errors import ConfigError
 from maxwell.records.api.models import Submission
+from support.engine.inference.reply_helpers import MODEL, SPONSOR, agent, reply_reward
 
 AUDITED = {"tier": "T2", "audit_probability": 0.25}
 INVALID_OPTIONS = {

@@ -7,8 +7,8 @@ import tomllib
 
 import pytest
 
-from engine.inference.reply_helpers import AGENTS, tiny_models
 from maxwell.records.reply_record import ReplyRecord
+from support.engine.inference.reply_helpers import AGENTS, tiny_models
 from support.fleets import run
 from support.published_models import SOURCES, cached_source
 

@@ -11,9 +11,6 @@ import jsonschema
 import pytest
 from click.testing import CliRunner
 
-from conformance.deployment import output_of
-from engine.inference.fleet_helpers import MLP
-from engine.inference.reply_helpers import AGENTS, MODEL, SPONSOR, agent, reply_reward, tiny_models
 from maxwell.cli.commands import replies
 from maxwell.cli.options.output_flags import Settings
 from maxwell.config.reply_reward_options import minimum_stake_credits
@@ -25,6 +22,16 @@ from maxwell.node.services.reward_funding import fund_configured_sponsors
 from maxwell.proofs import TransformerModel
 from maxwell.records.reply_record import ReplyRecord
 from maxwell.views.interrupted_run import unfinished_process
+from support.conformance.deployment import output_of
+from support.engine.inference.fleet_helpers import MLP
+from support.engine.inference.reply_helpers import (
+    AGENTS,
+    MODEL,
+    SPONSOR,
+    agent,
+    reply_reward,
+    tiny_models,
+)
 from support.fleets import process, run
 from support.guests import REPOSITORY
 from support.tiny_transformers import write_checkpoint

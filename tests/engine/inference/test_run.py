@@ -15,10 +15,16 @@ from typing import Any
 import numpy as np
 import pytest
 
-from engine.inference.fleet_helpers import (
+from maxwell.engine.core.process_state import ProcessEntry
+from maxwell.engine.inference.prover_client import Prover
+from maxwell.engine.placement import Placement
+from maxwell.proofs import Model, semantics
+from maxwell.proofs.freivalds_check import sums_of
+from maxwell.records.status_snapshot import NodeView
+from maxwell.views.interrupted_run import unfinished_process
+from support.engine.inference.fleet_helpers import (
     INPUT_ELEMENTS,
     MACS,
-    PAYS,
     RUN,
     TAKE_ORDER,
     guest,
@@ -27,14 +33,7 @@ from engine.inference.fleet_helpers import (
     network,
     run_inference_fleet,
 )
-from maxwell.engine.core.process_state import ProcessEntry
-from maxwell.engine.inference.prover_client import Prover
-from maxwell.engine.placement import Placement
-from maxwell.proofs import Model, semantics
-from maxwell.proofs.freivalds_check import sums_of
-from maxwell.records.run_metrics import ProcessRecord
-from maxwell.records.status_snapshot import NodeView
-from maxwell.views.interrupted_run import unfinished_process
+from support.engine.inference.run_results import EMSGSIZE, ENOENT, price, provers, spent
 from support.fleets import Run
 from support.guests import REPOSITORY, write
 from support.program import cells_of, is_running, maxwell, report_of
@@ -42,19 +41,10 @@ from support.program import cells_of, is_running, maxwell, report_of
 pytestmark = [pytest.mark.slow, pytest.mark.native]
 
 EACCES, EAGAIN, EALREADY, EBADMSG, EDQUOT, EFAULT, EINVAL, EIO = 2, 6, 7, 9, 19, 21, 28, 29
-EMSGSIZE, ENOENT, EPERM = 35, 44, 63
-
-
-def price(batch: int) -> int:
-    return -(-PAYS * MACS * batch // 1_000_000)
 
 
 def paid(result: Run) -> list[str]:
     return [event.text("nullifier") for event in result.events("inference_paid")]
-
-
-def spent(record: ProcessRecord) -> int:
-    return record.paid_credits + record.returned_credits
 
 
 @pytest.mark.tier("test")
@@ -329,19 +319,6 @@ class Killer:
         pids = cells_of(os.getpid()) if self.target == "cell" else provers()
         self.killed = pids[0]
         os.kill(self.killed, signal.SIGKILL)
-
-
-def provers() -> list[int]:
-    found: list[int] = []
-    for entry in Path("/proc").iterdir():
-        try:
-            parent = (entry / "stat").read_text().rpartition(")")[2].split()[1]
-            words = (entry / "cmdline").read_bytes().split(b"\0")
-        except (OSError, IndexError):
-            continue
-        if parent == str(os.getpid()) and b"maxwell.engine.inference.prover_main" in words:
-            found.append(int(entry.name))
-    return found
 
 
 @pytest.mark.alone

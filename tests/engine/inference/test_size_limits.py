@@ -5,7 +5,6 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from engine.inference.fleet_helpers import network
 from maxwell.engine.cells.handle import batches_of
 from maxwell.engine.core.worker_protocol import FRAME_BYTES_MAX, Message, encode_frame
 from maxwell.engine.inference.cpu_estimates import ModelDimensions
@@ -16,6 +15,7 @@ from maxwell.errors import ProofError
 from maxwell.proofs.optional_imports import import_optional
 from maxwell.proofs.signed_claims import SignedClaim
 from maxwell.proofs.verification_tiers import Tier
+from support.engine.inference.fleet_helpers import network
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,14 @@ from typing import Any
 import numpy as np
 import pytest
 
-from engine.inference.fleet_helpers import (
+from maxwell.engine.inference.cpu_estimates import ModelDimensions
+from maxwell.engine.inference.prover_client import Prover
+from maxwell.engine.inference.prover_protocol import Job
+from maxwell.proofs.freivalds_check import sums_of
+from maxwell.proofs.verification_tiers import Tier
+from maxwell.records.status_snapshot import NodeView
+from maxwell.views.interrupted_run import unfinished_process
+from support.engine.inference.fleet_helpers import (
     IMAGES,
     MLP,
     PAYS,
@@ -25,14 +32,7 @@ from engine.inference.fleet_helpers import (
     network,
     run_inference_fleet,
 )
-from engine.inference.test_run import ENOENT, price, provers, spent
-from maxwell.engine.inference.cpu_estimates import ModelDimensions
-from maxwell.engine.inference.prover_client import Prover
-from maxwell.engine.inference.prover_protocol import Job
-from maxwell.proofs.freivalds_check import sums_of
-from maxwell.proofs.verification_tiers import Tier
-from maxwell.records.status_snapshot import NodeView
-from maxwell.views.interrupted_run import unfinished_process
+from support.engine.inference.run_results import ENOENT, price, provers, spent
 from support.guests import write
 from support.program import (
     HANG_S,

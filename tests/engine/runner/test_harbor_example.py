@@ -9,8 +9,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from conformance.deployment import cli
 from maxwell.runtimes.vm.images.import_source import parse_source
+from support.conformance.deployment import cli
 from support.guests import REPOSITORY
 
 EXAMPLE = REPOSITORY / "examples/harbor"

@@ -22,7 +22,6 @@ import jsonschema
 import pytest
 
 import maxwell
-from gateway.provider import ANTHROPIC_KEY, OPENAI_KEY, Provider, serving
 from maxwell.audit.run import audit_folder
 from maxwell.config import NodeConfig
 from maxwell.engine.direct_engine import command_model
@@ -31,6 +30,7 @@ from maxwell.errors import ConfigError
 from maxwell.views.exit_explanation import explain_process, explain_unfinished
 from maxwell.views.model_call_format import call_lines
 from maxwell.views.report import Report
+from support.gateway.provider import ANTHROPIC_KEY, OPENAI_KEY, Provider, serving
 
 pytestmark = pytest.mark.slow
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from gateway.provider import serving
+from support.gateway.provider import serving
 from support.program import HANG_S
 
 pytestmark = pytest.mark.slow

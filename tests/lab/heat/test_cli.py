@@ -103,7 +103,7 @@ def test_missing_status_file_gives_hint(capsys: Capture, tmp_path: Path) -> None
 
 
 def test_heat_prints_status(capsys: Capture, tmp_path: Path) -> None:
-    from lab.heat.test_udp import live
+    from support.lab.heat.live_nodes import live
 
     node = live(0, [1, 2])
     path = tmp_path / "status.json"

@@ -14,21 +14,11 @@ from typing import Any
 
 import pytest
 
-from lab.heat.netns import endpoints, free_ports
 from maxwell.errors import HeatError
 from maxwell.heat.encryption import PacketCipher
-from maxwell.lab.heat.demo_node import LiveConfig, LiveNode, read_secret
-
-KEY = bytes(range(32))
-
-
-def live(number: int, ports: list[int], **more: Any) -> LiveNode:
-    seeds = tuple(("127.0.0.1", p) for p in ports[:2])
-    config = LiveConfig(
-        bind=("127.0.0.1", ports[number]), cluster_key=KEY, identity=bytes([number + 1]) * 32,
-        seeds=seeds, nodes=len(ports), **more,
-    )  # fmt: skip
-    return LiveNode(config)
+from maxwell.lab.heat.demo_node import LiveNode, read_secret
+from support.lab.heat.live_nodes import live
+from support.lab.heat.netns import endpoints, free_ports
 
 
 def test_nodes_discover_peers_and_reject_wrong_key() -> None:

@@ -15,10 +15,20 @@ from biscuit_auth import (
 )
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from market.grants.test_tokens import MINT, NOW_S, ROOT_TERMS, A, B, grant, split_token, use
 from maxwell.errors import GrantError
 from maxwell.market.grants.datalog.decode import _Message
 from maxwell.market.grants.token import BLOCKS_MAX, MODULES_MAX, Terms, Token, narrow, read_grant
+from support.market.grants.expensive_blocks import EXPENSIVE, numbers
+from support.market.grants.sample_tokens import (
+    MINT,
+    NOW_S,
+    ROOT_TERMS,
+    A,
+    B,
+    grant,
+    split_token,
+    use,
+)
 
 KEY = PublicKey(f"ed25519/{MINT.name}")
 
@@ -34,28 +44,7 @@ def attenuate(*blocks, token=None):
     return biscuit.to_base64()
 
 
-def numbers(count):
-    return "".join(f"n({n});" for n in range(count))
-
-
 END = date(10)
-ITEMS = list(range(30))
-JOIN = "n($a), n($b), n($c), n($d), n($e), $a + $b + $c + $d + $e < 0"
-EXPENSIVE = {
-    "join": [f"{numbers(24)} check if {JOIN}"],
-    "rule": [f"{numbers(24)} m(1) <- {JOIN}"],
-    "earlier block": [numbers(24), f"reject if {JOIN} trusting previous"],
-    "derived facts": [
-        f"{numbers(9)} m($a, $b) <- n($a), n($b); check if m($a, $b), m($c, $d), m($e, $f), false"
-    ],
-    "closures": ["check if " + "".join(f"{ITEMS}.all(${v} -> " for v in "abcde") + "true)))))"],
-    "regex": [r'check if "a".matches("\\w{500}")'],
-    "nested regex": ['check if "a".matches("((a{60}){60}){60}")'],
-    "case folding": [r'check if "a".matches("(?i)\\p{Any}")'],
-    "computed regex": ['p("a{9999}"); check if p($p), "a".matches($p)'],
-    "shared string": ["check if " + " + ".join([f'"{"x" * 2500}"'] * 150) + ' == ""'],
-    "nesting": [f"n({'[' * 30}1{']' * 30})"],
-}
 
 
 @pytest.mark.parametrize("name", EXPENSIVE)

@@ -1,7 +1,7 @@
 """Tests that audits detect overspent grants, incorrect refunds and rewritten history.
 
-A simulated daemon (`market.receipts.simulated_node`) creates and spends grants, and logs false
-events about them.
+A simulated daemon (`support.market.receipts.simulated_node`) creates and spends grants, and logs
+false events about them.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from pathlib import Path
 
 import pytest
 
-from market.receipts.reference_auditor import verify_records
-from market.receipts.reference_verifier import Rejected
-from market.receipts.simulated_node import SimulatedNode
 from maxwell.audit.run import Audit, audit_folder
 from maxwell.errors import ConfigError
 from maxwell.market.grant_limits import Allowance
 from maxwell.market.receipts.checkpoint import Checkpoint, read_checkpoint
 from maxwell.records.segments import list_segments
+from support.market.receipts.reference_auditor import verify_records
+from support.market.receipts.reference_verifier import Rejected
+from support.market.receipts.simulated_node import SimulatedNode
 
 GRANT = "grant:00aa"
 SUB_GRANT = f"{GRANT}.11bb"

@@ -12,10 +12,10 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from market.receipts import reference_verifier
-from market.receipts.synthetic_run import signer
 from maxwell.errors import BadReceipt
 from maxwell.market.receipts import cbor, cose, merkle
+from support.market.receipts import reference_verifier
+from support.market.receipts.synthetic_run import signer
 from support.traced_memory import rebuild_interned_table, tracing
 
 U64 = 2**64 - 1

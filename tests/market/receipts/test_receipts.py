@@ -13,9 +13,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from market.receipts import reference_verifier
-from market.receipts.synthetic_run import SEED, FakeProcess, S, identity, opening, signer, write_run
-from market.receipts.vectors import FILE, tampered, vectors
 from maxwell.audit.run import check_summary, read_summary_file
 from maxwell.errors import BadReceipt, ConfigError, MaxwellError
 from maxwell.market.receipts import run_writer as books
@@ -39,6 +36,17 @@ from maxwell.market.receipts.statements import (
 from maxwell.market.receipts.store import ReceiptFile, read_items
 from maxwell.market.receipts.verify import Verifier
 from maxwell.records.run_directory import RunDirectory
+from support.market.receipts import reference_verifier
+from support.market.receipts.synthetic_run import (
+    SEED,
+    FakeProcess,
+    S,
+    identity,
+    opening,
+    signer,
+    write_run,
+)
+from support.market.receipts.vectors import FILE, tampered, vectors
 
 VECTORS: dict[str, Any] = json.loads(FILE.read_text(encoding="utf-8"))
 

@@ -9,8 +9,6 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from hypothesis import given
 from hypothesis import strategies as st
 
-from market.receipts import reference_verifier
-from market.receipts.synthetic_run import signer
 from maxwell.errors import BadReceipt
 from maxwell.market.receipts.score_statement import (
     BatchTotals,
@@ -19,6 +17,8 @@ from maxwell.market.receipts.score_statement import (
     read_score,
     sign_score,
 )
+from support.market.receipts import reference_verifier
+from support.market.receipts.synthetic_run import signer
 
 FILES = [SignedFile(f"node/logs/{n}.log", n, bytes([n]) * 32) for n in range(3)]
 STATEMENT = ScoreStatement(

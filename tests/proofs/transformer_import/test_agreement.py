@@ -7,8 +7,8 @@ import json
 import pytest
 
 from maxwell.proofs.transformers.importer import import_checkpoint
-from proofs.transformer_import.variants import VARIANTS, write_modules, write_variant
 from support.program import maxwell
+from support.proofs.transformer_import.variants import VARIANTS, write_modules, write_variant
 from support.tiny_transformers import (
     CONFIGS,
     random_tensors,

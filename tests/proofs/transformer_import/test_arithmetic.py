@@ -14,9 +14,14 @@ import pytest
 import maxwell._native as native
 from maxwell.proofs.transformers.checkpoint_config import rope_frequencies
 from maxwell.proofs.transformers.importer import import_checkpoint
-from proofs.transformer_import.integer_reference import ReferenceModel, layout
-from proofs.transformer_import.variants import FLOAT_OUTPUTS, TOKENS, VARIANTS, write_variant
 from support.program import HANG_S, environment
+from support.proofs.transformer_import.integer_reference import ReferenceModel, layout
+from support.proofs.transformer_import.variants import (
+    FLOAT_OUTPUTS,
+    TOKENS,
+    VARIANTS,
+    write_variant,
+)
 from support.tiny_transformers import CONFIGS, random_tensors, write_checkpoint, write_safetensors
 
 pytestmark = pytest.mark.slow

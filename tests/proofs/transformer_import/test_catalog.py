@@ -9,11 +9,11 @@ import shutil
 import msgspec
 import pytest
 
-from cli.conftest import here, maxwell
 from maxwell.errors import ProofError
 from maxwell.proofs import ModelStore, TransformerModel, TransformerProof
 from maxwell.proofs.transformers import catalog
-from proofs.transformer_import.test_hub import COMMIT, SOURCE, hub, server
+from support.cli.invocation import here, maxwell
+from support.proofs.transformer_import.hub import COMMIT, SOURCE, hub, server
 from support.published_models import SOURCES
 from support.tiny_transformers import write_checkpoint
 

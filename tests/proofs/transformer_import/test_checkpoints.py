@@ -21,8 +21,8 @@ from maxwell.proofs.transformers.importer import (
     is_checkpoint_source,
 )
 from maxwell.proofs.transformers.manifest import Architecture, Manifest
-from proofs.transformer_import.integer_reference import ReferenceModel
-from proofs.transformer_import.variants import LLAMA3_ROPE, write_modules
+from support.proofs.transformer_import.integer_reference import ReferenceModel
+from support.proofs.transformer_import.variants import LLAMA3_ROPE, write_modules
 from support.tiny_transformers import (
     CHAT_TEMPLATE,
     CONFIGS,

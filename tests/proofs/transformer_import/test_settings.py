@@ -11,7 +11,7 @@ from maxwell.errors import ProofError
 from maxwell.proofs.transformers.importer import describe_checkpoint, import_checkpoint
 from maxwell.proofs.transformers.manifest import Architecture, Manifest
 from maxwell.proofs.transformers.text_codec import TextCodec
-from proofs.transformer_import.tokenizer_variants import (
+from support.proofs.transformer_import.tokenizer_variants import (
     CHAT,
     END,
     RECORDED,
@@ -19,7 +19,7 @@ from proofs.transformer_import.tokenizer_variants import (
     VARIANTS,
     write_variant,
 )
-from proofs.transformer_import.variants import write_modules
+from support.proofs.transformer_import.variants import write_modules
 from support.tiny_transformers import write_checkpoint, write_json
 
 pytestmark = pytest.mark.slow

@@ -16,7 +16,7 @@ from maxwell.records.api.abridged_text import (
     listed_bytes_max,
 )
 from maxwell.records.api.models import Kill, Process
-from node.fake_engine import process
+from support.node.fake_engine import process
 
 NATS_BYTES_MAX = 1 << 20
 characters = pytest.mark.parametrize("character", ["x", "\x01", "\U0001f600", '"'])

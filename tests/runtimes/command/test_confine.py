@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from runtimes.command.sandbox import Workspace, sandbox_error, skip_without_sandbox
+from support.runtimes.command.sandbox import Workspace, sandbox_error, skip_without_sandbox
 
 FILES = {
     "reads a file of the home directory": "open(HOME + '/secret').read()",

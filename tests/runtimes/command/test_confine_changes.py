@@ -10,8 +10,8 @@ import pytest
 
 from maxwell.runtimes.command.confine.private_paths import SecretScan
 from maxwell.util.path_text import real_path
-from runtimes.command.sandbox import skip_without_sandbox
 from support.program import HANG_S
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 # The third task waits while the test adds the files, and the fourth looks for them.
 TASK = """

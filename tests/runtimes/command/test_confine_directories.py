@@ -17,7 +17,7 @@ import pytest
 import maxwell
 from maxwell.errors import ConfigError
 from maxwell.runtimes.command.confine.git_repository import find_repository
-from runtimes.command.sandbox import run_confined, skip_without_sandbox
+from support.runtimes.command.sandbox import run_confined, skip_without_sandbox
 
 pytestmark = [pytest.mark.slow, pytest.mark.tier("ci")]
 

@@ -16,7 +16,7 @@ from maxwell.runtimes.command.confine import env_secret_masking
 from maxwell.runtimes.command.confine.bubblewrap_sandbox import Confinement, GatewayAddress
 from maxwell.runtimes.command.confine.env_secret_masking import mask, mask_env_files
 from maxwell.runtimes.command.confine.mounts import MountPlan
-from runtimes.command.sandbox import Workspace, skip_without_sandbox
+from support.runtimes.command.sandbox import Workspace, skip_without_sandbox
 
 SECRET = "sk-s3cret-0123456789"
 CONTENT = f"COHERE_API_KEY={SECRET}\nDATABASE=hunter2\n"

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from runtimes.command.meters import AVAILABLE_METERS
-from runtimes.command.sandbox import Workspace, skip_without_sandbox
-from runtimes.command.trees import BURN, TREES
+from support.runtimes.command.meters import AVAILABLE_METERS
+from support.runtimes.command.sandbox import Workspace, skip_without_sandbox
+from support.runtimes.command.trees import BURN, TREES
 
 pytestmark = pytest.mark.slow
 

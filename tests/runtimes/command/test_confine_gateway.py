@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from gateway.provider import Provider
-from runtimes.command.sandbox import Workspace
+from support.gateway.provider import Provider
+from support.runtimes.command.sandbox import Workspace
 
 pytestmark = pytest.mark.slow
 

@@ -20,8 +20,8 @@ from maxwell.runtimes.command.confine.http_proxy import HEAD_BYTES_MAX, parse_re
 from maxwell.runtimes.command.confine.network import NetworkPolicy
 from maxwell.runtimes.outbound.errors import OutboundError
 from maxwell.util.host_port import parse_allowlist, parse_endpoint
-from runtimes.command.sandbox import Workspace, run_confined
 from support.package_index import PROXIED_HOST, package_index
+from support.runtimes.command.sandbox import Workspace, run_confined
 
 CLIENT = """
 import os, socket, sys, urllib.request

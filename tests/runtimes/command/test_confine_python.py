@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from maxwell.runtimes.command.confine.interpreter import find_program
-from runtimes.command.sandbox import Workspace
+from support.runtimes.command.sandbox import Workspace
 
 PRINT_PREFIXES = "import os, sys; print(sys.prefix, sys.base_prefix, os.listdir(sys.argv[1]))"
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from runtimes.command.sandbox import Workspace
 from support.guests import REPOSITORY
+from support.runtimes.command.sandbox import Workspace
 
 REPORT = (
     "import sys; print(sys.argv, sys.prefix, open('data').read(), sys.stdin.read()); sys.exit(3)"

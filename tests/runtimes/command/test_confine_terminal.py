@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from runtimes.command.sandbox import skip_without_sandbox
-from runtimes.command.terminals import CTRL_C, CTRL_Z, Terminal
+from support.runtimes.command.sandbox import skip_without_sandbox
+from support.runtimes.command.terminals import CTRL_C, CTRL_Z, Terminal
 
 if TYPE_CHECKING:
     from collections.abc import Generator

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 import maxwell
-from runtimes.command.meters import AVAILABLE_METERS
 from support.program import HANG_S, is_running
+from support.runtimes.command.meters import AVAILABLE_METERS
 
 pytestmark = pytest.mark.parametrize("meter", AVAILABLE_METERS)
 BURN = "while True: pass"

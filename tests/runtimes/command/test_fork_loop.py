@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from maxwell.runtimes.command.handle import SupervisorHandle
-from runtimes.command.meters import AVAILABLE_METERS
+from support.runtimes.command.meters import AVAILABLE_METERS
 
 FORK_BOMB = """
 import os

@@ -13,9 +13,9 @@ import pytest
 from maxwell.runtimes.command.fork_client import ForkClient
 from maxwell.runtimes.command.handle import NO_CEILING_NS
 from maxwell.runtimes.command.process_tree import stat_fields
-from runtimes.command.meters import AVAILABLE_METERS
-from runtimes.command.users import as_nobody
 from support.program import await_true, environment, is_running
+from support.runtimes.command.meters import AVAILABLE_METERS
+from support.runtimes.command.users import as_nobody
 
 DAEMONISE = "setsid sleep 100 & echo $! $PPID; wait"
 OWNER = f"""

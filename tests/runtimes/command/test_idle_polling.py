@@ -14,9 +14,9 @@ import maxwell
 from maxwell.runtimes.command.handle import SupervisorHandle
 from maxwell.runtimes.command.process_tree import parent_pid
 from maxwell.util.fdio import wait_readable
-from runtimes.command.meters import MEMORY_METERS
-from runtimes.command.users import as_nobody
 from support.program import HANG_S, await_true, children_of
+from support.runtimes.command.meters import MEMORY_METERS
+from support.runtimes.command.users import as_nobody
 
 UNLIMITED_NS = 1 << 62
 MIB = 1 << 20

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from runtimes.command.meters import AVAILABLE_METERS
 from support.program import CODE, HANG_S, environment
+from support.runtimes.command.meters import AVAILABLE_METERS
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -7,7 +7,7 @@ import pytest
 
 import maxwell
 from maxwell.runtimes.command import handle
-from runtimes.command.meters import AVAILABLE_METERS, MEMORY_METERS
+from support.runtimes.command.meters import AVAILABLE_METERS, MEMORY_METERS
 
 MIB = 1 << 20
 FILL_MEMFD = """

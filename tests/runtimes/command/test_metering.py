@@ -11,7 +11,7 @@ import pytest
 
 import maxwell
 from maxwell.runtimes.command.cgroups import METERS
-from runtimes.command.trees import BURN, TREES
+from support.runtimes.command.trees import BURN, TREES
 
 pytestmark = [pytest.mark.slow, pytest.mark.tier("ci")]
 

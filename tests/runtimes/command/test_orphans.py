@@ -16,9 +16,9 @@ from pathlib import Path
 import pytest
 
 from maxwell.runtimes.command import handle
-from runtimes.command.meters import AVAILABLE_METERS
-from runtimes.command.users import NOBODY
 from support.program import CODE, await_true, children_of, is_running, started
+from support.runtimes.command.meters import AVAILABLE_METERS
+from support.runtimes.command.users import NOBODY
 
 PROCESS_TREE = """
 import os, signal, sys, time

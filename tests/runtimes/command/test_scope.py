@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from maxwell.runtimes.command.handle import NO_CEILING_NS, SupervisorHandle
-from runtimes.command.meters import cgroups_of
-from runtimes.command.users import NOBODY, as_nobody
+from support.runtimes.command.meters import cgroups_of
+from support.runtimes.command.users import NOBODY, as_nobody
 
 if TYPE_CHECKING:
     from collections.abc import Generator

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from maxwell.runtimes.command.handle import SupervisorHandle
-from runtimes.command.meters import AVAILABLE_METERS
+from support.runtimes.command.meters import AVAILABLE_METERS
 
 IGNORES_SIGCHLD = """
 import os, signal, time

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from runtimes.command.meters import AVAILABLE_METERS
-from runtimes.command.sandbox import skip_without_sandbox
-from runtimes.command.terminals import COLUMNS, CTRL_C, CTRL_D, CTRL_Z, ROWS, Terminal
 from support.program import CODE
+from support.runtimes.command.meters import AVAILABLE_METERS
+from support.runtimes.command.sandbox import skip_without_sandbox
+from support.runtimes.command.terminals import COLUMNS, CTRL_C, CTRL_D, CTRL_Z, ROWS, Terminal
 
 if TYPE_CHECKING:
     from collections.abc import Generator

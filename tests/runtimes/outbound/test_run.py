@@ -13,10 +13,10 @@ from maxwell.engine.core.worker_protocol import Message, encode_frame
 from maxwell.errors import ConfigError
 from maxwell.runtimes.outbound.request_executor import Broker, RequestResult
 from maxwell.util.fdio import wait_readable
-from runtimes.outbound.conftest import DRIP_BYTES, Server
 from support.fleets import Run, process, run
 from support.guests import REPOSITORY, wasm, write
 from support.program import await_true
+from support.runtimes.outbound.recording_server import DRIP_BYTES, Server
 
 pytestmark = pytest.mark.native
 

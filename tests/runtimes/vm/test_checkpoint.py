@@ -15,23 +15,8 @@ from maxwell.runtimes.vm.checkpoint import (
     write_manifest,
 )
 from maxwell.runtimes.vm.monitors.qemu import machine_arguments
-from maxwell.runtimes.vm.spec import Backend, GuestCommand, Machine
 from maxwell.runtimes.vm.templates import template_path
-
-BACKEND = Backend(
-    monitor="qemu", accelerator="kvm", executable="/q", version="7.2.1", cpu="a", tsc_khz=3_000_000
-)
-MACHINE = Machine(
-    backend=BACKEND,
-    kernel="/k",
-    initramfs="/i",
-    boot_digest="sha256:00",
-    root="/r",
-    image_digest="sha256:01",
-    memory_mib=256,
-    vcpus=1,
-)
-COMMAND = GuestCommand(argv=("cat", "caf\udce9"), environ={"A": "é"}, cwd="/w", memory_max_bytes=1)
+from support.runtimes.vm.sample_snapshot import BACKEND, COMMAND, MACHINE
 
 
 @pytest.fixture

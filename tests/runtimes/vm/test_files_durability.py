@@ -7,7 +7,7 @@ import tempfile
 import pytest
 
 from maxwell.runtimes.vm.files import change_applier
-from runtimes.vm.test_files_write_back import start, write_failure
+from support.runtimes.vm.write_back import start, write_failure
 from support.vm_files import change_set, deleted, directory, file, symlink, write_tree
 
 

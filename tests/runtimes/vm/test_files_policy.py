@@ -12,8 +12,8 @@ from maxwell.runtimes.vm.files import share_tree
 from maxwell.runtimes.vm.files.shares import plan_shares
 from maxwell.runtimes.vm.files.transfer import FileTransfer
 from maxwell.util.file_trees.write_back.git.layout import has_signature
-from runtimes.vm.test_files_write_back import start
 from support.git import shell
+from support.runtimes.vm.write_back import start
 from support.vm_files import change_set, deleted, directory, file, read_tree, symlink, write_tree
 
 

@@ -16,7 +16,6 @@ import pytest
 
 from maxwell.config.schema import DirConfig
 from maxwell.errors import VmError
-from maxwell.runtimes.command.confine.bubblewrap_sandbox import Confinement
 from maxwell.runtimes.vm.files import change_applier
 from maxwell.runtimes.vm.files.shares import plan_shares
 from maxwell.runtimes.vm.files.stream import HEADER, INCOMPLETE, Kind, Record
@@ -24,6 +23,7 @@ from maxwell.runtimes.vm.files.transfer import FileTransfer
 from maxwell.runtimes.vm.spec import Share
 from maxwell.util.file_trees.archive.directory_walk import remove_tree
 from support.descriptors import descriptors_in
+from support.runtimes.vm.write_back import start, write_failure
 from support.vm_files import (
     change_set,
     deleted,
@@ -54,20 +54,11 @@ def outside(tmp_path):
     assert sorted(os.listdir(tmp_path)) == ["outside", "work"]
 
 
-def start(work, *, limit_bytes=1_000, dirs=(), kept=()):
-    return started_transfer(plan_shares(work, dirs, {}, Confinement(kept=kept)), limit_bytes)
-
-
 def rejection(transfer, stream) -> str:
     with pytest.raises(VmError) as caught:
         transfer.feed(stream)
     assert caught.value.code == "MX2107"
     return str(caught.value)
-
-
-def write_failure(transfer, stream) -> str:
-    transfer.feed(stream)
-    return transfer.take_failure()
 
 
 @pytest.mark.parametrize(

@@ -14,8 +14,8 @@ from maxwell.runtimes.vm.monitors.selection import known_backends, select_backen
 from maxwell.runtimes.vm.spec import Machine
 from maxwell.runtimes.vm.templates import template_path
 from maxwell.runtimes.vm.timeout import ActiveTimeout
-from runtimes.vm.images.samples import kernel_tree
 from support.program import HANG_S
+from support.runtimes.vm.images.samples import kernel_tree
 
 VERSIONS = {
     "qemu-system-x86_64": "QEMU emulator version 7.2.22 (Debian)",

@@ -19,9 +19,9 @@ from pathlib import Path
 
 import pytest
 
-from cluster.test_job_directories import sh, unprivileged
-from engine.test_directory_write_back import file_size_limit
 from maxwell.util.file_trees.archive.directory_walk import remove_tree
+from support.cluster.carried_job import sh, unprivileged
+from support.engine.file_size_limit import file_size_limit
 from support.vm_files import read_tree, write_tree
 from support.write_back import ROWS, Module
 

@@ -1,7 +1,7 @@
 import pytest
 
-from conformance.deployment import deploy
-from runtimes.command.preload.project import Project
+from support.conformance.deployment import deploy
+from support.runtimes.command.preload.project import Project
 
 
 @pytest.fixture(scope="module")

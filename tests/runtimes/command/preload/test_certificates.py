@@ -5,8 +5,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from runtimes.command.preload.project import SHARED
 from support.certificates import server_tls_context
+from support.runtimes.command.preload.project import SHARED
 
 pytestmark = pytest.mark.slow
 

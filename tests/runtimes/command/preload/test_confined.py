@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from runtimes.command.sandbox import skip_without_sandbox
 from support.program import CODE, HANG_S, await_true
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 pytestmark = pytest.mark.slow
 

@@ -3,7 +3,7 @@
 import pytest
 
 from maxwell.engine.drivers.process.preload.subsystem import LIGHT_STARTS_MAX
-from runtimes.command.preload.project import NOT_SHARED, SHARED
+from support.runtimes.command.preload.project import NOT_SHARED, SHARED
 
 pytestmark = pytest.mark.slow
 

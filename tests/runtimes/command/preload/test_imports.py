@@ -2,7 +2,7 @@
 
 import pytest
 
-from runtimes.command.preload.project import NOT_SHARED, SHARED, TASKS
+from support.runtimes.command.preload.project import NOT_SHARED, SHARED, TASKS
 
 pytestmark = pytest.mark.slow
 

@@ -5,7 +5,7 @@ import gzip
 import pytest
 
 from maxwell.batch.core.crash_checks import CRASHES_MAX
-from runtimes.command.preload.project import SHARED, TASKS
+from support.runtimes.command.preload.project import SHARED, TASKS
 
 pytestmark = pytest.mark.slow
 

@@ -11,9 +11,9 @@ from maxwell.config.schema import DirConfig
 from maxwell.runtimes.command.confine.launcher_sandbox import launcher_obstacle
 from maxwell.runtimes.command.confine.mounts import MountPlan
 from maxwell.runtimes.command.preload.launchers import LaunchedCommand
-from runtimes.command.preload.project import NOT_SHARED, PYTHON, SHARED, TASKS
-from runtimes.command.sandbox import skip_without_sandbox
 from support.guests import REPOSITORY
+from support.runtimes.command.preload.project import NOT_SHARED, PYTHON, SHARED, TASKS
+from support.runtimes.command.sandbox import skip_without_sandbox
 
 pytestmark = pytest.mark.slow
 

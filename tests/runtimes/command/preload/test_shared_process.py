@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from conformance.deployment import CORE_POWER_MW, deploy
 from maxwell.runtimes.command.process_tree import parent_pid
-from runtimes.command.meters import AVAILABLE_METERS
-from runtimes.command.preload.project import NOT_SHARED, SHARED, TASKS, Project
+from support.conformance.deployment import CORE_POWER_MW, deploy
 from support.program import await_true, descendants, is_running, read_cmdline
 from support.provider import serving
+from support.runtimes.command.meters import AVAILABLE_METERS
+from support.runtimes.command.preload.project import NOT_SHARED, SHARED, TASKS, Project
 
 pytestmark = pytest.mark.slow
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.conftest import here, maxwell
+from support.cli.invocation import here, maxwell
 
 __all__ = ["here", "maxwell"]
 

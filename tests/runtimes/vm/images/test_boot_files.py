@@ -15,7 +15,14 @@ from maxwell.errors import VmError
 from maxwell.runtimes.vm.images import boot_files as boot_files_module
 from maxwell.runtimes.vm.images.boot_files import boot_files
 from maxwell.runtimes.vm.images.kernel import ensure_kernel
-from runtimes.vm.images.samples import ELF, corrupt, debian_package, debris, kernel_tree, module
+from support.runtimes.vm.images.samples import (
+    ELF,
+    corrupt,
+    debian_package,
+    debris,
+    kernel_tree,
+    module,
+)
 
 
 @pytest.fixture(autouse=True)

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from cli.conftest import Maxwell
-from runtimes.vm.images.samples import docker_archive, shell_layer
-from runtimes.vm.images.test_settings import ACCOUNT_FILES
+from support.cli.invocation import Maxwell
 from support.program import HANG_S
+from support.runtimes.vm.images.accounts import ACCOUNT_FILES
+from support.runtimes.vm.images.samples import docker_archive, shell_layer
 
 pytestmark = [pytest.mark.slow, pytest.mark.native, pytest.mark.tier("ci")]
 

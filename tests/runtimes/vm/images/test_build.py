@@ -17,15 +17,17 @@ from pathlib import Path
 
 import pytest
 
-from cli.conftest import Maxwell
 from maxwell.errors import VmError
 from maxwell.runtimes.vm.images.chroot import run_in_tree
 from maxwell.runtimes.vm.images.erofs_inodes import Inodes
 from maxwell.runtimes.vm.images.kernel import ensure_kernel
 from maxwell.runtimes.vm.images.store import find_image, list_images, resolve_image
 from maxwell.runtimes.vm.images.tools import PACKAGES, find_tool
-from runtimes.vm.images.prepare_mirror import MIRROR
-from runtimes.vm.images.samples import (
+from support.cli.invocation import Maxwell
+from support.package_index import WHEEL, package_index, wheel
+from support.program import HANG_S, await_true, children_of, is_running
+from support.runtimes.vm.images.prepare_mirror import MIRROR
+from support.runtimes.vm.images.samples import (
     ELF,
     bzimage,
     debian_package,
@@ -35,8 +37,6 @@ from runtimes.vm.images.samples import (
     stored_image,
     write_package_index,
 )
-from support.package_index import WHEEL, package_index, wheel
-from support.program import HANG_S, await_true, children_of, is_running
 
 
 @pytest.fixture

@@ -19,8 +19,8 @@ from maxwell.runtimes.vm.images.pulls import obtain_image
 from maxwell.runtimes.vm.images.removal import remove_image
 from maxwell.runtimes.vm.images.store import add_image, held, list_images, resolve_image
 from maxwell.runtimes.vm.images.usage import claimed, pin_image
-from runtimes.vm.images.samples import docker_archive, image_file
-from runtimes.vm.images.test_import import registry, skopeo_copy
+from support.runtimes.vm.images.real_registry import registry, skopeo_copy
+from support.runtimes.vm.images.samples import docker_archive, image_file
 from support.vm_files import write_tree
 
 __all__ = ["registry"]

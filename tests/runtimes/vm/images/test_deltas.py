@@ -22,8 +22,8 @@ from maxwell.runtimes.vm.images.removal import remove_image, remove_untagged
 from maxwell.runtimes.vm.images.staging import no_progress
 from maxwell.runtimes.vm.images.store import add_image, list_images, make_whole, resolve_image
 from maxwell.runtimes.vm.images.template_images import TemplateImages
-from runtimes.vm.images.samples import corrupt, extract
-from runtimes.vm.images.test_layers import DIRECTORY, write_layer
+from support.runtimes.vm.images.layers import DIRECTORY, write_layer
+from support.runtimes.vm.images.samples import corrupt, extract
 
 pytestmark = pytest.mark.slow
 DATA = bytes(range(256)) * 12_000

@@ -11,7 +11,7 @@ from maxwell.cli.doctor_vm_checks import check_images, check_monitor
 from maxwell.runtimes.vm.images import boot_files, tools
 from maxwell.runtimes.vm.monitors import selection
 from maxwell.runtimes.vm.spec import Backend
-from runtimes.vm.images.samples import stored_image
+from support.runtimes.vm.images.samples import stored_image
 
 EMULATION = Backend(
     monitor="qemu", accelerator="tcg", executable="", version="7.2.0", cpu="", tsc_khz=1

@@ -5,21 +5,18 @@ from __future__ import annotations
 import gzip
 import json
 import os
-import re
-import shutil
-import subprocess
-import sys
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
-from cli.conftest import REPOSITORY, Maxwell
 from maxwell.runtimes.vm.images.importer import import_image
 from maxwell.runtimes.vm.images.store import list_images, resolve_image
-from runtimes.vm.images.samples import debris, docker_archive, extract, stored_image
-from support.program import await_true
+from support.cli.invocation import Maxwell
+from support.runtimes.vm.images.real_registry import registry, run_in_sandbox, skopeo_copy
+from support.runtimes.vm.images.samples import debris, docker_archive, extract, stored_image
+
+__all__ = ["registry"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("store")]
 
@@ -40,29 +37,6 @@ LAYERS = [
 def archive(here: Path) -> Path:
     env = ["PATH=/opt/bin", "A=b=c", "EMPTY=", "malformed"]
     return docker_archive(here / "saved.tar", LAYERS, tags=["agent:v1"], env=env)
-
-
-@pytest.fixture
-def registry(here: Path) -> Iterator[str]:
-    """The address of a registry on loopback."""
-    executable = shutil.which("docker-registry") or REPOSITORY / "build/bin/docker-registry"
-    assert Path(executable).exists(), "run `make test-vm-setup`"
-    storage = {"filesystem": {"rootdirectory": str(here / "registry")}}
-    config = {"version": "0.1", "storage": storage, "http": {"addr": "127.0.0.1:0"}}
-    (here / "registry.yml").write_text(json.dumps(config))
-    log = here / "registry.log"
-    argv = [executable, "serve", here / "registry.yml"]
-    with log.open("wb") as file, subprocess.Popen(argv, stdout=file, stderr=file) as process:
-        try:
-            pattern = re.compile(r"listening on (127\.0\.0\.1:\d+)")
-            await_true("the registry", lambda: pattern.search(log.read_text()), while_runs=process)
-            yield pattern.findall(log.read_text())[0]
-        finally:
-            process.kill()
-
-
-def skopeo_copy(*arguments: str) -> None:
-    subprocess.run(["skopeo", "copy", "--quiet", *arguments], check=True)
 
 
 def test_docker_archive(maxwell: Maxwell, archive: Path, store: Path, here: Path) -> None:
@@ -132,13 +106,6 @@ def test_links_in_an_image_are_not_followed(here: Path, link: str) -> None:
     archive = docker_archive(here / "links.tar", [[(link, 0o777, str(target))]])
     assert import_image(str(archive)).description == ""
     assert (os.listdir(outside), outside.stat().st_mode & 0o7777) == (["os-release"], 0o750)
-
-
-def run_in_sandbox(options: list[str], script: str) -> str:
-    """Runs a shell script as a user without capabilities; `$0` is the Python interpreter."""
-    argv = ["bwrap", "--unshare-user", "--uid", "1000", "--cap-drop", "ALL", "--dev-bind", "/", "/"]
-    argv += [*options, "sh", "-c", f"exec 2>&1; {script}", sys.executable]
-    return subprocess.run(argv, stdout=subprocess.PIPE, text=True, check=False).stdout
 
 
 def test_import_needs_no_privileges(archive: Path, store: Path) -> None:

@@ -1,6 +1,5 @@
 """Layers from guests are validated, cached within a limit, and applied to images."""
 
-import io
 import random
 import tarfile
 
@@ -20,24 +19,9 @@ from maxwell.runtimes.vm.images.layer_cache import LayerCache, read_layer
 from maxwell.runtimes.vm.images.staging import no_progress
 from maxwell.runtimes.vm.images.store import add_image, find_for_tenant, list_images
 from maxwell.runtimes.vm.images.template_images import TemplateImages, remove_tenant_images
+from support.runtimes.vm.images.layers import DIRECTORY, write_layer
 
 GRANT = "0123456789abcdef"
-DIRECTORY = {"type": tarfile.DIRTYPE}
-
-
-def write_layer(path, *entries):
-    """Each entry is a name and the attributes of its header."""
-    data = io.BytesIO()
-    for name, attributes in entries:
-        member = tarfile.TarInfo(name)
-        for key, value in attributes.items():
-            setattr(member, key, value)
-        header = bytearray(member.tobuf(tarfile.GNU_FORMAT))
-        header[:100] = name.encode().ljust(100, b"\0")  # `tarfile` adds a slash to a directory.
-        header[148:156] = b"%06o\0 " % (sum(header[:148]) + 256 + sum(header[156:]))
-        data.write(header + b"x" * member.size + bytes(-member.size % 512))
-    path.write_bytes(data.getvalue() + bytes(1024))
-    return path
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from maxwell.runtimes.vm.images.image_file import read_metadata
 from maxwell.runtimes.vm.images.import_source import parse_source
 from maxwell.runtimes.vm.images.kernel_package import extract_elf
 from maxwell.runtimes.vm.images.names import parse_name
-from runtimes.vm.images.samples import ELF, bzimage, docker_archive, image_file
+from support.runtimes.vm.images.samples import ELF, bzimage, docker_archive, image_file
 
 DIGEST = "sha256:" + "ab" * 32
 

@@ -15,9 +15,9 @@ from maxwell.runtimes.vm.images import registry as retries
 from maxwell.runtimes.vm.images.importer import import_image
 from maxwell.runtimes.vm.images.pulls import obtain_image
 from maxwell.runtimes.vm.images.staging import Notice, no_progress, taking_turn
-from runtimes.vm.images.samples import debris
-from runtimes.vm.images.test_registry import BLOB, digest_of, registry
 from support.program import HANG_S, await_true
+from support.runtimes.vm.images.fake_registry import BLOB, digest_of, registry
+from support.runtimes.vm.images.samples import debris
 
 __all__ = ["registry"]
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("store")]

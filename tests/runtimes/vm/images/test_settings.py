@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from cli.conftest import Maxwell
 from maxwell.errors import ConfigError, VmError
 from maxwell.runtimes.vm.images import process
 from maxwell.runtimes.vm.images.erofs_inodes import Inodes
@@ -21,20 +20,14 @@ from maxwell.runtimes.vm.images.layer_attributes import LayerAttributes
 from maxwell.runtimes.vm.images.process import process_variables, resolve_process
 from maxwell.runtimes.vm.images.store import resolve_image
 from maxwell.runtimes.vm.images.users import Account, resolve_user
-from runtimes.vm.images.samples import docker_archive, stored_image, tar
-from runtimes.vm.images.test_import import run_in_sandbox
+from support.cli.invocation import Maxwell
+from support.runtimes.vm.images.accounts import ACCOUNT_FILES, GROUP, PASSWD
+from support.runtimes.vm.images.real_registry import run_in_sandbox
+from support.runtimes.vm.images.samples import docker_archive, stored_image, tar
 
 pytestmark = pytest.mark.usefixtures("store")
 
-PASSWD = b"root:x:0:0::/root:/bin/sh\n#no:x:9:9\nbad\napp:x:1000:100::/home/app:/bin/sh\n"
-GROUP = b"root:x:0:\naudio:x:29:other,app\nvideo:x:44:application\n"
 APP = Account(1000, 100, (100, 29), "/home/app")
-ACCOUNT_FILES = [
-    ("etc/passwd", 0o777, "../lib/passwd"),
-    ("lib", 0o777, "/usr/lib"),
-    ("usr/lib/passwd", 0o644, b"#" * 5_000 + b"\n" + PASSWD),
-    ("etc/group", 0o644, GROUP),
-]
 
 
 @pytest.mark.parametrize(

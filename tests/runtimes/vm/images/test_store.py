@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from cli.conftest import Maxwell
 from maxwell.errors import VmError
 from maxwell.runtimes.vm.images.staging import remove_abandoned_directories, staging_directory
 from maxwell.runtimes.vm.images.store import add_image, find_image, list_images, resolve_image
 from maxwell.runtimes.vm.images.usage import hold_image, pin_image
 from maxwell.runtimes.vm.storage import file_digest
-from runtimes.vm.images.samples import corrupt, debris, image_file, stored_image
+from support.cli.invocation import Maxwell
+from support.runtimes.vm.images.samples import corrupt, debris, image_file, stored_image
 
 pytestmark = pytest.mark.usefixtures("store")
 

@@ -3,9 +3,9 @@
 from contextlib import ExitStack
 from pathlib import Path
 
-from engine.driver_harness import Harness
-from runtimes.command.meters import MEMORY_METERS, cgroups_of
+from support.engine.driver_harness import Harness
 from support.exit_causes import KILLED
+from support.runtimes.command.meters import MEMORY_METERS, cgroups_of
 
 
 def test_cgroup_v2_provides_every_controller():

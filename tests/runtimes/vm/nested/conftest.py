@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from runtimes.vm.nested.outer_guest import boot
+from support.runtimes.vm.nested.outer_guest import boot
 
 
 @pytest.fixture(scope="session")

@@ -7,8 +7,8 @@ import sys
 import urllib.request
 
 from maxwell import local_node
-from runtimes.vm.nested.monitor_plugin import MEMORY_MAX_BYTES
 from support.program import CODE, HANG_S, await_true, environment, maxwell
+from support.runtimes.vm.nested.monitor_plugin import MEMORY_MAX_BYTES
 
 MEMORY_MAX = f"{MEMORY_MAX_BYTES >> 20}MiB"
 RUN = ("run", "--vm", "--memory-max", MEMORY_MAX)

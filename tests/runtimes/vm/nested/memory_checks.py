@@ -10,8 +10,8 @@ import pytest
 from maxwell import connect_sync
 from maxwell.energy.cgroup_limits import physical_memory_bytes
 from maxwell.records.api.state_dir import SOCKET_FILE
-from runtimes.vm.nested.identity import in_outer_guest
 from support.program import await_true
+from support.runtimes.vm.nested.identity import in_outer_guest
 
 pytestmark = pytest.mark.timeout(1_800)
 

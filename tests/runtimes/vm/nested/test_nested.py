@@ -8,7 +8,7 @@ import pytest
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(7_200)]
 
-PLUGIN = ("-p", "runtimes.vm.nested.monitor_plugin")
+PLUGIN = ("-p", "support.runtimes.vm.nested.monitor_plugin")
 KVM_CHECKS = "tests/runtimes/vm/nested/kvm_checks.py"
 
 

@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from runtimes.vm.nested.outer_guest import OuterGuest
+from support.runtimes.vm.nested.outer_guest import OuterGuest
 
 
 def test_stalled_guest_fails_with_its_last_output_and_rejects_further_commands(tmp_path):

@@ -3,8 +3,8 @@
 import pytest
 
 from maxwell.runtimes.vm.images.kernel import KERNEL_VARIABLE, ensure_kernel
-from runtimes.vm.nested.outer_guest import GuestType, boot
-from runtimes.vm.nested.prepare import CGROUP_V1_KERNEL, KVM_KERNEL, cgroup_v1_package_path
+from support.runtimes.vm.nested.outer_guest import GuestType, boot
+from support.runtimes.vm.nested.prepare import CGROUP_V1_KERNEL, KVM_KERNEL, cgroup_v1_package_path
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(7_200)]
 

@@ -1,8 +1,0 @@
-"""A deterministic NATS server with JetStream and fault injection, and its client.
-
-`test_nats_contract.py` checks it against a real server.
-"""
-
-from simulation.nats.server import NatsServer
-
-__all__ = ["NatsServer"]

@@ -1,0 +1,1 @@
+"""Helpers for the scenarios of `tests/conformance`: jobs, modes and oracles."""
