@@ -147,7 +147,7 @@ def test_a_short_reply_does_not_wait_for_funds():
     assert len(s.invoice.lines) == 2
 
 
-def test_no_share_is_agreed_with_a_node_of_0_3_0():
+def test_an_ask_keeps_the_positions_that_peers_rely_on():
     fields = ["id", "most", "least", "enough", "may_wait"]
     released = msgspec.defstruct("CallAsk", fields, array_like=True)
     least, trial, most = (Amount(units, units) for units in (1, 10, 100))
