@@ -1,4 +1,4 @@
-"""Replicates the usage of running jobs to the cluster store."""
+"""Replicates the usage of running jobs to their rows, and corrects it after a loss."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.cluster.core.lost_bills import with_late_usage
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.node.rpc import messages
 
@@ -16,10 +17,12 @@ if TYPE_CHECKING:
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.config import ProcessConfig
     from maxwell.node.http.engine_client import EngineClient
+    from maxwell.records.api.models import Process
     from maxwell.records.job_usage import JobUsage
 
 TIMEOUT_S: Final = 10.0
 """Time to wait for the write. The engine resends a checkpoint that is not confirmed."""
+LATE_USAGE_POLL_S: Final = 1.0
 
 
 async def store_checkpoint(
@@ -80,3 +83,18 @@ async def _store(member: MemberContext, name: str, version: int, usage: JobUsage
     member.wake()
     await member.wait_until(is_decided, timeout_s=TIMEOUT_S)
     return is_stored()
+
+
+async def follow_late_usage(
+    member: MemberContext, engine: EngineClient, row: JobRow, reported: Process
+) -> None:
+    """Waits until the bill of an exit that the row has received is final, and stores any change."""
+    request = messages.GetUsage(reported.pid, row.name)
+    with suppress(MaxwellError):  # The node is stopping, and the row keeps the reservations.
+        while not (usage := await engine.request(request, messages.UsageResult)).is_final:  # noqa: ASYNC110 - the engine sends no event
+            await asyncio.sleep(LATE_USAGE_POLL_S)
+        if usage.job_models and usage.job_models != reported.models:
+            now = member.jobs.get(row.name, row)
+            change = with_late_usage(now, reported.models, usage.job_models)
+            member.reconciler.amend(row.name, row.id, change)
+            member.wake()
