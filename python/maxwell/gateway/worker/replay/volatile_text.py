@@ -34,13 +34,10 @@ _OUTPUT_LINES: Final = (
     rf"(?:ok|FAIL) *+(?:\t|\\t)[\w./-]++(?:\t|\\t)({_NUMBER}s)",
     rf" *+--- (?:PASS|FAIL|SKIP): [^\s\\]++ \(({_NUMBER}s)\){_END}",
     rf"Time: {{8}}({_NUMBER} m?s(?>, estimated \d++ s)?+){_END}",
-    # `ls -l`, `stat`, `diff -u` and Python's logging.
+    # `ls -l` and `diff -u` print times unasked. Those of `stat` or of a log may be the subject.
     r"[-bcdlps][-rwxsStT]{9}[.+@]?+ ++\d++ [\w.-]++ ++[\w.-]++ ++[\d.,]++[KMGT]?+ "
     rf"([A-Z][a-z]{{2}} [ \d]\d (?:{_CLOCK}| \d{{4}})|{_TIMESTAMP}) ",
-    rf"(?:Access|Modify|Change| Birth): ({_TIMESTAMP}){_END}",
     rf"(?:---|\+\+\+) [^\s\\]++(?:\t|\\t)({_TIMESTAMP}){_END}",
-    r"(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d,\d{3})[ :\[-]++(?:[\w.]++[ :\[-]++)?"
-    r"(?:DEBUG|INFO|WARNING|ERROR|CRITICAL)\b",
 )
 _OUTPUT_WORDS: Final = (
     # pytest's last line in colour.
