@@ -301,6 +301,7 @@ def test_withheld_calls_leave_every_task_unscored_until_they_are_paid(stranger, 
     done = stranger.run("mine", f"--judge='{PYTHON} judge.py {{answer}}' {flags}")
     assert "unscored: 4 × it needs a new model call, and the total is zero" in done.err
     assert "--total-spend-max COST" in done.err
+    assert "withholds its judge's model calls" in done.err
     assert "0 of 4 verdicts match, 4 unscored (a, b, c, d)" in done.err
     assert "the task list matches" in done.err
     stranger.cli("resume --run=mine")
@@ -389,7 +390,8 @@ def test_mistakes_are_refused_before_anything_is_paid(user):
     for line, *words in (
         (f"run --tasks=tasks.csv --replay=silent {COMMAND}", "no reusable reply"),
         (f"run --tasks=other.csv --replay=silent {COMMAND}", "no task matches"),
-        (f"run --tasks=tasks.csv --replay=missing {COMMAND}", "not the directory of a batch"),
+        (f"run --tasks=tasks.csv --replay=missing {COMMAND}", "missing does not exist"),
+        (f"run --tasks=tasks.csv --replay=. {COMMAND}", "not the directory of a batch"),
         (f"run --tasks=tasks.csv --total-spend-max=0 {COMMAND}", "requires --replay"),
         ("run --replay=silent -- true", "--replay requires", "--tasks"),
         ("run --sandboxes --replay=silent -- true", "--replay requires", "--tasks"),

@@ -27,6 +27,7 @@ from maxwell.config.job_rules import is_enabled, runs_command
 from maxwell.config.replay_source import is_offline
 from maxwell.config.tasks import TaskTemplate
 from maxwell.config.variants import rows_per_task, with_repeat
+from maxwell.records.judging import NO_JUDGE_COST
 from maxwell.records.log_files import frame
 from maxwell.records.recordings import REPLAY_STREAM, replay_number
 from maxwell.records.run_files import RunFiles
@@ -88,6 +89,11 @@ def plan_replay(path: Path, work: Submission, observer: RunObserver) -> Replay:
                 "keep that run's IDs, or without IDs its values, and its values of --vary",
             )
         _check_replies(source.saved.files, chain.from_iterable(pids.values()))
+        if process.get("judge") and _withholds_judge_calls(source):
+            observer.warning(
+                f"{path} withholds its judge's model calls, so they cannot be reused; its author "
+                "can include them with `maxwell report --share DIR --with-judge`"
+            )
         process = process | {"replay": msgspec.to_builtins(source.identity)}
         if is_offline(process):
             process |= recorded_limits(source, process, observer)
@@ -125,6 +131,14 @@ def _paired(
                 pids[replay_number(index, step, len(steps))] = own
                 taken.update(own)
     return verdicts, pids
+
+
+def _withholds_judge_calls(source: SourceRun) -> bool:
+    withheld = source.saved.status.withheld
+    if withheld is None or not withheld.has_judge:
+        return False
+    attempts = (attempt for task in source.saved.tasks() for attempt in task.result.history)
+    return any(attempt.work and attempt.work.judge_cost != NO_JUDGE_COST for attempt in attempts)
 
 
 def _check_replies(files: RunFiles, pids: Iterable[int]) -> None:

@@ -52,8 +52,9 @@ def open_source(path: Path) -> Generator[SourceRun]:
         BadReceipt: if it is not as it was signed.
     """
     if not (path / BATCH_FILE).is_file():
+        problem = "is not the directory of a batch" if path.exists() else "does not exist"
         raise ConfigError(
-            f"replay: {path} is not the directory of a batch",
+            f"replay: {path} {problem}",
             code="MX1002",
             hint="pass a directory of `maxwell run --tasks`, or of `maxwell report --share`",
         )
