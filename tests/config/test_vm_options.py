@@ -67,11 +67,6 @@ def test_image_needs_no_command():
         assert (process.command, process.folder) == (ENTRY_POINT, Path("/"))
 
 
-def test_fleet_hash_is_that_of_earlier_releases():
-    data = {"node": {"cells": 1}, "process": [{"name": "job", "module": "a.wasm"}]}
-    assert fleet_hash(parse_fleet(data, Path("/"))).hex()[:16] == "fa8d916581995b15"
-
-
 def test_fleet_hash_covers_only_keys_that_are_set():
     assert fleet_hash(fleet()) == fleet_hash(fleet(vm=False))
     variants = [{"vm": True}, {"image": "a"}, {"image": "b"}, {"emulate": True}]

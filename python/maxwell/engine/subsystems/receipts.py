@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import os
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from maxwell._native import ENGINE_VERSION, PRICE_TABLE_VERSION
-from maxwell.config.batches import INDEX_VARIABLE
 from maxwell.config.job_names import unqualified_name
-from maxwell.config.schema import TENANT_MEMORY_MAX_BYTES_DEFAULT, ProcessConfig
+from maxwell.config.schema import ProcessConfig
 from maxwell.engine.core.receipt_hooks import Accounting
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.temp_dirs import encode_sorted_json
@@ -36,7 +35,6 @@ from maxwell.market.receipts.receipt import Identity
 from maxwell.market.receipts.run_writer import EPOCH_NS, RunReceiptWriter
 from maxwell.market.receipts.statements import NONCE_BYTES, Opening
 from maxwell.market.receipts.store import ReceiptFile
-from maxwell.records.attempts import FENCE_VARIABLE
 from maxwell.units import NS_PER_S, PPM
 from maxwell.util.user_file_io import write_file
 from maxwell.version import __version__
@@ -56,27 +54,6 @@ if TYPE_CHECKING:
     from maxwell.records.gpu_bill import GpuBill
     from maxwell.records.ledger_types import ProcessStatement
     from maxwell.records.run_directory import RunDirectory
-
-FIRST_PROCESS_FIELDS: Final = frozenset({
-    "name", "account", "module", "args", "env", "dirs", "stdin", "funds_uj", "urgency_millis",
-    "bid_ppm", "horizon_uj", "rewards", "requests", "models", "memory_max_bytes", "count",
-    "start_after_ns", "deadline_ns", "top_up",
-})  # fmt: skip
-"""The fleet hash omits any other field that has its default value, so old hashes stay valid."""
-LEGACY_NODE_VALUES: Final = {
-    "metering": "counted",
-    "slice_ns": None,
-    "command_erasure_tax": False,
-    "allow_emulated_tenants": False,
-    "tenant_memory_max_bytes": TENANT_MEMORY_MAX_BYTES_DEFAULT,
-    "tenant_disk_max_bytes": None,
-    "tenant_hosts": (),
-    "tenant_ports_max": 0,
-    "scheduler": "freezer",
-    "model_power_mw": None,
-    "verdict_weights": "account",
-}
-"""Newer node keys and their legacy values, which are omitted from the fleet hash."""
 
 
 class RunReceipts(Accounting):
@@ -343,42 +320,20 @@ def erasure_section(slot: Slot) -> dict[int, int | str]:
 def fleet_hash(fleet: FleetConfig) -> bytes:
     """Returns a location-independent SHA-256 of a validated fleet configuration.
 
-    The input is JSON with sorted keys, excluding `base_dir` and the host paths of mounts.
+    The input is JSON with sorted keys, excluding `base_dir`, the host paths of mounts, and the
+    fields of a process that have their default values.
     """
     plain = msgspec.to_builtins(fleet, enc_hook=str)
     del plain["base_dir"]
-    for key, legacy_value in LEGACY_NODE_VALUES.items():
-        if plain["node"][key] == legacy_value:
-            del plain["node"][key]
-    if fleet.heat is not None:
-        if not fleet.heat.uses_sensor_limits:
-            del plain["heat"]["is_trip_omitted"]
-        if not fleet.heat.log_only:
-            del plain["heat"]["log_only"]
-    for model in plain["models"]:
-        if not model["source"]:
-            del model["source"]
-    for account in plain["accounts"]:
-        del account["is_dollar_only"]  # It matters only to a node.
-        if account["daily_spend_max_microusd"] is None:
-            del account["daily_spend_max_microusd"]
     defaults = msgspec.to_builtins(ProcessConfig(name="", account=""))
     for process in plain["processes"]:
         for directory in process["dirs"]:
             del directory["host"]
         del process["env_files"]
-        # These values matter only to a node.
-        del process["has_explicit_urgency"], process["has_default_memory_max"]
-        # These values are derived from the name.
-        del process["batch"]
-        if process.pop("index"):
-            process["env"] = [pair for pair in process["env"] if pair[0] != INDEX_VARIABLE]
-        process["env"] = [pair for pair in process["env"] if pair[0] != FENCE_VARIABLE]
         data = process.pop("stdin_data")
         process["stdin"] = process["stdin"] if data is None else data
-        for key in process.keys() - FIRST_PROCESS_FIELDS:
-            if process[key] == defaults[key]:
-                del process[key]
+        for key in [key for key, value in process.items() if value == defaults[key]]:
+            del process[key]
     return sha256(encode_sorted_json(plain)).digest()
 
 
