@@ -25,7 +25,7 @@ from maxwell.cluster.transport.jetstream import (
     key_of,
 )
 from maxwell.cluster.transport.payload_limit import data_bytes_max
-from maxwell.config.job_options import SCHEMA_MIN, SCORES_SCHEMA
+from maxwell.config.job_options import JOB_OPTIONS, SCHEMA_MIN, SCORES_SCHEMA
 from maxwell.node.rpc.ledger_messages import Rows, apply_changes
 from maxwell.records.stored_paths import decode_path
 
@@ -45,6 +45,11 @@ Stored heads can also have the prefixes of earlier schemas, all of which end wit
 """
 LEDGER_SCHEMAS: Final = tuple(_PREFIXES)
 """The possible values of `Version.schema`."""
+_SCORES_FIELDS: Final = tuple(
+    option.field or option.key
+    for option in JOB_OPTIONS
+    if option.schema == SCORES_SCHEMA and option.read and option.pins == "never"
+)
 _decode_template: Final = msgspec.json.Decoder(BatchTemplate, dec_hook=decode_path).decode
 
 
@@ -195,7 +200,7 @@ def _needs_scores_schema(key: str, value: bytes) -> bool:
         return False
     template = _decode_template(value)
     config = template.config
-    return template.is_portable and bool(config.judge_timeout_ns or config.grade_max)
+    return template.is_portable and any(getattr(config, name) for name in _SCORES_FIELDS)
 
 
 def _with_generation(head: Head, generation: str) -> Head:
