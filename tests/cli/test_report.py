@@ -48,9 +48,9 @@ def test_usage_is_printed_as_table_json_and_csv(maxwell: Maxwell) -> None:
     table = maxwell("report").out.splitlines()
     assert [line.split()[1] for line in table] == ["account", "alice"]
     assert "3.00 J" in table[1]
-    (row,) = json.loads(maxwell("report", "--since", "2020", "--until", "feb 2020", "--json").out)
+    (row,) = json.loads(maxwell("report", "--since", "2020-01", "--until", "2020-02", "--json").out)
     assert (row["day"], row["account"], row["energy_uj"]) == ("2020-02-29", "bob", 1)
-    lines = maxwell("report", "--since", "2020", "--csv").out.splitlines()
+    lines = maxwell("report", "--since", "2020-01", "--csv").out.splitlines()
     assert [line.split(",")[1:3] for line in lines[1:]] == [
         ["bob", "0.000001"],
         ["alice", "3.000000"],
@@ -59,16 +59,16 @@ def test_usage_is_printed_as_table_json_and_csv(maxwell: Maxwell) -> None:
 
 @pytest.mark.usefixtures("node")
 def test_date_range_without_usage(maxwell: Maxwell) -> None:
-    result = maxwell("report", "--since", "2019", "--until", "2019")
+    result = maxwell("report", "--since", "2019-01", "--until", "2019-12")
     assert (result.code, result.out) == (0, "")
     assert "2019-12-31" in result.err
-    assert maxwell("report", "--since", "2019", "--until", "2019", "--json").out == "[]\n"
+    assert maxwell("report", "--since", "2019-01", "--until", "2019-12", "--json").out == "[]\n"
 
 
 @pytest.mark.parametrize(
     ("options", "word"),
     [
-        (("--since", "today", "--until", "2019"), "after --until"),
+        (("--since", "today", "--until", "2019-12"), "after --until"),
         (("--since", "1/2/2020"), "invalid date"),
         (("--csv", "--json"), "mutually exclusive"),
         ((), "no node is running"),
