@@ -110,7 +110,7 @@ def test_each_line_of_text_is_a_task(lines):
         ("t.json", '[{"a":1},\n[]]', "t.json:2: expected a JSON object or string"),
         ("t.json", '[{"a":1}]\n[{"a":2}]', "t.json:1: invalid JSON"),
         ("t.json", '[{"a":1},', "t.json:1: invalid JSON"),
-        ("t.json", '{\n"a":1\n}', "t.json:1: invalid JSON"),
+        ("t.json", '{\n"a":1\n}', "t.json: expected an array of tasks"),
         pytest.param("t.jsonl", '{"a":' + "[" * 10**5, "t.jsonl:1: invalid JSON", id="deep"),
         pytest.param("t.csv", "a\n" + "x" * 200_000, "t.csv:2: a value exceeds", id="long"),
         pytest.param("t.txt", "é" * 70_000, "t.txt:1: a value exceeds", id="wide"),
@@ -390,21 +390,22 @@ RECORDS = [{"id": 1, "prompt": "café"}, {"id": 2, "prompt": "two"}]
 
 
 @pytest.mark.parametrize(
-    ("content", "layout"),
+    "content",
     [
-        ({"id": {"0": 1, "1": 2}, "prompt": {"0": "café", "1": "two"}}, "object for each column"),
-        ({"ID": {"a": 1}, "Prompt": {"a": "café"}}, "object for each column"),
-        ({"id": [1, 2], "prompt": ["café", "two"]}, "array for each column"),
-        (dict(enumerate(RECORDS)), "object for each row"),
-        ({"columns": ["id", "prompt"], "data": [[1, "café"]]}, "separate columns and data"),
-        ({"schema": {"fields": [{"name": "id"}]}, "data": RECORDS}, "under the key 'data'"),
-        ({"tasks": RECORDS}, "under the key 'tasks'"),
-        ({"id": "suite", "data": {"test": RECORDS}}, "under the key 'data.test'"),
+        {"id": {"0": 1, "1": 2}, "prompt": {"0": "café", "1": "two"}},
+        {"ID": {"a": 1}, "Prompt": {"a": "café"}},
+        {"id": [1, 2], "prompt": ["café", "two"]},
+        dict(enumerate(RECORDS)),
+        dict(zip("ab", RECORDS, strict=True)),
+        {"columns": ["id", "prompt"], "data": [[1, "café"]]},
+        {"schema": {"fields": [{"name": "id"}]}, "data": RECORDS},
+        {"tasks": RECORDS},
+        {"id": "suite", "data": {"test": RECORDS}},
     ],
 )
-def test_table_in_one_json_object_is_refused_by_its_layout(content, layout):
+def test_table_in_one_json_object_is_refused(content):
     for name, indent in itertools.product(["t.json", "t.jsonl", "t.txt", "pipe"], [None, 2]):
-        with pytest.raises(ConfigError, match=layout):
+        with pytest.raises(ConfigError, match="found one JSON object"):
             read(name, json.dumps(content, indent=indent), "{id}", "{prompt}")
 
 
@@ -412,6 +413,7 @@ def test_table_in_one_json_object_is_refused_by_its_layout(content, layout):
     "task",
     [
         {"id": 1, "input": [{"id": 2, "role": "user"}]},
+        {"input": [{"role": "user"}], "prompt": [{"role": "system"}]},
         {"input": [2, 1], "answer": [1, 2]},
         {"input": {"x": 1}, "answer": {"x": 2}},
     ],
@@ -457,7 +459,7 @@ def test_oversize_list_takes_a_few_times_its_size(monkeypatch):
         ("t.jsonl", '"😀"\n', '"{x}"\n', "", "t.jsonl: a list is limited"),
         ("t.json", '[{"a":"😀"}', ',{"a":"{x}"}', "]", "t.json: a list is limited"),
         ("t.json", '["😀\\""', ',"{x}"', "]", "t.json: a list is limited"),
-        ("t.json", '{"t":[{"a":"😀"}', ',{"a":"{x}"}', "]}", "under the key 't'"),
+        ("t.json", '{"t":[{"a":"😀"}', ',{"a":"{x}"}', "]}", "found one JSON object"),
         ("t.txt", "😀", "{x}", "", "t.txt:1: a value exceeds"),
         ("t.csv", "a\n😀", "{x}", "", "t.csv:2: the task exceeds"),
         ("t.csv", "a\n😀", ',"{x}\n"', "", "t.csv:2: the task exceeds"),

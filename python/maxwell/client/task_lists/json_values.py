@@ -23,7 +23,7 @@ _DECODER: Final = json.JSONDecoder(parse_int=len, parse_float=len)
 """Does not convert numbers, because a task keeps their text."""
 _TOKEN: Final = re.compile(r"\S|\Z")
 _VALUE: Final = re.compile(r"[^\s,:]")
-_HINT: Final = (
+JSON_HINT: Final = (
     "write one array of objects, or one complete object on each line; "
     "`jq .KEY` extracts an array from an object, "
     'and pandas writes one with to_json(orient="records")'
@@ -59,14 +59,14 @@ def array_items(stream: TextIO, name: str) -> Iterator[tuple[str, str]]:
                 continue
             problem = "invalid or large task" if stream.read(1) else "invalid JSON"
             reason = getattr(error, "msg", error)
-            raise task_error(f"{name}:{line}", f"{problem}: {reason}", _HINT) from error
+            raise task_error(f"{name}:{line}", f"{problem}: {reason}", JSON_HINT) from error
         yield f"{name}:{line}", window[start:end]
         if (mark := next_token(end)) != ",":
             break
         mark = next_token(start + 1)
     place = f"{name}:{line}"
     if mark != "]" or next_token(start + 1):
-        raise task_error(place, "invalid JSON: expected a comma or a final ]", _HINT)
+        raise task_error(place, "invalid JSON: expected a comma or a final ]", JSON_HINT)
 
 
 def read_object(place: str, text: str) -> dict[str, str]:
@@ -75,12 +75,12 @@ def read_object(place: str, text: str) -> dict[str, str]:
     A null is empty. A lone string is the value of `task`.
     """
     if not text.startswith(("{", '"')):
-        raise task_error(place, f"expected a JSON object or string, found {text[:40]!r}", _HINT)
-    check_length(place, len(text), _HINT)
+        raise task_error(place, f"expected a JSON object or string, found {text[:40]!r}", JSON_HINT)
+    check_length(place, len(text), JSON_HINT)
     try:
         whole = _DECODER.decode(text)
     except (ValueError, RecursionError) as error:
-        raise task_error(place, f"invalid JSON: {error}", _HINT) from error
+        raise task_error(place, f"invalid JSON: {error}", JSON_HINT) from error
     if isinstance(whole, str):
         return {TEXT_COLUMN: whole}
     values: dict[str, str] = {}
