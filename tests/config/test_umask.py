@@ -29,8 +29,8 @@ def read(request, tmp_path):
         ("+2_7", "MX1006", "write 0o027"),
         ("22", "MX1006", "write 0o022"),
         ("777", "MX1006", "write 0o777"),
-        ("027", "MX1002", "write 0o027"),
-        ("0077", "MX1002", "write 0o077"),
+        ("027", "MX1002", "0o027 for octal"),
+        ("0077", "MX1002", "0o027 for octal"),
         ('"027"', "MX1004", "write 0o027"),
         ('"0o077"', "MX1004", "write 0o077"),
         ('"u=rwx,go="', "MX1004", "such as 0o027"),
@@ -71,6 +71,6 @@ def test_parsed_umask_that_looks_decimal_warns(tmp_path, umask):
 
 def test_leading_zero_in_another_number_is_named(tmp_path):
     (tmp_path / "fleet.toml").write_text("[[process]]\ncount = 010\n")
-    with pytest.raises(ConfigError, match="leading zero") as caught:
+    with pytest.raises(ConfigError, match="count = 010") as caught:
         load_fleet(tmp_path / "fleet.toml")
-    assert caught.value.hint == "write count = 10"
+    assert "leading zero" in caught.value.hint

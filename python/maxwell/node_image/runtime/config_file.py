@@ -114,6 +114,4 @@ def _hide_quoted_line(error: ConfigError, path: Path, text: str) -> ConfigError:
     key = _KEY.match(line)
     if key is not None:
         message += f": {key[1][:64]} = (hidden)"
-    # Only the hints that suggest a corrected line contain the value.
-    is_quoted = (error.hint or "").startswith("write ")
-    return ConfigError(message, hint='write KEY = "VALUE"' if is_quoted else error.hint)
+    return ConfigError(message, hint=error.hint)
