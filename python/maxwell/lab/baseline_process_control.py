@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 import signal
 from contextlib import suppress
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from maxwell.energy import ProcessCpuClock
 from maxwell.lab.guest_report_buffer import FLUSH
+from maxwell.runtimes.command.process_tree import stat_fields
 
 if TYPE_CHECKING:
     from maxwell.lab.experiment_workload import GuestSpec
@@ -66,11 +66,8 @@ class Worker:
 
     def state(self) -> str:
         """Returns the procfs state code, e.g. `T` (stopped), `Z` (zombie) or `X` (gone)."""
-        try:
-            text = Path(f"/proc/{self.pid}/stat").read_text(encoding="utf-8", errors="replace")
-        except OSError:
-            return "X"
-        return text[text.rfind(")") + 2 : text.rfind(")") + 3]
+        fields = stat_fields(self.pid)
+        return fields[0].decode() if fields else "X"
 
     def _signal(self, number: signal.Signals) -> None:
         with suppress(ProcessLookupError):

@@ -18,6 +18,7 @@ from maxwell.engine.core.temp_dirs import MARK_VARIABLE
 from maxwell.errors import NodeError
 from maxwell.gateway.shared.usage_files import reading_workers
 from maxwell.records.api.state_dir import LATE_USAGE_DIR
+from maxwell.runtimes.command.process_tree import is_alive, parent_pid
 from maxwell.util.clock import SYSTEM_CLOCK
 
 if TYPE_CHECKING:
@@ -27,7 +28,6 @@ GRACE_S: Final = 0.3
 """Grace period for supervisors to terminate their own commands."""
 KILL_TIMEOUT_S: Final = 10.0
 _POLL_INTERVAL_S: Final = 0.01
-_ENDED: Final = frozenset("ZX")
 
 
 def daemon_marker(state: Path) -> str:
@@ -72,14 +72,13 @@ def _marked_pids(marker: bytes, spared_sessions: set[int]) -> set[int]:
     for name in os.listdir("/proc"):
         if not name.isdigit() or int(name) in spared:
             continue
-        with suppress(OSError, ValueError):
+        with suppress(OSError):
             if os.stat(f"/proc/{name}").st_uid != os.getuid():
                 continue
             with open(f"/proc/{name}/environ", "rb") as file:
                 if marker not in file.read().split(b"\0"):
                     continue
-            state, _, _, session, *_ = _status(name)
-            if state not in _ENDED and int(session) not in spared_sessions:
+            if is_alive(int(name)) and os.getsid(int(name)) not in spared_sessions:
                 found.add(int(name))
     return found
 
@@ -87,16 +86,7 @@ def _marked_pids(marker: bytes, spared_sessions: set[int]) -> set[int]:
 def _ancestors() -> set[int]:
     pids: set[int] = set()
     pid = os.getpid()
-    while pid > 0 and pid not in pids:
+    while pid and pid not in pids:
         pids.add(pid)
-        try:
-            pid = int(_status(str(pid))[1])
-        except (OSError, IndexError, ValueError):
-            break
+        pid = parent_pid(pid)
     return pids
-
-
-def _status(pid: str) -> list[str]:
-    """Returns the fields of `/proc/PID/stat`, starting with the state and parent PID."""
-    with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
-        return file.read().rpartition(")")[2].split()

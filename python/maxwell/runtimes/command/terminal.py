@@ -15,6 +15,8 @@ import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Self
 
+from maxwell.runtimes.command.process_tree import stat_fields
+
 if TYPE_CHECKING:
     from maxwell.runtimes.command.handle import SupervisorHandle
 
@@ -113,9 +115,4 @@ class Foreground:
 
 
 def _is_stopped(pid: int) -> bool:
-    try:
-        with open(f"/proc/{pid}/stat", "rb") as file:
-            text = file.read()
-    except OSError:
-        return False
-    return text[text.rfind(b")") + 2 : text.rfind(b")") + 3] == b"T"
+    return stat_fields(pid)[:1] == [b"T"]
