@@ -15,11 +15,12 @@ from __future__ import annotations
 import tomllib
 from importlib.resources import files
 from pathlib import Path
+from statistics import fmean
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
 
 import msgspec
 
-from maxwell.lab.market_experiment_report import Column, Finding, Row, mean
+from maxwell.lab.market_experiment_report import Column, Finding, Row
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -69,11 +70,11 @@ def information(
         Row(
             side,
             (
-                mean([run.bits_per_joule for run in of]),
+                fmean([run.bits_per_joule for run in of]),
                 min(run.bits_per_joule for run in of),
                 max(run.bits_per_joule for run in of),
                 min(run.least_share for run in of),
-                mean([run.best_share for run in of]),
+                fmean([run.best_share for run in of]),
             ),
         )
         for side, of in runs.items()
@@ -82,7 +83,7 @@ def information(
     gains = [on.bits_per_joule / max(off.bits_per_joule, 1e-9) - 1 for off, on in pairs]
     least = min(on.least_share for _, on in pairs)
     earned = ", ".join(
-        f"{name} {mean([off.earned[name] for off, _ in pairs]):.2f}" for name in pairs[0][0].earned
+        f"{name} {fmean([off.earned[name] for off, _ in pairs]):.2f}" for name in pairs[0][0].earned
     )
     return Finding(
         experiment="information",

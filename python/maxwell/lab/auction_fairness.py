@@ -14,11 +14,12 @@ with the same seed. The control is stride scheduling with free, self-declared ur
 from __future__ import annotations
 
 from random import Random
+from statistics import fmean
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
 
-from maxwell.lab.market_experiment_report import Column, Finding, Row, mean
+from maxwell.lab.market_experiment_report import Column, Finding, Row
 from maxwell.market.reference import PPM, Auction
 
 if TYPE_CHECKING:
@@ -117,9 +118,9 @@ def economy(
                 found[scheduler].append(out.value[0] / before.value[0])
                 if scheduler == "market":
                     found["others"].append(sum(out.value[1:]) / sum(before.value[1:]))
-        gains[name] = mean(found["market"]), mean(found["stride"])
+        gains[name] = fmean(found["market"]), fmean(found["stride"])
         rows.append(
-            Row(name, (None, None, None, gains[name][0], mean(found["others"]), gains[name][1]))
+            Row(name, (None, None, None, gains[name][0], fmean(found["others"]), gains[name][1]))
         )
     unweighted: list[tuple[float, float]] = []
     for seed in seeds:
@@ -132,7 +133,7 @@ def economy(
                 silent.value[0] / plain.value[0],
             )
         )
-    all_value, silence = (mean(list(figures)) for figures in zip(*unweighted, strict=True))
+    all_value, silence = (fmean(list(figures)) for figures in zip(*unweighted, strict=True))
     searched: dict[Strategy, float] = {}
     for pair in SEARCHED:
         report_progress(f"declares {pair[0]:g} when urgent and {pair[1]:g} when calm", seeds[0])

@@ -102,12 +102,3 @@ def format_figure(
         return "–"
     bounds = "" if interval is None else f" ({interval[0]:{form}}–{interval[1]:{form}})"
     return f"{value:{form}}{bounds}"
-
-
-def mean(values: list[float]) -> float:
-    """Returns the arithmetic mean.
-
-    >>> mean([1.0, 2.0])
-    1.5
-    """
-    return sum(values) / len(values)

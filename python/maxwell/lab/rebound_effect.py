@@ -15,11 +15,12 @@ from __future__ import annotations
 
 from pathlib import Path
 from random import Random
+from statistics import fmean
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.lab.market_experiment_report import Column, Finding, Row, mean
+from maxwell.lab.market_experiment_report import Column, Finding, Row
 from maxwell.market.reference import PPM, Auction
 
 if TYPE_CHECKING:
@@ -82,7 +83,7 @@ def jevons(
                 )
                 joules.append(after.joules / before.joules)
                 work.append(after.work / before.work)
-            rows.append(Row(name, (mean(joules), mean(work))))
+            rows.append(Row(name, (fmean(joules), fmean(work))))
             if is_capped:
                 worst = max(worst, *(abs(ratio - 1) for ratio in joules))
     free = rows[1 + len(ELASTICITIES) :]

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import ipaddress
 from typing import Final, NamedTuple
 
 from maxwell.util.host_port import Endpoint, parse_endpoint
+from maxwell.util.ip_classification import is_loopback
 
 _SCHEME_PORTS: Final = {"http": 80, "https": 443}
 _ALIASES: Final = {"localhost": ("127.0.0.1", "::1"), "0.0.0.0": ("127.0.0.1",), "::": ("::1",)}  # noqa: S104 - nothing is bound
@@ -41,13 +41,6 @@ def parse_loopback_address(text: str) -> LoopbackAddress:
         raise ValueError("expected HOST:PORT or an HTTP URL")
     endpoint = parse_endpoint(authority, _SCHEME_PORTS[scheme or "http"])
     ips = _ALIASES.get(endpoint.host, (endpoint.host,))
-    if not all(map(_is_loopback, ips)):
+    if not all(map(is_loopback, ips)):
         raise ValueError("expected localhost or a loopback IP address")
     return LoopbackAddress(endpoint, ips)
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return False

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import csv
-from io import StringIO
 from typing import TYPE_CHECKING, Final
 
 from maxwell.records.api.daily_usage import AccountDay
 from maxwell.views.column_fitting import Column, plain_lines, short_name
 from maxwell.views.number_format import joules, seconds
-from maxwell.views.process_csv import escape_formula
+from maxwell.views.process_csv import csv_lines
 from maxwell.views.unconfirmed_format import unconfirmed_suffix
 
 if TYPE_CHECKING:
@@ -44,31 +42,30 @@ def csv_text(days: Sequence[AccountDay]) -> str:
     Names that look like formulas are prefixed with an apostrophe. A byte order mark is added when
     needed, since some spreadsheets otherwise assume a legacy encoding.
     """
-    text = StringIO()
-    writer = csv.writer(text)
-    writer.writerow(CSV_HEADER)
-    for day in days:
-        writer.writerow(
-            (
-                day.day,
-                escape_formula(day.account),
-                _decimal(day.energy_uj, 6),
-                day.paid_credits,
-                day.earned_credits,
-                day.results,
-                day.ended,
-                _decimal(day.cpu_ns, 9),
-                day.model_calls,
-                day.model_cost_microusd,
-                *map(escape_formula, (day.node, day.holder, day.payer)),
-                day.reserved_credits,
-                day.basic_income_credits,
-                _decimal(day.gpu_uj, 6),
-                day.unconfirmed_microusd,
-                day.unconfirmed_credits,
-            )
+    rows = (
+        (
+            day.day,
+            day.account,
+            _decimal(day.energy_uj, 6),
+            day.paid_credits,
+            day.earned_credits,
+            day.results,
+            day.ended,
+            _decimal(day.cpu_ns, 9),
+            day.model_calls,
+            day.model_cost_microusd,
+            day.node,
+            day.holder,
+            day.payer,
+            day.reserved_credits,
+            day.basic_income_credits,
+            _decimal(day.gpu_uj, 6),
+            day.unconfirmed_microusd,
+            day.unconfirmed_credits,
         )
-    written = text.getvalue()
+        for day in days
+    )
+    written = csv_lines([CSV_HEADER, *rows])
     return written if written.isascii() else _BYTE_ORDER_MARK + written
 
 

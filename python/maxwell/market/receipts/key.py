@@ -147,17 +147,13 @@ def install_key(key: Ed25519PrivateKey, path: Path) -> None:
     """
     pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    # mkstemp makes the file with mode 0600.
-    descriptor, name = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(pem)
-            file.flush()
-            os.fsync(file.fileno())
+    # A temporary file has mode 0600.
+    with tempfile.NamedTemporaryFile(prefix=f".{path.name}.", dir=path.parent) as file:
+        file.write(pem)
+        file.flush()
+        os.fsync(file.fileno())
         with suppress(FileExistsError):
-            os.link(name, path)
-    finally:
-        os.unlink(name)
+            os.link(file.name, path)
     sync_name(path)
 
 
