@@ -19,16 +19,16 @@ from maxwell.cli.ui.console import print_maxwell_error
 from maxwell.errors import MaxwellError, VmError
 from maxwell.node_image.build.builder import build_node_image
 from maxwell.node_image.build.config_files import TEMPLATE
-from maxwell.node_image.build.qemu import (
+from maxwell.node_image.runtime.config import load_config
+from maxwell.node_image.runtime.layout import CONFIG_FILE
+from maxwell.runtimes.vm.monitors.selection import MONITOR_VARIABLE, select_backend
+from node_qemu import (
     CONSOLE_NAME,
     LOG_NAME,
     power_off,
     qemu_command,
     running_qemu,
 )
-from maxwell.node_image.runtime.config import load_config
-from maxwell.node_image.runtime.layout import CONFIG_FILE
-from maxwell.runtimes.vm.monitors.selection import MONITOR_VARIABLE, select_backend
 
 if TYPE_CHECKING:
     from subprocess import Popen

@@ -36,7 +36,7 @@ def fake_cpu(monkeypatch, tmp_path):
     monkeypatch.setattr(
         calibration, "time", SimpleNamespace(time=time.time, monotonic_ns=fake_cpu.clock)
     )
-    monkeypatch.setattr(calibration, "_own_cpu_ns", fake_cpu.clock)
+    monkeypatch.setattr(calibration, "own_cpu_ns", fake_cpu.clock)
     monkeypatch.setattr(calibration, "HostPaths", lambda: Host(sysfs=tmp_path, procfs=tmp_path))
     monkeypatch.setattr(calibration, "measure_kernel", fake_cpu.measure)
     return fake_cpu

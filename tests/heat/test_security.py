@@ -13,8 +13,8 @@ from maxwell.heat.gossip_entry import AGE, ENTRY_BYTES
 from maxwell.heat.peer_directory import PeerDirectory, pack_address, unpack_address
 from maxwell.heat.signing import KEYS_MAX, Ed25519Signer, KeyRing, Verdict, derive_node_id
 from maxwell.heat.wire import HEADER_BYTES
-from maxwell.lab.heat.transport.memory import MemoryNetwork
 from support.heat.helpers import KEYS, entry_body, real_nodes, signed
+from support.heat.memory_network import MemoryNetwork
 
 KEY = bytes(range(32))
 

@@ -162,7 +162,7 @@ def test_grant_usage_survives_restore() -> None:
     ledger.grants.open("g.a", Allowance(parent="g", energy_uj=900))
     ledger.lease(1, "g.a", 700)
     ledger.hold_call("g.a", 150)
-    ledger.grants.reserve_cost("g.a", 7)
+    ledger.grants.release_cost("g.a", -7)
     balances = {key: held for key, held in ledger.take_changes().items() if held is not None}
     rows = {name: row for name, row in ledger.grants.take_changes().items() if row is not None}
     lease = ledger.open_lease(1)
@@ -195,8 +195,7 @@ def test_spend_counts_against_all_ancestors() -> None:
     grants.open("g.a", Allowance(parent="g", cost_microusd=10))
     grants.open("g.a.b", Allowance(parent="g.a", cost_microusd=100))
     assert grants.remaining_microusd("g") is None
-    grants.reserve_cost("g.a.b", 8)
-    with pytest.raises(InsufficientEnergy, match="for model calls"):
-        grants.reserve_cost("g.a", 3)
+    grants.release_cost("g.a.b", -8)
+    assert grants.remaining_microusd("g.a.b") == 2
     grants.release_cost("g.a.b", 5)
     assert (grants.remaining_microusd("g.a"), grants["g"].spent_microusd) == (7, 3)

@@ -27,6 +27,16 @@ VECTORS = ROOT / "vectors" / "auction.json"
 GRID = ROOT / "crates" / "market" / "src" / "bid_levels.rs"
 
 
+def set_prices(
+    auction: Auction, *, reserve_ppm: int | None = None, rho_ppm: int | None = None
+) -> None:
+    """Sets the reserve price and clearing price (rho), and recomputes all effective bids."""
+    auction.reserve_ppm = auction.reserve_ppm if reserve_ppm is None else reserve_ppm
+    auction.rho_ppm = auction.rho_ppm if rho_ppm is None else rho_ppm
+    for account in auction.bidders:
+        auction.settle(account)
+
+
 class Scenario(TypedDict):
     temperature_log2: int
     reserve_ppm: int
@@ -109,9 +119,9 @@ def test_agrees_with_the_kernel(scenario: Scenario) -> None:
             case "quality":
                 auction.set_quality(arguments[0], arguments[1])
             case "reserve":
-                auction.set_prices(reserve_ppm=arguments[0])
+                set_prices(auction, reserve_ppm=arguments[0])
             case "rho":
-                auction.set_prices(rho_ppm=arguments[0])
+                set_prices(auction, rho_ppm=arguments[0])
             case "decide":
                 slots, expected = cast("tuple[int, list[list[int | None]]]", tuple(rest))
                 got = auction.decide(slots)
@@ -297,5 +307,5 @@ def test_no_winner_without_eligible_bids() -> None:
     assert auction.bid(0, 1_000_000) == 1_000_000
     [decision] = auction.decide()
     assert (decision.price_ppm, decision.runner_up) == (1_000_000, None)
-    auction.set_prices(rho_ppm=2_000_000)
+    set_prices(auction, rho_ppm=2_000_000)
     assert auction.decide() == []

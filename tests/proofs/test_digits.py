@@ -14,13 +14,23 @@ import onnxruntime
 import pytest
 
 from maxwell.proofs.importer import FROM_FILE, load_onnx
-from maxwell.proofs.onnx_file import read_onnx
+from maxwell.proofs.onnx_file import parse_onnx
 from maxwell.proofs.onnx_operators import build
-from maxwell.proofs.quantisation_calibration import run_real
+from maxwell.proofs.quantisation_calibration import linear
+from maxwell.proofs.quantise import FakeQuantise, apply, apply_all
 from support.proofs.onnx_oracle import evaluate
 
 MODELS = Path(__file__).resolve().parents[2] / "examples/models"
 FLOAT = ("digits_mlp", "digits_cnn")
+
+
+def run_real(flow, x):
+    """Evaluates a network in floating point, including its quantisation steps."""
+    real = x.astype(np.float64).reshape(len(x), *flow.input_shape)
+    tensors = [real if flow.input_grid is None else apply(FakeQuantise(flow.input_grid), real)]
+    for step in flow.steps:
+        tensors.append(apply_all(step.fns, linear(step, tensors)))
+    return tensors[-1].reshape(len(x), *flow.output_shape)
 
 
 def images() -> tuple[Any, Any]:
@@ -53,7 +63,7 @@ def test_quantised_accuracy_is_within_one_point_of_the_float_model(name: str) ->
 def test_float_ir_matches_onnxruntime(name: str) -> None:
     """The floating-point evaluation used for calibration matches onnxruntime."""
     x, _ = images()
-    flow = build(read_onnx(MODELS / f"{name}.onnx"))
+    flow = build(parse_onnx((MODELS / f"{name}.onnx").read_bytes(), name=name))
     np.testing.assert_allclose(run_real(flow, x), with_onnxruntime(name, x), atol=1e-4)
 
 

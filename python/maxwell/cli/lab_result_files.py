@@ -55,3 +55,10 @@ def save_files(directory: Path, files: Mapping[str, bytes]) -> None:
             code="MX1002",
             hint="choose a writable directory",
         ) from error
+
+
+def results_json(data: object) -> str:
+    """Returns the indented JSON that an experiment prints and saves."""
+    import msgspec
+
+    return msgspec.json.format(msgspec.json.encode(data), indent=2).decode() + "\n"

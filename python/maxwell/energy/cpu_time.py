@@ -187,3 +187,9 @@ def _stat_ns(host: HostPaths, pid: int) -> int | None:
         return None
     ticks = int(fields[11]) + int(fields[12])
     return ticks * NS_PER_S // os.sysconf("SC_CLK_TCK")
+
+
+def own_cpu_ns() -> int:
+    """Returns the CPU time of this process and its exited children."""
+    children = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return time.process_time_ns() + int((children.ru_utime + children.ru_stime) * 1e9)

@@ -60,7 +60,6 @@ class DatagramLink:
         self.directory = directory
         self.local_address: Address = ("0.0.0.0", 0)  # noqa: S104 - not bound yet
         self.send: Callable[[bytes, Address], None] | None = None
-        self.no_address = 0
         self._public_key = public_key
         self._seal = seal
         self._seeds = seeds
@@ -98,9 +97,7 @@ class DatagramLink:
         """Sends packets by node ID, counting and dropping those with no known address."""
         for to, data in packets:
             address = self.directory.address(to)
-            if address is None:
-                self.no_address += 1
-            else:
+            if address is not None:
                 self._post(address, data)
 
     def _post(self, address: Address, data: bytes) -> None:

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import resource
-import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
 
 from maxwell.config import parse_fleet
 from maxwell.config.table_reader import Source
+from maxwell.energy.cpu_time import own_cpu_ns
 from maxwell.engine.runner.fleet import run_fleet
 from maxwell.errors import InternalError
 from maxwell.lab.experiment_workload import FUNDS_UJ, HORIZON_UJ, PAYS_OVER_COST, PUBLISHED_DIR
@@ -70,9 +69,9 @@ def run_market(
         on_joules(view.energy.processes)
         return view.energy.processes >= plan.target_uj and sponsor.has_enough_results
 
-    start_ns = _own_cpu_ns()
+    start_ns = own_cpu_ns()
     report = run_fleet(fleet, resolvers={REWARD: sponsor}, until=is_done)
-    control_ns = _own_cpu_ns() - start_ns
+    control_ns = own_cpu_ns() - start_ns
     if not report.conservation_ok:
         raise InternalError(
             f"lab: the ledger does not balance after the {side!r} run", code="MX1302"
@@ -136,12 +135,6 @@ def _process(side: str, plan: Plan, guest: GuestSpec, directory: Path) -> dict[s
         return table
     # Prevent bankruptcy: each guest can afford the whole run's energy plus its rent.
     return {**table, "funds": f"{2 * plan.target_uj} uJ", "bid_ppm": 1_000_000}
-
-
-def _own_cpu_ns() -> int:
-    """Returns the CPU time of this process and its exited children, including workers."""
-    children = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return time.process_time_ns() + int((children.ru_utime + children.ru_stime) * 1e9)
 
 
 def _side(

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from maxwell.errors import InsufficientEnergy, InternalError, LedgerError
-from maxwell.units import format_cost, format_energy
+from maxwell.units import format_energy
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -257,19 +257,6 @@ class Allowances:
         one = self._by_name.get(name)
         left = None if one is None else _remaining(one.cost_microusd, one.spent_microusd)
         return without_withheld(left, self.withheld_microusd.get(name, 0))
-
-    def reserve_cost(self, account: str, microusd: int) -> None:
-        """Reserves the maximum cost of a model call.
-
-        Raises:
-            InsufficientEnergy: MX1301 if it would exceed a limit; usage is unchanged.
-        """
-        remaining = self.remaining_microusd(account)
-        if remaining is not None and remaining < microusd:
-            raise InsufficientEnergy(
-                f"{account}: the grant has {format_cost(max(0, remaining))} left for model calls"
-            )
-        self.release_cost(account, -microusd)
 
     def release_cost(self, account: str, microusd: int) -> None:
         """Releases the unused portion of a model call's reservation."""

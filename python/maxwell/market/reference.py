@@ -226,13 +226,6 @@ class Auction:
         self.bidders[account].quality_ppm = quality_ppm
         self.settle(account)
 
-    def set_prices(self, *, reserve_ppm: int | None = None, rho_ppm: int | None = None) -> None:
-        """Sets the reserve price and clearing price (rho), and recomputes all effective bids."""
-        self.reserve_ppm = self.reserve_ppm if reserve_ppm is None else reserve_ppm
-        self.rho_ppm = self.rho_ppm if rho_ppm is None else rho_ppm
-        for account in self.bidders:
-            self.settle(account)
-
     def settle(self, account: int) -> None:
         """Recomputes an account's minimum bid, effective bid and rate, keeping its timer.
 

@@ -98,16 +98,6 @@ class OnnxGraph:
     output: Port
 
 
-def read_onnx(path: Path) -> OnnxGraph:
-    """Reads and validates an ONNX file.
-
-    Raises:
-        ProofError: MX1701 if the file is unreadable or not ONNX, MX1702 for an operator from a
-            custom domain, MX1703 for a malformed or oversized graph, or MX1709 for external data.
-    """
-    return parse_onnx(read_bytes(path), name=path.stem)
-
-
 def read_bytes(path: Path) -> bytes:
     """Reads a regular file of at most `FILE_BYTES_MAX` bytes.
 
@@ -135,7 +125,12 @@ def read_bytes(path: Path) -> bytes:
 
 
 def parse_onnx(data: bytes, *, name: str = "model") -> OnnxGraph:
-    """Like `read_onnx`, but takes the file's contents."""
+    """Parses and validates the contents of an ONNX file.
+
+    Raises:
+        ProofError: MX1701 if they are not ONNX, MX1702 for an operator from a custom domain,
+            MX1703 for a malformed or oversized graph, or MX1709 for external data.
+    """
     model: ModelProto = import_optional("onnx").ModelProto()
     try:
         model.ParseFromString(data)

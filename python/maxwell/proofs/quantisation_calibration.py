@@ -135,15 +135,6 @@ def calibrate(flow: Flow, samples: NDArray[np.floating], options: Options) -> No
         tensors.append(after)
 
 
-def run_real(flow: Flow, x: NDArray[np.floating]) -> Floats:
-    """Evaluates a network in floating point, including its quantisation steps."""
-    real = x.astype(np.float64).reshape(len(x), *flow.input_shape)
-    tensors = [real if flow.input_grid is None else apply(FakeQuantise(flow.input_grid), real)]
-    for step in flow.steps:
-        tensors.append(apply_all(step.fns, linear(step, tensors)))
-    return tensors[-1].reshape(len(x), *flow.output_shape)
-
-
 def linear(step: Step, tensors: Sequence[Floats]) -> Floats:
     """Evaluates a step's linear operation and bias in floating point."""
     x, part = tensors[step.reads[0]], step.part

@@ -156,10 +156,6 @@ class RunDirectory:
     def solved_plot(self) -> Path:
         return self.path / "solved.svg"
 
-    @property
-    def comparison_plot(self) -> Path:
-        return self.path / "comparison.svg"
-
     def race_records(self) -> dict[int, Path]:
         """Returns the audit logs of the temporary nodes that ran a race, by ascending number."""
         matches = (RACE_RECORDS.fullmatch(entry.name) for entry in self.path.iterdir())

@@ -1,4 +1,4 @@
-"""Keeps the control characters of untrusted text from a terminal."""
+"""Makes untrusted text safe to print."""
 
 from __future__ import annotations
 
@@ -23,3 +23,8 @@ def masked(text: str) -> str:
     'a?[2J?b'
     """
     return text if text.isprintable() else "".join(c if c.isprintable() else "?" for c in text)
+
+
+def encodable(text: str) -> str:
+    """Escapes the surrogates of non-UTF-8 file names, which JSON cannot encode."""
+    return text.encode(errors="backslashreplace").decode()

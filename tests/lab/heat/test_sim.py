@@ -11,7 +11,7 @@ from maxwell.config import HeatConfig
 from maxwell.errors import ConfigError
 from maxwell.heat.settings_scaling import sensor_settings
 from maxwell.lab.heat.sim.engine import SimConfig, Simulation
-from maxwell.lab.heat.sim.metric_targets import TIGHT, rounds_limit
+from maxwell.lab.heat.sim.metric_targets import rounds_limit
 from maxwell.lab.heat.sim.metrics import HeatReport
 from maxwell.lab.heat.sim.policy import POLICIES
 from maxwell.lab.heat.sim.run import run_config, sim_config
@@ -26,6 +26,9 @@ REQUIRED_REPORT_KEYS = (
     "moves_per_process_min", "load_sd_w", "bytes_per_node_s", "entry_age_p99_s", "in_degree_min",
     "fan_and_cooling_j_per_work",
 )  # fmt: skip
+
+TIGHT = frozenset({"overload", "ten-percent", "gossip-off"})
+"""Scenarios in which a failing node may exceed its temperature limit by 1 K."""
 
 
 def run(scenario: str, *, nodes: int = 10, seed: int = 1, policy: str = "ours") -> HeatReport:

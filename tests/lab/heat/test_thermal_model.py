@@ -7,7 +7,7 @@ from math import exp
 import numpy as np
 import pytest
 
-from maxwell.lab.heat.thermal_model import Plant, PlantModel, cooling_cop, recirculation_matrix
+from maxwell.lab.heat.thermal_model import Plant, PlantModel, cooling_cop
 
 
 def test_the_plant_reaches_the_analytical_steady_state() -> None:
@@ -19,24 +19,6 @@ def test_the_plant_reaches_the_analytical_steady_state() -> None:
     sink_r = model.sink_r_k_per_w * (float(plant.fan[0]) / model.fan_nominal) ** -0.8
     expected = model.supply_c + heat * (sink_r + model.die_r_k_per_w)
     assert float(plant.t_die_c[0]) == pytest.approx(expected, abs=0.05)
-
-
-def test_recirculation_conserves_heat() -> None:
-    # Recirculated exhaust must account for the whole inlet temperature rise. For a symmetric ring,
-    # all rows of D have the same sum.
-    n = 6
-    a = np.zeros((n, n))
-    flow = np.full(n, 0.05)
-    assert np.allclose(recirculation_matrix(a, flow), 0)
-    for i in range(n):
-        a[i, (i + 1) % n] = a[i, (i - 1) % n] = 0.1
-    d = recirculation_matrix(a, flow)
-    assert np.allclose(d.sum(axis=1), d.sum(axis=1)[0])
-    power = np.full(n, 250.0)
-    k = 1.19 * 1_005 * 0.05
-    inlet = d @ power
-    outlet = inlet + power / k
-    assert np.allclose(inlet, a.T @ outlet, rtol=1e-9)
 
 
 def test_cooling_gets_better_with_warmer_supply() -> None:

@@ -62,7 +62,7 @@ def test_child_does_not_outlive_a_killed_launcher(tmp_path: Path) -> None:
     # The shell stands in for QEMU: it kills the launcher, and holds the pipe while it runs.
     script = """
 import pathlib, sys
-from maxwell.node_image.build.qemu import running_qemu
+from node_qemu import running_qemu
 directory = pathlib.Path(sys.argv[1])
 command = ["/bin/sh", "-c", 'exec 3>"$0"; kill -KILL $PPID; exec sleep 600', f"{directory}/pipe"]
 with running_qemu(command, directory) as process:

@@ -18,7 +18,6 @@ from maxwell.errors import ProofError
 from maxwell.proofs.transformers.importer import (
     describe_checkpoint,
     import_checkpoint,
-    is_checkpoint_source,
 )
 from maxwell.proofs.transformers.manifest import Architecture, Manifest
 from support.proofs.transformer_import.integer_reference import ReferenceModel
@@ -369,7 +368,6 @@ def test_free_space_is_checked_first(source, monkeypatch):
 
 def test_near_misses_get_a_hint(source):
     weights = write_checkpoint(source, "gpt2") / "model.safetensors"
-    assert not is_checkpoint_source("model.onnx")
     for text, hint in (
         (weights, "the directory that contains"),
         (source.parent, "save_pretrained"),
@@ -377,7 +375,6 @@ def test_near_misses_get_a_hint(source):
         ("hf:owner/../name", "hf:OWNER/NAME"),
         ("hf:owner/name@", "hf:OWNER/NAME"),
     ):
-        assert is_checkpoint_source(text)
         with pytest.raises(ProofError) as caught:
             describe_checkpoint(text)
         assert hint in caught.value.hint

@@ -17,8 +17,8 @@ import msgspec
 
 from maxwell.client.sync import SyncNode, connect_sync
 from maxwell.node_image.build.partitions import BOOT_LABEL, Partition, read_partitions
-from maxwell.node_image.build.qemu import CONSOLE_NAME, LOG_NAME, qemu_command, running_qemu
 from maxwell.runtimes.vm.monitors.selection import select_backend
+from node_qemu import CONSOLE_NAME, LOG_NAME, qemu_command, running_qemu
 from support.program import CliResult, assert_no_traceback, maxwell
 from support.runtimes.vm.nested import command_server
 from support.runtimes.vm.nested.outer_guest import Completed, OuterGuest

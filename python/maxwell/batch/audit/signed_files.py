@@ -20,6 +20,7 @@ from maxwell.records.export_files import (
     SOLVED_PLOT_FILE,
 )
 from maxwell.records.run_directory import HISTORY_FILE, NODE_DIR, RECORDS_DIR, SAVED_DIR
+from maxwell.util.printable_text import encodable
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -46,7 +47,7 @@ class ChangedFile(BadReceipt):
     @classmethod
     def at(cls, path: str, problem: str) -> Self:
         """Returns the error for a path, whose `problem` completes a sentence."""
-        error = cls(f"{_encodable(path)} {problem}", code=MISMATCH_CODE)
+        error = cls(f"{encodable(path)} {problem}", code=MISMATCH_CODE)
         error.path = path
         return error
 
@@ -125,8 +126,4 @@ def other_paths(directory: Path, checked: Iterable[str]) -> list[str]:
         except OSError:
             continue
     omitted = {NODE_DIR, *checked}
-    return [_encodable(path) for path in paths if path not in omitted]
-
-
-def _encodable(path: str) -> str:
-    return path.encode(errors="backslashreplace").decode()
+    return [encodable(path) for path in paths if path not in omitted]

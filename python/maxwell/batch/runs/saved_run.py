@@ -32,7 +32,6 @@ class SavedRun:
 
     Attributes:
         name: that of its batch or single job.
-        is_derived: whether it has no export, so that they come from its node's databases.
 
     Raises:
         MaxwellError: MX1002, also from any method, if a file is missing or damaged; MX2009 if a
@@ -44,7 +43,6 @@ class SavedRun:
         with ExitStack() as stack:
             self.files: Final = stack.enter_context(RunFiles(path))
             status = self.files.read(STATUS_FILE, RECORD_BYTES_MAX)
-            self.is_derived: Final = status is None
             self.results: Final = self._open_results(status)
             stack.pop_all()
 

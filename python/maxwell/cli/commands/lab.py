@@ -13,7 +13,7 @@ import click
 from maxwell.cli.commands.lab_heat import command as heat
 from maxwell.cli.commands.lab_honest_inference import command as thinker
 from maxwell.cli.commands.lab_market import auction, economy, information, jevons, race
-from maxwell.cli.lab_result_files import prepare_directory, save_files
+from maxwell.cli.lab_result_files import prepare_directory, results_json, save_files
 from maxwell.cli.options.help_layout import Command
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.quantities import JOULES
@@ -347,19 +347,13 @@ def _save_sweep(directory: Path, result: Sweep) -> None:
     from maxwell.lab.efficiency_plot import figure_svg
     from maxwell.lab.scheduler_comparison_sweep import markdown
 
-    json_text, table = _json_text(result.to_json()), markdown(result)
+    json_text, table = results_json(result.to_json()), markdown(result)
     contents = (json_text.encode(), table.encode(), figure_svg(result))
     save_files(directory, dict(zip(SWEEP_FILES, contents, strict=True)))
 
 
-def _json_text(data: object) -> str:
-    import msgspec
-
-    return msgspec.json.format(msgspec.json.encode(data), indent=2).decode() + "\n"
-
-
 def _print_json(data: object) -> None:
-    sys.stdout.write(_json_text(data))
+    sys.stdout.write(results_json(data))
 
 
 @contextmanager

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from maxwell.cli.lab_result_files import prepare_directory, save_files
+from maxwell.cli.lab_result_files import prepare_directory, results_json, save_files
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_data, print_note
 from maxwell.cli.ui.logging_setup import start_logging
@@ -104,7 +104,7 @@ def command(
     if out is not None:
         _save(out, result)
     if json:
-        sys.stdout.write(_json_text(result))
+        sys.stdout.write(results_json(result.to_json()))
     else:
         print_data(table(result))
         print_data("")
@@ -164,11 +164,9 @@ def markdown(result: ThinkerVsMiner) -> str:
 def _save(directory: Path, result: ThinkerVsMiner) -> None:
     from maxwell.lab.honest_inference_plot import figure_svg
 
-    contents = (_json_text(result).encode(), markdown(result).encode(), figure_svg(result))
+    contents = (
+        results_json(result.to_json()).encode(),
+        markdown(result).encode(),
+        figure_svg(result),
+    )
     save_files(directory, dict(zip(FILES, contents, strict=True)))
-
-
-def _json_text(result: ThinkerVsMiner) -> str:
-    import msgspec
-
-    return msgspec.json.format(msgspec.json.encode(result.to_json()), indent=2).decode() + "\n"

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from maxwell.cli.lab_result_files import prepare_directory, save_files
+from maxwell.cli.lab_result_files import prepare_directory, results_json, save_files
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_data, print_note
 from maxwell.cli.ui.logging_setup import start_logging
@@ -220,7 +220,7 @@ def _run(
             print_note(f"lab: {case}, seed {seed}")
 
     result = experiment([int(word) for word in words], on_run=on_run, **keys)
-    json_text = _json_text(result)
+    json_text = results_json(result.to_json())
     if out is not None:
         from maxwell.lab.market_experiment_plot import figure_svg
 
@@ -248,9 +248,3 @@ def table(result: Finding) -> Table:
     for cells in result.cells():
         grid.add_row(*cells)
     return grid
-
-
-def _json_text(result: Finding) -> str:
-    import msgspec
-
-    return msgspec.json.format(msgspec.json.encode(result.to_json()), indent=2).decode() + "\n"

@@ -27,7 +27,7 @@ from maxwell.heat.signing import Ed25519Signer, KeyRing
 from maxwell.lab.heat.sim.policy import policy_named
 from maxwell.lab.heat.sim.policy_node import node_factory
 from maxwell.lab.heat.thermal_model import Plant, PlantModel
-from maxwell.lab.heat.transport.udp import UdpTransport
+from maxwell.lab.heat.udp_transport import UdpTransport
 from maxwell.util.user_file_io import read_file, write_file
 
 if TYPE_CHECKING:

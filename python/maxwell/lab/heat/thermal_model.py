@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from numpy.typing import NDArray
 
 Floats = "NDArray[np.float64]"
-AIR_J_PER_M3_K: Final = 1.19 * 1_005
-"""ρ·c_p of air at about 23 °C."""
 BAND: Final = (0.004, 0.0025, 0.0015)
 """Recirculation coefficients D for the three nearest neighbours on each side, in K/W."""
 
@@ -70,19 +68,6 @@ def cooling_cop(supply_c: float) -> float:
     3.77
     """
     return 0.0068 * supply_c**2 + 0.0008 * supply_c + 0.458
-
-
-def recirculation_matrix(
-    interference: NDArray[np.float64], flow_m3_per_s: NDArray[np.float64]
-) -> NDArray[np.float64]:
-    """Returns a matrix of how much one watt on any node warms each node's inlet air, in K/W.
-
-    Args:
-        interference: (n, n) matrix; entry [i, j] is the fraction of i's exhaust that enters j.
-        flow_m3_per_s: (n,) airflow of each node.
-    """
-    k = np.diag(AIR_J_PER_M3_K * flow_m3_per_s)
-    return np.linalg.inv(k - interference.T @ k) - np.linalg.inv(k)
 
 
 def band_matrix_row(nodes: int) -> list[dict[int, float]]:

@@ -238,11 +238,6 @@ def narrow(text: str, terms: Terms) -> str:
     return token.append(terms.code)
 
 
-def check_use(text: str, mint: str, *, now_s: float, module: str | None) -> None:
-    """Verifies a token and checks that it authorizes a workload; see `Token.check`."""
-    Token(text, mint).check(now_s=now_s, module=module)
-
-
 class Token:
     """A grant token whose signatures have been verified.
 

@@ -8,6 +8,7 @@ from typing import Final, Literal, NamedTuple, Self, TypeVar
 import msgspec
 
 from maxwell.errors import MaxwellError
+from maxwell.util.printable_text import encodable
 from maxwell.util.user_file_io import put_file, read_file
 
 USER: Final = "maxwell"
@@ -158,7 +159,7 @@ class Failure(msgspec.Struct, frozen=True):
         if not isinstance(error, MaxwellError):
             return cls((Problem("MX1900", f"{type(error).__name__}: {error}"),))
         errors = (error, *error.more)
-        return cls(tuple(Problem(e.code, _encodable(e.message), e.hint or "") for e in errors))
+        return cls(tuple(Problem(e.code, encodable(e.message), e.hint or "") for e in errors))
 
 
 def read_record(path: Path, kind: type[Record]) -> Record | None:
@@ -172,7 +173,3 @@ def read_record(path: Path, kind: type[Record]) -> Record | None:
 def write_record(path: Path, record: msgspec.Struct) -> None:
     """Atomically writes a record with mode 0600 and flushes it to disk."""
     put_file(path, msgspec.json.encode(record), secret=True)
-
-
-def _encodable(text: str) -> str:
-    return text.encode(errors="backslashreplace").decode()

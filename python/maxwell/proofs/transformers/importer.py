@@ -94,17 +94,6 @@ class _Checkpoint(NamedTuple):
     info: CheckpointInfo
 
 
-def is_checkpoint_source(source: str | os.PathLike[str]) -> bool:
-    """Returns whether `source` refers to a Hugging Face checkpoint rather than an ONNX file."""
-    text = os.fspath(source)
-    return (
-        text.startswith(HUB_PREFIX)
-        or text.endswith(".safetensors")
-        or _HUB_URL.match(text) is not None
-        or os.path.isdir(text)
-    )
-
-
 def describe_checkpoint(source: str | os.PathLike[str]) -> CheckpointInfo:
     """Checks and summarises a checkpoint without downloading its weights.
 

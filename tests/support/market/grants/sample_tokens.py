@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from maxwell.market.grants.token import GrantIssuer, Terms, check_use, narrow
+from maxwell.market.grants.token import GrantIssuer, Terms, Token, narrow
 
 MINT = GrantIssuer(bytes(32))
 NOW_S = 1_800_000_000
@@ -18,7 +18,7 @@ def grant(*terms: Terms) -> str:
 
 
 def use(token: str, *, module: str | None = A, now_s: int = NOW_S) -> None:
-    check_use(token, MINT.name, now_s=now_s, module=module)
+    Token(token, MINT.name).check(now_s=now_s, module=module)
 
 
 def split_token(data: bytes) -> tuple[bytes, list[bytes], bytes]:

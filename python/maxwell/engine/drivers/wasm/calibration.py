@@ -11,7 +11,6 @@ observes a lower idle power.
 
 from __future__ import annotations
 
-import resource
 import threading
 import time
 from contextlib import contextmanager
@@ -22,6 +21,7 @@ import msgspec
 
 from maxwell.energy import EnergyModel, HostPaths, Measurement
 from maxwell.energy.calibrate import Calibration, measure_idle_mw, measure_machine
+from maxwell.energy.cpu_time import own_cpu_ns
 from maxwell.energy.model import INTERVAL_PPM_MIN
 from maxwell.energy.sources.rapl_zones import expected_zones, find_zones
 from maxwell.units import format_power
@@ -199,19 +199,14 @@ def _monitor_load(host: HostPaths) -> Generator[_LoadMonitor]:
     monitor = _LoadMonitor()
     start = SYSTEM_CLOCK.monotonic_ns()
     # Our own interval encloses the host's, so the cost of reading never counts as foreign load.
-    own, before = _own_cpu_ns(), host.busy_ns()
+    own, before = own_cpu_ns(), host.busy_ns()
     yield monitor
     after = host.busy_ns()
     if before is not None and after is not None:
-        background_ns = after - before - (_own_cpu_ns() - own)
+        background_ns = after - before - (own_cpu_ns() - own)
         monitor.disturbed = background_ns > BACKGROUND_LOAD_MAX * (
             SYSTEM_CLOCK.monotonic_ns() - start
         )
-
-
-def _own_cpu_ns() -> int:
-    children = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return time.process_time_ns() + int((children.ru_utime + children.ru_stime) * 1e9)
 
 
 @contextmanager

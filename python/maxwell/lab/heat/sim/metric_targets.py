@@ -9,9 +9,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from maxwell.lab.heat.sim.metrics import HeatReport
 
-TIGHT: Final = frozenset({"overload", "ten-percent", "gossip-off"})
-"""Scenarios in which a failing node may exceed its temperature limit by 1 K."""
-
 
 class Target(NamedTuple):
     """An upper or lower bound on a metric, optionally limited to certain scenarios."""

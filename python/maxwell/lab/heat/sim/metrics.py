@@ -143,7 +143,6 @@ class Metrics:
         self._lies: dict[int, float] = {}
         self._lie_turns: dict[int, int] = {}
         self._delays: list[float] = []
-        self._moves_at_settle = 0
         self.informed_rounds: int | None = None
         self.series: list[tuple[float, np.ndarray, np.ndarray, np.ndarray]] = []
         self.moves_shown: list[tuple[float, int, int, bool]] = []

@@ -97,8 +97,8 @@ def running_qemu(command: Sequence[str], directory: Path) -> Generator[subproces
     """
     with (
         (directory / LOG_NAME).open("wb") as log,
-        subprocess.Popen(  # noqa: S603
-            ["setpriv", "--pdeathsig", "KILL", *command, "-qmp", "stdio"],  # noqa: S607
+        subprocess.Popen(
+            ["setpriv", "--pdeathsig", "KILL", *command, "-qmp", "stdio"],
             bufsize=0,
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,

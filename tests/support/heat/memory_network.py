@@ -1,4 +1,4 @@
-"""A lossless in-memory transport with virtual time, for tests and examples."""
+"""A lossless in-memory transport with virtual time, for thermal gossip."""
 
 from __future__ import annotations
 

@@ -1,1 +1,0 @@
-"""UDP and in-memory transports for thermal gossip. The simulator uses a separate network."""
