@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from maxwell.engine.core.process_bid import ProcessBid
+from maxwell.engine.core.process_state import ProcessBid
 from maxwell.engine.core.temp_dirs import WorkDir
 from maxwell.engine.subsystems.guest_api import server as server_module
 from maxwell.engine.subsystems.guest_api.bids import GuestBids

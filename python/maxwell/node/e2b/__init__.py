@@ -5,6 +5,6 @@ or `default` pays for, and the job's label holds all that the endpoint knows abo
 `node.services.sandbox_owners` ties it to the job that created it, whose bill and limits then
 include it (`engine.core.owned_sandboxes`).
 
-`template_leases` keeps a template in the image cache until its sandbox starts, `recipes` records
+`template_store` keeps a template in the image cache until its sandbox starts, `recipes` records
 its build, and `build_clients` detects a client whose own sandboxes block its build.
 """

@@ -5,15 +5,17 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import secrets
+import stat
+import tarfile
 from contextlib import AsyncExitStack
 from http import HTTPStatus
+from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.errors import MaxwellError
-from maxwell.node.e2b.build_on_host import run_on_host
+from maxwell.errors import ConfigError, MaxwellError
 from maxwell.node.e2b.build_plan import Settings
 from maxwell.node.e2b.build_vm import build_sandbox, run_action, send_archive, try_start
 from maxwell.node.e2b.errors import E2bError, as_e2b_error, invalid
@@ -22,13 +24,18 @@ from maxwell.node.e2b.recipes import origin_of
 from maxwell.node.e2b.template_store import Template, in_background
 from maxwell.node.e2b.work_slots import NamedLocks, WorkSlots
 from maxwell.runtimes.vm.images.cache import trim_cache
+from maxwell.runtimes.vm.images.delta import open_image
+from maxwell.runtimes.vm.images.erofs_inodes import Inodes
 from maxwell.runtimes.vm.images.image_file import ImageConfig, Metadata, TemplateInfo
+from maxwell.runtimes.vm.images.layer_cache import read_layer
+from maxwell.runtimes.vm.images.layered_tree import LayeredTree
 from maxwell.runtimes.vm.images.layering import ACTION
 from maxwell.runtimes.vm.images.origins import find_evicted
 from maxwell.runtimes.vm.images.staging import translate_os_errors
 from maxwell.runtimes.vm.images.store import held, keep_image, resolve_image
 from maxwell.runtimes.vm.images.template_images import add_names, remove_names
 from maxwell.runtimes.vm.images.usage import claimed
+from maxwell.runtimes.vm.images.users import SANDBOX_HOME, resolve_user, with_sandbox_user
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -44,12 +51,16 @@ if TYPE_CHECKING:
     from maxwell.runtimes.vm.images.layer_cache import Layer
     from maxwell.runtimes.vm.images.store import Image
     from maxwell.runtimes.vm.images.template_images import TemplateImages
+    from maxwell.runtimes.vm.images.users import Account
 
 BUILD_S_MAX: Final = 2 * 3_600
 """Excludes the time in the queue."""
 _FORMAT_VERSION: Final = 1
 _FINALIZE: Final = "finalize"
 _CANNOT_RUN: Final = 'cannot run "/bin/sh"'
+_ACCOUNT_BYTES_MAX: Final = 1 << 20
+_GUEST_DIRECTORIES: Final = ("/dev", "/proc", "/run", "/sys", SANDBOX_HOME)
+"""A sandbox may have other files in these than its image has."""
 
 
 class _Task(NamedTuple):
@@ -334,3 +345,70 @@ async def _add_from_host(work: _Work, group: list[_Task]) -> bool:
 def _failure(build: Build, subject: str, error: Exception) -> E2bError:
     lines = [f"{subject} failed: {as_e2b_error(error).message}", *build.tail]
     return E2bError(HTTPStatus.BAD_REQUEST, "\n".join(lines))
+
+
+class _NeedsVmError(Exception):
+    """Only the agent can carry out a step, or report why it fails."""
+
+
+def run_on_host(
+    base: Path, layers: Sequence[Layer], actions: Sequence[Action], directory: Path
+) -> list[Layer] | None:
+    """Returns a layer for each new working directory, or None if the actions need a VM. Blocks."""
+    added: list[Layer] = []
+    with open_image(base) as content:
+        tree = LayeredTree(Inodes(content), (layer.path for layer in layers))
+        try:
+            passwd, group = _read(tree, "/etc/passwd"), _read(tree, "/etc/group")
+            accounts = with_sandbox_user(passwd, group)
+            for action in actions:
+                *workdir, user = action.command[3:]
+                if not all(user.split(":")):
+                    return None
+                owner = resolve_user(user, *accounts)
+                if workdir == [SANDBOX_HOME] and accounts != (passwd, group):
+                    continue  # Each sandbox creates it together with the user.
+                if workdir and (data := _directory_layer(tree, workdir[0], owner)):
+                    path = directory / f"workdir-{len(added)}"
+                    path.write_bytes(data)
+                    added.append(read_layer(path))
+                    tree.add_layer(path)
+        except (_NeedsVmError, ConfigError):
+            return None
+    return added
+
+
+def _read(tree: LayeredTree, path: str) -> bytes:
+    file = tree.find(path)
+    if file is None or not stat.S_ISREG(file.mode) or file.size_bytes > _ACCOUNT_BYTES_MAX:
+        raise _NeedsVmError
+    return b"".join(tree.parts(file))
+
+
+def _directory_layer(tree: LayeredTree, text: str, owner: Account) -> bytes:
+    """Returns a layer that creates a directory, or nothing if it exists."""
+    if (file := tree.find(text)) and stat.S_ISDIR(file.mode):
+        return b""
+    path, data = PurePosixPath("/", text.lstrip("/")), b""
+    is_long = len(f".{path}".encode()) >= tarfile.LENGTH_NAME
+    if is_long or "/.wh." in text or any(map(path.is_relative_to, _GUEST_DIRECTORIES)):
+        raise _NeedsVmError
+    for part in [*reversed(path.parents[:-1]), path]:
+        member = tarfile.TarInfo(f".{part}")
+        member.uid, member.gid, member.mode = owner.uid, owner.gid, 0o755
+        member.mtime = tree.root.modified_unix_s  # Equal builds give equal images.
+        if file := tree.find(str(part)):
+            if not stat.S_ISDIR(file.mode):
+                raise _NeedsVmError
+            member.uid, member.gid, member.mode = file.uid, file.gid, file.mode
+            member.mtime = file.modified_unix_s
+        data += _directory_header(member)
+    return data + bytes(2 * tarfile.BLOCKSIZE)
+
+
+def _directory_header(member: tarfile.TarInfo) -> bytes:
+    """Encodes a directory as the agent does. `tarfile` would add a slash to its name."""
+    header = bytearray(member.tobuf(tarfile.GNU_FORMAT))
+    header[148:157] = b" " * 8 + tarfile.DIRTYPE
+    header[148:155] = b"%06o\0" % sum(header)
+    return bytes(header)

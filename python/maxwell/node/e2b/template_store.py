@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NamedTuple, ParamSpec, TypeVar
@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple, ParamSpec, TypeVar
 from maxwell.errors import MaxwellError
 from maxwell.node.e2b.errors import E2bError
 from maxwell.node.e2b.preparation import PreparationLog, prepare_boot
-from maxwell.node.e2b.template_leases import TemplateLeases
 from maxwell.node.e2b.template_names import DEFAULT_TAG, TemplateName
 from maxwell.runtimes.vm.images.cache import trim_cache
 from maxwell.runtimes.vm.images.image_file import ImageConfig, TemplateInfo
@@ -23,13 +22,14 @@ from maxwell.runtimes.vm.images.names import parse_name
 from maxwell.runtimes.vm.images.origins import find_evicted, note_use
 from maxwell.runtimes.vm.images.pulls import local_name, obtain_image
 from maxwell.runtimes.vm.images.staging import no_progress
-from maxwell.runtimes.vm.images.store import find_for_tenant, find_image, resolve_image
+from maxwell.runtimes.vm.images.store import find_for_tenant, find_image, resolve_image, try_hold
 from maxwell.runtimes.vm.images.template_images import TemplateImages, remove_names, tags_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from maxwell.node.e2b.callers import Caller
+    from maxwell.node.e2b.keys import JobKey
     from maxwell.node.e2b.settings import E2bSettings
     from maxwell.runtimes.vm.images.origins import Evicted, Origin
     from maxwell.runtimes.vm.images.store import Image
@@ -48,6 +48,36 @@ _E2B_IMAGES: Final = {"e2bdev/base": BASE, "e2bdev/code-interpreter": INTERPRETE
 
 P = ParamSpec("P")
 T = TypeVar("T")
+LEASE_S: Final = 120
+
+
+class TemplateLeases:
+    """Holds a cached template from the answer that it exists until its client starts a sandbox."""
+
+    def __init__(self) -> None:
+        self._leases: dict[tuple[JobKey | None, str], tuple[ExitStack, asyncio.TimerHandle]] = {}
+
+    async def take(self, caller: Caller, image: Image) -> bool:
+        """Holds an image for at most `LEASE_S`. Returns False if it has just been evicted."""
+        if not image.is_cached:
+            return True
+        if (hold := await asyncio.to_thread(try_hold, image)) is None:
+            return False
+        self._release(caller, image.digest)
+        expiry = asyncio.get_running_loop().call_later(LEASE_S, self._release, caller, image.digest)
+        self._leases[caller.job, image.digest] = hold, expiry
+        return True
+
+    def redeem(self, caller: Caller, digest: str) -> ExitStack:
+        """Ends a lease, if there is one, and returns its hold, which lasts until it is closed."""
+        if (lease := self._leases.pop((caller.job, digest), None)) is None:
+            return ExitStack()
+        hold, expiry = lease
+        expiry.cancel()
+        return hold
+
+    def _release(self, caller: Caller, digest: str) -> None:
+        self.redeem(caller, digest).close()
 
 
 class Template(NamedTuple):

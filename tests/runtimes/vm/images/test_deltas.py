@@ -10,8 +10,8 @@ import pytest
 
 from maxwell.cluster.jobs.vms.images import image_blocks
 from maxwell.errors import VmError
-from maxwell.node.e2b.build_on_host import run_on_host
 from maxwell.node.e2b.build_plan import Settings, Step
+from maxwell.node.e2b.builder import run_on_host
 from maxwell.runtimes.vm.images.delta import file_system_of, open_image
 from maxwell.runtimes.vm.images.erofs import pack_image
 from maxwell.runtimes.vm.images.erofs_inodes import Inodes

@@ -34,7 +34,6 @@ from maxwell.gateway.worker.pricing.model_rate_lookup import ModelRates, Tariff
 from maxwell.gateway.worker.pricing.token_count_cache import TokenHistory
 from maxwell.gateway.worker.providers import aws_signing
 from maxwell.gateway.worker.providers.key_redaction import KeyRedactor
-from maxwell.gateway.worker.providers.usage_reporting import SENDS_USAGE, STATES_USD, provider_at
 from maxwell.gateway.worker.serving.http_helpers import read_response, upstream_headers
 from maxwell.records.recordings import UNRECORDED
 
@@ -63,6 +62,22 @@ _NEW_KEY: Final = ("max_completion_tokens",)
 _OLD_KEY: Final = ("max_tokens",)
 _REJECTS_OLD_KEY: Final = re.compile(r"(?:^|[/:])(?:o\d|gpt-(?:[5-9]|[12]\d))")
 """Matches OpenAI's reasoning models, which reject `max_tokens`."""
+SENDS_USAGE: Final = frozenset(
+    {"deepseek", "groq", "mistral", "openrouter", "perplexity", "together"}
+)
+"""The providers whose chat streams have usage without `include_usage`."""
+STATES_USD: Final = frozenset({"openrouter", "perplexity", "xai"})
+"""The providers whose stated cost is in USD, even if a response names no currency."""
+_DOMAINS: Final = {
+    "deepseek.com": "deepseek",
+    "groq.com": "groq",
+    "mistral.ai": "mistral",
+    "openrouter.ai": "openrouter",
+    "perplexity.ai": "perplexity",
+    "together.ai": "together",
+    "together.xyz": "together",
+    "x.ai": "xai",
+}
 
 
 class ModelFacts(msgspec.Struct):
@@ -410,3 +425,13 @@ class Upstream:
             self._missing_paths.add(path)
         found = as_object(decode(data)) if response.status == 200 and not is_large(data) else {}
         return as_count(next((found[key] for key in _COUNT_KEYS if key in found), 0)) or None
+
+
+def provider_at(address: str) -> str:
+    """Returns the listed provider that has a base URL; empty for any other.
+
+    >>> provider_at("https://eu.openrouter.ai:443/api"), provider_at("https://api.minimax.ai")
+    ('openrouter', '')
+    """
+    labels = (urlsplit(address).hostname or "").split(".")
+    return _DOMAINS.get(".".join(labels[-2:]), "")
