@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 from maxwell.energy import EnergySplit
 from maxwell.errors import ConfigError
 from maxwell.records.ledger_types import Credits
+from maxwell.records.model_bill import ModelBill
 from maxwell.records.report_json import report_from_json, report_text, report_to_json
 from maxwell.records.run_metrics import CellRecord, ProcessRecord, RunRecord
 from maxwell.views.report import Report
@@ -93,6 +94,11 @@ def validator() -> Any:
 
 def test_synthetic_report_matches_schema(report: Report) -> None:
     validator().validate(report.to_json())
+
+
+def test_schema_has_every_field_of_a_bill() -> None:
+    described = json.loads(SCHEMA_FILE.read_text())["$defs"]["model_calls"]["properties"]
+    assert set(described) == set(ModelBill.__struct_encode_fields__)
 
 
 @pytest.mark.slow
