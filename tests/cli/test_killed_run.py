@@ -36,7 +36,7 @@ from support.program import (
     descendants,
     environment,
     is_running,
-    task_processes,
+    script_processes,
 )
 from support.provider import KEYS, serving
 
@@ -163,7 +163,8 @@ def test_killed_run_is_billed_as_invoiced(user, request, flags, signals):
         request.getfixturevalue("vm_environment")
     run = user.start_run(flags)
     processes = descendants(run.pid)
-    running = task_processes(run.pid)
+    running = script_processes(run.pid, b"agent.py")
+    assert running or flags == "--vm"
     end(run, signals)
     report = user.start_waiting("report --run out --json")
     await_exits(running)
@@ -195,7 +196,8 @@ def test_resume_waits_for_the_last_replies(user, number):
     run = user.start_run()
     refused = user.start("retry e --run out")
     assert (refused.wait(HANG_S), "MX1018" in refused.errors()) == (2, True)
-    running = task_processes(run.pid)
+    running = script_processes(run.pid, b"agent.py")
+    assert running
     run.send_signal(number)
     await_exits(running)
     why = user.start_waiting("why e --run out")
@@ -206,7 +208,7 @@ def test_resume_waits_for_the_last_replies(user, number):
     assert "unconfirmed" not in output_of(why)
     output_of(resume)
     assert [row["solved_without_extra_tries"] for row in user.results()] == ["1"] * 4
-    assert len(user.provider.invoice.lines) == 6
+    assert len(user.provider.invoice.lines) == 4  # The last replies are reused.
     user.assert_billed_as_invoiced(user.report())
 
 

@@ -27,10 +27,10 @@ from support.cli.shell import (
     saved_files,
     user_environment,
 )
-from support.gateway.provider import serving
 from support.guests import REPOSITORY
 from support.program import HANG_S, await_true, started
 from support.runtimes.command.sandbox import sandbox_error
+from support.scripted.constant_usage import ConstantUsage
 
 pytestmark = pytest.mark.native
 
@@ -121,7 +121,7 @@ def check(page: str, directory: Path, without: dict[str, str]) -> None:
         environment |= {name: os.environ[name] for name in ("MAXWELL_VM_DIR", "MAXWELL_VM_MONITOR")}
     with ExitStack() as stack:
         if page == GRANT_PAGE:
-            provider = stack.enter_context(serving())
+            provider = stack.enter_context(ConstantUsage())
             environment |= provider.environ
         if page in MOCKED_PAGES:  # They use the default node, whose socket needs a short path.
             environment["XDG_STATE_HOME"] = stack.enter_context(tempfile.TemporaryDirectory())

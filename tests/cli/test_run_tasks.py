@@ -7,8 +7,6 @@ import shlex
 import signal
 import subprocess
 import sys
-import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
@@ -20,43 +18,39 @@ from support.program import (
     await_true,
     is_running,
     maxwell,
+    script_processes,
     started,
-    task_processes,
 )
+from support.scripted import Reply, ScriptedProvider
 
 KEY = "sk-fake-0123456789abcdef"
 AGENT = ["--", sys.executable, str(REPOSITORY / "examples/agents/researcher.py"), "{task}"]
 RUN = ["run", "--tasks", "tasks.txt", "--name", "quiz"]
 
 
-class Provider(BaseHTTPRequestHandler):
+class Quiz(ScriptedProvider):
     """Holds its reply to the question `slow` until the test releases it."""
 
-    def do_POST(self):
-        data = self.rfile.read(int(self.headers["Content-Length"]))
-        if not self.path.endswith("/chat/completions"):
-            self.send_error(404)
-            return
-        question = json.loads(data)["messages"][0]["content"]
-        self.server.questions.append(question)
+    @property
+    def questions(self):
+        calls = [seen for seen in self.seen if seen.path.endswith("/chat/completions")]
+        return [call.json["messages"][0]["content"] for call in calls]
+
+    def answer(self, seen):
+        if not seen.path.endswith("/chat/completions"):
+            return Reply({}, 404)
+        question = seen.json["messages"][0]["content"]
         if question == "slow":
-            self.server.release.wait(HANG_S)
-        self.send_response(200)
-        self.send_header("Content-Type", "application/json")
-        self.end_headers()
+            self.released.wait(HANG_S)
         choice = {"message": {"content": f"re: {question}"}, "finish_reason": "stop"}
         usage = {"prompt_tokens": 100, "completion_tokens": 100}
-        self.wfile.write(json.dumps({"choices": [choice], "usage": usage}).encode())
+        return Reply({"choices": [choice], "usage": usage})
 
 
 @pytest.fixture
 def provider():
-    with ThreadingHTTPServer(("127.0.0.1", 0), Provider) as server:
-        server.questions, server.release = [], threading.Event()
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+    with Quiz() as server:
         yield server
-        server.release.set()
-        server.shutdown()
 
 
 @pytest.fixture
@@ -80,7 +74,7 @@ def test_interrupted_run_is_inspected_for_free_and_continued(work, provider, end
         "HOME": str(work.parent),
         "PYTHONPATH": str(REPOSITORY / "python"),
         "OPENAI_API_KEY": KEY,
-        "OPENAI_BASE_URL": f"http://127.0.0.1:{provider.server_port}/v1",
+        "OPENAI_BASE_URL": f"{provider.url}/v1",
     }
     program, log = [sys.executable, "-m", "maxwell"], work.parent / "stderr"
 
@@ -97,17 +91,17 @@ def test_interrupted_run_is_inspected_for_free_and_continued(work, provider, end
             await_true("the second call", lambda: "slow" in provider.questions)
             assert_no_access_to_keys(work)
             assert ask("logs quiz-1 --run 'my run'") == "re: first\n"
-            (agent,) = task_processes(run.pid)
+            (agent,) = script_processes(run.pid, b"researcher.py")
             if ending != "kill":
                 run.send_signal(signal.SIGINT)
                 await_true("the notice", lambda: "Ctrl-C" in log.read_text())
-                provider.release.set() if ending == "interrupt" else run.send_signal(signal.SIGINT)
+                provider.released.set() if ending == "interrupt" else run.send_signal(signal.SIGINT)
                 assert run.wait(HANG_S) in (130, -signal.SIGINT)
         finally:
             run.kill()
     assert_no_access_to_keys(work)
     await_true("the agent has exited", lambda: not is_running(agent))
-    provider.release.set()
+    provider.released.set()
     rows = json.loads(ask("report --run 'my run' --json"))
     assert [row["outcome"] == "succeeded" for row in rows] == [True, False, False]
     assert rows[1]["cost_microusd"]
@@ -116,7 +110,7 @@ def test_interrupted_run_is_inspected_for_free_and_continued(work, provider, end
     assert provider.questions == ["first", "slow"]
     assert_no_access_to_keys(work)
     ask(hint)
-    assert provider.questions == ["first", "slow", "slow", "last"]
+    assert provider.questions == ["first", "slow", "last"]  # The kept reply is reused.
     assert len(ask("calls quiz --run 'my run' --json").splitlines()) == 4
     assert (work / "my run/results.csv").read_text().count("succeeded") == 3
     assert_no_access_to_keys(work)

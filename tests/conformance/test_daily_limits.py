@@ -14,7 +14,7 @@ from support.conformance.modes import NodeMode
 from support.conformance.script_job import ScriptJob
 from support.conformance.steps import PAUSE, chat, one_cent_call, parallel, prompt
 from support.program import await_true
-from support.reasoning_provider import serving
+from support.scripted.reasoning import Reasoning
 
 DAY_S = 86_400
 SCENARIO_S = 180
@@ -98,7 +98,7 @@ def test_jobs_share_the_limit_across_a_crash(private_mode):
 def test_jobs_without_an_output_maximum_call_at_once(private_mode, tmp_path):
     mode, start = private_mode(), tmp_path / "start"
     open_team(mode, "--spend-max", "1.2USD/day")
-    with serving() as provider:
+    with Reasoning() as provider:
         provider.release(holds_more=True)
         script = OPEN_ENDED_CALL.format(start=str(start))
         terms = {"environ": provider.environ, "funds": "1kJ", "account": "team"}

@@ -20,9 +20,9 @@ from maxwell.records.status_snapshot import NodeView
 from maxwell.views.status_text import AWAITING_REPLIES
 from support.fleets import run
 from support.gateway.model_workers import child_running
-from support.gateway.provider import Provider, serving
 from support.program import await_true
 from support.runtimes.command.sandbox import sandbox_error
+from support.scripted.constant_usage import ConstantUsage
 
 pytestmark = [pytest.mark.slow, pytest.mark.native]
 
@@ -43,17 +43,17 @@ for _ in range(int(sys.argv[1])):
 
 
 @pytest.fixture
-def provider() -> Iterator[Provider]:
-    with serving() as server:
+def provider() -> Iterator[ConstantUsage]:
+    with ConstantUsage() as server:
         yield server
 
 
-def agent(provider: Provider, name: str, calls: int, **keys: object) -> dict[str, object]:
+def agent(provider: ConstantUsage, name: str, calls: int, **keys: object) -> dict[str, object]:
     command = [sys.executable, "-c", AGENT, str(calls)]
     return {"name": name, "command": command, "env": provider.environ, "funds": "20 J", **keys}
 
 
-def test_account_pays_call_energy_and_spend_limit_is_per_process(provider: Provider) -> None:
+def test_account_pays_call_energy_and_spend_limit_is_per_process(provider: ConstantUsage) -> None:
     report = run(
         [
             agent(provider, "frugal", 2, account="lab"),
@@ -73,7 +73,7 @@ def test_account_pays_call_energy_and_spend_limit_is_per_process(provider: Provi
 
 
 def test_agents_share_a_gateway_and_one_exits_during_a_call(
-    provider: Provider, tmp_path: Path
+    provider: ConstantUsage, tmp_path: Path
 ) -> None:
     arrived = tmp_path / "arrived"
     addresses = tmp_path / "addresses"
@@ -86,7 +86,7 @@ while not os.path.exists({str(arrived)!r}):
 
     def signal_arrival() -> None:
         await_true(
-            "the call has arrived", lambda: any("hold" in str(r.body) for r in provider.seen)
+            "the call has arrived", lambda: any("hold" in str(r.json) for r in provider.seen)
         )
         arrived.touch()
 
@@ -115,7 +115,7 @@ while not os.path.exists({str(arrived)!r}):
 
 
 def test_official_clients_continue_after_the_gateway_is_killed(
-    provider: Provider, tmp_path: Path
+    provider: ConstantUsage, tmp_path: Path
 ) -> None:
     rest = 'max_tokens=600, messages=[{"role": "user", "content": "hold"}])'
     programs = {
@@ -155,14 +155,14 @@ def test_official_clients_continue_after_the_gateway_is_killed(
         assert bill.cost_microusd == lost + retry_microusd
 
 
-def test_call_is_rejected_when_account_is_empty(provider: Provider) -> None:
+def test_call_is_rejected_when_account_is_empty(provider: ConstantUsage) -> None:
     # Run it alone, so that it receives no basic income from other processes' payments.
     poor = run([agent(provider, "poor", 1)], budget="20 J", deterministic=False)["poor"]
     assert poor.outcome == "bankrupt"
     assert "may need" in poor.reason
 
 
-def test_power_cap_records_call_energy_but_charges_only_dollars(provider: Provider) -> None:
+def test_power_cap_records_call_energy_but_charges_only_dollars(provider: ConstantUsage) -> None:
     with maxwell.local_node(cells=1, power="30 W") as node:
         process = node.submit(
             [sys.executable, "-c", AGENT, "2"], env=provider.environ, spend_max="0.01 USD"
@@ -175,7 +175,9 @@ def test_power_cap_records_call_energy_but_charges_only_dollars(provider: Provid
 
 
 @pytest.mark.skipif(sandbox_error() is not None, reason=str(sandbox_error()))
-def test_confined_command_can_reach_only_the_gateway(provider: Provider, tmp_path: Path) -> None:
+def test_confined_command_can_reach_only_the_gateway(
+    provider: ConstantUsage, tmp_path: Path
+) -> None:
     report = run(
         [agent(provider, "inside", 1, confine=True, folder=str(tmp_path), account="lab")],
         accounts=[{"name": "lab", "funds": "50 kJ"}],

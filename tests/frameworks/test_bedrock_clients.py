@@ -2,14 +2,14 @@
 
 import pytest
 
-from support.bedrock_provider import ANSWER, SONNET, serving_bedrock
+from support.scripted.bedrock import ANSWER, SONNET, Bedrock
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("has_token", [False, True])
 def test_calls_are_billed_as_invoiced(harness_project, has_token):
-    with serving_bedrock() as bedrock:
+    with Bedrock() as bedrock:
         run = harness_project.run_agent(
             "bedrock", bedrock.environ(has_token=has_token) | {"MODEL": SONNET}
         )

@@ -2,8 +2,8 @@
 
 import pytest
 
-from support.bedrock_provider import ANSWER, SECRET, SONNET, serving_bedrock
 from support.runtimes.command.sandbox import skip_without_sandbox
+from support.scripted.bedrock import ANSWER, SECRET, SONNET, Bedrock
 
 pytestmark = pytest.mark.slow
 
@@ -13,7 +13,7 @@ def test_bill_equals_invoice(harness_project, is_confined):
     if is_confined:
         skip_without_sandbox()
     options = ("--confine", "--env", "MODEL") if is_confined else ()
-    with serving_bedrock() as bedrock:
+    with Bedrock() as bedrock:
         run = harness_project.run_agent("boto3", bedrock.environ() | {"MODEL": SONNET}, *options)
     assert (run.code, run.stdout.splitlines()) == (0, [ANSWER] * 2), run.stderr
     assert (run.billed("calls"), run.billed("cost_microusd")) == (2, sum(bedrock.invoice))

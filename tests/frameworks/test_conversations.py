@@ -1,22 +1,22 @@
 """One of 20 samples loops in an unmodified framework, and only that one is refused."""
 
 import json
-import threading
 from collections import Counter
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
+
+from support.scripted import Reply, ScriptedProvider
 
 pytestmark = pytest.mark.slow
 
 
-class Model(BaseHTTPRequestHandler):
+class Model(ScriptedProvider):
     """Answers after two tool calls, except for sample 7."""
 
-    def do_POST(self):
-        body = json.loads(self.rfile.read(int(self.headers["content-length"])))
-        if self.path.endswith("tokens"):
-            return self.send_error(404)
+    def answer(self, seen):
+        if seen.path.endswith("tokens"):
+            return Reply({}, 404)
+        body = seen.json
         step = sum(message["role"] == "assistant" for message in body["messages"])
         is_done = step == 2 and "Sample 7." not in str(body["messages"])
         reply = {"id": "r", "model": body["model"], "created": 1}
@@ -26,34 +26,19 @@ class Model(BaseHTTPRequestHandler):
         finish = "stop" if is_done else "tool_calls"
         reply["choices"] = [{"index": 0, "message": message, "finish_reason": finish}]
         reply["usage"] = {"prompt_tokens": 50, "completion_tokens": 15, "total_tokens": 65}
-        data = json.dumps(reply).encode()
-        self.send_response(200)
-        self.send_header("content-type", "application/json")
-        self.send_header("content-length", str(len(data)))
-        self.end_headers()
-        return self.wfile.write(data)
-
-    def log_message(self, *_):
-        pass
-
-
-class Server(ThreadingHTTPServer):
-    request_queue_size = 64
+        return Reply(reply)
 
 
 @pytest.mark.parametrize("limit", ["--spend-max=5USD", "--conversation-spend-max=0.015USD"])
 @pytest.mark.parametrize("agent", ["inspect", "litellm"])
 def test_the_other_samples_are_scored(harness_project, agent, limit):
-    with Server(("127.0.0.1", 0), Model) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        url = f"http://127.0.0.1:{server.server_port}"
+    with Model() as provider:
         environ = {
             "OPENAI_API_KEY": "fake",
-            "OPENAI_BASE_URL": f"{url}/v1",
+            "OPENAI_BASE_URL": f"{provider.url}/v1",
             "MODEL": "openai/gpt-4o",
         }
         run = harness_project.run_agent(f"{agent}_samples", environ, limit)
-        server.shutdown()
     assert (run.code, run.stdout.split()[-2:]) == (0, ["19", "correct"]), run.stderr
     assert run.billed("refused") == 1
     events = map(json.loads, (run.directory / "events.jsonl").read_text().splitlines())

@@ -13,17 +13,17 @@ import pytest
 
 from maxwell.gateway.engine.funds.budget import Purse
 from support.gateway.harness import GatewayHarness, StartRun, ThreadGateway
-from support.gateway.provider import Provider, serving
+from support.scripted.constant_usage import ConstantUsage
 
 
 @pytest.fixture
-def provider() -> Iterator[Provider]:
-    with serving() as server:
+def provider() -> Iterator[ConstantUsage]:
+    with ConstantUsage() as server:
         yield server
 
 
 @pytest.fixture
-def start(provider: Provider) -> StartRun:
+def start(provider: ConstantUsage) -> StartRun:
     """Returns a run factory: `with start(Purse(...)) as run`."""
 
     @contextmanager

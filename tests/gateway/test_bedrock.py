@@ -19,9 +19,9 @@ from maxwell.gateway.worker.parsing.model_request import parse_request
 from maxwell.gateway.worker.parsing.stream_parser import MessageSplitter, TooLong, UsageTracker
 from maxwell.gateway.worker.protocols.bedrock import Converse, Invoke
 from maxwell.gateway.worker.providers.aws_signing import destination
-from support.bedrock_provider import ANSWER, SECRET, SONNET, TOKEN, chunk, message
 from support.gateway.bedrock import KEYS, bedrock, settled, start
 from support.gateway.program_environment import program_environment
+from support.scripted.bedrock import ANSWER, SECRET, SONNET, TOKEN, chunk, message
 
 __all__ = ["bedrock", "start"]
 

@@ -13,13 +13,13 @@ from maxwell.gateway.worker.serving import client_stream
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from support.gateway.constant_calls import CHAT_MICROUSD, MINI, SONNET, user_messages
 from support.gateway.harness import KILOJOULE, StartRun, wait_until
-from support.gateway.provider import Provider
+from support.scripted.constant_usage import ConstantUsage
 
 SPEND_LIMIT_MICROUSD = 10 * CHAT_MICROUSD
 """A spend limit that covers ten calls."""
 
 
-def test_concurrent_calls_stay_within_spend_limit(provider: Provider, start: StartRun) -> None:
+def test_concurrent_calls_stay_within_spend_limit(provider: ConstantUsage, start: StartRun) -> None:
     purse = Purse(None, SPEND_LIMIT_MICROUSD)
     with start(purse) as run:
         client = run.openai(max_retries=0)
@@ -130,7 +130,7 @@ def test_response_without_usage_is_charged_an_estimate(start: StartRun) -> None:
 
 
 def test_provider_timeout_or_disconnect_is_charged_an_estimate(
-    provider: Provider, start: StartRun
+    provider: ConstantUsage, start: StartRun
 ) -> None:
     purse = Purse(None, 500_000)
     with start(purse, read_timeout_s=0.05) as run:
@@ -152,7 +152,7 @@ def test_provider_timeout_or_disconnect_is_charged_an_estimate(
     assert timed_out.unconfirmed_microusd >= 45
 
 
-def test_unreachable_provider_is_not_billed(provider: Provider, start: StartRun) -> None:
+def test_unreachable_provider_is_not_billed(provider: ConstantUsage, start: StartRun) -> None:
     purse = Purse(None, 500_000)
     with start(purse, {"OPENAI_BASE_URL": "http://127.0.0.1:1/v1"}) as run:
         with pytest.raises(openai.InternalServerError, match=r"127\.0\.0\.1:1"):
@@ -163,7 +163,7 @@ def test_unreachable_provider_is_not_billed(provider: Provider, start: StartRun)
     assert (bill.calls, bill.failed, bill.cost_microusd) == (1, 1, 0)
 
 
-def test_call_is_settled_after_client_disconnects(provider: Provider, start: StartRun) -> None:
+def test_call_is_settled_after_client_disconnects(provider: ConstantUsage, start: StartRun) -> None:
     purse = Purse(None, 500_000)
     with start(purse) as run:
         client = run.openai(max_retries=0)
@@ -198,7 +198,7 @@ def test_call_is_settled_when_client_stalls(
             list(stream)
 
 
-def test_stream_events_are_not_buffered(provider: Provider, start: StartRun) -> None:
+def test_stream_events_are_not_buffered(provider: ConstantUsage, start: StartRun) -> None:
     with start(Purse(None, 500_000)) as run:
         stream = iter(
             run.openai().chat.completions.create(
@@ -213,7 +213,7 @@ def test_stream_events_are_not_buffered(provider: Provider, start: StartRun) -> 
         list(stream)
 
 
-def test_calls_in_flight_at_shutdown_are_charged(provider: Provider, start: StartRun) -> None:
+def test_calls_in_flight_at_shutdown_are_charged(provider: ConstantUsage, start: StartRun) -> None:
     purse = Purse(None, 500_000)
     with start(purse) as run, ThreadPoolExecutor(1) as pool:
         call = pool.submit(

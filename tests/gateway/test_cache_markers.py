@@ -14,10 +14,10 @@ from typing_extensions import is_typeddict
 from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.gateway.worker.caching import cache_discount, marker_places
 from maxwell.views.discount_format import discount_lines
-from support.bedrock_provider import SONNET, serving_bedrock
 from support.gateway.harness import GatewayHarness, ThreadGateway, wait_until
 from support.gateway.session import session
 from support.provider import ANSWER, MarkedCache, billing, directive
+from support.scripted.bedrock import SONNET, Bedrock
 
 MODELS = {"messages": "claude-sonnet-4-5", "openrouter": "anthropic/claude-sonnet-4-5"}
 MARKER = {"cache_control": {"type": "ephemeral"}}
@@ -79,7 +79,7 @@ def test_a_conversation_saves_what_the_bill_predicts_without_the_option(api, str
 
 @pytest.mark.parametrize("operation", ["converse", "converse-stream", "invoke"])
 def test_bedrock_gets_the_markers_of_each_api(operation):
-    with serving_bedrock() as bedrock:
+    with Bedrock() as bedrock:
         bedrock.marked_cache = MarkedCache()
         gateway = ThreadGateway(Purse(None, None), discounts=("cache",))
         with closing(GatewayHarness(gateway, bedrock.environ(has_token=True))) as run:

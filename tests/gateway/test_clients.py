@@ -10,10 +10,10 @@ from maxwell.gateway.engine.funds.budget import Purse
 from maxwell.records.energy_cost_pair import NOTHING
 from support.gateway.constant_calls import CHAT_MICROUSD, MINI, SENTENCE, SONNET, user_messages
 from support.gateway.harness import KILOJOULE, StartRun
-from support.gateway.provider import ANTHROPIC_KEY, OPENAI_KEY, Provider
+from support.scripted.constant_usage import ANTHROPIC_KEY, OPENAI_KEY, ConstantUsage
 
 
-def test_non_streaming_responses(provider: Provider, start: StartRun) -> None:
+def test_non_streaming_responses(provider: ConstantUsage, start: StartRun) -> None:
     purse = Purse(100 * KILOJOULE, 500_000)
     with start(purse) as run:
         chat = run.openai().chat.completions.create(model=MINI, messages=user_messages("2+2?"))
@@ -37,8 +37,8 @@ def test_non_streaming_responses(provider: Provider, start: StartRun) -> None:
     assert purse.spent.cost_microusd == sum(b.cost_microusd for b in bill)
     assert purse.spent.energy_uj == sum(b.energy_uj for b in bill) > KILOJOULE
     assert purse.reserved == NOTHING
-    assert provider.seen[0].headers["Authorization"] == f"Bearer {OPENAI_KEY}"
-    assert provider.seen[-1].headers["X-Api-Key"] == ANTHROPIC_KEY
+    assert provider.seen[0].headers["authorization"] == f"Bearer {OPENAI_KEY}"
+    assert provider.seen[-1].headers["x-api-key"] == ANTHROPIC_KEY
     assert run.gateway.key not in str([seen.headers for seen in provider.seen])
 
 
@@ -108,7 +108,7 @@ def test_embeddings_and_lists_of_models(start: StartRun, tmp_path) -> None:
 
 @pytest.mark.parametrize("status", [400, 401, 429, 500])
 def test_provider_errors_are_forwarded_and_not_billed(
-    provider: Provider, start: StartRun, status: int
+    provider: ConstantUsage, start: StartRun, status: int
 ) -> None:
     purse = Purse(100 * KILOJOULE, 500_000)
     with start(purse) as run:
@@ -129,7 +129,7 @@ def test_provider_errors_are_forwarded_and_not_billed(
 
 
 def test_exhausted_budget_returns_non_retryable_provider_error(
-    provider: Provider, start: StartRun
+    provider: ConstantUsage, start: StartRun
 ) -> None:
     with start(Purse(100 * KILOJOULE, 10)) as run:
         # Retries are left enabled: the SDKs must not retry this error.
@@ -165,7 +165,7 @@ def test_an_unlisted_model_is_refused_with_the_line_to_add(start: StartRun, tmp_
     assert bill[0].energy_source.startswith("default estimate")
 
 
-def test_unsupported_features_are_rejected(provider: Provider, start: StartRun) -> None:
+def test_unsupported_features_are_rejected(provider: ConstantUsage, start: StartRun) -> None:
     with start(Purse(100 * KILOJOULE, 500_000)) as run:
         client = run.openai()
         with pytest.raises(openai.NotFoundError, match="/batches is not served"):
@@ -177,7 +177,7 @@ def test_unsupported_features_are_rejected(provider: Provider, start: StartRun) 
     assert provider.seen == []
 
 
-def test_provider_without_api_key_is_not_exposed(provider: Provider, start: StartRun) -> None:
+def test_provider_without_api_key_is_not_exposed(provider: ConstantUsage, start: StartRun) -> None:
     with start(Purse(KILOJOULE), {"OPENAI_BASE_URL": "", "OPENAI_API_KEY": ""}) as run:
         # Programs select a provider by which API key is set.
         assert "ANTHROPIC_API_KEY" in run.variables
@@ -189,7 +189,7 @@ def test_provider_without_api_key_is_not_exposed(provider: Provider, start: Star
 
 
 def test_calls_go_through_the_callers_proxy(
-    provider: Provider, start: StartRun, monkeypatch: pytest.MonkeyPatch
+    provider: ConstantUsage, start: StartRun, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("http_proxy", provider.environ["ANTHROPIC_BASE_URL"])
     monkeypatch.setenv("no_proxy", "127.0.0.1")
@@ -199,7 +199,7 @@ def test_calls_go_through_the_callers_proxy(
         )
         assert chat.choices[0].message.content == SENTENCE
         run.anthropic().messages.create(model=SONNET, max_tokens=9, messages=user_messages("?"))
-    assert [seen.path for seen in provider.seen] == [
+    assert [seen.target for seen in provider.seen] == [
         "http://models.invalid/v1/chat/completions",
         "/v1/messages",
     ]

@@ -7,7 +7,7 @@ import pytest
 
 from maxwell.gateway.worker.parsing.continuation_tokens import add_issued_tokens, returned_tokens
 from support.gateway.harness import NO_AUTHORITIES
-from support.gateway.long_answer_provider import ANSWER, MODEL, long_answers, token_for
+from support.scripted.long_answers import ANSWER, MODEL, long_answers, token_for
 
 pytestmark = pytest.mark.slow
 

@@ -30,8 +30,8 @@ from support.gateway.conversations import (
     responses,
     text_only,
 )
-from support.gateway.provider import EVENTS
 from support.gateway.session import session
+from support.scripted.constant_usage import EVENTS
 
 
 def identifier(number):

@@ -11,7 +11,7 @@ from maxwell.gateway.engine.funds.budget_hooks import PurseOwner
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.util.fdio import wait_readable
 from support.gateway.harness import SoleGateway
-from support.gateway.provider import serving
+from support.scripted.constant_usage import ConstantUsage
 
 pytestmark = [pytest.mark.slow, pytest.mark.tier("ci")]
 
@@ -35,7 +35,7 @@ def poll_until(gateway, condition):
 @pytest.mark.parametrize("recovers", [True, False])
 def test_call_waits_for_its_commit(recovers):
     disk, purse = FullDisk(), Purse(None, 10_000)
-    with serving() as provider, closing(SoleGateway(purse, owner=disk)) as gateway:
+    with ConstantUsage() as provider, closing(SoleGateway(purse, owner=disk)) as gateway:
         gateway.start(provider.environ)
         with closing(HTTPConnection("127.0.0.1", gateway.port)) as client:
             headers = {"Authorization": f"Bearer {gateway.key}"}

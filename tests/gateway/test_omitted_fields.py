@@ -6,8 +6,8 @@ from urllib.parse import quote
 import anthropic
 import pytest
 
-from support.bedrock_provider import SONNET
 from support.gateway.scripted_provider import scripted
+from support.scripted.bedrock import SONNET
 
 USD = 1_000_000
 CLAUDE = "claude-sonnet-4-6"

@@ -7,8 +7,8 @@ from maxwell.gateway.worker.serving.http_helpers import KEY_HEADERS
 from support.gateway.constant_calls import CHAT_MICROUSD
 from support.gateway.engine import BODY, CHAT, costs, running
 from support.gateway.harness import ThreadProcess
-from support.gateway.provider import OPENAI_KEY
 from support.program import HANG_S
+from support.scripted.constant_usage import OPENAI_KEY
 
 
 @pytest.fixture
@@ -38,7 +38,7 @@ def test_connection_selects_the_bill_wherever_the_key_is(engine, provider):
         assert status(engine, sandbox, path) == 200
     assert engine.post(job.key).status_code == 200
     assert (costs(job), costs(sandbox)) == ([(1, CHAT_MICROUSD)], [(6, 6 * CHAT_MICROUSD)])
-    assert {seen.headers["Authorization"] for seen in provider.seen} == {f"Bearer {OPENAI_KEY}"}
+    assert {seen.headers["authorization"] for seen in provider.seen} == {f"Bearer {OPENAI_KEY}"}
 
 
 def test_only_the_current_owners_key_is_accepted(engine):

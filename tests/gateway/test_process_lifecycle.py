@@ -16,13 +16,13 @@ from maxwell.gateway.shared.environment import without_keys
 from maxwell.util.fdio import wait_readable
 from support.gateway.constant_calls import CHAT_MICROUSD, MINI, user_messages
 from support.gateway.harness import GatewayHarness, SoleGateway
-from support.gateway.provider import OPENAI_KEY, Provider
 from support.program import HANG_S, await_true
+from support.scripted.constant_usage import OPENAI_KEY, ConstantUsage
 
 BODY = {"model": MINI, "messages": user_messages("?")}
 
 
-def test_gateway_serves_tcp_and_unix_sockets(provider: Provider) -> None:
+def test_gateway_serves_tcp_and_unix_sockets(provider: ConstantUsage) -> None:
     purse = Purse(None, 500_000)
     gateway = SoleGateway(purse)
     run = GatewayHarness(gateway, provider.environ)
@@ -60,7 +60,7 @@ def test_gateway_starts_on_first_connection() -> None:
 
 
 def test_killed_gateway_charges_reservation_and_restarts(
-    provider: Provider,
+    provider: ConstantUsage,
 ) -> None:
     purse = Purse(None, 500_000)
     gateway = SoleGateway(purse)

@@ -14,7 +14,6 @@ from maxwell.gateway.worker.replay.streams import streamed_response
 from maxwell.gateway.worker.serving.routes import find_route
 from maxwell.gateway.worker.transcripts.streamed_reply import StreamedReply
 from maxwell.records.recordings import Recording
-from support.bedrock_provider import SONNET, chunk, message, serving_bedrock
 from support.gateway.harness import GatewayHarness, ThreadGateway
 from support.gateway.reasoning_blocks import QUESTION, text, thinking
 from support.gateway.sample_replies import CLAUDE, CONVERSE, EVENTS, TOOLS, sse
@@ -22,6 +21,7 @@ from support.gateway.scripted_provider import scripted
 from support.gateway.session import SERVICES
 from support.gateway.transcripts import Transcript
 from support.provider import serving
+from support.scripted.bedrock import SONNET, Bedrock, chunk, message
 
 CLAUDE_REQUEST = {"model": "claude-sonnet-4-6", "max_tokens": 500, "messages": QUESTION}
 GEMINI = "gemini-2.5-flash"
@@ -194,7 +194,7 @@ def test_boto3_reads_reused_streams_and_token_counts(twice):
             results.append((whole["contentType"], json.load(whole["body"])))
             return results, whole["ResponseMetadata"]["HTTPHeaders"]
 
-    with serving_bedrock() as bedrock:
+    with Bedrock() as bedrock:
         (first, _), (second, headers) = twice(bedrock.environ(), program)
     assert (second, len(bedrock.invoice)) == (first, 4)
     for kind in ("input", "output"):

@@ -32,8 +32,8 @@ from support.certificates import server_tls_context
 from support.gateway.constant_calls import CHAT_MICROUSD, MINI, SENTENCE, SONNET, user_messages
 from support.gateway.engine import BODY, CHAT, HELD, costs, running
 from support.gateway.harness import ThreadProcess
-from support.gateway.provider import ANSWERS, EVENTS, serving
 from support.program import HANG_S
+from support.scripted.constant_usage import ANSWERS, EVENTS, ConstantUsage
 
 
 @pytest.fixture
@@ -47,14 +47,14 @@ def test_key_selects_provider_credentials_tariff_and_budget(engine, provider, tm
     tariff.write_text(f'"{MINI}" = {{ input = "0 USD", output = "0 USD" }}')
     first = engine.job({"OPENAI_API_KEY": "first"})
     assert engine.post(first.key).status_code == 200
-    with serving() as other:
+    with ConstantUsage() as other:
         own = {"OPENAI_API_KEY": "second", "MAXWELL_TARIFF": str(tariff)}
         second = engine.job(other.environ | own)
         assert second.port == first.port
         for job in (second, first):
             assert engine.post(job.key).status_code == 200
-    assert [seen.headers["Authorization"] for seen in provider.seen] == ["Bearer first"] * 2
-    assert [seen.headers["Authorization"] for seen in other.seen] == ["Bearer second"]
+    assert [seen.headers["authorization"] for seen in provider.seen] == ["Bearer first"] * 2
+    assert [seen.headers["authorization"] for seen in other.seen] == ["Bearer second"]
     assert (costs(first), costs(second)) == ([(2, 2 * CHAT_MICROUSD)], [(1, 0)])
 
 
@@ -240,8 +240,8 @@ def test_large_bodies_are_never_decoded_in_the_gateway_process(provider, start, 
         assert (refused.status_code, "background" in refused.text) == (400, True)
         bills = [(b.model, b.calls, b.refused, b.cost_microusd) for b in run.close()]
     assert bills == [(MINI, 2, 1, 2 * CHAT_MICROUSD), (SONNET, 2, 0, 2 * 9_420)]
-    assert all(seen.body["padding"] == padding["padding"] for seen in provider.seen)
-    assert provider.seen[1].body["stream_options"] == {"include_usage": True}
+    assert all(seen.json["padding"] == padding["padding"] for seen in provider.seen)
+    assert provider.seen[1].json["stream_options"] == {"include_usage": True}
     assert max(sizes, default=0) < 20_000
 
 
@@ -283,7 +283,7 @@ def test_clients_that_wait_for_the_process_are_all_served(engine, monkeypatch):
 
 
 def test_job_cannot_choose_a_proxy(engine, provider):
-    with serving() as proxy:
+    with ConstantUsage() as proxy:
         address = proxy.environ["ANTHROPIC_BASE_URL"]
         job = engine.job({"http_proxy": address, "all_proxy": address, "no_proxy": ""})
         assert engine.post(job.key).status_code == 200
@@ -347,7 +347,7 @@ def test_jobs_survive_a_stopped_and_a_killed_process(provider, monkeypatch):
 def test_only_unconfined_jobs_of_the_owner_share_tls_connections(tmp_path, monkeypatch):
     tls = server_tls_context(tmp_path, "localhost")
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "own.pem"))
-    with serving() as provider, running(ThreadProcess(), provider) as engine:
+    with ConstantUsage() as provider, running(ThreadProcess(), provider) as engine:
         accepted, accept = [], provider.get_request
 
         def accept_tls():
@@ -364,7 +364,7 @@ def test_only_unconfined_jobs_of_the_owner_share_tls_connections(tmp_path, monke
                 job.object_owner = owner
                 job.start(provider.environ | environ | {"OPENAI_API_KEY": key})
                 assert engine.post(job.key).status_code == 200
-                assert provider.seen[-1].headers["Authorization"] == f"Bearer {key}"
+                assert provider.seen[-1].headers["authorization"] == f"Bearer {key}"
                 assert costs(job) == [(1, CHAT_MICROUSD)]
             return len(accepted)
 

@@ -41,7 +41,7 @@ def test_limit_refuses_calls_once_it_is_spent(start, provider, kind):
         assert chat(run, text) == (402 if kind == "job" else 200)
         bill = total(run.close())
     body = {"model": MINI, "messages": user_messages(text)}
-    assert [request.body for request in provider.seen] == [body] * bill.calls
+    assert [request.json for request in provider.seen] == [body] * bill.calls
     assert bill.overrun_microusd == CHAT_MICROUSD - 1
     assert (purse.spent.cost_microusd, purse.reserved) == (bill.cost_microusd, NOTHING)
 
@@ -84,7 +84,7 @@ def test_lost_call_costs_more_the_longer_it_ran(duration_s, cost):
 def test_energy_stays_hard(start, provider):
     with start(Purse(KILOJOULE, 1), is_soft=True) as run:
         assert chat(run) == 200
-    assert 256 < provider.seen[0].body["max_completion_tokens"] < 16_384
+    assert 256 < provider.seen[0].json["max_completion_tokens"] < 16_384
     with start(Purse(1, 1_000_000), is_soft=True) as run:
         assert chat(run) == 402
 
@@ -103,5 +103,5 @@ def test_later_hard_limit_bounds_requests_again(start, provider):
         assert chat(run, service_tier="scale") == 400
         assert chat(run) == 200
         bill = total(run.close())
-    assert ["max_completion_tokens" in request.body for request in provider.seen] == [False, True]
+    assert ["max_completion_tokens" in request.json for request in provider.seen] == [False, True]
     assert "surcharge for the tier 'scale'" in bill.cost_source

@@ -10,12 +10,12 @@ from contextlib import suppress
 import httpx2
 import pytest
 
-from support.bedrock_provider import SONNET, chunk
 from support.gateway.sample_replies import CLAUDE, CONVERSE, EVENTS, TOOLS, sse
 from support.gateway.scripted_provider import scripted
 from support.gateway.session import APIS, session
 from support.gateway.transcripts import Transcript
 from support.provider import KEYS, directive
+from support.scripted.bedrock import SONNET, chunk
 
 AWS_EVENTS = {"content-type": "application/vnd.amazon.eventstream"}
 

@@ -13,7 +13,7 @@ from maxwell.gateway.worker.protocols.bedrock import Converse
 from maxwell.gateway.worker.protocols.gemini import Generate
 from maxwell.gateway.worker.protocols.openai import Chat
 from maxwell.gateway.worker.providers.upstream import Upstream
-from support.bedrock_provider import SONNET
+from support.scripted.bedrock import SONNET
 
 PROXY = "proxy.example"
 STATED = {"max_tokens": 10_000, "inferenceConfig": {"maxTokens": 10_000}}

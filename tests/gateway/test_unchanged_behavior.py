@@ -15,7 +15,7 @@ from maxwell.gateway.shared.providers import PROVIDERS
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.model_bill import total
 from support.gateway.harness import GatewayHarness, ThreadGateway, wait_until
-from support.reasoning_provider import CACHED_TOKENS, serving
+from support.scripted.reasoning import CACHED_TOKENS, Reasoning
 
 CHAT = "/openai/v1/chat/completions"
 
@@ -24,7 +24,7 @@ CHAT = "/openai/v1/chat/completions"
 def limited(microusd, owner=None, **options):
     purse = Purse(None, microusd)
     with (
-        serving(**options) as provider,
+        Reasoning(**options) as provider,
         closing(GatewayHarness(ThreadGateway(purse, owner=owner), provider.environ)) as run,
     ):
         run.purse, run.client = purse, run.http()

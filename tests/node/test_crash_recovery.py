@@ -13,14 +13,14 @@ from pathlib import Path
 
 import pytest
 
-from support.gateway.provider import Provider, serving
 from support.node.crash_harness import CrashHarness
+from support.scripted.constant_usage import ConstantUsage
 from support.sizes import sized
 
 
 @pytest.fixture
-def provider() -> Iterator[Provider]:
-    with serving() as server:
+def provider() -> Iterator[ConstantUsage]:
+    with ConstantUsage() as server:
         yield server
 
 
@@ -38,7 +38,7 @@ def provider() -> Iterator[Provider]:
     ],
 )
 def test_crashes_never_lose_or_duplicate_credits(
-    tmp_path: Path, provider: Provider, kills: int
+    tmp_path: Path, provider: ConstantUsage, kills: int
 ) -> None:
     node = CrashHarness(tmp_path, provider, seed=kills)
     try:

@@ -9,8 +9,8 @@ import pytest
 
 import maxwell
 from maxwell.records.api.state_dir import read_connection_info
-from support.gateway.provider import serving
 from support.program import CODE, HANG_S, await_true, environment
+from support.scripted.constant_usage import ConstantUsage
 
 OCCUPIED = 1_100
 SOFT_LIMIT = OCCUPIED + 16
@@ -47,7 +47,7 @@ def test_node_survives_a_job_that_called_a_model(tmp_path):
     daemon = subprocess.Popen([sys.executable, "-c", OCCUPY + CODE, *argv], env=environment())
     try:
         await_true("the node is ready", lambda: read_connection_info(tmp_path), while_runs=daemon)
-        with serving() as provider, maxwell.connect_sync(tmp_path) as node:
+        with ConstantUsage() as provider, maxwell.connect_sync(tmp_path) as node:
             job = node.submit(
                 [sys.executable, "-S", "-c", CALL_MODEL + PRINT_LIMIT],
                 env={"PATH": os.defpath, **provider.environ},

@@ -26,17 +26,17 @@ from maxwell.errors import ConfigError, GrantError, InsufficientEnergy, MaxwellE
 from maxwell.market.grants.token import Terms, narrow, read_grant
 from maxwell.records.api.models import Grant, NewGrant
 from maxwell.records.api.state_dir import read_connection_info
-from support.gateway.provider import Provider, serving
 from support.market.grants.expensive_blocks import EXPENSIVE
 from support.market.receipts.reference_auditor import verify_records
 from support.program import CODE, HANG_S, await_true, environment
+from support.scripted.constant_usage import ConstantUsage
 
 pytestmark = [pytest.mark.slow, pytest.mark.native, pytest.mark.tier("ci")]
 
 
 @pytest.fixture(scope="module")
-def provider() -> Iterator[Provider]:
-    with serving() as server:
+def provider() -> Iterator[ConstantUsage]:
+    with ConstantUsage() as server:
         yield server
 
 
@@ -341,7 +341,7 @@ sys.exit(sum(helper.wait() for helper in helpers))
 
 
 def test_agent_delegates_sub_grants(
-    owner: SyncNode, state: Path, provider: Provider, tmp_path: Path
+    owner: SyncNode, state: Path, provider: ConstantUsage, tmp_path: Path
 ) -> None:
     """Each model call is charged once to its sub-grant, and the daemon keeps the API key."""
     issued = owner.make_grant(NewGrant(energy="10 kJ", spend_max="1 USD"))
@@ -384,7 +384,7 @@ def events(state: Path) -> list[str]:
 
 @pytest.mark.tier("test")
 def test_spend_limit_covers_child_jobs(
-    owner: SyncNode, state: Path, provider: Provider, tmp_path: Path
+    owner: SyncNode, state: Path, provider: ConstantUsage, tmp_path: Path
 ) -> None:
     """A command's spending limit also covers the jobs that it submits."""
     issued = owner.make_grant(NewGrant(energy="10 kJ"))

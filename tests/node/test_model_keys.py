@@ -23,9 +23,9 @@ from maxwell.market.grants.token import Terms, narrow
 from maxwell.records.api.models import GrantEnv
 from maxwell.records.api.node_address import Address
 from maxwell.util.descriptor_limit import raise_descriptor_limit
-from support.gateway.provider import OPENAI_KEY
 from support.node.key_node import LIMITED, Node, chat, http, node, provider, target
 from support.program import CODE, HANG_S, await_true, environment
+from support.scripted.constant_usage import OPENAI_KEY
 
 __all__ = ["http", "node", "provider"]
 
@@ -56,7 +56,7 @@ def test_every_way_to_send_a_key_is_billed(node, http, provider, terms):
     for way in (*ways, {"headers": target(env)["headers"]}, {"params": {"key": key}}):
         response = http.post(url, json=chat(), **way)
         assert response.status_code == 200, response.text
-        assert "sk-grant" not in repr(vars(provider.seen[-1]))
+        assert "sk-grant" not in repr(provider.seen[-1])
     with maxwell.connect_sync(node.state, grant=token) as holder:
         await_true("it is billed", lambda: holder.grants()[0].spent_microusd == 5 * CALL_MICROUSD)
         assert [(p.name, p.rent_credits) for p in holder.processes()] == [(env.name, 0)]

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from support.gateway.provider import serving
 from support.node.counting_vm import (
     TICK,
     assert_audit_passes,
@@ -22,6 +21,7 @@ from support.node.counting_vm import (
 )
 from support.node.daemon_process import DaemonProcess
 from support.program import await_true, read_cmdline, started
+from support.scripted.constant_usage import ConstantUsage
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("vm_environment")]
 
@@ -122,7 +122,7 @@ def test_vm_with_top_ups_resumes_when_its_account_is_funded(state: Path) -> None
 
 def test_model_calls_work_after_a_restart(state: Path) -> None:
     command = ["python3", "-c", AGENT]
-    with serving() as provider:
+    with ConstantUsage() as provider:
         with DaemonProcess(state) as node:
             job = node.client.submit(
                 command, name="job", vm=True, funds="200 J", env=provider.environ

@@ -1,12 +1,10 @@
 import tempfile
-import threading
-from http.server import ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
 
 from support.released.installation import Installation
-from support.released.provider import Provider
+from support.scripted.released_usage import ReleasedUsage
 
 
 @pytest.fixture
@@ -19,7 +17,5 @@ def user(request, tmp_path_factory):
 
 @pytest.fixture
 def provider_url():
-    with ThreadingHTTPServer(("127.0.0.1", 0), Provider) as server:
-        threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
-        yield f"http://127.0.0.1:{server.server_port}"
-        server.shutdown()
+    with ReleasedUsage() as provider:
+        yield provider.url

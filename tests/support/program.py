@@ -122,14 +122,10 @@ def descendants(pid: int) -> list[int]:
     return [found for child in children_of(pid) for found in (child, *descendants(child))]
 
 
-def task_processes(pid: int) -> list[int]:
-    """Returns the processes below `pid` that have the variables of a batch's task."""
-    found: list[int] = []
-    for child in descendants(pid):
-        with suppress(OSError):
-            if b"MAXWELL_TASK_" in Path(f"/proc/{child}/environ").read_bytes():
-                found.append(child)
-    return found
+def script_processes(pid: int, script: bytes) -> list[int]:
+    """Returns the processes below `pid` whose first argument ends with `script`."""
+    arguments = {child: read_cmdline(child).split(b"\0")[1:2] for child in descendants(pid)}
+    return [child for child, first in arguments.items() if b"".join(first).endswith(script)]
 
 
 def read_cmdline(pid: int) -> bytes:

@@ -12,9 +12,9 @@ import pytest
 from maxwell.gateway.engine.supervision.gateway_process import GatewayProcess
 from support.fork_server import ForkServer
 from support.gateway.engine import running
-from support.gateway.provider import serving
 from support.node_process import NodeProcess
 from support.program import children_of, environment, maxwell, read_cmdline
+from support.scripted.constant_usage import ConstantUsage
 
 pytestmark = [pytest.mark.native, pytest.mark.no_fork_server]
 
@@ -71,7 +71,11 @@ def test_node_and_its_api_process_are_real_children(server, tmp_path):
 
 
 def test_gateway_is_forked_despite_its_own_hash_seed(server):
-    with server.installed(), serving() as provider, running(GatewayProcess(), provider) as engine:
+    with (
+        server.installed(),
+        ConstantUsage() as provider,
+        running(GatewayProcess(), provider) as engine,
+    ):
         assert engine.call(engine.job(), engine.connect()) == 200
         assert is_forked(engine.process.workers.serving[0].pid)
 

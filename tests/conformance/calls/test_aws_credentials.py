@@ -2,10 +2,10 @@
 
 import pytest
 
-from support.bedrock_provider import SECRET, serving_bedrock
 from support.conformance.job import Job
 from support.conformance.steps import INSPECT
 from support.runtimes.command.sandbox import skip_without_sandbox
+from support.scripted.bedrock import SECRET, Bedrock
 
 
 def aws_variables(environ):
@@ -17,7 +17,7 @@ def aws_variables(environ):
     [(False, ()), (True, ("openai",))],
 )
 def test_job_without_a_limit_keeps_its_aws_variables(mode, has_token, services):
-    with serving_bedrock() as bedrock:
+    with Bedrock() as bedrock:
         environ = bedrock.environ(has_token=has_token)
         result = mode.run(Job([INSPECT], services=services, environ=environ)).verify("finished")
     assert aws_variables(result.run.events("inspect")[0]["environ"]) == environ
@@ -26,7 +26,7 @@ def test_job_without_a_limit_keeps_its_aws_variables(mode, has_token, services):
 
 def test_sandbox_with_allowed_hosts_keeps_the_keys_that_it_was_passed(mode):
     skip_without_sandbox()
-    with serving_bedrock() as bedrock:
+    with Bedrock() as bedrock:
         keys = bedrock.environ()
         job = Job(
             [INSPECT],

@@ -2,10 +2,10 @@
 
 import pytest
 
-from support.bedrock_provider import SECRET, SESSION, SONNET, serving_bedrock
 from support.conformance.job import Job
 from support.conformance.steps import INSPECT
 from support.runtimes.command.sandbox import skip_without_sandbox
+from support.scripted.bedrock import SECRET, SESSION, SONNET, Bedrock
 
 CONVERSE = ["call", "bedrock", f"/model/{SONNET}/converse", {"messages": []}]
 
@@ -15,7 +15,7 @@ CONVERSE = ["call", "bedrock", f"/model/{SONNET}/converse", {"messages": []}]
 def test_calls_are_signed_and_limited(mode, confine):
     if confine:
         skip_without_sandbox()
-    with serving_bedrock() as bedrock:
+    with Bedrock() as bedrock:
         plan = [INSPECT, *[CONVERSE] * 4]
         job = Job(
             plan, services=(), environ=bedrock.environ(), spend_max="0.05USD", confine=confine

@@ -18,9 +18,9 @@ from maxwell.market.grants.token import Terms, narrow
 from maxwell.records.api.models import NewGrant
 from maxwell.records.api.state_dir import OWNERS_FILE
 from support.conformance.deployment import AMPLE_SUPPLY, Daemon, output_of
-from support.gateway.scripted_provider import ScriptedProvider
 from support.guests import REPOSITORY
 from support.program import HANG_S, assert_no_traceback, await_true
+from support.scripted import ScriptedProvider
 
 ASK = {"model": "gpt-4o-mini", "input": "hi", "max_output_tokens": 50}
 RELEASED_FILE = REPOSITORY / "tests/released/db02973/object-owners.db.xz"
@@ -46,8 +46,6 @@ class Site:
     def __init__(self, stack, root):
         self.stack, self.root = stack, root
         self.provider = stack.enter_context(ScriptedProvider())
-        threading.Thread(target=self.provider.serve_forever, daemon=True).start()
-        stack.callback(self.provider.shutdown)
         self.provider.reply("/v1/responses/input_tokens", {"input_tokens": 5})
         self.http = stack.enter_context(httpx.Client(trust_env=False, timeout=HANG_S))
 

@@ -1,7 +1,7 @@
 """Under a dollar limit, pools stay concurrent, streams can be cancelled and new models work."""
 
 from support.conformance.script_job import ScriptJob
-from support.reasoning_provider import serving
+from support.scripted.reasoning import Reasoning
 
 SCRIPT = """
 import json, os, urllib.request
@@ -26,7 +26,7 @@ post("100").read()
 
 
 def test_pool_cancellation_and_fallback_price(mode):
-    with serving() as provider:
+    with Reasoning() as provider:
         job = ScriptJob(
             script=SCRIPT,
             services=(),

@@ -30,7 +30,7 @@ from maxwell.errors import ConfigError
 from maxwell.views.exit_explanation import explain_process, explain_unfinished
 from maxwell.views.model_call_format import call_lines
 from maxwell.views.report import Report
-from support.gateway.provider import ANTHROPIC_KEY, OPENAI_KEY, Provider, serving
+from support.scripted.constant_usage import ANTHROPIC_KEY, OPENAI_KEY, ConstantUsage
 
 pytestmark = pytest.mark.slow
 
@@ -64,12 +64,12 @@ def ask(wanted):
 
 
 @pytest.fixture
-def provider() -> Iterator[Provider]:
-    with serving() as server:
+def provider() -> Iterator[ConstantUsage]:
+    with ConstantUsage() as server:
         yield server
 
 
-def run(provider: Provider | None, code: str, **options: Any) -> maxwell.CompletedCommand:
+def run(provider: ConstantUsage | None, code: str, **options: Any) -> maxwell.CompletedCommand:
     environ = {**os.environ, **(provider.environ if provider else {}), **options.pop("env", {})}
     words = [sys.executable, "-c", dedent(code)]
     return maxwell.run(words, env=environ, capture_output=True, text=True, name="agent", **options)
@@ -79,7 +79,7 @@ def models(done: maxwell.CompletedCommand) -> dict[str, tuple[int, int]]:
     return {bill.model: (bill.calls, bill.cost_microusd) for bill in done.bill.models}
 
 
-def test_official_client_calls_are_billed(provider: Provider, tmp_path: Path) -> None:
+def test_official_client_calls_are_billed(provider: ConstantUsage, tmp_path: Path) -> None:
     code = OPENAI + dedent("""
         import anthropic, os
         print(ask("2+2?").choices[0].message.content)
@@ -100,7 +100,7 @@ def test_official_client_calls_are_billed(provider: Provider, tmp_path: Path) ->
         "claude-sonnet-4-5": (2, 2 * MESSAGE_MICROUSD),
     }
     keys = [
-        seen.headers.get("Authorization") or seen.headers["X-Api-Key"] for seen in provider.seen
+        seen.headers.get("authorization") or seen.headers["x-api-key"] for seen in provider.seen
     ]
     assert keys == [f"Bearer {OPENAI_KEY}"] * 2 + [ANTHROPIC_KEY] * 2
     bill = done.bill
@@ -121,7 +121,7 @@ def test_official_client_calls_are_billed(provider: Provider, tmp_path: Path) ->
     assert "(ecologits" in facts
 
 
-def test_cli_prints_model_bill(provider: Provider) -> None:
+def test_cli_prints_model_bill(provider: ConstantUsage) -> None:
     options = ["--budget", "100kJ", "--spend-max", "0.50USD", "--name", "agent", "-v"]
     code = ASK + "print(ask({'messages': [{'role': 'user', 'content': '2+2?'}]}))"
     done = subprocess.run(
@@ -144,7 +144,7 @@ def test_cli_prints_model_bill(provider: Provider) -> None:
 
 @pytest.mark.parametrize("input_energy", ["", ', input_energy = "0 J"'], ids=["unset", "zero"])
 def test_bill_names_input_tokens_that_the_tariff_leaves_out(
-    provider: Provider, tmp_path: Path, input_energy: str
+    provider: ConstantUsage, tmp_path: Path, input_energy: str
 ) -> None:
     tariff = tmp_path / "tariff.toml"
     tariff.write_text(f'"gpt-4o-mini" = {{ output_energy = "1 mJ"{input_energy} }}')
@@ -154,7 +154,9 @@ def test_bill_names_input_tokens_that_the_tariff_leaves_out(
     assert (omission in call_lines(done.bill)[-1]) == (not input_energy)
 
 
-def test_ineffective_tariff_entry_keeps_calls_metered(provider: Provider, tmp_path: Path) -> None:
+def test_ineffective_tariff_entry_keeps_calls_metered(
+    provider: ConstantUsage, tmp_path: Path
+) -> None:
     tariff = tmp_path / "tariff.toml"
     tariff.write_text('"gpt-4o@flex" = { input = "1 USD", output = "1 USD" }')
     code = "import os; print(os.environ['OPENAI_API_KEY'])"
@@ -164,7 +166,7 @@ def test_ineffective_tariff_entry_keeps_calls_metered(provider: Provider, tmp_pa
 
 
 @pytest.mark.parametrize("limit", [{}, {"spend_max": "1 USD"}])
-def test_calls_without_a_limit_are_sent_with_one_warning(provider: Provider, limit) -> None:
+def test_calls_without_a_limit_are_sent_with_one_warning(provider: ConstantUsage, limit) -> None:
     code = ASK + "ask({'messages': [{'role': 'user', 'content': '2+2?'}]})\n" * 2
     done = run(provider, code, **limit)
     assert (done.returncode, done.bill.models[0].calls) == (0, 2)
@@ -172,7 +174,7 @@ def test_calls_without_a_limit_are_sent_with_one_warning(provider: Provider, lim
 
 
 def test_call_exceeding_budget_suggests_option(
-    provider: Provider, monkeypatch: pytest.MonkeyPatch
+    provider: ConstantUsage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The suggestion allows for twice the first run's CPU time, which a loaded machine can exceed.
     # At 1 mW, its rounding alone covers minutes.
@@ -191,7 +193,7 @@ def test_call_exceeding_budget_suggests_option(
     assert run(provider, code, budget=budget).bill.models[0].calls == 1
 
 
-def test_concurrent_calls_respect_spend_limit(provider: Provider) -> None:
+def test_concurrent_calls_respect_spend_limit(provider: ConstantUsage) -> None:
     code = OPENAI + dedent("""
         from concurrent.futures import ThreadPoolExecutor
         def call(number):
@@ -217,7 +219,7 @@ def test_concurrent_calls_respect_spend_limit(provider: Provider) -> None:
     assert done.report.conservation_ok
 
 
-def test_truncated_stream_is_charged_an_estimate(provider: Provider) -> None:
+def test_truncated_stream_is_charged_an_estimate(provider: ConstantUsage) -> None:
     code = OPENAI + dedent("""
         try:
             list(ask("cut 3", stream=True))
@@ -233,7 +235,7 @@ def test_truncated_stream_is_charged_an_estimate(provider: Provider) -> None:
 
 
 def test_command_killed_during_a_stream_is_charged_its_usage(
-    provider: Provider, monkeypatch: pytest.MonkeyPatch
+    provider: ConstantUsage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     code = OPENAI + dedent("""
         import os, signal
@@ -250,7 +252,9 @@ def test_command_killed_during_a_stream_is_charged_its_usage(
     assert done.report.conservation_ok
 
 
-def test_run_killed_during_call_records_the_reservation(provider: Provider, tmp_path: Path) -> None:
+def test_run_killed_during_call_records_the_reservation(
+    provider: ConstantUsage, tmp_path: Path
+) -> None:
     agent = OPENAI + "ask('2+2?'); ask('hold')"
     program = (
         "import maxwell, sys; maxwell.run([sys.executable, '-c', sys.argv[1]], budget='100 kJ', "
@@ -273,7 +277,7 @@ def test_run_killed_during_call_records_the_reservation(provider: Provider, tmp_
     ],
 )
 def test_energy_or_spend_limit_ends_the_run(
-    provider: Provider, budget: str, spend_max: str, needs: str, option: str
+    provider: ConstantUsage, budget: str, spend_max: str, needs: str, option: str
 ) -> None:
     code = ASK + "ask({'messages': [{'role': 'user', 'content': '2+2?'}]})"
     done = run(provider, code, budget=budget, spend_max=spend_max)
@@ -284,7 +288,7 @@ def test_energy_or_spend_limit_ends_the_run(
 
 
 def test_retrying_after_exhaustion_is_terminated(
-    provider: Provider, monkeypatch: pytest.MonkeyPatch
+    provider: ConstantUsage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("maxwell.engine.drivers.model_calls.finishing_time.REFUSED_NS", 100_000_000)
     code = OPENAI + dedent("""
@@ -301,7 +305,7 @@ def test_retrying_after_exhaustion_is_terminated(
     assert 9 <= done.bill.models[0].calls <= 10
 
 
-def test_recovery_from_rejected_call_finishes(provider: Provider) -> None:
+def test_recovery_from_rejected_call_finishes(provider: ConstantUsage) -> None:
     code = OPENAI + dedent("""
         try:
             ask("2+2?", n=100)
@@ -314,7 +318,7 @@ def test_recovery_from_rejected_call_finishes(provider: Provider) -> None:
     assert (done.bill.models[0].calls, done.bill.models[0].refused) == (1, 1)
 
 
-def test_subprocess_is_limited_by_sub_budget(provider: Provider) -> None:
+def test_subprocess_is_limited_by_sub_budget(provider: ConstantUsage) -> None:
     helper = OPENAI + dedent("""
         calls = 0
         try:
@@ -342,7 +346,7 @@ def test_subprocess_is_limited_by_sub_budget(provider: Provider) -> None:
     assert done.report.conservation_ok
 
 
-def test_command_pauses_while_energy_is_reserved(provider: Provider, tmp_path: Path) -> None:
+def test_command_pauses_while_energy_is_reserved(provider: ConstantUsage, tmp_path: Path) -> None:
     second_uj = command_model(NodeConfig()).core_power_mw * 1_000
     # The call reserves 16,000 tokens and uses 500, leaving 1.25 s of CPU time until it settles.
     token_uj = 15 * second_uj // 4 // 16_000
@@ -371,7 +375,7 @@ def test_command_pauses_while_energy_is_reserved(provider: Provider, tmp_path: P
     assert done.report.conservation_ok
 
 
-def test_energy_that_ends_long_before_the_dollars_is_warned_about(provider: Provider) -> None:
+def test_energy_that_ends_long_before_the_dollars_is_warned_about(provider: ConstantUsage) -> None:
     code = ASK + dedent("""
         urllib.request.urlopen(urllib.request.Request(
             os.environ["MAXWELL_GATEWAY"] + "/parts",
@@ -384,7 +388,7 @@ def test_energy_that_ends_long_before_the_dollars_is_warned_about(provider: Prov
     assert "--energy-max of 50 kJ may run out" in warnings
 
 
-def test_unused_sub_budget_does_not_hang_command(provider: Provider) -> None:
+def test_unused_sub_budget_does_not_hang_command(provider: ConstantUsage) -> None:
     second_uj = command_model(NodeConfig()).core_power_mw * 1_000
     code = ASK + dedent(f"""
         request = urllib.request.Request(
@@ -404,7 +408,7 @@ def test_unused_sub_budget_does_not_hang_command(provider: Provider) -> None:
     assert done.report.conservation_ok
 
 
-def test_power_cap_records_call_energy_without_charging_it(provider: Provider) -> None:
+def test_power_cap_records_call_energy_without_charging_it(provider: ConstantUsage) -> None:
     done = run(provider, OPENAI + "ask('2+2?')", power="50 W", spend_max="1 USD")
     assert done.returncode == 0, done.stderr
     assert models(done) == {"gpt-4o-mini": (1, CHAT_MICROUSD)}
@@ -428,7 +432,7 @@ def test_gateway_is_absent_without_provider() -> None:
 
 
 def test_invalid_base_url_only_warns_without_limit(
-    provider: Provider,
+    provider: ConstantUsage,
 ) -> None:
     invalid = {"OPENAI_BASE_URL": "https://models.invalid/v1?version=3"}
     code = "import os; print(os.environ['OPENAI_BASE_URL'])"

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from support.gateway.provider import serving
 from support.program import HANG_S
+from support.scripted.constant_usage import ConstantUsage
 
 pytestmark = pytest.mark.slow
 
@@ -39,7 +39,7 @@ REFUSED = "400 false"
 
 @pytest.fixture
 def environ():
-    with serving() as provider:
+    with ConstantUsage() as provider:
         yield {"PATH": os.environ["PATH"], **provider.environ}
 
 

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import sys
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from support.gateway.provider import Provider
 from support.runtimes.command.sandbox import Workspace
+from support.scripted.constant_usage import ConstantUsage
 
 pytestmark = pytest.mark.slow
 
@@ -34,16 +33,13 @@ def workspace(tmp_path: Path, is_forked: bool) -> Workspace:
 
 
 @pytest.fixture
-def provider() -> Iterator[Provider]:
-    server = Provider()
-    threading.Thread(target=server.serve_forever, daemon=True).start()
-    yield server
-    server.shutdown()
-    server.server_close()
+def provider() -> Iterator[ConstantUsage]:
+    with ConstantUsage() as server:
+        yield server
 
 
 def test_a_confined_program_reaches_its_provider_through_the_gateway(
-    workspace: Workspace, provider: Provider
+    workspace: Workspace, provider: ConstantUsage
 ) -> None:
     port = str(provider.server_address[1])
     args = ("--budget", "10 kJ", "--", sys.executable, "-c", CALLS, port)
@@ -56,7 +52,7 @@ def test_a_confined_program_reaches_its_provider_through_the_gateway(
 
 
 def test_load_dotenv_with_override_still_uses_the_gateway(
-    workspace: Workspace, provider: Provider
+    workspace: Workspace, provider: ConstantUsage
 ) -> None:
     lines = [f"{name}={value}\n" for name, value in provider.environ.items()]
     (workspace.work / ".env").write_text("".join(lines))

@@ -9,15 +9,15 @@ import boto3
 import pytest
 
 from maxwell.gateway.shared.environment import without_keys
-from support.bedrock_provider import serving_bedrock
 from support.gateway.harness import GatewayHarness, ThreadGateway
+from support.scripted.bedrock import Bedrock
 
 KEYS = {"AWS_ACCESS_KEY_ID": "AKIANODE", "AWS_SECRET_ACCESS_KEY": "node-secret"}
 
 
 @pytest.fixture
 def bedrock():
-    with serving_bedrock() as server:
+    with Bedrock() as server:
         yield server
 
 

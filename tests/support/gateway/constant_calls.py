@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from support.gateway.provider import WORDS
+from support.scripted.constant_usage import WORDS
 
 SENTENCE = "".join(WORDS)
 MINI = "gpt-4o-mini"

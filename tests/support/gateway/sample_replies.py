@@ -2,7 +2,7 @@
 
 import json
 
-from support.bedrock_provider import message
+from support.scripted.bedrock import message
 
 EVENTS = {"content-type": "text/event-stream"}
 SCHEMA = {"type": "object", "properties": {"city": {"type": "string"}}, "required": ["city"]}

@@ -25,10 +25,10 @@ from maxwell.proofs.model_store import ModelStore
 from maxwell.records.api.models import NewGrant
 from maxwell.records.segments import list_segments
 from support.engine.inference.fleet_helpers import MACS, guest, inputs, network
-from support.gateway.provider import Provider
 from support.guests import program, wasm, write
 from support.node_process import NodeProcess
 from support.program import await_true, events_so_far
+from support.scripted.constant_usage import ConstantUsage
 
 PRIME_REWARD = 1_000
 INFERENCE_REWARD = 20_000_000
@@ -116,7 +116,7 @@ def assert_is_correction(before: dict[str, Any], after: dict[str, Any]) -> None:
 class CrashHarness(NodeProcess):
     """Starts, loads and kills a daemon, then checks its persisted state."""
 
-    def __init__(self, folder: Path, provider: Provider, seed: int) -> None:
+    def __init__(self, folder: Path, provider: ConstantUsage, seed: int) -> None:
         self._folder = folder
         self._provider = provider
         self._ended: dict[int, dict[str, Any]] = {}

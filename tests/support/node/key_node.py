@@ -14,10 +14,10 @@ import maxwell
 from maxwell.audit.run import audit_folder
 from maxwell.gateway.shared.environment import is_provider_variable
 from maxwell.records.api.models import NewGrant
-from support.gateway.provider import OPENAI_KEY, serving
 from support.market.receipts.reference_auditor import verify_records
 from support.node_process import NodeProcess
 from support.program import HANG_S, environment
+from support.scripted.constant_usage import OPENAI_KEY, ConstantUsage
 
 LIMITED = "gpt-4.1-nano"
 
@@ -51,7 +51,7 @@ class Node(NodeProcess):
 
 @pytest.fixture(scope="module")
 def provider():
-    with serving() as server:
+    with ConstantUsage() as server:
         yield server
 
 

@@ -1,8 +1,8 @@
-"""A local mock of the OpenAI and Anthropic APIs that records requests.
+"""A script for the OpenAI and Anthropic APIs whose reported usage is constant.
 
 Keywords in the last message select its behaviour: `status 429`, `silent` (omit usage), `cut 3`
 (disconnect after three events), `slow`, `hold`, `tool`, `break` (disconnect without a response) and
-`flood` (overfill the socket buffers). Reported usage is constant.
+`flood` (overfill the socket buffers).
 """
 
 from __future__ import annotations
@@ -11,15 +11,12 @@ import json
 import re
 import threading
 import time
-from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import Self
-from urllib.parse import urlsplit
 
 from maxwell.gateway.engine.handle import Gateway
 from support.program import HANG_S, await_true
+from support.scripted import EVENT_STREAM, Reply, ScriptedProvider
 
 OPENAI_KEY = "sk-the-callers-own"
 ANTHROPIC_KEY = "sk-ant-the-callers-own"
@@ -48,121 +45,22 @@ def anthropic_error(status: int) -> dict[str, object]:
     return {"type": "error", "error": {"type": words[status], "message": f"error {status}"}}
 
 
-class RecordedRequest:
-    """A request recorded by the mock provider."""
-
-    def __init__(self, path: str, headers: dict[str, str], body: dict[str, object]) -> None:
-        self.path = path
-        self.headers = headers
-        self.body = body
-
-
-class Handler(BaseHTTPRequestHandler):
-    protocol_version = "HTTP/1.1"
-    server: Provider
-    disable_nagle_algorithm = True
-
-    def log_message(self, format: str, *args: object) -> None:  # noqa: A002
-        pass
-
-    def do_GET(self) -> None:
-        self.server.seen.append(RecordedRequest(self.path, dict(self.headers.items()), {}))
-        self._json(200, {"object": "list", "data": [{"id": "gpt-4o-mini", "object": "model"}]})
-
-    def do_POST(self) -> None:
-        body = json.loads(self.rfile.read(int(self.headers["content-length"])))
-        self.server.seen.append(RecordedRequest(self.path, dict(self.headers.items()), body))
-        # Requests to a proxy carry an absolute URL.
-        path = urlsplit(self.path).path
-        anthropic = path.startswith("/v1/messages")
-        text = _last_text(body)
-        with self.server.counted():
-            if status := re.search(r"status (\d+)", text):
-                error = anthropic_error if anthropic else openai_error
-                self._json(int(status[1]), error(int(status[1])))
-            elif "break" in text:
-                self.close_connection = True
-                self.connection.close()
-            else:
-                if "hold" in text:
-                    self.server.released.wait(HANG_S)
-                if "slow" in text:
-                    time.sleep(0.05)
-                self._answer(path, body, text)
-
-    def _answer(self, path: str, body: dict[str, object], text: str) -> None:
-        limit = body.get("max_completion_tokens") or body.get("max_output_tokens") or 0
-        if limit > OUTPUT_TOKENS_MAX:  # type: ignore[operator]
-            error = openai_error(400)
-            error["error"]["message"] = (  # type: ignore[index]
-                f"max_tokens is too large: {limit}. This model supports at most "
-                f"{OUTPUT_TOKENS_MAX} "
-                "completion tokens, whereas you provided more."
-            )
-            self._json(400, error)
-        elif path == "/v1/embeddings":
-            data = [{"object": "embedding", "index": 0, "embedding": [0.5, 0.25]}]
-            usage = {"prompt_tokens": 8, "total_tokens": 8}
-            self._json(200, {"object": "list", "data": data, "model": "e", "usage": usage})
-        elif body.get("stream"):
-            self._events(EVENTS[path](body, text), text)
-        else:
-            response = ANSWERS[path](text)
-            if "silent" in text:
-                del response["usage"]
-            self._json(200, response)
-
-    def _json(self, status: int, value: object) -> None:
-        data = json.dumps(value).encode()
-        self.send_response(status)
-        self.send_header("content-type", "application/json")
-        self.send_header("x-request-id", "req_1")
-        self.send_header("content-length", str(len(data)))
-        self.end_headers()
-        self.wfile.write(data)
-
-    def _events(self, events: list[str], text: str) -> None:
-        self.send_response(200)
-        self.send_header("content-type", "text/event-stream")
-        self.send_header("transfer-encoding", "chunked")
-        self.end_headers()
-        cut = re.search(r"cut (\d+)", text)
-        try:
-            for event in events[: int(cut[1])] if cut else events:
-                self.wfile.write(f"{len(event.encode()):x}\r\n{event}\r\n".encode())
-                if "step" in text:
-                    self.server.steps.acquire(timeout=HANG_S)
-            if cut:
-                self.close_connection = True
-            else:
-                self.wfile.write(b"0\r\n\r\n")
-        except OSError:
-            self.close_connection = True
-
-
-class Provider(ThreadingHTTPServer):
-    """A mock provider that records requests and their concurrency."""
-
-    daemon_threads = True
-    request_queue_size = 128
-
-    def __init__(self) -> None:
-        self.seen: list[RecordedRequest] = []
-        self.released = threading.Event()
+class ConstantUsage(ScriptedProvider):
+    def __init__(self):
+        super().__init__()
         self.steps = threading.Semaphore(0)
+        """With the keyword `step`, each event of a stream waits for this before the next."""
         self.peak_concurrency = 0
         self._in_flight = 0
         self._lock = threading.Lock()
-        super().__init__(("127.0.0.1", 0), Handler)
 
     @property
     def environ(self) -> dict[str, str]:
         """Environment variables that point API clients at this server."""
-        address = f"http://127.0.0.1:{self.server_address[1]}"
         return {
-            "OPENAI_BASE_URL": f"{address}/v1",
+            "OPENAI_BASE_URL": f"{self.url}/v1",
             "OPENAI_API_KEY": OPENAI_KEY,
-            "ANTHROPIC_BASE_URL": address,
+            "ANTHROPIC_BASE_URL": self.url,
             "ANTHROPIC_API_KEY": ANTHROPIC_KEY,
             "MAXWELL_TARIFF": "/nonexistent/tariff.toml",
         }
@@ -175,21 +73,66 @@ class Provider(ThreadingHTTPServer):
             connection.request("POST", "/openai/v1/chat/completions", json.dumps(body), headers)
             await_true("the request has arrived", lambda: len(self.seen) > count)
 
-    def counted(self) -> Provider:
-        return self
+    def answer(self, seen):
+        if seen.method == "GET":
+            return _json({"object": "list", "data": [{"id": "gpt-4o-mini", "object": "model"}]})
+        body = seen.json
+        text = _last_text(body)
+        if status := re.search(r"status (\d+)", text):
+            error = anthropic_error if seen.path.startswith("/v1/messages") else openai_error
+            return _json(error(int(status[1])), int(status[1]))
+        if "break" in text:
+            return None
+        with self._counted():
+            if "hold" in text:
+                self.released.wait(HANG_S)
+            if "slow" in text:
+                time.sleep(0.05)
+        return self._complete(seen.path, body, text)
 
-    def __enter__(self) -> Self:
+    @contextmanager
+    def _counted(self):
         with self._lock:
             self._in_flight += 1
             self.peak_concurrency = max(self.peak_concurrency, self._in_flight)
-        return self
-
-    def __exit__(self, *error: object) -> None:
+        yield
         with self._lock:
             self._in_flight -= 1
 
-    def handle_error(self, request: object, client_address: object) -> None:
-        """Ignores errors, because tests disconnect clients deliberately."""
+    def _complete(self, path, body, text):
+        limit = body.get("max_completion_tokens") or body.get("max_output_tokens") or 0
+        if limit > OUTPUT_TOKENS_MAX:
+            error = openai_error(400)
+            error["error"]["message"] = (
+                f"max_tokens is too large: {limit}. This model supports at most "
+                f"{OUTPUT_TOKENS_MAX} completion tokens, whereas you provided more."
+            )
+            return _json(error, 400)
+        if path == "/v1/embeddings":
+            data = [{"object": "embedding", "index": 0, "embedding": [0.5, 0.25]}]
+            usage = {"prompt_tokens": 8, "total_tokens": 8}
+            return _json({"object": "list", "data": data, "model": "e", "usage": usage})
+        if path not in ANSWERS:
+            return None  # It counts no tokens.
+        if body.get("stream"):
+            return Reply(self._stream(EVENTS[path](body, text), text), headers=EVENT_STREAM)
+        response = ANSWERS[path](text)
+        if "silent" in text:
+            del response["usage"]
+        return _json(response)
+
+    def _stream(self, events, text):
+        cut = re.search(r"cut (\d+)", text)
+        for event in events[: int(cut[1])] if cut else events:
+            yield event.encode()
+            if "step" in text:
+                self.steps.acquire(timeout=HANG_S)
+        if cut:
+            yield None
+
+
+def _json(value, status=200):
+    return Reply(value, status, {"x-request-id": "req_1"})
 
 
 def _last_text(body: dict[str, object]) -> str:
@@ -231,10 +174,10 @@ def _chat(text: str) -> dict[str, object]:
 
 
 def _chat_events(body: dict[str, object], text: str) -> list[str]:
-    wants = (body.get("stream_options") or {}).get("include_usage")  # type: ignore[attr-defined]
+    wants = (body.get("stream_options") or {}).get("include_usage")
     base = {"id": "c", "object": "chat.completion.chunk", "created": 1, "model": "gpt-4o-mini"}
     if wants:
-        base["usage"] = None  # type: ignore[assignment]
+        base["usage"] = None
     deltas: list[dict[str, object]] = [{"role": "assistant", "content": ""}]
     deltas += [{"content": word} for word in WORDS]
     deltas += [{"content": " " * (1 << 20)}] * (32 if "flood" in text else 0)
@@ -346,15 +289,3 @@ EVENTS = {
     "/v1/responses": _response_events,
     "/v1/messages": _message_events,
 }
-
-
-@contextmanager
-def serving() -> Iterator[Provider]:
-    """Runs the mock provider in a background thread."""
-    server = Provider()
-    thread = threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True)
-    thread.start()
-    yield server
-    server.released.set()
-    server.shutdown()
-    server.server_close()
