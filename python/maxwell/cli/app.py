@@ -286,10 +286,10 @@ class LazyGroup(TwoLevelHelp, click.Group):
         )
 
 
-def _summaries(groups: Mapping[str, Iterable[str]]) -> dict[str, dict[str, str]]:
+def _summaries(groups: Mapping[str, Iterable[str]]) -> dict[str, list[tuple[str, str]]]:
     """Returns the summary of each subcommand in `groups`, by heading."""
     return {
-        heading: {name: SUBCOMMANDS[name].help for name in names}
+        heading: [(name, SUBCOMMANDS[name].help) for name in names]
         for heading, names in groups.items()
     }
 

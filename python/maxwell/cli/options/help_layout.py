@@ -6,12 +6,13 @@ it for both flags. A longer one is a `Command`, and has a page in `short_pages`.
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 
 OTHER_HEADING: Final = "Options"
@@ -36,8 +37,8 @@ class ShortPage(NamedTuple):
 
     text: str
     """The paragraph after the summary."""
-    sections: Mapping[str, Mapping[str, str]]
-    """Options or subcommands with their descriptions, by heading."""
+    sections: Mapping[str, Iterable[str | tuple[str, str]]]
+    """The rows under each heading: a flag, whose help is shortened, or a term with its own text."""
     examples: Sequence[str] = ()
     """Lines that are printed without wrapping."""
     usage: str = ""
@@ -60,6 +61,15 @@ class TwoLevelHelp(click.Command):
 
         return SHORT_PAGES[ctx.command_path]
 
+    def short_row(self, ctx: click.Context, flag: str) -> tuple[str, str]:
+        """Returns an option's row of `--help`, with only the first sentence and the default."""
+        record = next(p.get_help_record(ctx) for p in self.params if flag in p.opts)
+        assert record is not None, "BUG: the option is hidden"
+        term, text = record
+        sentence = re.split(r"(?<=\.) ", text)[0]
+        note = re.search(r"\[(default: [^];]+|required)", text)
+        return term, f"{sentence}  [{note[1]}]" if note else sentence
+
     def render_short_page(self, ctx: click.Context) -> str:
         """Returns the output of `-h`, wrapped to the terminal."""
         page = self.short_page(ctx)
@@ -70,7 +80,11 @@ class TwoLevelHelp(click.Command):
         summary = (self.help or "").partition("\n\n")[0]
         with formatter.indentation():
             formatter.write_text(f"{summary}\n\n{page.text}")
-        write_aligned_sections(formatter, page.sections)
+        sections = {
+            heading: [self.short_row(ctx, row) if isinstance(row, str) else row for row in rows]
+            for heading, rows in page.sections.items()
+        }
+        write_aligned_sections(formatter, sections)
         if page.examples:
             with formatter.section("Examples"):
                 # Click does not wrap a paragraph whose first line is a backspace.
@@ -82,13 +96,13 @@ class TwoLevelHelp(click.Command):
 
 
 def write_aligned_sections(
-    formatter: click.HelpFormatter, sections: Mapping[str, Mapping[str, str]]
+    formatter: click.HelpFormatter, sections: Mapping[str, Sequence[tuple[str, str]]]
 ) -> None:
     """Writes lists of terms under headings, with all their descriptions in one column."""
-    width = max(len(term) for rows in sections.values() for term in rows)
+    width = max(len(term) for rows in sections.values() for term, _ in rows)
     for heading, rows in sections.items():
         with formatter.section(heading):
-            formatter.write_dl([(term.ljust(width), text) for term, text in rows.items()])
+            formatter.write_dl([(term.ljust(width), text) for term, text in rows])
 
 
 def print_short_page(ctx: click.Context) -> None:

@@ -1,6 +1,9 @@
 """The `-h` pages of the subcommands whose full help is longer than 40 lines at 80 columns.
 
-A page lists the options that the guides use most. Only `-h` imports this module.
+A page lists the options that the guides use most, and shows the first sentence of their help. An
+option has its own text only if that sentence is too long for the page, or omits what a newcomer
+needs. Only `-h` imports this module.
+
 `tests/cli/test_help.py` checks each page's size, and compares its options and examples with the
 real command.
 """
@@ -11,14 +14,15 @@ from typing import Final
 
 from maxwell.cli.options.help_layout import ShortPage
 
-_JOB_LIMITS: Final = {
-    "--spend-max COST": "Dollar limit for each job, such as 0.50USD.",
-    "--energy-max ENERGY": "Energy limit for each job, such as 100kJ.",
-}
-_ISOLATION: Final = {
-    "--confine": "Run in a sandbox, with no network but model calls.",
-    "--vm": "Run in a microVM, with the same restrictions.",
-}
+_JOB_LIMITS: Final = (
+    ("--spend-max COST", "Dollar limit for each job, such as 0.50USD."),
+    ("--energy-max ENERGY", "Energy limit for each job, such as 100kJ."),
+)
+_ISOLATION: Final = (
+    ("--confine", "Run in a sandbox, with no network but model calls."),
+    ("--vm", "Run in a microVM, with the same restrictions."),
+)
+_NAME: Final = ("--name NAME", "Name of the job or batch.")
 _NEW_BATCH: Final = {
     "--tasks FILE": "Run a job for each row of a CSV, JSON or Excel file. Columns fill {COLUMN} "
     "in the command and the judge.",
@@ -31,39 +35,28 @@ _NEW_BATCH: Final = {
     "--pick best|cheapest": "Run only what helps to choose a value of --vary.",
     "--escalate NAME=A,B": "Try A as {NAME}, then B on the unsolved tasks.",
     "--tasks-max N": "Run only the first N tasks, as a pilot.",
-}
-_BATCH_RUN: Final = {"--run DIR": "Run directory of `maxwell run --tasks`."}
-_NEXT_RUN: Final = {
-    "--total-spend-max COST": "New dollar limit for the whole batch, including what it has "
-    "already spent.",
-    **_JOB_LIMITS,
-    "--soft-limit": "Only stop new calls at a dollar limit; the calls in flight can exceed it.",
-    "--parallel N": "Run at most N jobs at once.",
-    "--env NAME=VALUE": "Set or replace a variable of the jobs.",
-    "--wait": "Wait for a batch on a node. --run always waits.",
-}
-_JSON: Final = {"--json": "Print as JSON."}
-_CSV_OR_JSON: Final = {"--csv": "Print as CSV, with exact values.", **_JSON}
+}.items()
+_NEW_TOTAL: Final = (
+    "--total-spend-max COST",
+    "New dollar limit for the whole batch, including what it has already spent.",
+)
+_NEXT_RUN: Final = (_NEW_TOTAL, *_JOB_LIMITS, "--soft-limit", "--parallel", "--env", "--wait")
 _LEECHES: Final = "Scientists find primes for a reward. Leeches use energy without any result."
-_LEECH_RUNS: Final = {
-    "--joules-per-core J": "Energy per core for each scheduler's run.",
-    "--cores N": "Number of CPU cores to use.",
-    **_JSON,
-}
+_LEECH_RUNS: Final = ("--joules-per-core", "--cores", "--json")
 
 _RUN: Final = ShortPage(
     usage="[OPTIONS] -- COMMAND [ARGS]...",
     text="A FLEET.toml, MODULE.wasm or SCRIPT.py can replace `-- COMMAND`.",
     sections={
-        "Options": {
-            **_JOB_LIMITS,
-            "--timeout TIME": "Time limit, such as 75s; in a batch, for each job.",
-            **_ISOLATION,
-            "--allow-host NAME": "Let a sandbox or VM connect to this host.",
-            "--sandboxes": "Serve E2B sandboxes to the command.",
-            "--name NAME": "Name of the job or batch.",
-            "--out DIR": "Run directory for the results; default runs/NAME-N.",
-        },
+        "Options": (
+            *_JOB_LIMITS,
+            ("--timeout TIME", "Time limit, such as 75s; in a batch, for each job."),
+            *_ISOLATION,
+            ("--allow-host NAME", "Let a sandbox or VM connect to this host."),
+            ("--sandboxes", "Serve E2B sandboxes to the command."),
+            _NAME,
+            ("--out DIR", "Run directory for the results; default runs/NAME-N."),
+        ),
         "Batches (with --tasks)": _NEW_BATCH,
     },
     examples=(
@@ -80,16 +73,16 @@ _SUBMIT: Final = ShortPage(
     text="Start the node with `maxwell up`. A FLEET.toml, MODULE.wasm or SCRIPT.py can replace "
     "`-- COMMAND`.",
     sections={
-        "Options": {
-            "--wait": "Wait, and pass the output and exit code through.",
-            "--name NAME": "Name of the job or batch.",
-            "--workdir DIR": "Working directory of the command.",
-            "--env NAME=VALUE": "Set an environment variable.",
-            **_JOB_LIMITS,
-            **_ISOLATION,
-            "--restart POLICY": "When to restart: never, lost, on-failure or always.",
-            "--carry": "Run on any cluster node, in a copy of the directory.",
-        },
+        "Options": (
+            ("--wait", "Wait, and pass the output and exit code through."),
+            _NAME,
+            ("--workdir DIR", "Working directory of the command."),
+            "--env",
+            *_JOB_LIMITS,
+            *_ISOLATION,
+            ("--restart POLICY", "When to restart: never, lost, on-failure or always."),
+            ("--carry", "Run on any cluster node, in a copy of the directory."),
+        ),
         "Batches": _NEW_BATCH,
     },
     examples=(
@@ -99,21 +92,24 @@ _SUBMIT: Final = ShortPage(
     ),
 )
 
+_NEW_JUDGE: Final = (
+    "--judge COMMAND",
+    "Replace the judge, and score the saved answers again without paying for them again. It reads "
+    "an answer on standard input, and exits with 0 to accept it.",
+)
 _RESUME: Final = ShortPage(
     text="Give the NAME of a job or batch on a node, or a run directory with --run. A batch keeps "
     "its finished attempts, and every option that you omit except --tasks-max. API keys come from "
     "this shell. To give unsolved tasks another try, use `maxwell retry`.",
     sections={
-        "Options for a batch": {
-            **_BATCH_RUN,
-            "--judge COMMAND": "Replace the judge, and score the saved answers again without "
-            "paying for them again. It reads an answer on standard input, and exits with 0 to "
-            "accept it.",
-            "--grade REGEX": "Judge them again, and read grades with this pattern.",
-            "--tasks FILE": "Add the new rows of this task list.",
-            "--tasks-max N": "Run only the batch's first N tasks.",
-            **_NEXT_RUN,
-        }
+        "Options for a batch": (
+            "--run",
+            _NEW_JUDGE,
+            "--grade",
+            "--tasks",
+            "--tasks-max",
+            *_NEXT_RUN,
+        )
     },
     examples=(
         "maxwell resume --run runs/quiz-1                    # after Ctrl-C",
@@ -126,13 +122,7 @@ _RETRY: Final = ShortPage(
     text="Give a BATCH on a node, or a run directory with --run. Solved tasks are not repeated, "
     "and the batch keeps every option that you omit. To continue it or to repair its judge without "
     "paying for extra tries, use `maxwell resume`.",
-    sections={
-        "Options": {
-            **_BATCH_RUN,
-            "--task ID": "Run only this task, from its first step. Repeatable.",
-            **_NEXT_RUN,
-        }
-    },
+    sections={"Options": ("--run", "--task", *_NEXT_RUN)},
     examples=(
         "maxwell retry --run runs/quiz-1",
         "maxwell retry quiz --total-spend-max 10USD --wait",
@@ -143,18 +133,18 @@ _RACE: Final = ShortPage(
     text="Reads a value from each trial's output, runs the trials that promise the most "
     "improvement per joule, and pauses the rest.",
     sections={
-        "Options": {
-            "--budget ENERGY": "Energy for all trials together, such as 50kJ. Required.",
-            "--spend-max COST": "Dollar limit for all trials together, such as 5USD.",
-            "--minimize REGEX": "Pattern whose only group captures the value to minimize.",
-            "--maximize REGEX": "Pattern whose only group captures the value to maximize.",
-            "--vary NAME=A,B": "Values for {NAME}. Every combination is a trial.",
-            "--trials N": "Sample N trials from the values of --vary.",
-            "--judge COMMAND": "Shell command that prints the value instead of the trial.",
-            "--workdir DIR": "Working directory of each trial; may contain {NAME}.",
-            "--out DIR": "Directory for the results; default runs/race-N.",
-            "--resume": "Continue or extend the race in --out.",
-        }
+        "Options": (
+            "--budget",
+            "--spend-max",
+            "--minimize",
+            "--maximize",
+            "--vary",
+            "--trials",
+            "--judge",
+            "--workdir",
+            "--out",
+            "--resume",
+        )
     },
     examples=(
         "maxwell race --budget 50kJ --minimize 'val_loss=(\\S+)' \\",
@@ -165,15 +155,7 @@ _RACE: Final = ShortPage(
 _CALLS: Final = ShortPage(
     text="Shows each call's model, tools, tokens, cost and timing. With --run, PROCESS defaults to "
     "the run's only batch or job.",
-    sections={
-        "Options": {
-            "--run DIR": "Run directory to read.",
-            "-f, --follow": "Print calls as they end. Requires a node.",
-            "--by KEY": "Split the bill by `conversation` or by a label, such as `user`.",
-            "--transcript": "Print the requests and replies of a task or a batch.",
-            **_CSV_OR_JSON,
-        }
-    },
+    sections={"Options": ("--run", "--follow", "--by", "--transcript", "--csv", "--json")},
     examples=(
         "maxwell calls --run runs/quiz-1",
         "maxwell calls quiz-3 --transcript --run runs/quiz-1",
@@ -185,18 +167,18 @@ _UP: Final = ShortPage(
     text="It runs until Ctrl-C, and accepts jobs from `maxwell submit`. Options override the "
     "settings in NODE.toml.",
     sections={
-        "Options": {
-            "--power POWER": "Power cap, such as 12W.",
-            "--budget ENERGY": "Energy budget to use instead of a power cap, such as 500J.",
-            "--cells N": "Number of CPU cores for jobs; default all.",
-            "--state DIR": "State directory. Clients select it with --node.",
-            "--port N": "Port of the local web UI; default 7654.",
-            "--http ADDRESS": "Accept remote clients over HTTPS on PORT or HOST:PORT.",
-            "--e2b [HOST:]PORT": "Serve sandboxes to E2B's SDKs.",
-            "--join BUNDLE|URL": "Join a cluster; see `maxwell cluster init -h`.",
-            "--name NAME": "Name of this node in the cluster.",
-            "--print-unit": "Print a systemd unit with these options and exit.",
-        }
+        "Options": (
+            "--power",
+            "--budget",
+            "--cells",
+            "--state",
+            "--port",
+            "--http",
+            "--e2b",
+            "--join",
+            "--name",
+            "--print-unit",
+        )
     },
     examples=("maxwell up --power 12W", "maxwell up --join maxwell-cluster/box-1"),
 )
@@ -205,29 +187,24 @@ _REPORT: Final = ShortPage(
     text="With BATCH or --run, prints each task's outcome, cost and energy. Otherwise, prints the "
     "usage of a node or cluster.",
     sections={
-        "Options": {
-            **_BATCH_RUN,
-            "--by COLUMN": "Compare a batch's tasks by this column or name from --vary.",
-            "--html FILE": "Write a page with a batch's scores, answers and transcripts.",
-            "--share DIR": "Copy a batch without its secrets, for others to audit.",
-            "--with-judge": "Include the judge's columns, output and calls in either.",
-            "--since DAY": "First day of usage, such as 2026-11-02 or 7d; default 30d.",
-            "--until DAY": "Last day of usage; default today.",
-            **_CSV_OR_JSON,
-        }
+        "Options": (
+            "--run",
+            "--by",
+            "--html",
+            "--share",
+            "--with-judge",
+            "--since",
+            "--until",
+            "--csv",
+            "--json",
+        )
     },
     examples=("maxwell report --run runs/quiz-1 --by model", "maxwell report --since 7d --csv"),
 )
 
 _MODEL_REGISTER: Final = ShortPage(
     text="Prints the model's digest, which verifiers use to check proofs.",
-    sections={
-        "Options": {
-            "--calibration X.npy": "Sample inputs from which to derive quantisation scales.",
-            "--zk": "Register for proofs that hide the weights.",
-            **_JSON,
-        }
-    },
+    sections={"Options": ("--calibration", "--zk", "--json")},
     examples=("maxwell model register hf:openai-community/gpt2",),
 )
 
@@ -235,14 +212,7 @@ _PROVE: Final = ShortPage(
     text="MODEL is a registered model, an ONNX file, hf:OWNER/NAME or a checkpoint directory. A "
     "transformer reads --prompt, and an ONNX model reads X.npy.",
     sections={
-        "Options": {
-            "-o, --out FILE": "Output file for the proof; required with X.npy.",
-            "--prompt TEXT": "Prompt for a language model, or the text to embed.",
-            "--max-tokens N": "Maximum length of the reply; default 64.",
-            "--zk": "Hide the weights and activations.",
-            "--hide-input": "With --zk, also hide an ONNX model's input.",
-            "--context HEX": "Bind the proof to these bytes, such as a nonce.",
-        }
+        "Options": ("--out", "--prompt", "--max-tokens", "--zk", "--hide-input", "--context")
     },
     examples=(
         "maxwell prove hf:openai-community/gpt2 --prompt 'One, two,'",
@@ -253,54 +223,24 @@ _PROVE: Final = ShortPage(
 _VERIFY: Final = ShortPage(
     text="Needs no weights, and exits with 1 if the proof is invalid or does not match.",
     sections={
-        "Options": {
-            "--model DIGEST|NAME": "The expected model. Required.",
-            "--input X.npy": "The expected input.",
-            "--prompt TEXT": "The expected prompt.",
-            "--max-tokens N": "The expected token limit of the reply.",
-            "--context HEX": "Bytes that the proof must be bound to.",
-            "--opening FILE": "Secret for a hidden input, from `maxwell prove`.",
-        }
+        "Options": ("--model", "--input", "--prompt", "--max-tokens", "--context", "--opening")
     },
     examples=("maxwell verify reply.proof --model hf:openai-community/gpt2",),
 )
 
 _LAB_HEAT: Final = ShortPage(
     text="The same options always give the same result.",
-    sections={
-        "Options": {
-            "--nodes N": "Number of simulated nodes.",
-            "--scenario NAME": "Scenario, such as fan-death, overload or partition.",
-            "--seed N": "Random seed.",
-            "--picture FILE": "Plot the run to an .svg, .png, .pdf or .gif file.",
-            "--ablation": "Compare the thermal policies at four load levels.",
-            **_JSON,
-        }
-    },
+    sections={"Options": ("--nodes", "--scenario", "--seed", "--picture", "--ablation", "--json")},
 )
 
 _LAB_LEECH_SWEEP: Final = ShortPage(
     text=_LEECHES,
-    sections={
-        "Options": {
-            "--out DIR": "Directory for the figures, table and plot. Required.",
-            "--leeches N,N,…": "Numbers of leeches per scientist.",
-            "--seeds S,S,…": "Random seeds.",
-            **_LEECH_RUNS,
-        }
-    },
+    sections={"Options": ("--out", "--leeches", "--seeds", *_LEECH_RUNS)},
 )
 
 _LAB_SCIENTIST_VS_LEECH: Final = ShortPage(
     text=_LEECHES,
-    sections={
-        "Options": {
-            "--quick": "Run a short experiment.",
-            "--leeches N": "Number of leeches per scientist.",
-            "--seed S": "Random seed.",
-            **_LEECH_RUNS,
-        }
-    },
+    sections={"Options": ("--quick", "--leeches", "--seed", *_LEECH_RUNS)},
 )
 
 SHORT_PAGES: Final = {
