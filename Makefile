@@ -138,7 +138,8 @@ $(NATIVE_STAMP): $(VENV_STAMP) $(CRATES_STAMP) pyproject.toml
 
 # Compiled after the native module, because both may have to invalidate the target directory.
 AGENT := python/maxwell/runtimes/vm/bin/maxwell-vm-agent
-$(AGENT): $(CRATES_STAMP) tools/build_agent.py tools/rust_executable.py
+$(AGENT): $(CRATES_STAMP) tools/build_agent.py tools/rust_executable.py \
+		python/maxwell/cli/commands/guest_help.txt
 	$(share_target_dir)
 	@$(PY) tools/build_agent.py
 

@@ -35,6 +35,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.native, pytest.mark.tier("ci")]
 PACKAGED_FILES = (
     "maxwell/_native.pyi",
     "maxwell/py.typed",
+    "maxwell/cli/commands/guest_help.txt",
     "maxwell/cli/demo.toml",
     "maxwell/runtimes/command/confine/bin/maxwell",
     "maxwell/config/prepare/guests.txt",

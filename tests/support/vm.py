@@ -18,13 +18,13 @@ def vm_environment() -> Path:
     """
     from maxwell.runtimes.vm.images.kernel import cached_kernel
     from maxwell.runtimes.vm.images.store import find_image
-    from maxwell.runtimes.vm.spec import AGENT_PATH
+    from maxwell.runtimes.vm.spec import AGENT_PATH, is_static_program
     from maxwell.runtimes.vm.storage import vm_directory
 
     prerequisites = {
         "QEMU": os.environ["MAXWELL_VM_MONITOR"] == "firecracker"
         or shutil.which("qemu-system-x86_64"),
-        "the guest agent": AGENT_PATH.is_file(),
+        "the guest agent": is_static_program(AGENT_PATH),
         "the guest kernel": cached_kernel(),
         "the default image": find_image("default"),
     }

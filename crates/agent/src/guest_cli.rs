@@ -1,7 +1,4 @@
-//! `maxwell guest` for images without Python.
-//!
-//! It accepts the same arguments as `maxwell.cli.commands.guest`. `tests/runtimes/vm/test_guest_cli.py`
-//! compares the requests, exit codes and JSON output of the two. Their messages differ.
+//! `maxwell guest`, in a VM, in a sandbox and on the host.
 
 mod api;
 mod arguments;
@@ -17,30 +14,10 @@ use api::{ApiError, Response};
 use arguments::{Arguments, number};
 use serde_json::{Value, json};
 
-const USAGE: &str = "\
-Usage: maxwell guest COMMAND [--json]
-
-Read the budget, bid and earn rewards from inside a running command.
-
-Commands:
-  status                                  Show spending, limits and the current price
-  bid PRICE | --urgency U                 Bid in credits per microjoule, or with urgency 0 to 1
-  report [LINE]...                        Report results to earn a reward
-  believe PROBABILITY... [--reward NAME]  Predict the next chunk of a stream
-  observe [--reward NAME]                 Print the next chunk and score the prediction
-  order [--reward NAME]                   Take a paid inference order
-  infer [FILE] [--model NAME] [--tier N]  Run a model on an order or a JSON array of integers
-  deliver [FILE]                          Submit the output of `infer --json` for payment
-
-Without LINE or FILE, a command reads standard input.
-
-Options:
-  --json      Print the response as JSON
-  -h, --help  Show this message
-  -q, --quiet, -v, --verbose, --no-progress and --debug have no effect in a VM.
-
-See `maxwell docs guest-api` on the host.
-";
+const USAGE: &str = concat!(
+    "Usage: maxwell guest COMMAND [ARGS]...\n\n",
+    include_str!("../../../python/maxwell/cli/commands/guest_help.txt")
+);
 const EXIT_USAGE: u8 = 2;
 /// 128 + SIGPIPE: the reader closed standard output.
 const EXIT_PIPE: u8 = 141;

@@ -1,6 +1,6 @@
 //! The guest agent of a Maxwell microVM. It is linked statically, so it runs in any image.
 //!
-//! The program has several roles: the guest's init process, `maxwell guest` inside the guest, the
+//! The program has several roles: the guest's init process, `maxwell guest` in any job, the
 //! server of `maxwell exec` in a VM or a confined command, the tools that the node runs through that
 //! server, and a small placeholder for a suspended VM on the host. Tests also run its file transfer
 //! alone.

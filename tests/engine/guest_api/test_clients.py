@@ -94,7 +94,7 @@ def test_subcommands_work_in_a_sandbox_without_an_installation(tmp_path):
     errors = found.output["shell", "stderr"].decode()
     assert "error: the bid must be from 1 to 256 credits/µJ" in errors
     assert "Traceback" not in errors
-    assert found.output["shell", "stdout"].startswith(b'a{"error": {"code": "invalid_request"')
+    assert found.output["shell", "stdout"].startswith(b'a{"error":{"code":"invalid_request"')
     assert (found["shell"].exit_code, found["shell"].earned_credits) == (0, 847)
     assert found["direct"].beliefs == 2
     assert found["direct"].earned_credits > 7_000

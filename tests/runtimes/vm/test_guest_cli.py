@@ -1,4 +1,4 @@
-"""The agent's `maxwell guest` has the same requests, exit codes and JSON output as Python's."""
+"""The requests, exit codes and output of `maxwell guest`, which the agent implements."""
 
 from __future__ import annotations
 
@@ -23,7 +23,8 @@ import pytest
 
 from maxwell.cli import main
 from maxwell.cli.commands import guest
-from maxwell.runtimes.vm.spec import AGENT_PATH
+from maxwell.runtimes.vm.spec import AGENT_PATH, is_static_program
+from support.program import assert_refused, maxwell
 
 TENSOR = base64.b64encode(struct.pack("<3h", 1, -32_768, 7)).decode()
 STATUS = {
@@ -40,22 +41,25 @@ RESPONSES = {
     "infer": {"order": None, "output": TENSOR, "claim": "AA==", "proof": None},
     "deliver": {"paid_credits": 12_345_678_901, "output": ""},
 }
-MANY = "".join(f"{number}\n" for number in range(300))
+NUMBERS = [str(number) for number in range(300)]
 
 
 class Outcome(NamedTuple):
-    """The observable result of a program, without the wording of its messages."""
+    """The observable result of a call, without the wording of its messages."""
 
     status: int
     output: object
-    error_codes: list[tuple[str, str]]
+    error_codes: list[str]
     requests: list[tuple[str, object]]
     datagrams: list[bytes]
 
 
 def parse(text):
-    """Reads NaN and infinities as null. The real server rejects them in either form."""
-    return json.loads(text or "null", parse_constant=lambda _: None)
+    return json.loads(text or "null")
+
+
+def packed(layout, *values):
+    return base64.b64encode(struct.pack(f"<{len(values)}{layout}", *values)).decode()
 
 
 def encode(response):
@@ -71,7 +75,7 @@ class Api(BaseHTTPRequestHandler):
 
     def do_POST(self):
         body = self.rfile.read(int(self.headers["Content-Length"]))
-        self.server.requests.append((self.requestline, parse(body)))
+        self.server.requests.append((f"{self.command} {self.path}", parse(body)))
         response = RESPONSES.get(self.path.removeprefix("/v1/"))
         if response is None:
             count = len(json.loads(body)["results"])
@@ -95,48 +99,39 @@ def server():
 
 
 @pytest.fixture
-def both(server, tmp_path, monkeypatch, capfd):
-    """Returns a function that runs both programs and returns the `Outcome` of each."""
+def call(server, tmp_path, monkeypatch):
+    """Returns a function that runs `maxwell guest` and returns its `Outcome`."""
     monkeypatch.setenv("MAXWELL_GUEST_API", server.server_address)
     monkeypatch.delenv("MAXWELL_GUEST", raising=False)
-    monkeypatch.chdir(tmp_path)
 
-    def agent(args):
-        return run_agent(*args, stdin=sys.stdin).returncode
-
-    def run(program, line, stdin, script):
+    def run(line, stdin="", script=()):
         server.requests, server.script, datagrams = [], iter(script), []
-        Path("input").write_bytes(stdin.encode(errors="surrogateescape"))
-        with Path("input").open() as file:
-            monkeypatch.setattr(sys, "stdin", file)
-            status = program(["guest", *shlex.split(line)])
+        (tmp_path / "input").write_bytes(stdin.encode(errors="surrogateescape"))
+        with (tmp_path / "input").open() as file:
+            options = {"stdin": file, "cwd": tmp_path, "capture_output": True, "text": True}
+            done = run_agent("guest", *shlex.split(line), **options)
         with suppress(BlockingIOError):
             while True:
                 datagrams.append(server.datagrams.recv(8_192))
-        out, err = capfd.readouterr()
-        output = parse(out) if "--json" in line else out
-        if isinstance(output, str):
-            output = re.sub(r"(?<=\d),(?=\d)", "", output)  # Only Python groups digits.
-        elif output and "error" in output:
-            assert output["error"].pop("message")
-        codes = re.findall(r"\((\w+)\) \[MX2006\]|\[(MX\d+)\]", err)
-        return Outcome(status, output, codes, server.requests, datagrams)
+        output = parse(done.stdout) if "--json" in line else done.stdout
+        codes = re.findall(r"(?:\((\w+)\) )?\[(MX\d+)\]", done.stderr)
+        codes = [api_code or code for api_code, code in codes]
+        return Outcome(done.returncode, output, codes, server.requests, datagrams)
 
-    return lambda line, stdin="", script=(): [run(p, line, stdin, script) for p in (agent, main)]
+    return run
 
 
 def error(code):
     return {"error": {"code": code, "message": "it failed"}}
 
 
-@pytest.mark.parametrize("name", ["", *guest.command.commands])
-@pytest.mark.parametrize("flag", ["--help", "-qh"])
-def test_usage_names_every_subcommand_and_option(name, flag):
-    usage = run_agent("guest", *name.split(), flag, capture_output=True, text=True, check=True)
-    line = re.search(rf"^  {name} .*", usage.stdout, re.MULTILINE)[0] if name else ""
-    described = re.findall(r"[\w-]+", line + usage.stdout.partition("\nOptions:")[2])
-    parameters = guest.command.commands.get(name, guest.command).params
-    assert {o for p in parameters for o in p.opts if o.startswith("-")} <= set(described)
+@pytest.mark.parametrize("line", ["--help", "-qh", "infer --help"])
+def test_usage_names_every_subcommand_and_option(call, line):
+    found = call(line)
+    assert found.status == 0
+    assert set(re.findall(r"^  (\w+) ", found.output, re.MULTILINE)) >= {*RESPONSES, "report"}
+    flags = {"--json", "--urgency", "--reward", "--model", "--tier"}
+    assert set(re.findall(r"--\w+", found.output)) == flags
 
 
 @pytest.mark.parametrize("line", ["status", "bid 1", "believe 1", "observe"])
@@ -155,53 +150,90 @@ def test_json_error_has_the_servers_message(server):
     assert b"it failed (no_auction)" in done.stderr
 
 
-@pytest.mark.parametrize("flag", ["", "--json"])
 @pytest.mark.parametrize(
-    ("line", "stdin"),
+    ("line", "stdin", "body"),
     [
-        ("status", ""),
-        ("-q --debug status -vv --no-progress", ""),
-        ("-- status", ""),
-        ("bid 2.5", ""),
-        ("bid 0.0000025", ""),
-        ("bid 1_000", ""),
-        ("bid --urgency 1 --urgency=.5", ""),
-        ("believe 0.5 1e-7 nan inf --reward 'µ\"'", ""),
-        ("observe --reward r", ""),
-        ("observe --reward=a=b", ""),
-        ("observe --reward --", ""),
-        ("bid --urgency -0.5", ""),
-        ("order", ""),
-        ("infer --model m --tier 3", "[1, -2, -0, 32767]"),
-        ("infer input", '{"order": 4, "tier": 3, "model": "m", "input": [5]}'),
-        ("deliver -", '{"order": 4, "output": [1, 2], "claim": "AA==", "proof": null}'),
-        ("deliver", '{"order": 4, "accumulators": [-9223372036854775808, 2]}'),
-        ("report 1 '2 0.9' '' -", ""),
-        ("report", ""),
-        ("report", "a\r\n\n\udcff\udce2\udc82b\nlast"),
-        pytest.param("report", MANY, id="many"),
-        pytest.param("report", "µ" * 50_000 + "\n" + "\udcff" * 5_000 + "\nx" * 11, id="long"),
+        ("bid 2.5", "", {"bid_ppm": 2_500_000, "urgency": None}),
+        ("bid 0.0000025", "", {"bid_ppm": 2, "urgency": None}),
+        ("bid 1_000", "", {"bid_ppm": 10**9, "urgency": None}),
+        ("bid -- -0", "", {"bid_ppm": 0, "urgency": None}),
+        ("bid --urgency 1 --urgency=.5", "", {"bid_ppm": None, "urgency": 0.5}),
+        ("bid --urgency -0.5", "", {"bid_ppm": None, "urgency": -0.5}),
+        ("believe 1e-7 nan --reward 'µ\"'", "", {"reward": 'µ"', "probabilities": [1e-7, None]}),
+        ("believe -- -0.5", "", {"reward": None, "probabilities": [-0.5]}),
+        ("observe --reward r", "", {"reward": "r"}),
+        ("observe --reward=a=b", "", {"reward": "a=b"}),
+        ("observe --reward --", "", {"reward": "--"}),
+        ("order", "", {"reward": None}),
+        ("infer --model m --tier 3", "[1, -2, -0, 32767]",
+         {"model": "m", "input": packed("h", 1, -2, 0, 32_767), "tier": 3, "order": None}),
+        ("infer input", '{"order": 4, "tier": 3, "model": "m", "input": [5]}',
+         {"model": "m", "input": packed("h", 5), "tier": 3, "order": 4}),
+        ("deliver -", '{"order": 4, "output": [1, 2], "claim": "AA==", "proof": null}',
+         {"order": 4, "output": packed("h", 1, 2), "claim": "AA==", "proof": None}),
+        ("deliver", '{"order": 4, "accumulators": [-9223372036854775808, 2]}',
+         {"order": 4, "accumulators": packed("q", -(2**63), 2)}),
+        ("report 1 '2 0.9' '' -", "", {"results": ["1", "2 0.9", "", "-"]}),
+        ("report -- -5 --help", "", {"results": ["-5", "--help"]}),
     ],
     ids=ascii,
-)
-def test_successful_calls(both, line, stdin, flag):
-    agent, python = both(f"{line} {flag}", stdin)
-    assert agent == python
-    assert agent.status == 0
+)  # fmt: skip
+def test_requests(call, line, stdin, body):
+    found = call(line, stdin)
+    assert (found.status, found.requests) == (0, [(f"POST /v1/{line.split()[0]}", body)])
+
+
+@pytest.mark.parametrize("line", ["status", "-q --debug status -vv --no-progress", "-- status"])
+def test_status(call, line):
+    found = call(line)
+    assert (found.status, found.requests) == (0, [("GET /v1/status", None)])
+    assert found.output.splitlines()[:3] == [
+        "energy   1234567.890 J spent, 1000.000 J remaining",
+        "dollars  0.0001 USD spent, no limit",
+        "price    1.00 credits/µJ, no auction",
+    ]
+
+
+def test_status_with_limits_and_a_bid(call):
+    found = call("status", script=[STATUS | {"remaining_microusd": 5_000, "bid_ppm": 250_000}])
+    assert "0.0050 USD remaining\n" in found.output
+    assert "bid 0.25\n" in found.output
 
 
 @pytest.mark.parametrize(
-    "line", ["report --json -- -5 --help", "believe --json -- -0.5", "bid -- -0"]
+    ("line", "output"),
+    [
+        ("bid 1", ""),
+        ("believe 1", ""),
+        ("report 1", ""),
+        ("observe", "A\n0"),
+        ("order", "order 4: 1 inputs at tier 3 for 0.007 J\n1 -32768 7\n"),
+        ("order --json", RESPONSES["order"] | {"input": [1, -32_768, 7]}),
+        ("infer", "1 -32768 7\n"),
+        ("infer --json", RESPONSES["infer"] | {"output": [1, -32_768, 7]}),
+        ("deliver", "earned 12345.679 J\n"),
+        ("deliver --json", RESPONSES["deliver"] | {"output": []}),
+        ("report 1 --json", {"submitted": 1, "earned_credits": 7, "claims": [{"holds": True}]}),
+    ],
 )
-def test_arguments_after_a_double_dash_are_not_options(both, line):
-    agent, python = both(line)
-    assert agent == python
-    assert agent.status == 0
+def test_output(call, line, output):
+    assert call(line, '{"model": "m", "input": [1], "output": [1]}')[:2] == (0, output)
 
 
-def test_status_with_limits_and_a_bid(both):
-    agent, python = both("status", script=[STATUS | {"remaining_microusd": 5, "bid_ppm": 125_000}])
-    assert agent == python
+@pytest.mark.parametrize(
+    ("stdin", "results"),
+    [
+        ("", []),
+        ("a\r\n\n\udcff\udce2\udc82b\nlast", ["a", "", "\ufffd\ufffdb", "last"]),
+        ("\n".join(NUMBERS), NUMBERS),
+        ("x" * 100_000 + "\ny" * 11, ["x" * 4_097, *"y" * 11]),
+    ],
+    ids=["empty", "odd", "many", "long"],
+)
+def test_report_reads_standard_input(call, stdin, results):
+    found = call("report --json", stdin)
+    assert [result for _, body in found.requests for result in body["results"]] == results
+    assert (found.status, found.output["submitted"]) == (0, len(results))
 
 
 @pytest.mark.parametrize(
@@ -213,45 +245,69 @@ def test_status_with_limits_and_a_bid(both):
         "infer missing", "infer .", "infer --tier 1.5", "infer", "infer --model m", "deliver",
     ],
 )  # fmt: skip
-def test_usage_errors(both, line):
-    agent, python = both(line, "{}")
-    assert agent == python
-    assert agent.status == 2
+def test_usage_errors(call, line):
+    found = call(line, "{}")
+    assert (found.status, found.requests) == (2, [])
 
 
 @pytest.mark.parametrize("stdin", ["", "[1,", "\udcff", "[" * 9_999, "[32768]", "[0.5]"], ids=len)
-def test_invalid_input(both, stdin):
-    agent, python = both("infer --model m", stdin)
-    assert agent == python
-    assert agent.error_codes
-    assert not agent.requests
+def test_invalid_input(call, stdin):
+    found = call("infer --model m", stdin)
+    assert found.error_codes
+    assert not found.requests
 
 
-@pytest.mark.parametrize("response", [error("no_auction"), "close"])
+@pytest.mark.parametrize(
+    ("response", "code"), [(error("no_auction"), "no_auction"), ("close", "unavailable")]
+)
 @pytest.mark.parametrize("line", ["bid 1", "bid 1 --json", "report 1 --json"])
-def test_failed_calls(both, line, response):
-    agent, python = both(line, script=[response])
-    assert agent == python
-    assert agent.status == 1
+def test_failed_calls(call, line, response, code):
+    found = call(line, script=[response])
+    assert (found.status, found.error_codes) == (1, [code])
 
 
 @pytest.mark.parametrize("path", ["", "missing"])
 @pytest.mark.parametrize("line", ["status --json", "report 1"])
-def test_unavailable_api(both, monkeypatch, line, path):
+def test_unavailable_api(call, monkeypatch, line, path):
     monkeypatch.setenv("MAXWELL_GUEST_API", path)
-    agent, python = both(line)
-    assert agent == python
-    assert agent.status == 1
+    found = call(line)
+    assert found.status == 1
+    assert found.error_codes in (["unavailable"], ["MX2006"])
 
 
 @pytest.mark.parametrize(
-    ("response", "resent"), [(error("no_reward"), 4), (error("reward_closed"), 0), ("close", 0)]
+    ("code", "resent"), [("no_reward", NUMBERS[256:260]), ("reward_closed", [])]
 )
-def test_report_falls_back_to_datagrams(both, server, monkeypatch, response, resent):
+def test_submitted_results_are_counted_and_not_resent(call, server, monkeypatch, code, resent):
     monkeypatch.setenv("MAXWELL_GUEST", server.datagrams.getsockname())
-    agent, python = both("report --json", "1\n" * 260, script=[None, response])
-    assert agent == python
-    assert len(agent.datagrams) == resent
+    found = call(f"report --json {' '.join(NUMBERS[:260])}", script=[None, error(code)])
+    assert [line.decode() for line in found.datagrams] == resent
+    assert (found.output["submitted"], found.output["earned_credits"]) == (256 + len(resent), 7)
+
+
+def test_request_without_a_response_is_not_resent(call, server, monkeypatch):
+    monkeypatch.setenv("MAXWELL_GUEST", server.datagrams.getsockname())
+    found = call("report --json", "1\n" * 260, script=[None, "close"])
+    assert (found.status, found.datagrams) == (1, [])
+
+
+def test_host_passes_arguments_and_status_through(server, tmp_path):
+    server.requests, server.script = [], iter([error("no_reward")])
+    environ = {"MAXWELL_GUEST_API": server.server_address}
+    done = maxwell("guest", "-q", "report", "--", "-5", "--help", cwd=tmp_path, env=environ)
+    assert server.requests == [("POST /v1/report", {"results": ["-5", "--help"]})]
+    assert_refused(done, 1, "it failed (no_reward)")
+
+
+def test_missing_agent_is_named(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(guest, "AGENT_PROGRAM", str(tmp_path / "agent"))
+    assert main(["guest", "status"]) == 1
+    assert "agent: No such file or directory" in capsys.readouterr().err
+
+
+def test_only_a_static_agent_can_boot_a_vm():
+    assert is_static_program(AGENT_PATH)
+    assert not is_static_program(Path(sys.executable))
 
 
 def test_other_subcommands_are_unavailable():

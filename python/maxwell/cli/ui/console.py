@@ -166,13 +166,10 @@ def print_note(message: str) -> None:
 
 def _labelled(label: str, style: str, message: str, *, code: str | None = None) -> None:
     """Prints `label: message` to stderr. The label's colour is only decorative."""
+    from rich.text import Text
+
     suffix = "" if code is None else f" [{code}]"
     line = f"{label}: {printable(with_node(message))}{suffix}"
-    try:
-        from rich.text import Text
-    except ModuleNotFoundError:  # `maxwell guest` runs without rich in a sandbox.
-        print_note(line)
-        return
     console = stderr_console()
     text = Text(wrap_text(line, terminal_width(sys.stderr)) if console.is_terminal else line)
     text.stylize(style, 0, len(label))

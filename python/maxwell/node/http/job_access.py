@@ -14,7 +14,6 @@ from maxwell.node.http.exec_connection import ExecConnection
 from maxwell.node.http.exec_slots import ExecSlots, Occupant
 from maxwell.node.http.grant_auth import REQUEST_GRANT, is_tenant
 from maxwell.node.rpc import messages
-from maxwell.runtimes.command.guest_environment import AGENT_PROGRAM
 
 if TYPE_CHECKING:
     from starlette.requests import Request
@@ -29,7 +28,6 @@ START_TIMEOUT_S: Final = 120
 """Maximum wait for a job to be admitted. The boot of a VM does not count."""
 GRANT_CHECK_S: Final = 1.0
 """Interval between checks of a connection's grant; the engine expires grants at the same rate."""
-_HAS_AGENT: Final = os.path.isfile(AGENT_PROGRAM)
 _RETRY_MIN_S: Final = 0.01
 _RETRY_MAX_S: Final = 0.5
 
@@ -116,12 +114,6 @@ class JobAccess:
                 f"{feature} is not supported for {name!r}, which is {kind}",
                 code="MX1009",
                 hint="submit a command with --vm or --confine",
-            )
-        if not _HAS_AGENT:
-            raise ConfigError(
-                f"{feature} is not supported on this node, which lacks maxwell-vm-agent",
-                code="MX1009",
-                hint="install the static C library on the node, then reinstall Maxwell",
             )
         # The owner's job may hold host directories, secrets and network access that a tenant lacks.
         if is_tenant() and not found.is_tenant:

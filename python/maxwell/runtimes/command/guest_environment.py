@@ -16,7 +16,7 @@ PACKAGE_DIRECTORY: Final = os.path.abspath(os.path.join(__file__, "../../.."))
 MODULE_SUBDIRECTORY: Final = "client/guest"
 """The directory of `maxwell_guest.py`. It holds no other module, so it shadows nothing."""
 AGENT_PROGRAM: Final = os.path.join(PACKAGE_DIRECTORY, "runtimes/vm/bin/maxwell-vm-agent")
-"""A VM's init process and every sandbox's exec server. It needs a static C library to build."""
+"""A VM's init process, every sandbox's exec server, and `maxwell guest`."""
 
 
 def guest_variables(

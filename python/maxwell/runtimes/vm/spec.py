@@ -159,3 +159,11 @@ class Launch(msgspec.Struct, frozen=True):
     """If this process suspended the VM, the service of each listening descriptor."""
     is_dormant: bool = False
     """Whether to wait for a request to resume before restoring the checkpoint."""
+
+
+def is_static_program(path: Path) -> bool:
+    """Returns whether a program exists and names no dynamic loader, which a VM would lack."""
+    if not path.is_file():
+        return False
+    with path.open("rb") as file:
+        return b"/ld-" not in file.read(1024)  # The loader's path follows the program headers.

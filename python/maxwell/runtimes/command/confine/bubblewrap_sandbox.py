@@ -178,7 +178,10 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         mounts.mount(Path(SUPERVISOR_PATH), _INIT)
         if gateway_address is not None:
             mounts.mount(gateway_address.socket, _SOCKET)
-        _support_exec(mounts, listeners)
+        if os.path.isfile(AGENT_PROGRAM):
+            mounts.mount(Path(AGENT_PROGRAM), _AGENT)
+        if listeners.exec_socket:  # Hide the exec sockets of all jobs.
+            mounts.conceal(Path(listeners.exec_socket).parent)
         expose_gpus(mounts, gpu_minors)
         mask_env_files(mounts, self.env_files, gateway)
         seccomp_args = ("--seccomp", str(SECCOMP_FD)) if seccomp_filter() else ()
@@ -245,14 +248,6 @@ def _hide_judge_files(mounts: MountPlan, paths: Sequence[Path]) -> None:
             mounts.replace(path, b"# Hidden by maxwell --judge-only.\n")
 
 
-def _support_exec(mounts: MountPlan, listeners: ListenerSpec) -> None:
-    """Mounts the exec server, and hides the exec sockets of all jobs."""
-    if listeners.exec_socket:
-        mounts.conceal(Path(listeners.exec_socket).parent)
-        if os.path.isfile(AGENT_PROGRAM):
-            mounts.mount(Path(AGENT_PROGRAM), _AGENT)
-
-
 def _protect_own_data(mounts: MountPlan) -> None:
     """Makes Maxwell's price list read-only, and its cache of compiled code and calibrations."""
     for directory in (cache_dir(os.environ), price_directory()):
@@ -290,7 +285,7 @@ def _expose_uv(mounts: MountPlan, environ: Mapping[str, str]) -> dict[str, str]:
 def _base_python() -> str:
     """Returns the base Python interpreter, outside any virtual environment.
 
-    `maxwell guest` gets its few packages separately, so Maxwell's own need not be mounted.
+    The launcher of `maxwell guest` needs no packages, so Maxwell's own need not be mounted.
     """
     version = f"python{sys.version_info.major}.{sys.version_info.minor}"
     base = Path(sys.base_exec_prefix, "bin", version)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -21,7 +20,7 @@ _ROOT: Final = Path("/run/maxwell")
 _LIBRARY: Final = _ROOT / "lib"
 _BIN: Final = _ROOT / "bin"
 LAUNCHER: Final = _BIN / "maxwell"
-"""Runs `maxwell guest` with Maxwell's own interpreter and packages, whatever the command uses."""
+"""The `maxwell` on PATH. It uses Maxwell's own interpreter, whatever the command uses."""
 LAUNCHER_SOURCE: Final = Path(__file__).with_name("bin") / "maxwell"
 
 
@@ -36,9 +35,6 @@ def expose_guest_api(
         python: Maxwell's interpreter, which must be visible in the sandbox.
         variables: the command's other variables in the sandbox.
     """
-    click = find_spec("click")
-    assert click is not None, "BUG: click is not installed"
-    mounts.mount(Path(click.origin or "").parent, _LIBRARY / "click")
     mounts.mount(Path(PACKAGE_DIRECTORY), _LIBRARY / "maxwell")
     mounts.mount_executable(LAUNCHER_SOURCE, LAUNCHER)
     mounts.link(_ROOT / "python", python)

@@ -21,7 +21,7 @@ from maxwell.runtimes.vm.images.staging import (
     subdirectory,
     translate_os_errors,
 )
-from maxwell.runtimes.vm.spec import AGENT_PATH
+from maxwell.runtimes.vm.spec import AGENT_PATH, is_static_program
 from maxwell.runtimes.vm.storage import cached_digest, file_digest, vm_directory
 from maxwell.util.file_trees.archive.directory_walk import remove_tree
 
@@ -87,9 +87,9 @@ def require_agent() -> None:
     from maxwell.runtimes.vm.images.tools import require_x86_64
 
     require_x86_64()
-    if not AGENT_PATH.is_file():
+    if not is_static_program(AGENT_PATH):
         raise VmError(
-            f"the guest agent is missing: {AGENT_PATH}",
+            f"the guest agent is missing, or not linked statically: {AGENT_PATH}",
             code="MX2101",
             hint="install the static C library (libc6-dev or glibc-static), then reinstall "
             "Maxwell, or run `make build` in a checkout",

@@ -24,7 +24,7 @@ from maxwell.runtimes.vm.images.staging import (
 )
 from maxwell.runtimes.vm.images.tools import install_hint, require_x86_64
 from maxwell.runtimes.vm.monitors.qemu import EMULATED_CPU
-from maxwell.runtimes.vm.spec import AGENT_PATH, Backend, Machine
+from maxwell.runtimes.vm.spec import AGENT_PATH, Backend, Machine, is_static_program
 from maxwell.util.measurement_cache import load_measurement, store_measurement
 
 if TYPE_CHECKING:
@@ -103,9 +103,9 @@ def retest(backend: Backend) -> str:
 
 
 def has_vm_programs() -> bool:
-    """Returns whether a monitor, its sandbox and the agent are installed. Runs nothing."""
+    """Returns whether a monitor, its sandbox and a static agent are installed. Runs nothing."""
     has_monitor = platform.machine() == "x86_64" and (shutil.which(_QEMU) or _find_firecracker())
-    return bool(has_monitor and shutil.which("bwrap")) and AGENT_PATH.is_file()
+    return bool(has_monitor and shutil.which("bwrap")) and is_static_program(AGENT_PATH)
 
 
 def kvm_problem() -> str:
