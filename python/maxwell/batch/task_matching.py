@@ -114,7 +114,7 @@ def _column_order(known: Sequence[str], given: Sequence[str]) -> list[int]:
     changes: list[str] = []
     if missing := [column for column in known if variable_name(column) not in positions]:
         changes.append(f"lacks {_listed(missing)}")
-    # A batch of a release up to 0.5.0 has no column for a placeholder such as `{turns[0]}`.
+    # A stored list may have no column for a placeholder such as `{turns[0]}`.
     items = {item[0] for item in map(ITEM_PATH.fullmatch, given) if item and item[1] in known}
     if extra := [c for c in given if variable_name(c) not in variables and c not in items]:
         changes.append(f"adds {_listed(extra)}")

@@ -52,7 +52,7 @@ class TaskTemplate(msgspec.Struct, frozen=True):
         size_bytes: the size of the list.
         provided: the values that depend on the attempt. A column of the same name wins.
         run_id: identifies the batch as the user of its directories, through resumes and retries.
-            It is empty without a `folder`, and if a release up to 0.4.0 started the batch.
+            It is empty without a `folder`, or if not recorded.
         vary: see `TaskList.vary`.
         other_id: the one of `OTHER_ID_COLUMNS` that names the tasks, or an empty string.
         has_exact_values: false if a release up to 0.6.0 started the batch. It stored a JSON null

@@ -135,7 +135,7 @@ class CallAnswer(msgspec.Struct, frozen=True, omit_defaults=True):
     total_microusd: int | None = None
     """The `total_spend_max` of the attempt's batch."""
     daily_microusd: int | None = None
-    """The account's daily limit. A payer of 0.4.0 does not state it."""
+    """The account's daily limit."""
     delayed: tuple[int, ...] = ()
     """The calls that wait because their task is a runaway."""
 

@@ -27,8 +27,10 @@ MEMORY_REPEATS_MAX: Final = 2
 
 _NODE_CAUSES: Final = frozenset({"node_shutdown", "node_lost", "reassigned"})
 """A rebooted node also gives up, as `reassigned`, attempts that turn out to be its own."""
-_CAUSES_WITH_CODE: Final = frozenset({"exited", "judge_failed", "wrong_answer"})
-_OWN_CAUSES: Final = _CAUSES_WITH_CODE | {
+_OWN_CAUSES: Final = {
+    "exited",
+    "judge_failed",
+    "wrong_answer",
     "signal",
     "trap",
     "timeout",
@@ -151,8 +153,7 @@ def counts_as_failure(exited: ExitFacts, job: JobFacts) -> bool:
 
 def is_declined(cause: Cause | str | None, exit_code: int | None) -> bool:
     """Returns whether a scored task's command or judge has exited with "not scored"."""
-    # A 0.4.0 node reports the judge's code as a wrong answer.
-    return exit_code == NOT_SCORED and cause in _CAUSES_WITH_CODE
+    return exit_code == NOT_SCORED and cause in ("exited", "judge_failed")
 
 
 def is_node_fault(cause: Cause | str | None) -> bool:

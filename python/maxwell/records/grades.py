@@ -31,7 +31,7 @@ def task_grade(result: TaskResult) -> TaskGrade | None:
     """
     if result.score == "unscored":
         return None
-    if (attempt := result.deciding_attempt) is None:  # A release before 0.4.0 ran it.
+    if (attempt := result.deciding_attempt) is None:  # It has no history.
         return None if result.score == "solved" else TaskGrade(None)
     return attempt_grade(attempt)
 

@@ -1,4 +1,16 @@
-"""Derives the attempts, scores and obstacles that releases up to 0.4.0 stored only as prose."""
+"""Derives the attempts, scores and obstacles that releases up to 0.4.0 stored only as prose.
+
+These facts are missing from old batches, and cannot be derived:
+
+- Before 0.4.0: a task's `history` and `model_uj`, and the `charges` of a portable batch.
+- Up to 0.4.0: the unconfirmed parts of an attempt's cost and of a task's energy, the `run_id` of a
+  task list, the records of task directories, a job's `judging` and a status's `has_judge`.
+- Up to 0.5.0: a job's `is_in_batch`, the empty frame before a judge's part of a log, and the
+  columns for placeholders such as `{turns[0]}`.
+
+Only a retry that a release up to 0.4.0 has begun has a `BatchCursor.skipped`. A cursor of such a
+release has no `scores`, so its batch counts them from its results.
+"""
 
 from __future__ import annotations
 
@@ -98,8 +110,9 @@ def _obstacle_of(reason: str) -> Obstacle:
     return ""
 
 
-def old_reason_names_judge(reason: str) -> bool:
-    return "its judge" in reason
+def was_judged_of_old(attempt: TaskAttempt) -> bool:
+    """Returns whether an attempt without a cause was judged. Only a rejection recorded that."""
+    return not attempt.cause and "its judge" in attempt.reason
 
 
 def estimated_scores(failures: Mapping[str, int], steps: Sequence[StepResult]) -> Scores:

@@ -1,6 +1,7 @@
 """Derives the fields that releases up to 0.4.0 stored only as prose in exits and bills.
 
 The records call these functions when they are decoded, so other code finds the fields set.
+It also has the rules for old batches that the records themselves apply; see `old_batches`.
 """
 
 from __future__ import annotations
@@ -9,6 +10,8 @@ import re
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from maxwell.records.energy_kind import EnergyKind
     from maxwell.records.exit_causes import Cause
 
@@ -93,3 +96,13 @@ def kind_of_old_record(energy_source: str) -> EnergyKind:
     if energy_source.startswith("ecologits "):
         return "published_estimate"
     return "tariff"
+
+
+def is_old_wrong_answer(cause: str) -> bool:
+    """Returns whether a failed task without a history, as before 0.4.0, has had its chance."""
+    return cause in {"exited", "trap", "timeout"}
+
+
+def id_column_of_old_record(columns: Sequence[str]) -> str:
+    """Returns the column that names the tasks of a release up to 0.5.0, which knew only `id`."""
+    return "id" if "id" in columns else ""

@@ -50,7 +50,7 @@ def scored_run(result: TaskResult, steps: int) -> ScoredRun | None:
         interrupted = [one for one in result.history if not (one.is_try or one in extra)]
     elif result.score == "unscored":
         return None
-    else:  # A release before 0.4.0 ran it.
+    else:  # It has no history.
         is_solved, grade = result.score == "solved", task_grade(result)
 
     cost_microusd = result.cost_microusd - result.unconfirmed_microusd

@@ -8,6 +8,7 @@ from typing import Final, Literal, TypeAlias
 import msgspec
 
 from maxwell.records.judging import NO_JUDGE_COST, AttemptWork, JudgeCost, Verdict
+from maxwell.records.old_exits import is_old_wrong_answer
 
 Command: TypeAlias = Literal["resume", "retry"]
 
@@ -75,11 +76,11 @@ class TaskAttempt(msgspec.Struct, frozen=True, kw_only=True):
     energy_uj: int = 0
     unconfirmed_microusd: int = 0
     unconfirmed_uj: int = 0
-    """The parts of both for calls of unknown usage. Releases up to 0.4.0 did not record them."""
+    """The parts of both for calls of unknown usage; 0 if not recorded."""
     result_id: str = ""
     """See `Process.result_id`."""
     cause: str = ""
-    """The `Cause` for `reason`. Releases up to 0.4.0 did not record it."""
+    """The `Cause` for `reason`; empty if not recorded."""
     exit_code: int | None = None
     obstacle: str = ""
     """The `Obstacle` that refines `cause`, if any."""
@@ -152,9 +153,9 @@ class TaskResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     energy_uj: int = 0
     """Local energy, plus the estimate for model calls."""
     model_uj: int = 0
-    """The part of `energy_uj` for model calls. Attempts before 0.4.0 are not counted."""
+    """The part of `energy_uj` for model calls, as far as its attempts have recorded it."""
     unconfirmed_uj: int = 0
-    """The part of `model_uj` for calls of unknown usage. Releases up to 0.4.0 did not record it."""
+    """The part of `model_uj` for calls of unknown usage; 0 if not recorded."""
     has_default_energy: bool = False
     """Whether the energy of any of its jobs `rests_on_default`. Recorded from 0.7.0 on."""
     bits_q32: int = 0
@@ -245,8 +246,8 @@ class TaskResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             return "solved"
         if self.outcome != "failed" or self.judged_next is not None or self.has_step_left:
             return "unscored"
-        if not self.history:  # A release before 0.4.0 ran it.
-            return "unsolved" if self.cause in {"exited", "trap", "timeout"} else "unscored"
+        if not self.history:
+            return "unsolved" if is_old_wrong_answer(self.cause) else "unscored"
         return "unsolved" if self.history[-1].verdict == "unsolved" else "unscored"
 
 

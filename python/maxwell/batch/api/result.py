@@ -180,7 +180,7 @@ class BatchResult:
                     code="MX1009",
                     hint=f"`maxwell why {self.name}` describes it",
                 )
-            self.status, self.score = status, _score(batch, status)
+            self.status, self.score = status, _score(status)
             yield batch
 
     def _continue(self, command: Command, given: Mapping[str, object]) -> Self:
@@ -208,14 +208,9 @@ class BatchResult:
         return self
 
 
-def _score(batch: ProcessReader, status: Process) -> BatchScore:
+def _score(status: Process) -> BatchScore:
     progress = progress_of(status)
     counts = Counter(progress.score_counts)
-    if not counts:  # Release 0.4.0 did not count them.
-        for task in batch.tasks():
-            counts[task.result.score] += 1
-            if task.result.score == "solved" and not task.result.is_solved_by_extra_try:
-                counts["solved_without_extra_tries"] += 1
     scored = counts["solved"] + counts["unsolved"]
     return BatchScore(
         solved=counts["solved"],

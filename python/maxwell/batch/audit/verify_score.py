@@ -214,7 +214,7 @@ def _owner_text(files: RunFiles, path: str) -> str:
 
 def _evidence(files: RunFiles, statement: ScoreStatement, totals: BatchTotals) -> ScoreEvidence:
     history = History()
-    if any(file.path == HISTORY_FILE for file in statement.files):  # Release 0.4.0 kept none.
+    if any(file.path == HISTORY_FILE for file in statement.files):
         history = _decoded(files, HISTORY_FILE, History)
     status = _decoded(files, STATUS_FILE, _Status).process
     return ScoreEvidence(

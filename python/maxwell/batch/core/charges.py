@@ -34,7 +34,7 @@ def apply_charges(results: TaskResults, cursor: BatchCursor, index: int) -> bool
     if (old := results.get(index)) is None:
         return False
     new = _charged(old, results.charges(index).values())
-    # Stored charges are incomplete if a node of a release before 0.4.0 ran the task.
+    # Stored charges are incomplete if a node that ran the task has not recorded its own.
     is_incomplete = new.cost_microusd < old.cost_microusd - old.unconfirmed_microusd
     if new == old or is_incomplete:
         return False

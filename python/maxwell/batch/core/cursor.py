@@ -64,7 +64,7 @@ class BatchCursor(msgspec.Struct):
     models: tuple[ModelBill, ...] = ()
     """The model calls of the jobs that will not restart."""
     skipped: int = 0
-    """The tasks after `last_index` that a retry begun by a release up to 0.4.0 leaves out."""
+    """The tasks after `last_index` that the retry in progress leaves out; see `old_batches`."""
     earlier_successes: int = 0
     failures_in_row: int = 0
     failures: dict[str, int] = {}
@@ -88,15 +88,15 @@ class BatchCursor(msgspec.Struct):
     silent: dict[int, str] = {}
     """The node of each `provisional` job that may still be running, by index."""
     has_charges: bool = False
-    """Whether `TaskResults.charges` has every attempt: the batch is portable, from 0.4.0 on."""
+    """Whether `TaskResults.charges` has every attempt, which only a portable batch records."""
     no_calls_warning: str = ""
     """That of a failed job. It applies only if the batch ends without any model call."""
     is_stopped_by_total: bool | None = None
-    """Whether `cancellation` is for a call that the total refused. 0.4.0 did not record it."""
+    """Whether `cancellation` is for a call that the total refused. Derived if not recorded."""
     position: int = 0
     """Grows whenever a job leaves the queue."""
     scores: Scores | None = None
-    """None if a release up to 0.4.0 wrote the cursor."""
+    """None until they are counted from the results."""
     earlier_failures: int = 0
     tasks_max: int | None = None
     omitted: int = 0
@@ -116,7 +116,7 @@ class BatchCursor(msgspec.Struct):
     has_judge_finished: bool | None = None
     """Whether its present judge has given any verdict. None if an earlier release wrote this."""
     has_follow_ups: bool = False
-    """Whether any task has needed a job that release 0.4.0 would not derive from its result."""
+    """Whether any task has needed a repeat, a job that only judges, or its first step again."""
     is_portable: bool = False
     """That of the template. It is set only in a replica, whose rows are read one by one."""
     preload_bill: PreloadBill | None = None

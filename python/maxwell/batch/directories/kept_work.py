@@ -25,8 +25,8 @@ REUSED_BY_RUN: Final = Loss("its directory was reused by another run")
 def claim_kept(base: Path, directory: TaskDirectory, *, needs_path: bool = False) -> Claim | Loss:
     """Returns an attempt's directory, in its place or where it was renamed to.
 
-    A directory without a record, as from release 0.4.0, is taken to be the attempt's. With
-    `needs_path`, a renamed one is first moved back to its place.
+    A directory without a record is taken to be the attempt's. With `needs_path`, a renamed one
+    is first moved back to its place.
 
     Raises:
         ConfigError: MX1015 if it cannot be had for now.

@@ -69,7 +69,7 @@ class TaskListBuilder:
         self._progress = progress = progress_of(publication.status)
         self._settings = settings
         self._excerpts = excerpts
-        self._id_column = progress.id_column or "id"  # Releases up to 0.5.0 knew only `id`.
+        self._id_column = progress.id_column
         added = added_columns(progress.vary, progress.columns)
         self.columns: Final = [column for column in progress.columns if column not in added]
         names = varied_names(progress.vary)

@@ -106,7 +106,7 @@ def published_transcript(publication: Publication, frames: Iterable[Frame]) -> I
 
 
 def may_be_judged(job: Process) -> bool:
-    """Releases up to 0.5.0 did not record whether a job was in a batch, and 0.4.0 no judging."""
+    """Only the record of a job with `is_in_batch` is sure to have its `judging`."""
     return bool(job.judging or not job.is_in_batch)
 
 

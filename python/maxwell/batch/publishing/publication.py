@@ -178,7 +178,7 @@ class Publication:
             secrets.difference_update(masker.secrets_in(text_bytes(values)))
             self._causes.update(one.result.cause for one in some if one.result.outcome == "failed")
             for attempt in (attempt for task in some for attempt in task.result.history):
-                # The status of release 0.4.0 does not say whether there was a judge.
+                # The status may not record whether there was a judge.
                 self._has_judge |= was_judged(attempt, has_judge=False)
                 error = attempt.error if attempt.work is None else attempt.work.command.error or ""
                 self._own_errors.update(filter(error.endswith, grouped))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-from contextlib import closing, suppress
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -12,7 +12,6 @@ import msgspec
 from maxwell.batch.private_terms import RUN_LABEL, with_path, with_process, with_variables
 from maxwell.client import requests
 from maxwell.errors import ConfigError, MaxwellError
-from maxwell.records.api.state_dir import DATABASE_FILE
 from maxwell.records.private_terms import PRIVATE_TERMS_FILE, PrivateTerms
 from maxwell.records.run_directory import HISTORY_FILE, NODE_DIR
 from maxwell.records.run_files import RunFiles
@@ -38,14 +37,6 @@ class RecordedOptions(msgspec.Struct, frozen=True):
     project_folder: str = ""
 
 
-class _Submission(msgspec.Struct, frozen=True):
-    process: RecordedOptions
-
-
-class _Record(msgspec.Struct, frozen=True):
-    submission: str
-
-
 def record_terms(run: Path, work: Submission) -> None:
     """Adds the terms of a submission to those of its run."""
     terms = PrivateTerms()
@@ -63,7 +54,10 @@ def run_terms(run: Path) -> PrivateTerms:
     """Returns a run's terms with its present path. Raises `ConfigError` if they are damaged."""
     terms = _stored(run)
     if not (terms.salt or (run / HISTORY_FILE).exists()):
-        terms = _of_stored_submission(run)
+        from maxwell.batch.runs.old_runs import submitted_options
+
+        if (options := submitted_options(run, RecordedOptions)) is not None:
+            terms = with_process(PrivateTerms(), msgspec.structs.asdict(options), {})
     return with_path(terms, os.path.abspath(run), RUN_LABEL)
 
 
@@ -89,22 +83,6 @@ def kept_submission(node: SyncNode, name: str) -> Submission | None:
         if error.code == "MX2001":
             raise
         return None
-
-
-def _of_stored_submission(run: Path) -> PrivateTerms:
-    """Release 0.4.0 kept no history, so only its node's database names the judge-only columns."""
-    from maxwell.batch.runs.untrusted_database import UntrustedDatabase
-
-    with (
-        suppress(ConfigError, TypeError, ValueError),
-        RunFiles(run) as files,
-        closing(UntrustedDatabase(files, f"{NODE_DIR}/{DATABASE_FILE}")) as database,
-    ):
-        (record,) = database.row("SELECT value FROM batch_records") or (b"",)
-        submission = msgspec.json.decode(record, type=_Record).submission
-        options = msgspec.json.decode(submission, type=_Submission).process
-        return with_process(PrivateTerms(), msgspec.structs.asdict(options), {})
-    return PrivateTerms()
 
 
 def _stored(run: Path) -> PrivateTerms:

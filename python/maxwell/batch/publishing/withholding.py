@@ -29,7 +29,7 @@ def without_judge_frames(
     start = next((place for place, frame in enumerate(frames) if is_judge_start(*frame)), None)
     if start is None and not may_lack_mark:
         return list(frames)
-    if start is None:  # Up to release 0.5.0, only the end of the answer shows where it may begin.
+    if start is None:  # Only the end of the answer shows where it may begin.
         start = max((place + 1 for place, one in enumerate(frames) if one[0] == STDOUT), default=0)
     if not any(stream == STDERR and data for stream, data in frames[start:]):
         return list(frames)

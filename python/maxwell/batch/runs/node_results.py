@@ -1,7 +1,6 @@
 """Derives a run's results from the databases of its stopped node, without starting that node.
 
-They are the source of its export. Runs that were killed, and those of releases 0.4.0 and 0.5.0,
-have no other.
+They are the source of its export. A run without result files, such as a killed one, has no other.
 """
 
 from __future__ import annotations
@@ -142,7 +141,7 @@ class NodeResults:
 
     def _status(self) -> RunStatus:
         process = self._process
-        if process.batch and process.batch.scores is None:  # Release 0.4.0 counted none.
+        if process.batch and process.batch.scores is None:
             results = ((task.index, task.result) for task in self.tasks())
             scores = scores_of(self, results)
             process = replace(process, batch=with_scores(process.batch, scores))

@@ -2,6 +2,8 @@
 
 Their node ran in a directory beside the default state directory, and was copied to `node/` when it
 had stopped. The copy has a *seal* there: an empty file that is named after its digest.
+
+Release 0.4.0 kept no history, and no release up to 0.5.0 signed a score or saved result files.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ import time
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 import msgspec
 
@@ -55,10 +57,32 @@ _OF_CONVERSION: Final = re.compile(rb"\.gitignore|\.copy|\.[0-9a-f]{16}")
 """The files that a conversion may have added before it was interrupted."""
 _DATABASE_VERSION_MAX: Final = 6
 _POLL_INTERVAL_S: Final = 0.05
+_T = TypeVar("_T")
 
 
 class _LogPosition(msgspec.Struct):
     public_key: bytes = b""
+
+
+class _Record(msgspec.Struct, frozen=True):
+    submission: str
+
+
+class _Submission(msgspec.Struct, Generic[_T], frozen=True):
+    process: _T
+
+
+def submitted_options(run: Path, kind: type[_T]) -> _T | None:
+    """Returns the options of a run without a history, which only its node's database has."""
+    with (
+        suppress(ConfigError, TypeError, ValueError),
+        RunFiles(run) as files,
+        closing(UntrustedDatabase(files, f"{NODE_DIR}/{state_dir.DATABASE_FILE}")) as database,
+    ):
+        (record,) = database.row("SELECT value FROM batch_records") or (b"",)
+        submission = msgspec.json.decode(record, type=_Record).submission
+        return msgspec.json.decode(submission, type=_Submission[kind]).process
+    return None
 
 
 def unsaved_state(run_dir: RunDirectory, file: BatchRunFile) -> Path | None:

@@ -11,7 +11,7 @@ import msgspec
 from maxwell.batch.publishing.terms import RecordedOptions
 from maxwell.batch.runs.exported_tasks import all_tasks
 from maxwell.batch.task_matching import comparable
-from maxwell.config.tasks import ID_COLUMN, variable_name
+from maxwell.config.tasks import variable_name
 from maxwell.config.variants import REPETITION, added_columns, combinations, rows_per_task
 from maxwell.errors import ConfigError
 
@@ -58,7 +58,7 @@ def list_of_run(
     return PairedList(
         columns=progress.columns,
         vary=progress.vary,
-        id_column=progress.id_column or ID_COLUMN,  # Releases up to 0.5.0 knew only `id`.
+        id_column=progress.id_column,
         judge_only={column for one in options for column in one.judge_only},
         rows=rows,
         has_exact_values=progress.has_exact_values,

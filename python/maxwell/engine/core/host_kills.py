@@ -2,8 +2,7 @@
 
 The victim may be the command, one of its children, its VM, a sandbox or its judge. A task that
 succeeds anyway is solved. Any other ends with the cause `host_memory`, which its batch repeats.
-
-That cause never becomes a `Judging.command`, where release 0.5.0 could not decode it.
+That cause never becomes a `Judging.command`.
 """
 
 from __future__ import annotations

@@ -160,9 +160,9 @@ class Job(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def command_usage(self) -> JobUsage:
         """The part of a judge's `prior` that no interrupted run of that judge has caused."""
-        if self.kept is not None:
+        if self.kept is not None or self.usage_before_judge is None:
             return NO_USAGE
-        return self.usage_before_judge or self.prior  # Releases up to 0.4.0 stored only `prior`.
+        return self.usage_before_judge
 
     @property
     def earlier_usage(self) -> ProcessRecord | None:

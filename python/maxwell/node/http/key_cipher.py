@@ -36,7 +36,7 @@ def secret_of(node_token: str) -> bytes:
 def new_key(terms: KeyTerms, secret: bytes) -> str:
     """Returns a key that `secret` opens."""
     fields = msgspec.structs.astuple(terms)
-    if not terms.discounts:  # The same request keeps the key that release 0.4.0 gave it.
+    if not terms.discounts:  # A key that was issued without this field must be issued again.
         fields = fields[:-1]
     return _encrypt(msgspec.msgpack.encode(fields), secret)
 

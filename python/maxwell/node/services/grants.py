@@ -111,7 +111,6 @@ class GrantManager:
         usage.grants = self._active
         self._share_counts = Counter[str]()
         """The number of open shares in each payer's reservations."""
-        # A database from 0.1.0 can be over the limit: it lists settled reservations for a year.
         self._revoked.keep_smallest(REVOKED_KEPT)
         self._revocations: dict[str, tuple[str, int]] = {
             split_account(key).name: (key, expires_s)

@@ -35,6 +35,7 @@ from maxwell.node.rpc.batch_messages import (
 )
 from maxwell.node.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.node.services.grants import GRANTS_MAX
+from maxwell.node.storage.old_state import as_reservation
 from maxwell.node.storage.state import GrantRow
 from maxwell.records.api.daily_usage import Used
 from maxwell.records.call_approvals import CallAnswer, CallReport, CallUsage, Renewal
@@ -259,19 +260,7 @@ class ReservationManager:
         reservation = self._grants.rows.get(account)
         if reservation is None or self._ledger.grants[account].is_revoked:
             return None
-        if not suffix:
-            reservation = self._migrate(account, reservation)
+        if not (suffix or reservation.is_reservation) and reservation.holder == HOLDER:
+            reservation = as_reservation(reservation, account, self._ledger)
+            self._grants.update(account, reservation)
         return _Share(account, suffix, reservation) if suffix in reservation.shares else None
-
-    def _migrate(self, account: str, grant: GrantRow) -> GrantRow:
-        """Converts a reservation from 0.1.0, an ordinary grant that expires, when it is first used.
-
-        It gets a single share without a suffix, which is how its attempt refers to it.
-        """
-        if grant.is_reservation or grant.holder != HOLDER:
-            return grant
-        reservation = replace(grant, shares={"": self._ledger.balance(account)})
-        self._grants.update(account, reservation)
-        self._ledger.grants[account].expires_s = None
-        self._ledger.grants.changed.add(account)
-        return reservation

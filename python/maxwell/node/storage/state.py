@@ -31,6 +31,7 @@ from maxwell.market.redo_records import RedoRecord
 from maxwell.node.rpc.ledger_messages import Holding
 from maxwell.node.storage.checkpoints import PausedVm, judge_continuation, paused_vm_of
 from maxwell.node.storage.interrupted_calls import InterruptedCalls
+from maxwell.node.storage.old_state import usage_before_old_judge
 from maxwell.node.storage.redo_log import RedoLog
 from maxwell.node.storage.stored_clock import StoredClock
 from maxwell.node.storage.task_store import TaskStore
@@ -150,7 +151,7 @@ class ProcessRow(msgspec.Struct, frozen=True):
             attempts=self.attempts,
             prior=self.prior,
             continuation=self.continuation,
-            usage_before_judge=self.usage_before_judge,
+            usage_before_judge=self.usage_before_judge or usage_before_old_judge(self),
             kept=self.kept,
             paused_by=self.paused_by,
             kill_reason=self.kill_reason,

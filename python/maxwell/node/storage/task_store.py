@@ -49,8 +49,8 @@ class BatchRecord(msgspec.Struct, frozen=True):
         is_replicated: whether the record, the list and the results are part of the home's ledger.
         template: what is needed to correct provisional results after the batch has finished.
         carried: the JSON of a `JobRow` that names the archive of its `--carry` directory.
-        judge_digest: reveals a changed judge, although `submission` may be encrypted. None if a
-            release up to 0.4.0 wrote the record.
+        judge_digest: reveals a changed judge, although `submission` may be encrypted. None if
+            not recorded.
         is_held: whether the node's owner has paused a grant's batch. Unlike the cursor's
             `paused_by`, it outlasts a kill by the holder.
         code: that of its template.

@@ -28,7 +28,7 @@ from maxwell.records.gpu_bill import GpuBill
 from maxwell.records.heat_view import HeatView
 from maxwell.records.judging import Judging
 from maxwell.records.model_bill import Loop, ModelBill
-from maxwell.records.old_exits import cause_of_old_record, is_old_conflict
+from maxwell.records.old_exits import cause_of_old_record, id_column_of_old_record, is_old_conflict
 from maxwell.records.pick import Pick
 from maxwell.records.preload_bill import PreloadBill
 from maxwell.records.rate_limits import CallWait, RateLimit
@@ -250,7 +250,7 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
     silent_nodes: tuple[str, ...] = ()
     """The nodes that are down, and may still be running jobs that count as failed."""
     scores: Scores | None = None
-    """None if a node of a release up to 0.4.0 reports the batch."""
+    """None if its tasks' results are not recorded."""
     score_counts: dict[str, int] = {}
     """With `scores`: the tasks that are `solved`, `unsolved`, `unscored` (including cancelled ones)
     and `solved_without_extra_tries`. Queued and active tasks are not counted."""
@@ -291,6 +291,10 @@ class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
     """The run whose replies it reuses."""
     is_offline: bool = False
     """Whether it replays that run with a total of zero, and so makes no new call."""
+
+    def __post_init__(self) -> None:
+        if not self.id_column:
+            force_setattr(self, "id_column", id_column_of_old_record(self.columns))
 
     @property
     def has_judge_files(self) -> bool:
@@ -472,7 +476,7 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     batch: BatchProgress | msgspec.UnsetType = msgspec.UNSET
     """Set if this record describes a batch. Its energy, credits and models total its jobs."""
     is_in_batch: bool | msgspec.UnsetType = msgspec.UNSET
-    """True for a job of a batch, and otherwise omitted. Releases up to 0.5.0 did not record it."""
+    """True for a job of a batch; omitted for any other, or if not recorded."""
     sandbox: Sandbox | msgspec.UnsetType = msgspec.UNSET
 
     def __post_init__(self) -> None:

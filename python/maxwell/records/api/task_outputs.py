@@ -1,8 +1,7 @@
 """Splits an attempt's log into the output of its command and that of its latest judge.
 
 A judge writes everything to stderr, so the log's stdout is the command's. An empty stderr frame, or
-the notice of a job that only judges, precedes each judge's part of stderr. Releases up to 0.5.0
-wrote only the notice.
+the notice of a job that only judges, precedes each judge's part of stderr.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.records.api.log_reader import LogFormat, LogReader
 from maxwell.records.api.output_text import OutputText, mark
 from maxwell.records.log_files import NOTE, STDERR, STDOUT, FrameDecoder
-from maxwell.records.old_batches import old_reason_names_judge
+from maxwell.records.old_batches import was_judged_of_old
 from maxwell.records.task_results import TaskOutputs
 
 if TYPE_CHECKING:
@@ -45,10 +44,8 @@ def has_judge(batch: Process) -> bool:
 
 
 def was_judged(attempt: TaskAttempt, *, has_judge: bool) -> bool:
-    """Returns whether an attempt reached its judge. Up to 0.4.0, only a rejection recorded that."""
-    if attempt.work is None:
-        return not attempt.cause and old_reason_names_judge(attempt.reason)
-    return has_judge
+    """Returns whether an attempt reached its judge."""
+    return was_judged_of_old(attempt) if attempt.work is None else has_judge
 
 
 def missing_outputs(reason: str, attempt: TaskAttempt, *, has_judge: bool) -> TaskOutputs:

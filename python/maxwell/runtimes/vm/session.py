@@ -180,7 +180,7 @@ class Session:
         known = (self._command.gateway_port, *self._command.proxy_ports, *added)
         if not self._command.gateway_port or port in known or len(added) >= _ADDED_PORTS_MAX:
             return
-        # The agent of a VM that 0.4.0 paused exits if it cannot listen.
+        # The agent in an old checkpoint exits if it cannot listen.
         probe, timeout = self.inbound.probe(port), ActiveTimeout(_PROBE_TIMEOUT_S, "respond")
         while probe.is_writing and not timeout.has_expired():
             self.poll(STEP_S)

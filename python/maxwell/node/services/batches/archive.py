@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from maxwell.batch.core.batch import Batch
 from maxwell.batch.core.pick_report import pick_report
-from maxwell.batch.core.scores import recounted, with_scores
 from maxwell.batch.quotas import (
     BATCHES_MAX,
     RETAINED_BYTES_MAX,
@@ -17,6 +16,7 @@ from maxwell.batch.quotas import (
 )
 from maxwell.batch.status import batch_status
 from maxwell.market.grants.token import grant_of
+from maxwell.node.storage.old_state import scored_status
 from maxwell.node.storage.task_store import StoredResults
 from maxwell.records.model_bill import total
 
@@ -56,15 +56,9 @@ class BatchArchive:
             self.add_scores(status)
 
     def add_scores(self, status: api.Process) -> None:
-        """Stages the scores of a batch that a release up to 0.4.0 has finished."""
-        if not status.batch or status.batch.scores is not None:
-            return
-        record = self._tasks.record(status.name)
-        if record is None or record.cursor is None:
-            return
-        results = StoredResults(self._tasks, status.name, record.submitted_s)
-        scores = recounted(results, record.cursor)
-        self.update(replace(status, batch=with_scores(status.batch, scores)))
+        """Stages the scores of a batch whose stored status has none."""
+        if (scored := scored_status(status, self._tasks)) is not None:
+            self.update(scored)
 
     def save_record(self, batch: Batch) -> None:
         """Records how a batch has ended, and drops its submission if it can never run again."""

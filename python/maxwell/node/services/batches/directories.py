@@ -95,7 +95,7 @@ def _claim_for_judge(
     base: Path, batch: Batch, index: int, row: list[str], attempt: TaskAttempt
 ) -> Claim | Loss:
     directory = _directory(batch, index, row, attempt.number, attempt.step)
-    # The history also covers the attempts of release 0.4.0, which left no records.
+    # The history also covers the attempts whose directories have no record.
     history = batch.result(index).history
     for later in (one for one in history if one.number > attempt.number and one.pid):
         if _directory(batch, index, row, later.number, later.step).path == directory.path:

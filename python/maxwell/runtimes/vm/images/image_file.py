@@ -3,7 +3,7 @@
 An image is an EROFS file system followed by a trailer that the guest ignores: JSON metadata, padded
 with spaces to a whole block, then its length and a magic number. One digest therefore covers the
 files and the settings, and one file is all that a peer needs. The store may hold it as a delta
-of another image; see `delta`.
+of another image; see `delta`. The trailers of release 0.1.0 have no `config`.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class Metadata(msgspec.Struct, frozen=True, kw_only=True):
     env: dict[str, str] = {}
     description: str = ""
     config: ImageConfig | None = None
-    """None in images from version 0.1.0."""
+    """None if not recorded."""
     template: TemplateInfo | msgspec.UnsetType = msgspec.UNSET
 
 
