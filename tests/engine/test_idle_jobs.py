@@ -138,7 +138,7 @@ def test_small_balance_pays_for_a_burst_that_ends_before_its_cell_notices(
     os.mkfifo(gate := node.base / "burst")
     script = f"echo ready; read line < {gate}; ulimit -t 1; while :; do :; done"
     entry = node.script(script, default_budget_uj=10**9, bid_ppm=None)
-    cell, tree = node.engine.cell_pool.command_cell, node.driver._trees[entry.pid]
+    cell, tree = node.engine.cell_pool.cells[-1], node.driver._trees[entry.pid]
     os.kill(cell.pid, signal.SIGSTOP)
     try:
         gate.write_text("go\n")

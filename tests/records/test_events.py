@@ -103,10 +103,6 @@ def test_full_disk_drops_events_without_raising() -> None:
     log.flush()
     log.write("started", 1, process="b")
     log.close()
-    statistics = log.statistics()
-    assert statistics.lost_events == 2
-    assert statistics.written_events == 0
-    assert statistics.failure == "No space left on device"
     warning = log.warning()
     assert warning is not None
     assert "2 events lost" in warning
@@ -125,13 +121,12 @@ def test_failed_write_truncates_to_last_complete_line(room: int, count: int, cod
         log.write("started", index, process=f"p{index}")
     log.close()
     log.close()
-    statistics = log.statistics()
     assert sink.closed
     assert sink.data == b"" or sink.data.endswith(b"\n")
-    assert sink.data.count(b"\n") == statistics.written_events
-    assert len(sink.data) == statistics.written_bytes
-    assert statistics.written_events + statistics.lost_events == count
-    assert (log.warning() is None) == (statistics.lost_events == 0)
+    if lost := count - sink.data.count(b"\n"):
+        assert f" {lost} events lost" in (log.warning() or "")
+    else:
+        assert log.warning() is None
 
 
 def test_partial_line_is_skipped_when_truncation_fails(tmp_path: Path) -> None:
@@ -142,7 +137,8 @@ def test_partial_line_is_skipped_when_truncation_fails(tmp_path: Path) -> None:
     log.close()
     path = tmp_path / "events.jsonl"
     path.write_bytes(bytes(sink.data))
-    assert len(list(read_events(path))) == log.statistics().written_events == 1
+    assert len(list(read_events(path))) == 1
+    assert " 2 events lost" in (log.warning() or "")
 
 
 def test_size_limit_reserves_space_for_exit_events(tmp_path: Path) -> None:
@@ -153,7 +149,7 @@ def test_size_limit_reserves_space_for_exit_events(tmp_path: Path) -> None:
         log.write("died", 200, process="a", outcome="bankrupt", reason="")
     events = list(read_events(path))
     assert events[-1].name == "died"
-    assert log.statistics().lost_events == 201 - len(events)
+    assert f" {201 - len(events)} events lost" in (log.warning() or "")
     assert path.stat().st_size <= 4_000
     assert "4,000 bytes" in (log.warning() or "")
 

@@ -120,16 +120,6 @@ class Sink(Protocol):
     def close(self) -> None: ...
 
 
-class LogStatistics(msgspec.Struct, frozen=True):
-    """Counts of the events that an `EventLog` has written and lost."""
-
-    written_events: int
-    written_bytes: int
-    lost_events: int
-    failure: str | None
-    """The reason that events were lost, or None if none were."""
-
-
 class EventLog:
     r"""Appends events to a file and tolerates write failures.
 
@@ -162,7 +152,6 @@ class EventLog:
         self._buffered_events = 0
         self._flushed_ns = 0
         self._file_bytes = 0
-        self._written_events = 0
         self._lost_events = 0
         self._failure: str | None = None
 
@@ -210,7 +199,6 @@ class EventLog:
             self._fail(error, done)
             return
         self._file_bytes += done
-        self._written_events += self._buffered_events
         self._buffer.clear()
         self._buffered_events = 0
 
@@ -224,14 +212,6 @@ class EventLog:
             sink.close()
         except OSError as error:
             self._failure = self._failure or _error_text(error)
-
-    def statistics(self) -> LogStatistics:
-        return LogStatistics(
-            written_events=self._written_events,
-            written_bytes=self._file_bytes,
-            lost_events=self._lost_events,
-            failure=self._failure,
-        )
 
     def warning(self) -> str | None:
         """Returns a warning about lost events for the run's report, or None if none were lost."""
@@ -249,7 +229,6 @@ class EventLog:
         complete = self._buffer.rfind(b"\n", 0, done) + 1
         kept = self._buffer.count(b"\n", 0, complete)
         self._file_bytes += complete
-        self._written_events += kept
         self._lost_events += self._buffered_events - kept
         self._failure = _error_text(error)
         self._buffer.clear()

@@ -50,8 +50,8 @@ class CellPool:
         fds: descriptors that every cell inherits.
 
     Attributes:
-        cells: the cells, indexed by cell number. The command cell is last.
-        command_cell: the cell that holds the balances of all commands and VMs, if there is one.
+        cells: the cells, indexed by cell number. The last one holds the balances of all commands
+            and VMs, if it `runs_commands`.
         cpus: the CPUs on which commands run.
         loads: the sum of bidder rates on each cell, as last reported or estimated.
         unsent_spawns: the processes whose `spawn` message waits for the next `flush`.
@@ -77,7 +77,6 @@ class CellPool:
         self.unsent_spawns: set[int] = set()
         self.only_ready_fd: int | None = None
         self.cells: list[Cell] = []
-        self.command_cell: Cell | None = None
         self.loads: list[int] = []
 
     def __iter__(self) -> Iterator[Cell]:
@@ -156,7 +155,6 @@ class CellPool:
             self.cells.append(cell)
             self.loads.append(0)
             if cell.runs_commands:
-                self.command_cell = cell
                 self.cpus = [core.cpu for core in node_cores(number)]
             _log.info("started cell %d (pid %d) on core %s", number, cell.pid, cell.core)
             self._energy.watch(cell)

@@ -44,7 +44,6 @@ class SegmentEvents:
     """
 
     def __init__(self, path: Path, what: str) -> None:
-        self._path = path
         self._what = what
         self._file = path.open("rb") if path.is_file() else None
         self._digest = sha256()

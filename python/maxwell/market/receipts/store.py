@@ -10,7 +10,7 @@ from __future__ import annotations
 import errno
 import os
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from pathlib import Path
 
+    from maxwell.records.events import Sink
+
 FILE_BYTES_MAX: Final = 1 << 30
 """Maximum receipt file size. Eight processes write 3 KB/s and reach it in four days."""
 BATCH_RECEIPTS_MAX: Final = 65_536
@@ -30,18 +32,6 @@ ITEM_HEAD: Final = 0x82
 """The first byte of a receipt file: the CBOR header of a two-element array."""
 SUMMARY_BYTES_MAX: Final = 16 << 20
 """Maximum summary size. A summary needs about 40 bytes per process."""
-
-
-class Sink(Protocol):
-    """An unbuffered binary file."""
-
-    def write(self, data: bytes, /) -> int | None:
-        """Writes a prefix of `data`; returns its length, or None if nothing was written."""
-        ...
-
-    def truncate(self, size: int, /) -> int: ...
-
-    def close(self) -> None: ...
 
 
 class ReceiptFile:

@@ -69,7 +69,7 @@ class E2bApp:
         builder = Builder(factory, templates, self._uploads)
         builds = Builds(builder, templates, clients, operator, clock)
         controls = (
-            SandboxControl(factory, templates, builds, settings, clock),
+            SandboxControl(factory, templates, builds, clock),
             TemplateControl(templates, builds, self._uploads),
             SnapshotControl(templates),
         )

@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from maxwell.node.e2b.callers import Caller
     from maxwell.node.e2b.creation import SandboxFactory
     from maxwell.node.e2b.sandbox import Sandbox
-    from maxwell.node.e2b.settings import E2bSettings
     from maxwell.node.e2b.template_store import TemplateStore
     from maxwell.util.clock import Clock
 
@@ -76,11 +75,10 @@ class SandboxControl:
         factory: SandboxFactory,
         templates: TemplateStore,
         builds: Builds,
-        settings: E2bSettings,
         clock: Clock,
     ) -> None:
         self._factory, self._templates, self._builds = factory, templates, builds
-        self._settings, self._clock = settings, clock
+        self._clock = clock
         self.routes: Final[list[ControlRoute]] = [
             ("POST", "/sandboxes", self._create),
             ("POST", "/v2/sandboxes", self._create),

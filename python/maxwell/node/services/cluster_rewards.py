@@ -55,7 +55,7 @@ class ClusterRewardService:
         exited: ExitHistory,
         catalog: ResourceCatalog,
     ) -> None:
-        self._engine, self._persistent = engine, persistent
+        self._engine = engine
         self._usage, self._exited = usage, exited
         self._ledger, self._book = engine.economy.ledger, engine.economy.rewards
         self._rewards = {n: r for n, r in self._book.by_name.items() if n.startswith(NODE_PREFIX)}

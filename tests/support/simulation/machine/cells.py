@@ -130,7 +130,7 @@ class ScriptedCells(CellPool):
     def start(self, configs, environ, *, stdin, pending_messages):
         last = len(configs) - 1
         self.cells = [_Cell(number, runs_commands=number == last) for number in range(last + 1)]
-        self.command_cell, self.loads, self.cpus = self.cells[-1], [0] * (last + 1), [*range(last)]
+        self.loads, self.cpus = [0] * (last + 1), [*range(last)]
 
     def watch(self, source):
         """Does nothing, because each simulated source wakes the engine itself."""

@@ -45,8 +45,6 @@ class LaunchSpec(NamedTuple):
 
     argv: Sequence[str]
     environ: Mapping[str, str]
-    host_environ: Mapping[str, str]
-    """The environment before the sandbox filters it."""
     memory_max: int | None
     runner_spec: bytes | None = None
     """The settings of a VM's runner."""
@@ -169,7 +167,7 @@ def prepare_launch(
     cards = {GPUS_VARIABLE: uuids, HELD_GPUS_VARIABLE: uuids} if uuids else {}
     memory_max = limit if limit < COMMAND_MEMORY_MAX_BYTES else None
     if confinement is None:
-        return LaunchSpec(argv, {**host_environ, **cards}, host_environ, memory_max)
+        return LaunchSpec(argv, {**host_environ, **cards}, memory_max)
     _warn_of_missing_devices(entry)
 
     def plan() -> LaunchSpec:
@@ -185,7 +183,7 @@ def prepare_launch(
             gpu_minors=entry.cards.minors,
         )
         inner = inner._replace(environ={**inner.environ, **cards})
-        launch = LaunchSpec(command, variables | cards, host_environ, memory_max)
+        launch = LaunchSpec(command, variables | cards, memory_max)
         return launch._replace(sandboxed=inner, plan_again=plan)
 
     return plan()

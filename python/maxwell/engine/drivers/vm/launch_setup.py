@@ -212,6 +212,4 @@ def runner_launch(
         disk=disk,
         listeners=listeners_of(entry),
     )
-    return LaunchSpec(
-        launch.argv, launch.environ, services.environ, launch.memory_max, launch.runner_spec
-    )
+    return LaunchSpec(launch.argv, launch.environ, launch.memory_max, launch.runner_spec)
