@@ -6,7 +6,7 @@ therefore do not accumulate, and the next epoch makes up for a missed one.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from maxwell.energy.model import IDLE_POWER_PER_CELL_MW_DEFAULT
 from maxwell.errors import ConfigError, InternalError
@@ -19,31 +19,6 @@ if TYPE_CHECKING:
     from maxwell.market.ledger import Ledger
 
 _PJ_PER_UJ: Final = 1_000_000
-
-
-class Mint(Protocol):
-    """A source of new credits, called once per epoch."""
-
-    def epoch(self, ledger: Ledger, *, elapsed_ns: int, system_uj: int) -> dict[str, int]:
-        """Mints the credits due and funds the accounts; returns the amount per account."""
-        ...
-
-    @property
-    def net_mw(self) -> int:
-        """The maximum minting rate, in milliwatts."""
-        ...
-
-    def set_shares(self, shares_ppm: Mapping[str, int]) -> None:
-        """Sets each account's share of future income, in ppm."""
-        ...
-
-    def set_cap(self, ppm: int) -> None:
-        """Sets the share of the power cap that is minted from now on, in ppm."""
-        ...
-
-    def set_idle(self, idle_power_mw: int) -> None:
-        """Updates the node's idle power for future epochs."""
-        ...
 
 
 class PowerMint:
@@ -193,6 +168,10 @@ class BudgetMint:
 
     def set_idle(self, idle_power_mw: int) -> None:
         del idle_power_mw
+
+
+Mint: TypeAlias = PowerMint | BudgetMint
+"""A source of new credits, called once per epoch."""
 
 
 def open_books(

@@ -1,112 +1,33 @@
-"""The ledger's view of a process's shared-memory counters (its slot), and their invariants."""
+"""The invariants of a process's shared-memory counters (its slot), which the ledger checks."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Protocol, TypeAlias, cast
+from typing import TYPE_CHECKING, TypeAlias, cast
 
 from maxwell.errors import InternalError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from maxwell._native import Slot
     from maxwell.records.ledger_types import Lease
 
 ProcessId: TypeAlias = int | str
 """A process identifier: `Slot.pid`, or a string in tools that have no slots."""
 
-
-class SlotLike(Protocol):
-    """The unsigned counters and balances of `maxwell._native.Slot` that the ledger reads."""
-
-    @property
-    def pid(self) -> int:
-        """The process ID."""
-        ...
-
-    @property
-    def funded(self) -> int:
-        """Total credits paid into the process's spendable balance."""
-        ...
-
-    @property
-    def returned(self) -> int:
-        """Credits returned on exit."""
-        ...
-
-    @property
-    def purse(self) -> int:
-        """The process's spendable balance, in credits."""
-        ...
-
-    @property
-    def escrow(self) -> int:
-        """Credits currently reserved to pay for a CPU time slice."""
-        ...
-
-    @property
-    def bond(self) -> int:
-        """Credits set aside to pay for freeing memory (the erasure tax) on exit."""
-        ...
-
-    @property
-    def burned(self) -> int:
-        """Total credits spent on process energy."""
-        ...
-
-    @property
-    def premium(self) -> int:
-        """Total credits paid above the base price of one credit per microjoule."""
-        ...
-
-    @property
-    def rent(self) -> int:
-        """Total credits spent on memory rent and base rent."""
-        ...
-
-    @property
-    def tax(self) -> int:
-        """Total credits charged for freeing memory (erasure tax)."""
-        ...
-
-    @property
-    def sent(self) -> int:
-        """Total credits sent to other processes."""
-        ...
-
-    @property
-    def stake(self) -> int:
-        """Credits held as collateral for predictions that have not been scored yet."""
-        ...
-
-    @property
-    def staked(self) -> int:
-        """Total credits transferred to the ledger as collateral for predictions."""
-        ...
-
-    @property
-    def energy_uj(self) -> int:
-        """Metered process energy in µJ."""
-        ...
-
-    @property
-    def uncollected_uj(self) -> int:
-        """Metered energy that the process could not pay for, in µJ."""
-        ...
-
-
-Slots: TypeAlias = "Mapping[int, SlotLike] | Mapping[str, SlotLike] | Iterable[SlotLike]"
+Slots: TypeAlias = "Mapping[int, Slot] | Mapping[str, Slot] | Iterable[Slot]"
 """Per-process counters, as a mapping by process ID or as an iterable of objects with a `pid`."""
 
 
-def by_process(slots: Slots) -> Iterable[tuple[ProcessId, SlotLike]]:
+def by_process(slots: Slots) -> Iterable[tuple[ProcessId, Slot]]:
     """Normalizes `slots` to (process ID, slot) pairs."""
     if isinstance(slots, Mapping):
-        return list(cast("Mapping[ProcessId, SlotLike]", slots).items())
+        return list(cast("Mapping[ProcessId, Slot]", slots).items())
     return [(slot.pid, slot) for slot in slots]
 
 
-def check_slot(process: ProcessId, slot: SlotLike) -> None:
+def check_slot(process: ProcessId, slot: Slot) -> None:
     """Checks that a process's counters account for all its funding and metered energy.
 
     Raises:
@@ -128,7 +49,7 @@ def check_slot(process: ProcessId, slot: SlotLike) -> None:
         )
 
 
-def check_monotone(process: ProcessId, lease: Lease, slot: SlotLike) -> None:
+def check_monotone(process: ProcessId, lease: Lease, slot: Slot) -> None:
     """Checks a process's shared-memory counters against the ledger's record in `lease`.
 
     No cumulative counter may decrease, and funding may not exceed what the ledger granted.

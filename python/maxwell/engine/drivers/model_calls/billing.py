@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -12,10 +12,10 @@ from maxwell.engine.core.spending_limits import has_daily_limit, may_soften
 from maxwell.engine.drivers.model_calls.bids import CallBids
 from maxwell.engine.drivers.model_calls.conversation_bills import ConversationBills
 from maxwell.engine.drivers.model_calls.exhaustion import Exhaustion
-from maxwell.engine.drivers.model_calls.funds import BalanceAccess, CallDollars, CallEnergy
+from maxwell.engine.drivers.model_calls.funds import CallDollars, CallEnergy
 from maxwell.engine.drivers.model_calls.hindered_calls import HinderedCalls
 from maxwell.engine.drivers.model_calls.hold import CallHold
-from maxwell.engine.drivers.model_calls.monitor import CallMonitor, WaitMonitor, success_warning
+from maxwell.engine.drivers.model_calls.monitor import CallMonitor, success_warning
 from maxwell.engine.drivers.model_calls.remote_payer import RemotePayer
 from maxwell.engine.drivers.model_calls.reuse import admit_reuse, replay_of
 from maxwell.engine.drivers.model_calls.runaway_calls import WAITING_AS_RUNAWAY, RunawayCalls
@@ -40,21 +40,13 @@ from maxwell.views.status_text import AWAITING_REPLIES
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from maxwell.engine.core.batch_weights import BatchWeights
-    from maxwell.engine.core.economy import Economy
-    from maxwell.engine.core.journal import Journal
     from maxwell.engine.core.process_state import ProcessEntry
-    from maxwell.engine.core.subsystem_interface import UsageStore
-    from maxwell.engine.drivers.model_calls.call_scheduler import CallScheduler
-    from maxwell.engine.drivers.model_calls.held_time import HeldTime
-    from maxwell.engine.drivers.model_calls.refusals import Mode, RefusedCall
+    from maxwell.engine.drivers.model_calls.gateway_manager import GatewayManager
+    from maxwell.engine.drivers.model_calls.refusals import RefusedCall
     from maxwell.engine.drivers.model_calls.refused_loop import RefusedLoop
-    from maxwell.engine.drivers.model_calls.tracing import CallTracing
     from maxwell.gateway.engine.call_state import Call
     from maxwell.gateway.engine.funds.concurrent_shares import Funds
-    from maxwell.gateway.engine.supervision.gateway_process import GatewayProcess
     from maxwell.gateway.shared.billing_ipc import Reserve, Reuse, ServedTransformer
-    from maxwell.market.ledger import Ledger
     from maxwell.records.exit_status import ExitStatus
     from maxwell.records.model_bill import CallRecord, CallStep, Loop, ModelBill
     from maxwell.records.rate_limits import CallWait
@@ -74,48 +66,6 @@ _FINISHING: Final = (
 )
 
 
-class CallContext(BalanceAccess, Protocol):
-    """The services that `ModelCalls` needs from the engine."""
-
-    ledger: Ledger
-    economy: Economy
-    journal: Journal
-    mode: Mode
-    gateway_process: GatewayProcess
-    scheduler: CallScheduler
-    tracing: CallTracing
-    held_time: HeldTime
-    wait_monitor: WaitMonitor
-    billed: Amount
-    """The total of all calls that have ended since the engine started."""
-    has_budget: bool
-    """Whether the budget is fixed. Under a power cap, call energy is recorded but not charged."""
-
-    @property
-    def weights(self) -> BatchWeights | None:
-        """Weighs judged batches; None if the engine runs none."""
-        ...
-
-    @property
-    def now_ns(self) -> int:
-        """Nanoseconds since the engine started."""
-        ...
-
-    @property
-    def core_power_mw(self) -> int:
-        """The power of one busy core, which converts a model server's CPU time to energy."""
-        ...
-
-    def wake(self, entry: ProcessEntry) -> None:
-        """Has the next settlement check a process's limits, even if the process is idle."""
-        ...
-
-    @property
-    def usage_store(self) -> UsageStore:
-        """The store that persists each job's usage, so that its limits apply across restarts."""
-        ...
-
-
 class ModelCalls(PurseOwner):
     """Connects one command to the model gateway, bills its calls and enforces its spending limits.
 
@@ -129,7 +79,7 @@ class ModelCalls(PurseOwner):
     retries_calls = True
 
     def __init__(
-        self, context: CallContext, entry: ProcessEntry, *, runs_models: bool = False
+        self, context: GatewayManager, entry: ProcessEntry, *, runs_models: bool = False
     ) -> None:
         config, ledger = entry.config, context.ledger
         self._context = context
@@ -178,7 +128,7 @@ class ModelCalls(PurseOwner):
         self.gateway.conversations = saved
         entry.job = msgspec.structs.replace(entry.job, conversations=saved)
         if config.holder or config.is_key or config.is_tenant:
-            self.gateway.object_owner = context.usage_store.object_owner(config)
+            self.gateway.object_owner = context.engine.usage_store.object_owner(config)
         in_flight = self.gateway.calls.in_flight
         self._exhaustion = Exhaustion(
             entry, context.mode, self._purse, self.energy, self.dollars, in_flight
@@ -254,7 +204,10 @@ class ModelCalls(PurseOwner):
     def join_limits(self) -> None:
         """Starts sharing the limits of the command's providers and payers, until `close`."""
         context, scheduler = self._context, self._context.scheduler
-        reserve_ppm, wake = scheduler.rates.terms.reserve_ppm, partial(context.wake, self._entry)
+        reserve_ppm, wake = (
+            scheduler.rates.terms.reserve_ppm,
+            partial(context.engine.wake, self._entry),
+        )
         bids = CallBids(
             self._entry, context.economy, self.energy, reserve_ppm, wake, context.weights
         )
@@ -410,7 +363,7 @@ class ModelCalls(PurseOwner):
         context = self._context
         if self.energy.pending or not context.scheduler.may_commit:
             return False
-        is_stored = context.usage_store.is_committed(self._entry)
+        is_stored = context.engine.usage_store.is_committed(self._entry)
         return is_stored and (self._gated is None or self._gated.try_to_pass())
 
     def explain(self, refused: CallStep) -> str:
@@ -533,7 +486,7 @@ class ModelCalls(PurseOwner):
             self._payer.close()
         entry = self._entry
         if entry.bill.requests:  # A settlement must not wait until the process has exited.
-            self._context.usage_store.save(entry, is_reservation=False)
+            self._context.engine.usage_store.save(entry, is_reservation=False)
         if self.gateway.failure is not None:
             entry.warnings.append(f"no model call could be served: {self.gateway.failure.strerror}")
         else:
@@ -548,7 +501,7 @@ class ModelCalls(PurseOwner):
     def on_step(self, step: CallStep, call: Call | None) -> None:
         """Bills, logs and stores a reservation, a settlement or a refusal."""
         entry = self._entry
-        self._context.wake(entry)
+        self._context.engine.wake(entry)
         if call is not None:
             if self._payer is not None and call.reserved_at_ns is not None:
                 self._payer.on_change()  # The payer knows only the amount that it approved.
@@ -603,7 +556,7 @@ class ModelCalls(PurseOwner):
         elif step.step == "settled" and step.call.operation != UNCOUNTED:
             self._check_limits(step.call)
         if step.step != "refused":
-            self._context.usage_store.save(
+            self._context.engine.usage_store.save(
                 entry, is_reservation=step.step == "reserved", is_refund=is_refund
             )
 
@@ -697,7 +650,7 @@ class ModelCalls(PurseOwner):
             context.journal.warn(context.now_ns, text)
 
     def _announce_hold(self) -> None:
-        self._context.wake(self._entry)
+        self._context.engine.wake(self._entry)
         self._monitor.set_pause(self.hold.notice)
 
     def _warn_of_daily_limit(self, text: str) -> None:
@@ -718,7 +671,7 @@ class ModelCalls(PurseOwner):
 
 
 def open_calls(
-    context: CallContext,
+    context: GatewayManager,
     entry: ProcessEntry,
     environ: Mapping[str, str],
     transformers: Sequence[ServedTransformer] = (),
@@ -744,7 +697,7 @@ def open_calls(
         variables = calls.gateway.start(
             environ,
             config.model_servers,
-            context.core_power_mw,
+            context.engine.model.core_power_mw,
             transformers,
             config.fallback_price_microusd,
         )

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.model_call_interface import CallAccount
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
-    from maxwell.engine.core.subsystem_interface import EngineContext, UsageStore
+    from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import CellEvent
     from maxwell.engine.drivers.model_calls.refusals import Mode
     from maxwell.gateway.engine.supervision.gateway_process import GatewayProcess
@@ -50,7 +50,7 @@ _NO_GATEWAY: Final = "http://127.0.0.1:0"
 
 
 class GatewayManager(Subsystem):
-    """Polls the gateway process, and adds and removes its commands. Implements `CallContext`.
+    """Polls the gateway process, and adds and removes its commands.
 
     Args:
         engine: the engine.
@@ -82,12 +82,13 @@ class GatewayManager(Subsystem):
     ) -> None:
         self.weights: Final = weights
         self._worker_slots = worker_slots
-        self._engine = engine
+        self.engine: Final = engine
         self._find_transformer = find_transformer
         self._standalone_cores = standalone_cores
         self.ledger = engine.economy.ledger
         self.journal = engine.journal
         self.billed = NOTHING
+        """The total of all calls that have ended since the engine started."""
         self.has_budget = has_budget
         self.mode: Mode = mode
         self.gateway_process = process
@@ -141,7 +142,7 @@ class GatewayManager(Subsystem):
         if directories := self.transformers_of(entry):
             from maxwell.engine.drivers.model_calls import served_transformers as served
 
-            cells, cores = self._engine.config.cells, self._standalone_cores or entry.config.cores
+            cells, cores = self.engine.config.cells, self._standalone_cores or entry.config.cores
             threads = cells if cores == ALL_CORES else cores
             transformers = served.describe_transformers(directories, environ, threads=threads)
             if self._worker_slots is not None:
@@ -230,35 +231,21 @@ class GatewayManager(Subsystem):
             for _, calls in self._open.values():
                 calls.close()
 
-    # CallContext.
-
     @property
     def now_ns(self) -> int:
         """Nanoseconds since the engine started."""
-        return self._engine.clock.elapsed_ns
+        return self.engine.clock.elapsed_ns
 
-    @property
-    def core_power_mw(self) -> int:
-        """The power of one busy core, which converts a model server's CPU time to energy."""
-        return self._engine.model.core_power_mw
-
-    @property
-    def usage_store(self) -> UsageStore:
-        """The store that persists each job's usage, so that its limits apply across restarts."""
-        return self._engine.usage_store
+    # BalanceAccess.
 
     def settle(self, entry: ProcessEntry) -> None:
         """Records a process's spending so far in the ledger."""
-        self._engine.settle(entry)
-
-    def wake(self, entry: ProcessEntry) -> None:
-        """Has the next settlement check a process's limits, even if the process is idle."""
-        self._engine.wake(entry)
+        self.engine.settle(entry)
 
     def withdraw(self, entry: ProcessEntry, credits: int) -> None:
         """Asks the scheduler to debit `credits` from a process's balance for a model call."""
-        self._engine.send(entry, {"op": "withdraw", "pid": entry.pid, "credits": credits})
+        self.engine.send(entry, {"op": "withdraw", "pid": entry.pid, "credits": credits})
 
     def fund(self, entry: ProcessEntry, credits: int) -> None:
         """Refunds credits to a process's spendable balance."""
-        self._engine.fund(entry, credits)
+        self.engine.fund(entry, credits)

@@ -13,7 +13,7 @@ import subprocess
 import sys
 from contextlib import suppress
 from itertools import count
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from maxwell.gateway.engine.supervision.worker_handle import WorkerHandle
 from maxwell.gateway.engine.supervision.worker_pool import WorkerPool
@@ -23,28 +23,14 @@ from maxwell.util.clock import SYSTEM_CLOCK
 from maxwell.util.fdio import wait_readable
 
 if TYPE_CHECKING:
-    from maxwell.gateway.shared.billing_ipc import Setup, ToGateway, ToOwner
+    from maxwell.gateway.engine.handle import Gateway
+    from maxwell.gateway.shared.billing_ipc import ToGateway
     from maxwell.util.clock import Clock
 
 BACKLOG: Final = 4_096
 """Every job may connect while the process starts."""
 _RETRY_S: Final = 1.0
 """Delay after a worker could not be spawned for lack of memory, processes or descriptors."""
-
-
-class ServedJob(Protocol):
-    """The engine's side of one job; see `Gateway`."""
-
-    inbox: list[ToOwner | None]
-    """Messages that the job has yet to handle. None means that its worker has exited."""
-    listener: socket.socket | None
-    failure: OSError | None
-
-    @property
-    def is_waiting(self) -> bool: ...
-    def setup(self) -> Setup | None: ...
-    def read_inbox(self) -> None: ...
-    def serve(self) -> None: ...
 
 
 class GatewayProcess:
@@ -70,7 +56,7 @@ class GatewayProcess:
         self._hash_seed = int.from_bytes(os.urandom(4))
         self.workers: Final = WorkerPool(clock, self._spawn_another)
         self._numbers = count(NO_JOB + 1)
-        self._jobs: dict[int, ServedJob] = {}
+        self._jobs: dict[int, Gateway] = {}
         self._ready: dict[int, None] = {}
         self._waiting: dict[int, None] = {}
         """The jobs with a waiting call, oldest first."""
@@ -116,7 +102,7 @@ class GatewayProcess:
             self._watch(self._listener)
         return self.port
 
-    def add(self, job: ServedJob) -> int:
+    def add(self, job: Gateway) -> int:
         """Starts serving a job, and returns its number."""
         number = next(self._numbers)
         self._jobs[number] = job
